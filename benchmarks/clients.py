@@ -17,7 +17,7 @@ from pathlib import Path
 
 from benchmarks.client_loads import LOADS
 from benchmarks.machine import describe
-from benchmarks.servers import fresh_server
+from benchmarks.servers import fresh_server, server_name
 
 ROWS = ("import ms", "put 1", "put 100", "get 1", "get 100", "put 100 cpu us", "watch events")
 
@@ -48,7 +48,7 @@ def table(rounds: dict[str, list[dict[str, float]]]) -> str:
 def main(arguments: Sequence[str] | None = None) -> None:
     """Run all and print the table."""
     parser = argparse.ArgumentParser(prog="python -m benchmarks.clients", description=__doc__)
-    parser.add_argument("--server", default="pykvd", help="pykvd (default) or etcd")
+    parser.add_argument("--server", type=server_name, default="pykvd", help="or etcd, a directory")
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--calls", type=int, default=2000, help="a row (default 2000)")
     parser.add_argument("--clients", default=",".join(LOADS), help="some of them")

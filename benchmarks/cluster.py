@@ -91,7 +91,7 @@ async def _status(port: int) -> rpc_pb2.StatusResponse:
 @contextmanager
 def fresh_cluster(name: str, data_root: Path) -> Iterator[Cluster]:
     """A cluster that is not started yet; afterwards it is ended and its data is removed."""
-    directory = Path(tempfile.mkdtemp(prefix=f"benchmark-{name}-", dir=data_root.resolve()))
+    directory = Path(tempfile.mkdtemp(prefix="benchmark-", dir=data_root.resolve()))
     cluster = Cluster(name, directory)
     try:
         yield cluster

@@ -16,7 +16,7 @@ from pathlib import Path
 import uvloop
 
 from benchmarks.generator import CONNECT_SECONDS, Duration, Generator
-from benchmarks.servers import REPOSITORY, Server, fresh_server
+from benchmarks.servers import Server, fresh_server, server_name
 from benchmarks.settle import settle
 from benchmarks.workload import Workload
 from benchmarks.workloads import BY_NAME, dataset
@@ -40,10 +40,10 @@ class Probe(threading.Thread):
 
 
 def measure(
-    generator: Generator, workload: Workload, checkout: Path, duration: Duration
+    generator: Generator, workload: Workload, checkout: str, duration: Duration
 ) -> tuple[float, float]:
     """Microseconds of processor time for each call, and calls a second."""
-    with fresh_server("pykvd", Path(tempfile.gettempdir()), checkout) as server:
+    with fresh_server(checkout, Path(tempfile.gettempdir())) as server:
         server.start()
         if workload.needs_keys:
             uvloop.run(dataset.load(server.port, dataset.KEY_COUNT, dataset.VALUE_SIZE))
@@ -58,7 +58,7 @@ def measure(
 def main(arguments: Sequence[str]) -> None:
     """Print each round and the medians."""
     parser = argparse.ArgumentParser(prog="python -m benchmarks.cost", description=__doc__)
-    parser.add_argument("checkouts", nargs="*", type=Path, default=[REPOSITORY])
+    parser.add_argument("checkouts", nargs="*", type=server_name, default=["pykvd"])
     parser.add_argument("--workloads", default="put-100,range-linearizable-100")
     parser.add_argument("--rounds", type=int, default=5)
     parser.add_argument("--seconds", type=float, default=3.0, help="measured in each round")
@@ -66,10 +66,10 @@ def main(arguments: Sequence[str]) -> None:
     duration = Duration(options.seconds / 4, options.seconds)
     with Generator(2) as generator:
         for name in options.workloads.split(","):
-            costs: dict[Path, list[float]] = {each: [] for each in options.checkouts}
+            costs: dict[str, list[float]] = {each: [] for each in options.checkouts}
             for _ in range(options.rounds):
                 for checkout, found in costs.items():
-                    cost, rate = measure(generator, BY_NAME[name], checkout.resolve(), duration)
+                    cost, rate = measure(generator, BY_NAME[name], checkout, duration)
                     found.append(cost)
                     print(f"  {checkout} {name}: {cost:.2f} us, {rate:,.0f}/s", file=sys.stderr)
             for checkout, found in costs.items():

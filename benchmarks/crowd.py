@@ -17,7 +17,7 @@ from benchmarks.connection import call
 from benchmarks.headers import Method
 from benchmarks.machine import describe
 from benchmarks.messages import framed
-from benchmarks.servers import Server, fresh_server
+from benchmarks.servers import Server, fresh_server, server_name
 from benchmarks.workloads.watch import Deliveries, WatchStream
 from pykvd.pb import rpc_pb2
 from pykvd.server.descriptors import raise_limit
@@ -76,7 +76,7 @@ def main(arguments: Sequence[str] | None = None) -> None:
     parser = argparse.ArgumentParser(prog="python -m benchmarks.crowd", description=__doc__)
     parser.add_argument("--connections", default="1000,10000", help="with commas in between")
     parser.add_argument("--watches", default="10000,100000", help="as many numbers")
-    parser.add_argument("--server", default="pykvd", help="pykvd (default) or etcd")
+    parser.add_argument("--server", type=server_name, default="pykvd", help="or etcd, a directory")
     parser.add_argument("--data-root", type=Path, default=Path(tempfile.gettempdir()))
     options = parser.parse_args(arguments)
     raise_limit()

@@ -15,7 +15,7 @@ import grpc
 import uvloop
 
 from benchmarks.machine import describe
-from benchmarks.servers import Server, fresh_server
+from benchmarks.servers import Server, fresh_server, server_name
 from benchmarks.workloads import dataset
 from pykvd.pb import rpc_pb2
 
@@ -73,7 +73,7 @@ def main(arguments: Sequence[str] | None = None) -> None:
     parser = argparse.ArgumentParser(prog="python -m benchmarks.large", description=__doc__)
     parser.add_argument("--keys", default="1000000,10000000", help="sizes, with commas in between")
     parser.add_argument("--value-bytes", type=int, default=64, help="size of each value")
-    parser.add_argument("--server", default="pykvd", help="pykvd (default) or etcd")
+    parser.add_argument("--server", type=server_name, default="pykvd", help="or etcd, a directory")
     parser.add_argument("--data-root", type=Path, default=Path(tempfile.gettempdir()))
     options = parser.parse_args(arguments)
     print(*describe([options.server], options.data_root), "", sep="\n")

@@ -21,7 +21,7 @@ import grpc
 
 from benchmarks.errors import BenchmarkError
 from benchmarks.machine import describe
-from benchmarks.servers import Server, fresh_server
+from benchmarks.servers import Server, fresh_server, server_names
 from pykvd.pb import rpc_pb2
 
 NAMESPACES, PODS, VALUE_BYTES = 100, 500, 700
@@ -184,13 +184,16 @@ def main(arguments: Sequence[str] | None = None) -> None:
     parser = argparse.ArgumentParser(prog="python -m benchmarks.pages", description=__doc__)
     parser.add_argument("--rounds", type=int, default=5)
     parser.add_argument("--only", default="", metavar="PATTERN", help="rows matching this regex")
-    parser.add_argument("--servers", default="pykvd,etcd", help="the ratios are of the first two")
+    parser.add_argument(
+        "--servers", type=server_names, default="pykvd,etcd", help="each is compared with the last"
+    )
     parser.add_argument("--data-root", type=Path, default=Path(tempfile.gettempdir()))
     options = parser.parse_args(arguments)
-    names = options.servers.split(",")
+    names = options.servers
     print(*describe(names, options.data_root), "", sep="\n")
-    print("| request | " + " | ".join(f"{name}: ms, busy" for name in names), end=" |")
-    print(" ratio | ratio busy |\n" + "| --- " * (len(names) + 3) + "|")
+    head = ["request", *(f"{name}: ms, busy" for name in names)]
+    head += [f"{name}: ratios" for name in names[:-1]]
+    print(f"| {' | '.join(head)} |\n" + "| --- " * len(head) + "|")
     rows = [one.name for one in READINGS] + [UPDATE]
     rows = [name for name in rows if re.search(options.only, name)]
     with ExitStack() as stack:
@@ -202,7 +205,8 @@ def main(arguments: Sequence[str] | None = None) -> None:
         for row, samples in zip(rows, measure(subjects, options.rounds, options.only), strict=True):
             figures = [(median(one.seconds) * 1e3, median(one.busy) * 1e3) for one in samples]
             cells = [f"{wall:.3g}, {busy:.3g}" for wall, busy in figures]
-            cells += [f"{figures[-1][i] / figures[0][i]:.2f}" for i in (0, 1)]
+            *others, (last_wall, last_busy) = figures
+            cells += [f"{last_wall / wall:.2f}, {last_busy / busy:.2f}" for wall, busy in others]
             print(f"| {row} | " + " | ".join(cells) + " |", flush=True)
 
 

@@ -6,7 +6,7 @@ from statistics import median
 
 from benchmarks.workload import Figures, Row
 
-SUBJECT, BASELINE = "pykvd", "etcd"
+BASELINE = "etcd"
 
 
 @dataclass(slots=True)
@@ -52,7 +52,9 @@ def table(rows: Iterable[Row], servers: Sequence[str], results: Results) -> str:
     head = ["workload", "what", "unit", "better"]
     for server in servers:
         head += [server, f"{server} p50 / p99 ms"]
-    head += [f"ratio {SUBJECT}/{BASELINE}", "p99 ratio", "target", "met"]
+    for server in servers:
+        if server != BASELINE:
+            head += [f"ratio {server}/{BASELINE}", "p99 ratio", "target", "met"]
     return _align([head, *(_cells(row, servers, results) for row in rows)])
 
 
@@ -65,14 +67,21 @@ def _cells(row: Row, servers: Sequence[str], results: Results) -> list[str]:
             "failed" if failed else _number(figures.value if figures else None),
             _percentiles(figures),
         ]
-    subject, baseline = (results.median(row.name, server) for server in (SUBJECT, BASELINE))
+    baseline = results.median(row.name, BASELINE)
+    for server in servers:
+        if server != BASELINE:
+            cells += _comparison(row, results.median(row.name, server), baseline)
+    return cells
+
+
+def _comparison(row: Row, subject: Figures | None, baseline: Figures | None) -> list[str]:
     if subject is None or baseline is None:
-        return [*cells, "-", "-", _target(row), "-"]
+        return ["-", "-", _target(row), "-"]
     p99_ratio = "-"
     if subject.p99_ms is not None and baseline.p99_ms is not None:
         p99_ratio = f"{subject.p99_ms / baseline.p99_ms:.2f}"
     verdict = {True: "yes", False: "NO", None: "-"}[met(row, subject, baseline)]
-    return [*cells, f"{subject.value / baseline.value:.2f}", p99_ratio, _target(row), verdict]
+    return [f"{subject.value / baseline.value:.2f}", p99_ratio, _target(row), verdict]
 
 
 def _target(row: Row) -> str:

@@ -17,7 +17,7 @@ from benchmarks.cluster import Cluster, fresh_cluster
 from benchmarks.errors import BenchmarkError
 from benchmarks.generator import Duration, Generator
 from benchmarks.machine import describe
-from benchmarks.servers import COMMANDS, Server, fresh_server
+from benchmarks.servers import COMMANDS, Server, fresh_server, server_names
 from benchmarks.settle import settle
 from benchmarks.workload import Workload
 from benchmarks.workloads import WORKLOADS, dataset
@@ -33,7 +33,12 @@ def parse_arguments(arguments: Sequence[str]) -> argparse.Namespace:
     parser.add_argument("--seconds", type=float, help="measured for each workload (default 2.5)")
     parser.add_argument("--keys", type=int, help="for memory and restart (default 1000000)")
     parser.add_argument("--only", default="", metavar="PATTERN", help="rows matching this regex")
-    parser.add_argument("--servers", default="pykvd,etcd", help=f"of {', '.join(COMMANDS)}")
+    parser.add_argument(
+        "--servers",
+        type=server_names,
+        default="pykvd,etcd",
+        help=f"of {', '.join(COMMANDS)}, or directories with another pykvd",
+    )
     parser.add_argument("--processes", type=int, default=2, help="that generate load (default 2)")
     parser.add_argument("--quick", action="store_true", help="1 round of 1.5 s, 200000 keys")
     parser.add_argument("--markdown", type=Path, metavar="FILE", help="write the table there too")
@@ -48,9 +53,6 @@ def parse_arguments(arguments: Sequence[str]) -> argparse.Namespace:
     options.rounds = options.rounds or rounds
     options.seconds = options.seconds or seconds
     options.keys = options.keys or keys
-    options.servers = options.servers.split(",")
-    if unknown := set(options.servers) - set(COMMANDS):
-        parser.error(f"unknown servers: {', '.join(sorted(unknown))}")
     return options
 
 

@@ -10,6 +10,7 @@ import subprocess
 import sys
 import tempfile
 import time
+from argparse import ArgumentTypeError
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
@@ -111,6 +112,19 @@ def _empty(member: Member, cluster: Sequence[Member]) -> list[str]:  # noqa: ARG
 COMMANDS: dict[str, Command] = {"pykvd": _pykvd, "etcd": _etcd, "empty": _empty}
 
 
+def server_name(text: str) -> str:
+    """Check the name of a server on a command line."""
+    if text not in COMMANDS and not Path(text, "pykvd", "__main__.py").is_file():
+        known = ", ".join(COMMANDS)
+        raise ArgumentTypeError(f"{text} is neither one of {known} nor a directory with pykvd")
+    return text
+
+
+def server_names(text: str) -> list[str]:
+    """Check names with commas in between."""
+    return [server_name(name) for name in text.split(",")]
+
+
 @dataclass(frozen=True, slots=True)
 class Memory:
     """Resident bytes of a server: all, and without the pages of files that it maps."""
@@ -122,21 +136,16 @@ class Memory:
 class Server:
     """One program under test with its directory; `start` may follow `stop` or `kill`.
 
-    Alone, or as one of the members of `cluster`. pykvd is that of `checkout`.
+    Alone, or as one of the members of `cluster`. `name` is one of `COMMANDS`, or the path of a
+    directory with another pykvd: a checkout, or an installed wheel.
     """
 
-    def __init__(
-        self,
-        name: str,
-        member: Member,
-        cluster: Sequence[Member] = (),
-        checkout: Path = REPOSITORY,
-    ) -> None:
+    def __init__(self, name: str, member: Member, cluster: Sequence[Member] = ()) -> None:
         self.name = name
-        self._checkout = checkout
+        self._checkout = REPOSITORY if name in COMMANDS else Path(name)
         self.port = member.port
         self.tls_port = member.tls_port
-        self._command = COMMANDS[name](member, cluster or [member])
+        self._command = COMMANDS.get(name, _pykvd)(member, cluster or [member])
         self._log = member.directory / "log"
         self._process: subprocess.Popen[bytes] | None = None
 
@@ -230,10 +239,10 @@ class Server:
 
 
 @contextmanager
-def fresh_server(name: str, data_root: Path, checkout: Path = REPOSITORY) -> Iterator[Server]:
+def fresh_server(name: str, data_root: Path) -> Iterator[Server]:
     """A server that is not started yet; afterwards it is ended and its data is removed."""
-    directory = Path(tempfile.mkdtemp(prefix=f"benchmark-{name}-", dir=data_root.resolve()))
-    server = Server(name, Member("benchmark", directory), checkout=checkout)
+    directory = Path(tempfile.mkdtemp(prefix="benchmark-", dir=data_root.resolve()))
+    server = Server(name, Member("benchmark", directory))
     try:
         yield server
     finally:

@@ -17,8 +17,6 @@ from benchmarks.workloads.dataset import VALUE_SIZE
 from benchmarks.workloads.put import put_calls
 from benchmarks.workloads.ranges import linearizable_calls, serializable_calls
 
-_LATENCY_TARGET = 1.2
-
 
 class _TurningCaller(Caller):
     """A closed loop that makes each call on the next connection."""
@@ -56,7 +54,7 @@ CLUSTER_WORKLOADS = (
         latency_row(
             "cluster-put-leader-1",
             "3 members: Put 256 B through the leader, 1 caller",
-            target=_LATENCY_TARGET,
+            target=1.2,
         ),
         ClosedLoop(1, 1, put_calls),
         single_process=True,
@@ -73,7 +71,7 @@ CLUSTER_WORKLOADS = (
         latency_row(
             "cluster-put-all-1",
             "3 members: Put 256 B through each in turn, 1 caller",
-            target=_LATENCY_TARGET,
+            target=1.0,
         ),
         put_by_turns,
         single_process=True,

@@ -32,7 +32,7 @@ PUT_WORKLOADS = (
         single_process=True,
     ),
     Workload(
-        throughput_row("put-100", "Put 256 B, 100 callers, 10 connections"),
+        throughput_row("put-100", "Put 256 B, 100 callers, 10 connections", target=2),
         ClosedLoop(100, 10, put_calls),
     ),
     Workload(
@@ -40,7 +40,9 @@ PUT_WORKLOADS = (
         ClosedLoop(1000, 100, put_calls),
     ),
     Workload(
-        throughput_row("put-deadline-100", "Put 256 B with a new deadline each, 100 callers"),
+        throughput_row(
+            "put-deadline-100", "Put 256 B with a new deadline each, 100 callers", target=1.7
+        ),
         ClosedLoop(100, 10, put_calls_with_deadline),
     ),
 )
