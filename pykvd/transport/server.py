@@ -182,7 +182,7 @@ class Server:
         to disconnect.
         """
         self._draining = True
-        self._stop_listening()
+        await self._stop_listening()
         if self._empty is None:
             return
         now = self.time()
@@ -204,7 +204,7 @@ class Server:
     async def close(self) -> None:
         """Stop accepting and close all connections at once; returns when they are closed."""
         self._draining = True
-        self._stop_listening()
+        await self._stop_listening()
         for protocol in list(self._protocols):
             protocol.cut()
         if self._empty is not None:
@@ -216,17 +216,18 @@ class Server:
                 timer.cancel()
         self._deadline_timer = self._tick_timer = None
 
-    def _stop_listening(self) -> None:
-        for listener in self._listeners:
-            _shut(listener)
-            listener.close()
-        self._listeners.clear()
+    async def _stop_listening(self) -> None:
+        listeners, self._listeners = self._listeners, []
+        for listener in listeners:
+            _close_listener(listener)
         if self._handshakes:
             self._handshakes.close()
         for path in self._unix_paths:
             with contextlib.suppress(OSError):
                 os.unlink(path)
         self._unix_paths.clear()
+        if listeners:
+            await asyncio.sleep(0)
 
     # For the drivers.
 
@@ -360,8 +361,19 @@ class Server:
         )
 
 
-def _shut(listener: asyncio.Server) -> None:
-    """Shut the listening socket down, because forks of this process have copies of it."""
-    for each in cast("Any", listener.sockets):
+def _close_listener(listener: asyncio.AbstractServer) -> None:
+    """Stop accepting now; the listener is closed by the next turn of the loop."""
+    sockets = cast("Any", listener).sockets
+    for each in sockets:
+        # Forks of this process have copies of the socket, so closing it is not enough.
         with socket.socket(fileno=os.dup(each.fileno())) as copy, contextlib.suppress(OSError):
             copy.shutdown(socket.SHUT_RDWR)
+    if isinstance(listener, asyncio.Server):
+        # Unlike uvloop, asyncio sets up an accepted connection a turn later, and leaves it open
+        # without a protocol if its listener was closed in between.
+        loop = listener.get_loop()
+        for each in sockets:
+            loop.remove_reader(each.fileno())
+        loop.call_soon(listener.close)
+    else:
+        listener.close()

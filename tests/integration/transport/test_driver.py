@@ -1,7 +1,9 @@
 """The asyncio side with raw sockets: first bytes, limits, lost connections, slow readers."""
 
 import asyncio
+import socket
 import time
+from contextlib import suppress
 from typing import cast
 
 import pytest
@@ -282,3 +284,18 @@ async def test_the_time_that_deadlines_begin_at_is_never_old() -> None:
         begun = server.time()
         time.sleep(0.01)  # noqa: ASYNC251 - the turn that takes long
         assert server.time() >= begun + 0.01
+
+
+@pytest.mark.parametrize("turns", range(6))
+async def test_a_client_that_connects_while_the_server_closes_is_disconnected(turns: int) -> None:
+    """asyncio takes several turns of the loop to accept a connection."""
+    async with running() as (server, _, target):
+        host, _, port = target.partition(":")
+        with socket.create_connection((host, int(port))) as client:
+            for _ in range(turns):
+                await asyncio.sleep(0)
+            await server.close()
+            client.setblocking(False)
+            async with asyncio.timeout(10):
+                with suppress(ConnectionResetError):
+                    assert await asyncio.get_running_loop().sock_recv(client, 1) == b""
