@@ -21,6 +21,7 @@ from pykvd.client.errors import Compacted, LeaseExists, LeaseNotFound
 from pykvd.client.txn import Operation
 from pykvd.methods import STORE_REVISION
 from pykvd.pb import rpc_pb2 as rpc
+from pykvd.shield import shield
 
 if TYPE_CHECKING:
     from pykvd.client.aio.lease import Lease
@@ -159,7 +160,7 @@ class Follower:
         done = await transaction.commit()
         if not done.succeeded and before:
             # It may have overtaken the one before it.
-            await asyncio.shield(before)
+            await shield(before)
             done = (
                 await self._destination.txn()
                 .when(_store_is_at(revision - 1))

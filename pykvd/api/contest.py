@@ -18,6 +18,7 @@ from pykvd.contest import created, entered, entering, leaving
 from pykvd.errors import RpcError
 from pykvd.pb import kv_pb2 as kvpb
 from pykvd.pb import rpc_pb2 as rpc
+from pykvd.shield import shield
 
 Holder = tuple[rpc.ResponseHeader, kvpb.KeyValue]
 
@@ -60,7 +61,7 @@ class Contest:
         key = self._prefix + f"{lease:x}".encode()
         entering = asyncio.ensure_future(self._enter(key, lease, value))
         try:
-            return await asyncio.shield(entering)
+            return await shield(entering)
         except asyncio.CancelledError:
             contender = await entering
             if contender.is_new:

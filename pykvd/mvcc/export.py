@@ -17,6 +17,7 @@ from typing import BinaryIO
 import lmdb
 
 from pykvd.histogram import Histogram, timing
+from pykvd.shield import shield
 
 #: The first pages of a file, which do not belong to a table.
 META_PAGES = 2
@@ -158,7 +159,7 @@ async def exporting(
     with timing(seconds):
         opening = asyncio.ensure_future(open_export)
         try:
-            export = await asyncio.shield(opening)
+            export = await shield(opening)
         except asyncio.CancelledError:
             opening.add_done_callback(abandon)
             raise

@@ -5,6 +5,8 @@ from __future__ import annotations
 import asyncio
 from typing import TYPE_CHECKING, TypeVar
 
+from pykvd.shield import shield
+
 if TYPE_CHECKING:
     from collections.abc import Callable
 
@@ -19,7 +21,7 @@ async def off_loop(work: Callable[..., T], *arguments: object) -> T:
     """
     future = asyncio.get_running_loop().run_in_executor(None, work, *arguments)
     try:
-        return await asyncio.shield(future)
+        return await shield(future)
     except asyncio.CancelledError:
         await asyncio.wait([future])
         raise

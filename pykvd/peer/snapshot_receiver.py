@@ -21,6 +21,7 @@ from pykvd.peer import wire
 from pykvd.peer.blocking import off_loop
 from pykvd.peer.handler import peer_fields
 from pykvd.raft import MessageKind
+from pykvd.shield import shield
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -68,7 +69,7 @@ class SnapshotReceiver:
             return
         if self._installing is not None and offer.id == self._current_id:
             await stream.send(wire.encode_resume(offer.size))
-            await asyncio.shield(self._installing)
+            await shield(self._installing)
             return
         await self._take_over(offer)
         task = asyncio.current_task()
@@ -154,7 +155,7 @@ class SnapshotReceiver:
         self._installing = asyncio.get_running_loop().create_task(
             self._run_install(offer, path), name="peer-install-snapshot"
         )
-        await asyncio.shield(self._installing)
+        await shield(self._installing)
 
     async def _run_install(self, offer: wire.Offer, path: Path) -> None:
         try:

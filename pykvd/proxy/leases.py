@@ -9,6 +9,7 @@ from pykvd.errors import RpcError
 from pykvd.methods import LEASE_KEEP_ALIVE
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.proxy.upstream import metadata_of, unreachable
+from pykvd.shield import shield
 
 if TYPE_CHECKING:
     from pykvd.client.transport import AsyncStream as Sending
@@ -62,7 +63,7 @@ class _Renewer:
         if answer is None:
             answer = self._waiting[lease] = asyncio.get_running_loop().create_future()
             self._wanted.put_nowait(lease)
-        return await asyncio.shield(answer)
+        return await shield(answer)
 
     async def _run(self) -> None:
         failure = unreachable("the stream has ended")

@@ -11,6 +11,7 @@ from pykvd.methods import RANGE, WATCH
 from pykvd.pb import kv_pb2 as kvpb
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.proxy.upstream import metadata_of
+from pykvd.shield import shield
 from pykvd.status import Code
 from pykvd.transport.grpc import frame_message
 
@@ -115,7 +116,7 @@ class SharedWatch:
         """Send a client the confirmation, the events since its start, and then all new ones."""
         self._joining += 1
         try:
-            await asyncio.shield(self._opened)
+            await shield(self._opened)
         finally:
             self._joining -= 1
         if not receiver.next:

@@ -26,6 +26,7 @@ from pykvd.server.founding import BootstrapError, confirm_new, directory_of, fou
 from pykvd.server.machine_memory import usable_memory
 from pykvd.server.opening import report_opened
 from pykvd.server.place import EmbeddedSettings, PathLike
+from pykvd.shield import shield
 from pykvd.transport import Limits
 from pykvd.transport import Server as Listener
 from pykvd.transport.budget import MemoryBudget
@@ -186,7 +187,7 @@ class Server:
         stopping = asyncio.ensure_future(self.stop())
         while not stopping.done():
             with contextlib.suppress(asyncio.CancelledError):
-                await asyncio.shield(stopping)
+                await shield(stopping)
         stopping.result()
 
     async def _start(self, loop: asyncio.AbstractEventLoop) -> None:

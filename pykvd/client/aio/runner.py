@@ -22,6 +22,7 @@ from pykvd.client.steps import (
 )
 from pykvd.client.transport import AsyncStream, CallError
 from pykvd.client.undoing import CLOSE_TIMEOUT
+from pykvd.shield import shield
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Coroutine
@@ -129,7 +130,7 @@ class Runner:
             task = self._start(self._drive(step.plan))
             left = None if step.deadline is None else max(0.0, step.deadline - time.monotonic())
             async with asyncio.timeout(left):
-                return await asyncio.shield(task)
+                return await shield(task)
         if isinstance(step, Detach):
             detached = self._start(self._ignore(step.plan))
             self._detached.add(detached)

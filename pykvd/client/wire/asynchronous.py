@@ -22,6 +22,7 @@ from pykvd.client.wire.limits import (
     Times,
 )
 from pykvd.client.wire.tls import reason
+from pykvd.shield import shield
 from pykvd.status import Code
 from pykvd.transport.client_call import Call, timeout_text, unheard
 from pykvd.transport.client_connection import DEFAULT_LIMITS, ClientConnection
@@ -108,10 +109,9 @@ class AsyncioTransport:
             raise CallError(Code.CANCELLED, CLOSED, sent=False)
         if self._dialling is None or self._dialling.done():
             self._dialling = asyncio.ensure_future(self._connect())
-            self._dialling.add_done_callback(_retrieve)
         try:
             async with asyncio.timeout(max(0.0, deadline - time.monotonic())):
-                connection = await asyncio.shield(self._dialling)
+                connection = await shield(self._dialling)
         except OSError as error:  # also TimeoutError and ssl.SSLError
             text = f"cannot connect to {self._endpoint.text}: {reason(error)}"
             # A wait that the caller cut short says less than an earlier failure.
@@ -312,12 +312,6 @@ class Connection(asyncio.Protocol):
             self._transport.abort()
 
 
-def _retrieve(dialled: asyncio.Future[Connection]) -> None:
-    """Take the failure of a connection whose callers have all given up, or asyncio reports it."""
-    if not dialled.cancelled():
-        dialled.exception()
-
-
 async def dial(
     endpoint: Endpoint, tls: TLS | None, times: Times, limits: ClientLimits
 ) -> Connection:
@@ -341,7 +335,7 @@ async def dial(
                 make, endpoint.host, endpoint.port, ssl=context, server_hostname=name
             )
         try:
-            await asyncio.shield(connection.greeted)
+            await shield(connection.greeted)
         except BaseException:
             connection.close("the server did not greet")
             raise
