@@ -55,7 +55,10 @@ PYKVD = Kind(
     "ready to serve client requests",
 )
 #: 3.4 writes its old log format unless told, and has no "ready" message in the new one.
-ETCD = Kind("etcd", ("/usr/bin/etcd",), ("--logger=zap",), "serving client traffic")
+#: With the usual cost of passwords a login can time out on a busy machine.
+ETCD = Kind(
+    "etcd", ("/usr/bin/etcd",), ("--logger=zap", "--bcrypt-cost=4"), "serving client traffic"
+)
 
 
 @cache

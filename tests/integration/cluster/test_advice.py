@@ -237,7 +237,9 @@ def test_a_flipped_value_is_told() -> None:
         server.stop()
         (file,) = server.data.glob("member/db/*/data.mdb")
         content = file.read_bytes()
-        flip(file, content.index(b"v", content.index(b"k29\x10")))
+        # Pages that are no longer used may have copies of the record.
+        for copy in re.finditer(b"k29\x10", content):
+            flip(file, content.index(b"v", copy.end()))
         server.start()
         with Client(server.endpoint) as client:
             assert value(client, b"k29") == b"f"

@@ -122,4 +122,6 @@ def test_a_transaction_that_only_compares_is_not_answered_alone(three: Cluster) 
         member.pause()
     answer = last.ask(TXN, request, timeout=1.0)
     assert isinstance(answer, Failure)
-    assert answer.code == "DEADLINE_EXCEEDED"
+    # The client's timer and the member's end at the same time.
+    overdue = Failure("UNAVAILABLE", "etcdserver: request timed out")
+    assert answer.code == "DEADLINE_EXCEEDED" or answer == overdue

@@ -92,8 +92,9 @@ def test_file_systems_that_may_ignore_the_flag_get_a_sync(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     synced = []
+    has_flag = hasattr(os, "RWF_DSYNC")  # not in a Python that was built for an old C library
     monkeypatch.setattr(os, "fdatasync", synced.append)
-    for kind, expected in (("9p", 3), ("", 3), ("ext4", 0)):
+    for kind, expected in (("9p", 3), ("", 3), ("ext4", 0 if has_flag else 3)):
         monkeypatch.setattr(filesystem, "kind_of_file_system", lambda _, kind=kind: kind)
         wal = Wal.create(tmp_path / f"on-{kind}", b"")
         synced.clear()

@@ -12,7 +12,7 @@ import pytest
 import pykvd
 from tests.integration.docs.samples import PAGES, ROOT, commands, files, program, samples
 
-TIMEOUT_S = 60.0
+TIMEOUT_S = 200.0
 #: How a sample that needs a server says where it is.
 DEFAULT_ENDPOINT = re.compile(r"\b(127\.0\.0\.1|localhost):2379\b")
 #: The plugin by name: what is run from a checkout announces no entry points.

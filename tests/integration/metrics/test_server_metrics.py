@@ -252,8 +252,12 @@ def watch_once(url: str, body: bytes) -> None:
 def fetch(url: str, body: bytes | None = None, timeout: str = "") -> tuple[str, str]:
     headers = {"Grpc-Timeout": timeout} if timeout else {}
     request = urllib.request.Request(url, body, headers)
-    with urllib.request.urlopen(request, timeout=10) as reply:
-        return reply.read().decode(), reply.headers["content-type"]
+    try:
+        with urllib.request.urlopen(request, timeout=10) as reply:
+            return reply.read().decode(), reply.headers["content-type"]
+    except urllib.error.HTTPError as refusal:
+        refusal.close()
+        raise
 
 
 async def test_two_servers_of_a_process_keep_their_own(tmp_path: Path) -> None:

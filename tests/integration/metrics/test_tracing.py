@@ -161,8 +161,10 @@ async def test_streams_of_the_gateway_are_traced_too(
         for path, body in (("lease/keepalive", b'{"ID": 1}'), ("election/observe", b"{}")):
             url = f"http://{server.endpoint}/v3/{path}"
             request = urllib.request.Request(url, body, headers)
-            with contextlib.suppress(urllib.error.HTTPError):
+            try:
                 await asyncio.to_thread(urllib.request.urlopen, request, timeout=10)
+            except urllib.error.HTTPError as refusal:
+                refusal.close()
     assert {span.name: code_of(span) for span in traces.spans} == {
         "etcdserverpb.Lease/LeaseKeepAlive": 0,
         "v3electionpb.Election/Observe": grpc.StatusCode.DEADLINE_EXCEEDED.value[0],

@@ -2,6 +2,7 @@
 
 import os
 import pty
+import select
 import signal
 import subprocess
 import sys
@@ -169,6 +170,7 @@ def test_ctrl_c_ends_it_early_and_cleans_up(server: Server) -> None:
     )
     os.close(slave)
     wait_until(lambda: keys(server, PERF_PREFIX).count(b"\n") > 200, "some writes", WAIT_S)
+    assert select.select([master], [], [], WAIT_S)[0], "no bar is drawn"
     for _ in range(2):
         process.send_signal(signal.SIGINT)
     out, _ = process.communicate(timeout=WAIT_S)

@@ -194,7 +194,8 @@ def test_damaged_records_end_the_connection_with_an_alert(contexts: Contexts) ->
     assert pipe.wire.closed
     assert pipe.reader.data == b""
     pipe.layer.connection_lost(None)
-    assert "MAC" in str(pipe.reader.error)
+    # The second is what newer versions of OpenSSL say.
+    assert str(pipe.reader.error).endswith(("BAD_RECORD_MAC", "RECORD_LAYER_FAILURE"))
     pipe.deliver()
     with pytest.raises(ssl.SSLError, match="alert"):
         pipe.client.read(10)
