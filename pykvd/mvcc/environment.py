@@ -12,9 +12,8 @@ import shutil
 import time
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import nullcontext, suppress
-from itertools import islice, repeat
+from itertools import chain, islice, repeat
 from mmap import MAP_PRIVATE, PROT_READ, mmap
-from operator import itemgetter
 from pathlib import Path
 from threading import Lock, Thread
 from typing import Any
@@ -227,8 +226,9 @@ class Environment:
     def get_many(self, record_ids: Iterable[int]) -> list[bytes | None]:
         """The values of records, in the order asked for."""
         names = map(int.to_bytes, record_ids, repeat(ID_BYTES))
-        with self._env.begin(self._kv) as txn:
-            return list(map(txn.get, names))
+        # A cursor does not search the tree for a record on the page of the one before.
+        with self._env.begin(self._kv) as txn, txn.cursor() as cursor:
+            return list(map(cursor.get, names))
 
     def scan(self, first: int, last: int) -> Iterator[tuple[int, bytes]]:
         """Records with `first <= id <= last`, ascending, from one read transaction."""
@@ -244,10 +244,9 @@ class Environment:
     def slices(self, limit: int) -> Iterator[tuple[list[bytes], list[bytes]]]:
         """Stored ids and values of all records, ascending, `limit` at a time."""
         with self._env.begin(self._kv) as txn, txn.cursor() as cursor:
-            records = iter(cursor)
-            while some := list(islice(records, limit)):
-                # Twice a loop in C is faster than one of Python.
-                yield list(map(itemgetter(0), some)), list(map(itemgetter(1), some))
+            alternating = chain.from_iterable(cursor)
+            while some := list(islice(alternating, 2 * limit)):
+                yield some[::2], some[1::2]
 
     def newest(self) -> int:
         """The highest record id; 0 if there is no record."""

@@ -11,7 +11,7 @@ The format is that of LMDB 0.9 on a 64-bit little-endian machine (`struct MDB_pa
 
 from mmap import ACCESS_READ, mmap
 from pathlib import Path
-from struct import Struct, unpack_from
+from struct import Struct
 from typing import NamedTuple
 
 from pykvd.mvcc.errors import StoreDamagedError
@@ -133,23 +133,28 @@ class _Walk:
         page = self._content[start : start + size]
         if not _HEAD <= lower <= upper <= size or lower % 2 or kind not in (_BRANCH, _LEAF):
             raise self._damage(number, f"the head of page {number} is damaged")
-        nodes = unpack_from(f"<{(lower - _HEAD) // 2}H", page, _HEAD)
-        if nodes and not (upper <= min(nodes) and max(nodes) + _NODE.size <= size):
-            raise self._damage(number, f"the pointers of page {number} are damaged")
-        unpack = _NODE.unpack_from
-        if kind & _BRANCH:
-            found = (unpack(page, node) for node in nodes)
-            return [low | flags << 32 for low, flags, _ in found]
-        self._found += len(nodes)
-        further: list[int] = []
+        nodes: list[int] = memoryview(page)[_HEAD:lower].cast("H").tolist()
         room = size - _NODE.size
+        further: list[int] = []
+        leaf = kind == _LEAF
         # The one loop that runs for every record of a store.
         for node in nodes:
-            length, flags, key = unpack(page, node)
-            if flags:
+            if not upper <= node <= room:
+                raise self._damage(number, f"the pointers of page {number} are damaged")
+            if leaf and not (page[node + 2] or page[node + 3] or page[node + 4] or page[node + 5]):
+                # A short record without flags. Compiled code reads bytes without making objects.
+                end = node + page[node] + page[node + 6] + 256 * (page[node + 1] + page[node + 7])
+                if end <= room:
+                    continue
+            length, flags, key = _NODE.unpack_from(page, node)
+            if not leaf:
+                further.append(length | flags << 32)
+            elif flags:
                 further += self._special(number, node + _NODE.size + key, flags, length)
-            elif node + key + length > room:
+            else:
                 raise self._damage(number, f"a record of page {number} is longer than the page")
+        if leaf:
+            self._found += len(nodes)
         return further
 
     def _special(self, number: int, end: int, flags: int, length: int) -> list[int]:

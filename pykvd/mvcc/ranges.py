@@ -31,8 +31,9 @@ if TYPE_CHECKING:
 
 #: Keys examined in a step: about a millisecond.
 STEP = 1000
-#: Bytes of records read in a step, except the first record.
-STEP_BYTES = 1 << 20
+#: Bytes of records read in a step, except the first ones. So few are still in the processor's
+#: cache when they are joined.
+STEP_BYTES = 128 << 10
 #: Records read at once, until their size is known.
 READ_TOGETHER = 64
 #: Steps whose rows are sorted together: about a millisecond.

@@ -7,6 +7,7 @@ import os
 import signal
 import sys
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from pathlib import Path
 
 import uvloop
@@ -28,6 +29,9 @@ from pykvd.wal import WalError
 #: The switch interval: threads that return from the disk should not wait 5 ms for a busy loop
 #: (docs/adr/0002-wal-format.md has the measurement).
 SWITCH_INTERVAL_S = 0.0002
+
+#: Freed memory that stays with the process.
+KEPT_BYTES = 48 << 20
 
 #: Logged when a member ends because it was removed, which may have been wanted.
 GONE = "this member was removed from its cluster and ends"
@@ -106,6 +110,16 @@ async def _forward(config: Config, peer_urls: Sequence[str], signalled: asyncio.
     return 1
 
 
+def _keep_freed_memory() -> None:
+    """Have the C library reuse the memory of long answers instead of getting new pages for each.
+
+    glibc keeps up to twice the size of the largest block that was freed (mallopt(3), "dynamic mmap
+    threshold"). This block is never written, so it takes no memory itself.
+    """
+    with suppress(MemoryError):
+        bytes(KEPT_BYTES // 2)
+
+
 class _RemovedBeforeError(Exception):
     """The member was removed from its cluster before this start."""
 
@@ -122,6 +136,7 @@ async def _live(server: Server, signalled: asyncio.Task[bool]) -> int:
         if started:
             await starting
             gc.freeze()
+            _keep_freed_memory()
             if notify(READY):
                 _log.info("successfully notified init daemon")
             await asyncio.wait((signalled, failing), return_when=asyncio.FIRST_COMPLETED)
