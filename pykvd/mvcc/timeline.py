@@ -72,8 +72,10 @@ class Timeline:
         """Whether a change at that time begins a new sample."""
         if not self._times:
             return True
-        ends = (self._times[end - 1] for end in (*self._breaks, len(self._times)))
-        return not any(end - TOLERANCE_NS < time_ns < end + RESOLUTION_NS for end in ends)
+        for end in (*self._breaks, len(self._times)):
+            if -TOLERANCE_NS < time_ns - self._times[end - 1] < RESOLUTION_NS:
+                return False
+        return True
 
     def note(self, time_ns: int, revision: int) -> list[Entry]:
         """Take a sample: `revision` was the newest before the change at `time_ns`.

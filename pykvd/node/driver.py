@@ -8,7 +8,7 @@ followers before its own disk has them (thesis 10.2.1).
 import asyncio
 from collections import deque
 from collections.abc import Callable, Sequence
-from typing import NamedTuple, Protocol
+from typing import Protocol
 
 from pykvd import wal as records
 from pykvd.errors import Failure
@@ -79,14 +79,6 @@ class Owner(Protocol):
         """The member has failed and must stop."""
 
 
-class _Unconfirmed(NamedTuple):
-    """A Ready that has not been reported to Raft as durable yet."""
-
-    number: int
-    synced: bool
-    messages: Sequence[Message]
-
-
 class RaftDriver:
     """One member's Raft core with its log."""
 
@@ -97,7 +89,8 @@ class RaftDriver:
         self._loop = asyncio.get_running_loop()
         self._term = raft.status().term
         self._unsaved: list[records.Record] = []
-        self._unconfirmed: deque[_Unconfirmed] = deque()
+        #: Readys that have not been reported to Raft as durable yet.
+        self._unconfirmed: deque[Ready] = deque()
         #: A small write that is synced in the next turn of the loop, with its number.
         self._held: tuple[list[records.Record], int] | None = None
         self._installing: asyncio.Task[None] | None = None
@@ -159,7 +152,7 @@ class RaftDriver:
         """Whether this comes from few callers: it is small, and no earlier write is in progress."""
         if self._unconfirmed:
             return False
-        return sum(len(entry.data) for entry in ready.entries) <= SMALL_BYTES
+        return not ready.entries or sum(len(each.data) for each in ready.entries) <= SMALL_BYTES
 
     def _send(self, messages: Sequence[Message], *, at_once: bool) -> None:
         plain = [message for message in messages if message.kind is not MessageKind.SNAPSHOT]
@@ -189,14 +182,9 @@ class RaftDriver:
 
     def _save(self, ready: Ready, *, quick: bool) -> None:
         """Have the log make it durable; a quick one is synced by the loop, which saves time."""
-        self._unconfirmed.append(
-            _Unconfirmed(ready.number, ready.must_sync, ready.persisted_messages)
-        )
-        entries = [
-            records.Entry(entry.term, entry.index, entry.kind, entry.data)
-            for entry in ready.entries
-        ]
-        self._unsaved += entries
+        self._unconfirmed.append(ready)
+        for entry in ready.entries:
+            self._unsaved.append(records.Entry(entry.term, entry.index, entry.kind, entry.data))
         if ready.hard_state:
             state = ready.hard_state
             self._unsaved.append(records.HardState(state.term, state.vote, state.commit))
@@ -249,16 +237,17 @@ class RaftDriver:
 
         A Ready that needs no sync still has to wait for earlier ones that do.
         """
-        confirmed: list[_Unconfirmed] = []
+        number = 0
+        promises: list[Message] = []
         while self._unconfirmed:
             oldest = self._unconfirmed[0]
-            if oldest.synced and oldest.number > durable:
+            if oldest.must_sync and oldest.number > durable:
                 break
-            confirmed.append(self._unconfirmed.popleft())
-        if not confirmed:
-            return
-        self.raft.persisted(confirmed[-1].number)
-        promises = [message for each in confirmed for message in each.messages]
+            self._unconfirmed.popleft()
+            number = oldest.number
+            promises += oldest.persisted_messages
+        if number:
+            self.raft.persisted(number)
         if promises:
             self._owner.send(promises, at_once=at_once)
 

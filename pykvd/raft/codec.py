@@ -24,6 +24,10 @@ _ENTRY = struct.Struct(">QQBI")
 
 _REJECT = 1
 _HAS_SNAPSHOT = 2
+_TRUNCATED = "message: truncated"
+#: By number, which is faster than calling the enumerations.
+_KINDS = {int(kind): kind for kind in MessageKind}
+_ENTRY_KINDS = {int(kind): kind for kind in EntryKind}
 
 
 def encode_message(message: Message) -> bytes:
@@ -55,71 +59,65 @@ def encode_message(message: Message) -> bytes:
     return b"".join(parts)
 
 
-class _Reader:
-    """Reads pieces of a buffer; raises MessageDecodeError if it is too short."""
-
-    __slots__ = ("_data", "_position")
-
-    def __init__(self, data: bytes) -> None:
-        self._data = data
-        self._position = 0
-
-    def unpack(self, form: struct.Struct) -> tuple[int, ...]:
-        return form.unpack(self.take(form.size))
-
-    def take(self, size: int) -> bytes:
-        end = self._position + size
-        if end > len(self._data):
-            raise MessageDecodeError("message: truncated")
-        piece = self._data[self._position : end]
-        self._position = end
-        return piece
-
-    def finish(self) -> None:
-        if self._position != len(self._data):
-            raise MessageDecodeError("message: bytes left over")
-
-
 def decode_message(data: bytes) -> Message:
     """The inverse of `encode_message`; raises `MessageDecodeError`."""
-    reader = _Reader(data)
-    kind, flags, to, sender, term, index, log_term, commit, hint, context_size, count = (
-        reader.unpack(_HEAD)
+    try:
+        return _decode(data)
+    except struct.error:
+        raise MessageDecodeError(_TRUNCATED) from None
+    except KeyError as error:
+        raise MessageDecodeError(f"message: {error} is not a valid kind") from None
+
+
+def _decode(data: bytes) -> Message:
+    kind, flags, to, sender, term, index, log_term, commit, hint, size, count = _HEAD.unpack_from(
+        data
     )
     if flags & ~(_REJECT | _HAS_SNAPSHOT):
         raise MessageDecodeError(f"message: unknown flags {flags:#x}")
-    context = reader.take(context_size)
-    snapshot = _decode_snapshot(reader) if flags & _HAS_SNAPSHOT else None
-    try:
-        entries = tuple(_decode_entry(reader) for _ in range(count))
-        message = Message(
-            kind=MessageKind(kind),
-            to=to,
-            sender=sender,
-            term=term,
-            index=index,
-            log_term=log_term,
-            commit=commit,
-            entries=entries,
-            snapshot=snapshot,
-            reject=bool(flags & _REJECT),
-            hint=hint,
-            context=context,
-        )
-    except MessageDecodeError:
-        raise
-    except ValueError as error:
-        raise MessageDecodeError(f"message: {error}") from error
-    reader.finish()
-    return message
+    context, at = _take(data, _HEAD.size, size)
+    snapshot: Snapshot | None = None
+    if flags & _HAS_SNAPSHOT:
+        snapshot, at = _decode_snapshot(data, at)
+    entries = []
+    for _ in range(count):
+        entry, at = _decode_entry(data, at)
+        entries.append(entry)
+    if at != len(data):
+        raise MessageDecodeError("message: bytes left over")
+    reject = bool(flags & _REJECT)
+    return Message(
+        _KINDS[kind],
+        to,
+        sender,
+        term,
+        index,
+        log_term,
+        commit,
+        tuple(entries),
+        snapshot,
+        reject,
+        hint,
+        context,
+    )
 
 
-def _decode_snapshot(reader: _Reader) -> Snapshot:
-    index, term, conf_size, data_size = reader.unpack(_SNAPSHOT)
-    conf = ConfState.decode(reader.take(conf_size))
-    return Snapshot(index, term, conf, reader.take(data_size))
+def _take(data: bytes, at: int, size: int) -> tuple[bytes, int]:
+    """The `size` bytes from `at` on, and their end."""
+    end = at + size
+    if end > len(data):
+        raise MessageDecodeError(_TRUNCATED)
+    return data[at:end], end
 
 
-def _decode_entry(reader: _Reader) -> Entry:
-    term, index, kind, size = reader.unpack(_ENTRY)
-    return Entry(term, index, EntryKind(kind), reader.take(size))
+def _decode_snapshot(data: bytes, at: int) -> tuple[Snapshot, int]:
+    index, term, conf_size, size = _SNAPSHOT.unpack_from(data, at)
+    conf, at = _take(data, at + _SNAPSHOT.size, conf_size)
+    content, at = _take(data, at, size)
+    return Snapshot(index, term, ConfState.decode(conf), content), at
+
+
+def _decode_entry(data: bytes, at: int) -> tuple[Entry, int]:
+    term, index, kind, size = _ENTRY.unpack_from(data, at)
+    content, at = _take(data, at + _ENTRY.size, size)
+    return Entry(term, index, _ENTRY_KINDS[kind], content), at

@@ -66,9 +66,10 @@ CAMPAIGN_TRANSFER = b"transfer"
 """The `context` of a VOTE that must not be ignored in favour of the leader that asked for it."""
 
 
-@dataclass(frozen=True, slots=True)
+# Not frozen, which would make it several times as expensive to create.
+@dataclass(slots=True, unsafe_hash=True)
 class Message:
-    """One message; see `MessageKind` for the fields that each kind uses."""
+    """One message, never changed; see `MessageKind` for the fields that each kind uses."""
 
     kind: MessageKind
     to: int

@@ -21,8 +21,8 @@ from __future__ import annotations
 
 import errno
 import secrets
-from contextlib import contextmanager
 from dataclasses import dataclass
+from pathlib import Path  # noqa: TC003 - a compiled dataclass needs it
 from typing import TYPE_CHECKING
 
 from pykvd import formats
@@ -51,8 +51,7 @@ from pykvd.wal.replay import Replay, ReplayError
 from pykvd.wal.segment import SegmentReader
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator, Sequence
-    from pathlib import Path
+    from collections.abc import Callable, Sequence
 
 __all__ = ["EXTENT_BYTES", "SEGMENT_BYTES", "Wal"]
 
@@ -86,6 +85,24 @@ class _Segment:
     last_index: int
 
 
+class _DiskGuard:
+    """Stands around disk operations. Refuses them after a failure; an `OSError` counts as one."""
+
+    def __init__(self, directory: Path) -> None:
+        self._directory = directory
+        self.failure: OSError | None = None
+
+    def __enter__(self) -> None:
+        if self.failure is not None:
+            raise WalFailed(f"the log has failed before: {self.failure}") from self.failure
+
+    def __exit__(self, _kind: object, error: object, _traceback: object) -> None:
+        if isinstance(error, OSError):
+            self.failure = error
+            kind = WalDiskFull if error.errno in _NO_SPACE else WalFailed
+            raise kind(f"the log in {self._directory} failed: {error}") from error
+
+
 class Wal:
     """The log of one member, open for appending; made by `create` or `open`."""
 
@@ -100,7 +117,7 @@ class Wal:
         self._segment_bytes = segment_bytes
         self._sync_enabled = sync
         self._salt = salt
-        self._failure: BaseException | None = None
+        self._disk = _DiskGuard(directory)
         self._segments: list[_Segment] = []
         self._fd = -1
         self._encoder = FrameEncoder(0, 0)
@@ -144,7 +161,7 @@ class Wal:
         wal._metadata = Metadata(metadata)
         for record in first:
             wal._note(record)
-        with wal._failing():
+        with wal._disk:
             files.make_dirs(directory)
             if _segment_names(directory, files):
                 raise WalExists(f"{directory} already holds a log")
@@ -182,7 +199,7 @@ class Wal:
         return wal, replay
 
     def _read(self, names: Sequence[str], replay: Replay, check: Callable[[Replay], None]) -> None:
-        with self._failing():
+        with self._disk:
             for position, name in enumerate(names):
                 path = self.directory / name
                 try:
@@ -212,7 +229,7 @@ class Wal:
         Raises `WalDiskFull` or `WalFailed`; then some of the records may be found at the next
         `open`.
         """
-        with self._failing():
+        with self._disk:
             if self._offset >= self._segment_bytes:
                 self._cut()
             self._write(records)
@@ -223,18 +240,19 @@ class Wal:
         That saves one wait for the interpreter lock, which matters if another thread is busy.
         Raises the same errors.
         """
-        with self._failing():
+        with self._disk:
             if self._offset >= self._segment_bytes:
                 self._cut()
             one_call = self._sync_enabled and self._synced == self._offset
             self._write(records, durable=one_call)
             if one_call:
                 self._synced = self._offset
-        self.sync()
+        if not one_call:
+            self.sync()
 
     def sync(self) -> None:
         """Return when everything appended is durable; raises `WalFailed`, for good."""
-        with self._failing():
+        with self._disk:
             if self._synced < self._offset:
                 self._fdatasync()
                 self._synced = self._offset
@@ -246,7 +264,7 @@ class Wal:
         mark stays: `Replay` compares its term with the mark's. Raises `WalFailed`.
         """
         self.sync()
-        with self._failing():
+        with self._disk:
             index = min(index, self._snapshot.index if self._snapshot else 0)
             count = 0
             while count < len(self._segments) - 1 and self._segments[count].last_index < index:
@@ -264,26 +282,14 @@ class Wal:
         if self._fd < 0:
             return
         try:
-            if self._failure is None:
+            if self._disk.failure is None:
                 self.sync()
-                with self._failing():
+                with self._disk:
                     self._write([Synced()])
                 self.sync()
         finally:
             self._files.close(self._fd)
             self._fd = -1
-
-    @contextmanager
-    def _failing(self) -> Iterator[None]:
-        """Run a disk operation. Refuses after a failure; an `OSError` counts as one."""
-        if self._failure is not None:
-            raise WalFailed(f"the log has failed before: {self._failure}") from self._failure
-        try:
-            yield
-        except OSError as error:
-            self._failure = error
-            kind = WalDiskFull if error.errno in _NO_SPACE else WalFailed
-            raise kind(f"the log in {self.directory} failed: {error}") from error
 
     def _write(self, records: Sequence[Record | Synced], *, durable: bool = False) -> None:
         buffers: list[bytes] = []

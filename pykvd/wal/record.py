@@ -162,18 +162,17 @@ class FrameEncoder:
 
         Raises `struct.error`, without adding anything, if a number is out of range.
         """
-        match record:
-            case Entry(term, index, kind, data):
-                return self._frame(Kind.ENTRY, _ENTRY.pack(term, index, kind), data, synced, out)
-            case HardState(term, vote, commit):
-                fixed = _HARD_STATE.pack(term, vote, commit)
-                return self._frame(Kind.HARD_STATE, fixed, b"", synced, out)
-            case Snapshot(index, term):
-                return self._frame(Kind.SNAPSHOT, _SNAPSHOT.pack(index, term), b"", synced, out)
-            case Metadata(data):
-                return self._frame(Kind.METADATA, b"", data, synced, out)
-            case Synced():
-                return self._frame(Kind.SYNCED, b"", b"", synced, out)
+        # Not `match`: its class patterns take longer than the rest of a frame.
+        if isinstance(record, Entry):
+            fixed = _ENTRY.pack(record.term, record.index, record.kind)
+            return self._frame(Kind.ENTRY, fixed, record.data, synced, out)
+        if isinstance(record, HardState):
+            return self._frame(Kind.HARD_STATE, _HARD_STATE.pack(*record), b"", synced, out)
+        if isinstance(record, Snapshot):
+            return self._frame(Kind.SNAPSHOT, _SNAPSHOT.pack(*record), b"", synced, out)
+        if isinstance(record, Metadata):
+            return self._frame(Kind.METADATA, b"", record.data, synced, out)
+        return self._frame(Kind.SYNCED, b"", b"", synced, out)
 
     def _frame(self, kind: Kind, fixed: bytes, data: bytes, synced: int, out: list[bytes]) -> int:
         length = len(fixed) + len(data)

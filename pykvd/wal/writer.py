@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import threading
 from contextlib import suppress
-from queue import Empty, SimpleQueue
+from queue import SimpleQueue
 from time import perf_counter
 from typing import TYPE_CHECKING, NamedTuple, TypeAlias
 
@@ -33,9 +33,10 @@ QUICK_S = 0.0005
 _SMOOTHING = 0.1
 
 
-class _Submission(NamedTuple):
-    records: Sequence[Record]
-    done: Callable[[], None]
+class _Submission:
+    def __init__(self, records: Sequence[Record], done: Callable[[], None]) -> None:
+        self.records = records
+        self.done = done
 
 
 class _Release(NamedTuple):
@@ -64,8 +65,8 @@ class WalWriter:
         self._average_s = 0.0
         self.sync_seconds = Histogram(DISK_BOUNDS)
         """Seconds until a batch was durable: its write and its sync, which are one call."""
-        self._thread = threading.Thread(target=self._run, name="pykvd-wal", daemon=True)
-        self._thread.start()
+        self._worker = threading.Thread(target=self._run, name="pykvd-wal", daemon=True)
+        self._worker.start()
 
     def submit(self, records: Sequence[Record], done: Callable[[], None]) -> None:
         """Make the records durable, in the order of the calls, then call `done`.
@@ -113,7 +114,7 @@ class WalWriter:
     def stop(self) -> None:
         """Finish what was submitted, close the log, and join the thread; may be repeated."""
         self._tasks.put(_Stop())
-        self._thread.join()
+        self._worker.join()
 
     def _run(self) -> None:
         try:
@@ -130,27 +131,31 @@ class WalWriter:
     def _take(self) -> list[_Task]:
         """Take everything from the queue; waits for the first item."""
         tasks = [self._tasks.get()]
-        try:
-            while True:
-                tasks.append(self._tasks.get_nowait())
-        except Empty:
-            return tasks
+        while not self._tasks.empty():
+            tasks.append(self._tasks.get())
+        return tasks
 
     def _commit(self, tasks: list[_Task]) -> bool:
         """Commit all items with one write and one sync; returns False to stop."""
         records: list[Record] = []
+        waiting: list[Callable[[], None]] = []
+        releases: list[int] = []
+        going = True
         for task in tasks:
             if isinstance(task, _Submission):
-                records.extend(task.records)
+                records += task.records
+                waiting.append(task.done)
+            elif isinstance(task, _Release):
+                releases.append(task.before)
+            else:
+                going = False
         if records:
             self._write(records)
-        for task in tasks:
-            if isinstance(task, _Submission):
-                task.done()
-        releases = [task.before for task in tasks if isinstance(task, _Release)]
+        for done in waiting:
+            done()
         if releases:
             self._wal.release(max(releases))
-        return not any(isinstance(task, _Stop) for task in tasks)
+        return going
 
     def _close_after_failure(self) -> None:
         with suppress(OSError):
