@@ -26,6 +26,9 @@ from pykvd.node.node import Node
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.transport import AsyncStream, Call, StreamHandler, UnaryHandler, async_stream
 
+#: Looking up a member of an enumeration is slow in Python 3.11.
+_PUT: Final = Command.PUT
+_TXN: Final = Command.TXN
 #: RangeRequest.serializable = true, behind the key.
 _SERIALIZABLE: Final = b"\x38\x01"
 #: etcd's bookkeeping cost of a key-value pair against the quota, in bytes.
@@ -40,6 +43,8 @@ class KVService:
 
     def __init__(self, node: Node, quota: Quota, access: Access, *, max_txn_ops: int) -> None:
         self._node = node
+        self._admission = node.admission
+        self._proposals = node.parts.proposals
         self._auth = node.auth
         self._permissions = node.applier.permissions
         self._quota = quota
@@ -113,8 +118,8 @@ class KVService:
         if not isinstance(request, PlainPut):
             check_put(request)
         caller = self._access.permit(call, "put") if self._auth.enabled else None
-        self._node.check_size(payload, caller)
-        self._node.propose(Command.PUT, payload, request, call, caller=caller)
+        self._admission.check_size(payload, caller)
+        self._proposals.propose(_PUT, payload, request, call, caller=caller)
 
     def delete_range(self, call: Call, payload: bytes) -> None:
         """Propose a DeleteRange."""
@@ -122,8 +127,8 @@ class KVService:
         if not request.key:
             raise Failure.EMPTY_KEY.error()
         caller = self._access.permit(call, "delete_range")
-        self._node.check_size(payload, caller)
-        self._node.propose(Command.DELETE_RANGE, payload, request, call, caller=caller)
+        self._admission.check_size(payload, caller)
+        self._proposals.propose(Command.DELETE_RANGE, payload, request, call, caller=caller)
 
     def txn(self, call: Call, payload: bytes) -> bytes | None:
         """Run a read-only transaction here, and propose any other."""
@@ -160,8 +165,8 @@ class KVService:
             if is_read_only(request):
                 return self._run_reads(call, request)
         caller = self._access.permit(call, "txn") if self._auth.enabled else None
-        self._node.check_size(payload, caller)
-        self._node.propose(Command.TXN, payload, request, call, caller=caller)
+        self._admission.check_size(payload, caller)
+        self._proposals.propose(_TXN, payload, request, call, caller=caller)
         return None
 
     def _run_reads(self, call: Call, request: rpc.TxnRequest) -> bytes | None:
@@ -187,9 +192,9 @@ class KVService:
         """Propose a compaction; a physical one is answered when the records are gone."""
         request = decode(rpc.CompactionRequest, payload)
         caller = self._access.require_admin(call, "compact")
-        self._node.check_size(payload, caller)
+        self._admission.check_size(payload, caller)
         responder = _PhysicalCompaction(self._node, call, self._tasks) if request.physical else call
-        self._node.propose(Command.COMPACT, payload, request, responder, caller=caller)
+        self._proposals.propose(Command.COMPACT, payload, request, responder, caller=caller)
 
     async def range_stream(self, stream: AsyncStream) -> None:
         """Answer a Range in several messages."""

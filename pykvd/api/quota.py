@@ -47,7 +47,7 @@ class Quota:
 
     def check(self, cost: int) -> None:
         """Raise NO_SPACE if a request of this cost does not fit; cost 0 always fits."""
-        if not cost or self.has_room(cost):
+        if self._backend.size + cost < self.limit or self.limit <= 0 or not cost:
             return
         self._raise_alarm()
         raise Failure.NO_SPACE.error()

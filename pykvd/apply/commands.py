@@ -141,6 +141,11 @@ def decode_batch_head(data: bytes) -> tuple[BatchId, int]:
     return BatchId(origin, sequence), time_ns
 
 
+def origin_of(data: bytes) -> int:
+    """The member that made an entry's batch."""
+    return int.from_bytes(data[:8], "little")
+
+
 def decode_commands(data: bytes) -> Iterator[tuple[Command, Request, Identity | None]]:
     """The commands of an entry, parsed, each with its caller. Raises NewerFormatError."""
     offset = _BATCH.size

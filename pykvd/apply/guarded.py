@@ -9,14 +9,14 @@ records and events; a test compares them.
 import operator
 from collections.abc import Callable
 from functools import lru_cache
-from typing import Any, NamedTuple
+from typing import Any, Final
 
 from pykvd.mvcc.record import MAIN_SHIFT, parse, read_varint, varint
 from pykvd.mvcc.store import Store
 from pykvd.pb.rpc_pb2 import Compare, TxnRequest
 
 #: Most comparisons in a guarded write.
-MAX_CHECKS = 2
+MAX_CHECKS: Final = 2
 
 _RELATIONS: dict[int, Callable[[Any, Any], bool]] = {
     Compare.EQUAL: operator.eq,
@@ -26,27 +26,43 @@ _RELATIONS: dict[int, Callable[[Any, Any], bool]] = {
 }
 #: The tag of the operand, by target.
 _OPERANDS = {Compare.VERSION: 0x20, Compare.CREATE: 0x28, Compare.MOD: 0x30, Compare.VALUE: 0x3A}
-_VALUE = Compare.VALUE
+_VALUE: Final = int(Compare.VALUE)
 #: Tags of the expected fields.
-_COMPARE, _SUCCESS, _KEY, _COMPARED, _PUT, _DELETE = 0x0A, 0x12, 0x0A, 0x1A, 0x12, 0x1A
+_COMPARE: Final = 0x0A
+_SUCCESS: Final = 0x12
+_KEY: Final = 0x0A
+_COMPARED: Final = 0x1A
+_PUT: Final = 0x12
+_DELETE: Final = 0x1A
 
 
 #: A comparison of the key: target, relation and operand.
 Check = tuple[int, Callable[[Any, Any], bool], int | bytes]
 
 
-class GuardedWrite(NamedTuple):
+class GuardedWrite:
     """A guarded write."""
 
-    payload: bytes
-    """The request as the client sent it."""
-    key: bytes
-    value: bytes | None
-    """The value to put; None deletes the key."""
-    lease: int
-    checks: tuple[Check, ...]
-    reads: bool
-    """Whether the key is read if a comparison does not hold."""
+    __slots__ = ("checks", "key", "lease", "payload", "reads", "value")
+
+    def __init__(
+        self,
+        payload: bytes,
+        key: bytes,
+        value: bytes | None,
+        lease: int,
+        checks: tuple[Check, ...],
+        reads: bool,
+    ) -> None:
+        #: The request as the client sent it.
+        self.payload = payload
+        self.key = key
+        #: The value to put; None deletes the key.
+        self.value = value
+        self.lease = lease
+        self.checks = checks
+        #: Whether the key is read if a comparison does not hold.
+        self.reads = reads
 
     @property
     def message(self) -> TxnRequest:
@@ -66,7 +82,7 @@ def _field(tag: int, number: int) -> bytes:
 
 
 #: The bytes before the key of a comparison: target, relation, and the tag after the key.
-_COMPARES = {
+_COMPARES: Final = {
     _field(0x08, result) + _field(0x10, target): (int(target), relation, tag)
     for result, relation in _RELATIONS.items()
     for target, tag in _OPERANDS.items()
@@ -171,7 +187,11 @@ def _reading(size: int) -> bytes:
 
 # Running
 
-_MISSING = (0, 0, 0)
+_MISSING: Final = (0, 0, 0)
+#: `succeeded` and the ResponseOp of a put up to its revision, by the bytes of that revision.
+_PUT_DONE: Final = tuple(
+    bytes((0x10, 1, 0x1A, width + 5, _PUT, width + 3, 0x0A, width + 1, 0x18)) for width in range(11)
+)
 
 
 def holds(store: Store, write: GuardedWrite) -> bool:
@@ -205,7 +225,7 @@ def refused(store: Store, write: GuardedWrite) -> bytes:
 def put(revision: int) -> bytes:
     """The answer, without its header, after the key was put at this revision."""
     text = varint(revision)
-    return _done(0x12, len(text)) + text
+    return _PUT_DONE[len(text)] + text
 
 
 def deleted(revision: int, *, existed: bool) -> bytes:
@@ -219,9 +239,3 @@ def _response(tag: bytes, revision: int, body: bytes) -> bytes:
     body = b"\n%c\x18%b%b" % (len(text) + 1, text, body)
     body = tag + varint(len(body)) + body
     return b"\x1a" + varint(len(body)) + body
-
-
-@lru_cache(maxsize=32)
-def _done(tag: int, width: int) -> bytes:
-    """`succeeded` and a ResponseOp up to its revision, of `width` bytes, with which it ends."""
-    return bytes((0x10, 1, 0x1A, width + 5, tag, width + 3, 0x0A, width + 1, 0x18))

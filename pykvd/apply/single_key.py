@@ -4,11 +4,13 @@ They are not decoded as messages. All others, and other encodings of the same on
 way (`mvcc.ranges`, `apply.writes`); both give the same answers.
 """
 
+from typing import Final
+
 from pykvd.mvcc.record import read_varint
 from pykvd.pb.rpc_pb2 import PutRequest
 
 #: RangeResponse.count = 1.
-_ONE = b"\x20\x01"
+_ONE: Final = b"\x20\x01"
 
 
 def key_in(request: bytes) -> bytes | None:
@@ -54,7 +56,12 @@ def plain_put(request: bytes) -> PlainPut | None:
         if not size or request[0] != 0x0A or request[end] != 0x12:
             return None
         key = request[start:end]
-        size, start = read_varint(request, end + 1)
+        size, start = request[end + 1], end + 2
+        if size > 127:
+            high = request[start]
+            size, start = (
+                (size - 128 + high * 128, end + 3) if high < 128 else read_varint(request, end + 1)
+            )
     except IndexError:
         return None
     return PlainPut(request, key, request[start:]) if start + size == len(request) else None

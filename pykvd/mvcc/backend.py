@@ -58,6 +58,7 @@ class Batch:
         #: Records removed before this batch was committed: they are never in the file, but the
         #: digest includes everything written.
         self.dropped: dict[int, bytes] = {}
+        #: Bytes of its records, once its commit has begun.
         self.size = 0
 
     def __bool__(self) -> bool:
@@ -103,7 +104,10 @@ class Backend:
         self._committed_bytes = 0
         #: Notifies a defragmentation that the loop reads the new file (or, with False, never will).
         self._switched: queue.SimpleQueue[bool] = queue.SimpleQueue()
-        self._sizes = environment.sizes()
+        #: Bytes of the data file as of the last commit, and the same less its free pages.
+        self.size, self.size_in_use = environment.sizes()
+        #: Bytes of records that are not in the file yet.
+        self.uncommitted_bytes = 0
         #: Reads in progress; the writer thread adds them.
         self._exports: set[Export] = set()
         self.digest = _load_digest(environment)
@@ -111,25 +115,9 @@ class Backend:
         self._jobs = jobs(self._job_failed)
 
     @property
-    def size(self) -> int:
-        """Bytes of the data file as of the last commit."""
-        return self._sizes[0]
-
-    @property
-    def size_in_use(self) -> int:
-        """Bytes of the data file less its free pages, as of the last commit."""
-        return self._sizes[1]
-
-    @property
     def pending_records(self) -> int:
         """Records that wait for the next commit."""
         return len(self._pending.records)
-
-    @property
-    def uncommitted_bytes(self) -> int:
-        """Bytes of records that are not in the file yet."""
-        committing = self._committing.size if self._committing else 0
-        return self._pending.size + committing
 
     @property
     def removing(self) -> bool:
@@ -144,16 +132,14 @@ class Backend:
     def add(self, record_id: int, framed: bytes) -> None:
         """Add a record; ids ascend."""
         self._recent[record_id] = framed
-        batch = self._pending
-        batch.records.append(record_id)
-        batch.size += len(framed)
+        self._pending.records.append(record_id)
+        self.uncommitted_bytes += len(framed)
 
     def add_all(self, record_ids: list[int], framed: list[bytes]) -> None:
         """Add records; ids ascend."""
         self._recent.update(zip(record_ids, framed, strict=True))
-        batch = self._pending
-        batch.records += record_ids
-        batch.size += sum(map(len, framed))
+        self._pending.records += record_ids
+        self.uncommitted_bytes += sum(map(len, framed))
 
     def remove(self, record_ids: Iterable[int]) -> None:
         """Delete records: recent ones at once, those in the file with the next commit."""
@@ -200,6 +186,8 @@ class Backend:
 
     def _oldest_recent(self) -> int:
         """Records below this id are only in the file."""
+        if self._committed:
+            return self._committed[0][0][0]
         return next((records[0] for records in self._recent_batches() if records), 1 << 96)
 
     def _recent_batches(self) -> Iterator[list[int]]:
@@ -258,6 +246,7 @@ class Backend:
         """
         assert self.idle
         batch, self._pending = self._pending, Batch()
+        batch.size = self.uncommitted_bytes
         self.statistics.record_bytes += batch.size
         self._committing = batch
         self._jobs.put(lambda: self._write(batch, done))
@@ -274,17 +263,18 @@ class Backend:
         if dropped:
             records = [item for item in records if item[0] not in dropped]
         self.environment.write(records, batch.deleted, batch.meta)
-        self._sizes = self.environment.sizes()
+        self.size, self.size_in_use = self.environment.sizes()
         self.statistics.commit_seconds.observe(perf_counter() - started)
         self._post(lambda: self._committed_batch(batch, done))
 
     def _committed_batch(self, batch: Batch, done: Callable[[], None] | None) -> None:
         self._committing = None
+        self.uncommitted_bytes -= batch.size
         batch.removed.clear()
         batch.dropped.clear()
         self._retain(batch)
         for export in list(self._exports):
-            export.check_growth(*self._sizes)
+            export.check_growth(self.size, self.size_in_use)
         if done:
             done()
 
@@ -331,7 +321,7 @@ class Backend:
         def forget() -> None:
             self._recent.clear()
             self._committed.clear()
-            self._committed_bytes = 0
+            self._committed_bytes = self.uncommitted_bytes = 0
             self._pending = Batch()
             self.digest = _load_digest(self.environment)
             reload()
@@ -363,7 +353,7 @@ class Backend:
             # On the loop's thread, the only one that reads outside of jobs.
             self.environment = successor
             successor.exclusively = self._exclusively
-            self._sizes = successor.sizes()
+            self.size, self.size_in_use = successor.sizes()
             switched()
             self._switched.put(True)
 

@@ -32,6 +32,8 @@ _KV_FIELD: Final = b"\x12"
 _BYTES: Final = tuple(bytes((n,)) for n in range(256))
 #: The varints of one byte and of two.
 _SMALL: Final = _BYTES[:128] + tuple(low + high for high in _BYTES[1:128] for low in _BYTES[128:])
+#: A key and value below this size make a record whose size is in `_SMALL`.
+_SHORT: Final = (1 << 14) - 32
 #: The first two bytes of longer ones.
 _LOW: Final = tuple(low + high for high in _BYTES[128:] for low in _BYTES[128:])
 
@@ -75,22 +77,31 @@ def encode_key_value(
     key: bytes, create: int, mod: int, version: int, value: bytes, lease: int
 ) -> bytes:
     """Serialize a KeyValue with fields in number order, framed as field 2."""
-    # In one expression, because this runs for every put.
-    key_size, mod_text, version_text = varint(len(key)), varint(mod), varint(version)
+    mod_text = varint(mod)
     create_text = mod_text if create == mod else varint(create)
-    tail = b"*%b%b" % (varint(len(value)), value) if value else b""
-    if lease:
-        tail = b"%b0%b" % (tail, varint(lease))
-    size = 4 + len(key_size) + len(key) + len(create_text) + len(mod_text) + len(version_text)
-    return b"\x12%b\n%b%b\x10%b\x18%b %b%b" % (
-        varint(size + len(tail)),
-        key_size,
+    key_size, size = len(key), len(value)
+    if size and not lease and key_size + size < _SHORT and version < _SHORT:
+        # Most puts: the table has their numbers, which saves four calls.
+        head = b"\n%b%b\x10%b\x18%b %b*%b" % (
+            _SMALL[key_size],
+            key,
+            create_text,
+            mod_text,
+            _SMALL[version],
+            _SMALL[size],
+        )
+        return b"".join((_KV_FIELD, _SMALL[len(head) + size], head, value))
+    head = b"\n%b%b\x10%b\x18%b %b" % (
+        varint(key_size),
         key,
         create_text,
         mod_text,
-        version_text,
-        tail,
+        varint(version),
     )
+    if size:
+        head += b"*" + varint(size)
+    tail = b"0" + varint(lease) if lease else b""
+    return b"".join((_KV_FIELD, varint(len(head) + size + len(tail)), head, value, tail))
 
 
 def encode_key(key: bytes, create: int, mod: int, version: int) -> bytes:
@@ -139,7 +150,7 @@ def key_of(framed: bytes) -> bytes:
     return bytes(framed[offset : offset + length])
 
 
-def keys_of(records: Iterable[bytes]) -> list[bytes]:
+def keys_of(records: list[bytes]) -> list[bytes]:
     """As `key_of`, of many: the usual sizes, a varint of one byte or two, are read in place."""
     return [
         framed[4 : 4 + framed[3]]

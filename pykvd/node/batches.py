@@ -5,7 +5,6 @@ machine nor the other answers. An unexpected error while applying is not caught 
 must stop.
 """
 
-from collections.abc import Sequence
 from time import perf_counter
 from typing import Final
 
@@ -38,8 +37,8 @@ class Batches:
         #: Runs one command; the simulation puts its checks around it.
         self.run = applier.apply
 
-    def apply(self, index: int, data: bytes) -> int:
-        """Apply the batch of the entry at `index`; returns the member whose clients wait for it."""
+    def apply(self, index: int, data: bytes) -> None:
+        """Apply the batch of the entry at `index`."""
         applier, before = self._applier, self._store.revision
         applier.auth_commands.index = index
         batch, time_ns = decode_batch_head(data)
@@ -55,7 +54,6 @@ class Batches:
             applier.changed(time_ns, before)
         if flight is not None:
             self._answer(flight.proposals, outcomes)
-        return batch.origin
 
     def _measure(self, count: int, failed: int, seconds: float, flight: Flight | None) -> None:
         """Count the batch. Never raises: it looks at the calls, for the log of slow ones."""
@@ -92,7 +90,7 @@ class Batches:
             raise
         return failed
 
-    def _answer(self, proposals: Sequence[Proposal], outcomes: list[bytes | RpcError]) -> None:
+    def _answer(self, proposals: list[Proposal], outcomes: list[bytes | RpcError]) -> None:
         for proposal, outcome in zip(proposals, outcomes, strict=True):
             try:
                 if isinstance(outcome, bytes):

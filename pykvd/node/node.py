@@ -22,7 +22,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from pathlib import Path
 
-from pykvd.apply.commands import Command
+from pykvd.apply.commands import Command, origin_of
 from pykvd.auth.tokens import Tokens
 from pykvd.cluster.membership import Action, Member
 from pykvd.datadir.disk_errors import explained
@@ -143,8 +143,8 @@ class Node:
         self.committer = parts.committer
         self.compaction_hashes = parts.compaction_hashes
         self.sweeper = parts.sweeper
-        admission = Admission(self.config.max_request_bytes, self._storage.backend)
-        self.check_size = admission.check_size
+        self.admission = Admission(self.config.max_request_bytes, self._storage.backend)
+        self.check_size = self.admission.check_size
         self.propose = parts.proposals.propose
         self.execute = parts.proposals.execute
         self._deadline = parts.proposals.deadline
@@ -545,9 +545,10 @@ class Node:
         if entry.kind is EntryKind.CONF_CHANGE:
             self._apply_change(ConfChange.decode(entry.data))
         elif entry.data:
-            origin = self.apply_batch(entry.index, entry.data)
-            if self.is_leader and self.network and origin != self.member_id:
-                self.network.flush_now(origin)
+            if self.network and self.is_leader:
+                # First, so that the member whose clients wait applies it at the same time.
+                self.network.flush_now(origin_of(entry.data))
+            self.apply_batch(entry.index, entry.data)
         else:
             self._proposals.term_begun(entry.term)
             self.parts.reconfigurer.term_begun(entry.term)

@@ -146,7 +146,12 @@ class Proposals:
         if not batch:
             return
         self._sequence += 1
-        commands = [sign(each.command, each.payload, each.caller) for each in batch]
+        commands = [
+            sign(each.command, each.payload, each.caller)
+            if each.caller
+            else (each.command, each.payload)
+            for each in batch
+        ]
         data = encode_batch(BatchId(self._member_id, self._sequence), self._time_ns(), commands)
         try:
             self._raft.propose(data)

@@ -10,7 +10,7 @@ from pykvd.peer.handler import PeerHandler
 from pykvd.peer.joining import ask, fetch_members
 from pykvd.peer.limits import PeerLimits
 from pykvd.peer.network import NetworkStatistics, PeerNetwork
-from pykvd.peer.outbound import PeerStatistics
+from pykvd.peer.state import PeerStatistics
 
 __all__ = [
     "NetworkStatistics",

@@ -16,9 +16,10 @@ from pykvd.peer.content import FileContent
 from pykvd.peer.handler import peer_fields
 from pykvd.peer.inbound import CallDesk, Doorkeeper, Inbox
 from pykvd.peer.limits import PeerLimits
-from pykvd.peer.outbound import Peer, PeerContext
+from pykvd.peer.outbound import Peer
 from pykvd.peer.snapshot_receiver import SnapshotReceiver
 from pykvd.peer.snapshot_sender import SnapshotSender
+from pykvd.peer.state import PeerContext
 from pykvd.raft import MessageKind
 from pykvd.transport import async_stream
 
@@ -27,7 +28,7 @@ if TYPE_CHECKING:
 
     from pykvd.peer.content import Content
     from pykvd.peer.handler import PeerHandler
-    from pykvd.peer.outbound import PeerStatistics
+    from pykvd.peer.state import PeerStatistics
     from pykvd.raft import Message
     from pykvd.tls import TlsClient
     from pykvd.transport import Call, StreamHandler, UnaryHandler
@@ -195,7 +196,7 @@ class PeerNetwork:
         """Send queued messages, including a delayed COMMIT, now: the member's clients wait."""
         peer = self._peers.get(peer_id)
         if peer is not None:
-            peer.flush_now()
+            peer.flush()
 
     async def send_snapshot(self, message: Message, path: Path | Content) -> None:
         """Send a SNAPSHOT message with its file or other content; `snapshot_sent` gets the outcome.

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING
 
@@ -15,15 +15,13 @@ from pykvd.peer import wire
 from pykvd.peer.channel import Channel
 from pykvd.peer.handler import peer_fields
 from pykvd.peer.send_queue import SendQueue
+from pykvd.peer.state import PeerContext, PeerStatistics
 from pykvd.raft import MessageKind
 
 if TYPE_CHECKING:
-    import random
-    from collections.abc import Callable, Sequence
+    from collections.abc import Sequence
 
-    from pykvd.peer.limits import PeerLimits
     from pykvd.raft import Message
-    from pykvd.tls import TlsClient
     from pykvd.transport.client_call import Call
 
 REFUSALS = frozenset({Code.FAILED_PRECONDITION, Code.PERMISSION_DENIED, Code.INVALID_ARGUMENT})
@@ -34,48 +32,6 @@ PATIENCE = 0.001
 """Seconds that a COMMIT waits for an append, which includes the commit index."""
 
 _log = get_logger("peer")
-
-
-@dataclass(frozen=True, slots=True)
-class PeerContext:
-    """What all peers of a network share."""
-
-    limits: PeerLimits
-    rng: random.Random
-    greeting: Callable[[int], wire.Greeting]
-    """The greeting for the member with this id."""
-    unreachable: Callable[[int], None]
-    removed: Callable[[], None]
-    """Called when a peer reports that this member was removed."""
-    name_of: Callable[[int], str]
-    """The name of a member in log lines."""
-    tls: TlsClient | None = None
-    """For `https` URLs."""
-
-
-@dataclass(slots=True)
-class PeerStatistics:
-    """The state of one peer, with totals since it was added."""
-
-    connected_since: float | None = None
-    """The loop's time since when the peer accepts our messages; None if it does not."""
-    rejected: str = ""
-    """Why the peer refuses us, if it does."""
-    error: str = ""
-    """The last error."""
-    connections: int = 0
-    messages_sent: int = 0
-    batches_sent: int = 0
-    bytes_sent: int = 0
-    messages_dropped: int = 0
-    queued_messages: int = 0
-    queued_bytes: int = 0
-    snapshot_sent: int = 0
-    """Confirmed bytes of the snapshot that is being sent."""
-    snapshot_size: int = 0
-    """Size of that snapshot; 0 if there is none."""
-    snapshots_sent: int = 0
-    snapshots_failed: int = 0
 
 
 class Peer:
@@ -118,11 +74,11 @@ class Peer:
         if at_once:
             self.flush()
         elif message.kind is not MessageKind.COMMIT:
-            self.flush_now()
+            self._flush_soon()
         elif self._patience is None and not self._flush_armed:
             self._patience = self._loop.call_later(PATIENCE, self.flush)
 
-    def flush_now(self) -> None:
+    def _flush_soon(self) -> None:
         """Send what is queued at the end of this turn of the loop."""
         if not self._flush_armed:
             self._flush_armed = True
@@ -309,7 +265,7 @@ class Peer:
             return
         if stream.code is None:
             if self._queue:
-                self.flush_now()
+                self._flush_soon()
             return
         self._failed(stream.text, refused=stream.code in REFUSALS)
         self._stream = None

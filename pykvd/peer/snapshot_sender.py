@@ -19,7 +19,8 @@ if TYPE_CHECKING:
     from hashlib import _Hash as Hash
 
     from pykvd.peer.content import Content
-    from pykvd.peer.outbound import Peer, PeerContext
+    from pykvd.peer.outbound import Peer
+    from pykvd.peer.state import PeerContext
     from pykvd.raft import Message
     from pykvd.transport.client_call import Call
 

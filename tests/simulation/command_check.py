@@ -86,14 +86,13 @@ class CommandChecks:
                 self.corrupt_until = self._world.scheduler.now
             return response
 
-        def apply_all(index: int, data: bytes) -> int:
+        def apply_all(index: int, data: bytes) -> None:
             nonlocal position
             position = 0
-            count = apply_batch(index, data)
+            apply_batch(index, data)
             batch, time_ns = decode_batch_head(data)
             self._note_time(batch.origin, time_ns, applier.store.revision)
             self._world.checks.entry_applied(process, index)
-            return count
 
         batches.run, node.apply_batch = apply, apply_all
 
