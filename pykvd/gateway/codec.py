@@ -103,19 +103,20 @@ class Codec:
         unions: set[str] | None = None
         for key, item in value.items():
             entry = parsers.get(key)
-            if entry is None or item is None:
+            if entry is None:
                 continue
             field, union, parse, nests = entry
             if field in fields:
                 raise JsonError(f'proto: duplicate field "{key}"')
+            if item is None:
+                fields[field] = None  # the constructor skips it
+                continue
             if union:
                 unions = unions or set()
                 if union in unions:
                     raise JsonError(f'proto: error parsing "{key}", oneof {union} is already set')
                 unions.add(union)
-            parsed = parse(item, depth + 1) if nests else parse(item)
-            if parsed is not None:
-                fields[field] = parsed
+            fields[field] = parse(item, depth + 1) if nests else parse(item)
         return fields
 
     def members(self, message: Message) -> list[str]:

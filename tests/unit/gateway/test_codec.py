@@ -264,3 +264,10 @@ def test_unknown_fields_are_ignored() -> None:
 def test_bodies_of_several_values() -> None:
     assert list(load(b' {"a":1}\n{"b":2} ')) == [{"a": 1}, {"b": 2}]
     assert list(load(b" \n")) == []
+
+
+@pytest.mark.parametrize("values", [("Yg==", None), (None, "Yg=="), (None, None), ("Yg==", "Yg==")])
+def test_a_field_under_both_its_names_is_refused(values: tuple[str | None, ...]) -> None:
+    """As by etcd 3.7, also if one of the values is null."""
+    text = json.dumps(dict(zip(("range_end", "rangeEnd"), values, strict=True)))
+    assert read_or_reason("etcdserverpb.RangeRequest", text) == 'proto: duplicate field "rangeEnd"'
