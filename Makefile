@@ -12,7 +12,10 @@ ROUNDS ?= 20
 SEED ?= 1
 FIRST ?= 0
 N ?= 20000
-TESTS ?= tests/unit tests/simulation tests/conformance
+TESTS ?= tests
+SERVERS ?= pykvd,$(shell command -v cc >/dev/null && echo build/compiled,)etcd
+QUICK := -m "not long" -n 6 --dist loadfile --no-loadscope-reorder
+ON_COMPILED := PYTHONSAFEPATH=1 PYTHONPATH="$(CURDIR)/build/compiled:$(CURDIR)"
 MODELS = $(shell grep -rl model_settings --include='test_*.py' tests)
 # Shown by make, so that a run can be repeated.
 MODEL_SEED ?= $(shell date +%s)
@@ -30,7 +33,7 @@ help:
 	@echo "make protos       generate pykvd/pb and the gateway's description from protos/"
 	@echo "make twins        write the blocking client's calls from those for asyncio"
 	@echo "make conformance  compare answers with a real etcd (needs etcd and etcdctl)"
-	@echo "make bench        compare speed with a real etcd"
+	@echo "make bench        compare the speed of SERVERS: pure Python, compiled, and a real etcd"
 	@echo "make crash        kill and restart a node ROUNDS times and look for lost writes"
 	@echo "make sim          show the simulated cluster of SEED, line by line"
 	@echo "make sim-many     run N seeds of the simulation, from FIRST on, on all cores"
@@ -38,7 +41,7 @@ help:
 	@echo "make audit        look for known vulnerabilities in the pinned packages"
 	@echo "make lowest       try the oldest packages that pyproject.toml allows"
 	@echo "make dist         build the wheels and the source package, and try them"
-	@echo "make compiled     build the wheel with compiled modules, and run the tests of the core on it"
+	@echo "make compiled     build the wheel with compiled modules, and run the tests on it"
 	@echo "make docs         build the pages of docs/ in ./site"
 	@echo "make clean        remove what the above made, except data directories"
 
@@ -52,10 +55,10 @@ run: $(VENV)/.run
 	  --listen-client-urls $(CLIENT_URL) --advertise-client-urls $(CLIENT_URL) $(FLAGS)
 
 # Without compiled modules every process that a test starts would compile pykvd anew.
-test long dist: export PYTHONDONTWRITEBYTECODE =
+test long dist compiled bench: export PYTHONDONTWRITEBYTECODE =
 
 test: $(VENV)/.dev tests/__pycache__
-	$(BIN)/python -m pytest -m "not long" -n 8 --dist loadfile --no-loadscope-reorder
+	$(BIN)/python -m pytest $(QUICK)
 
 # Compiled here, or every worker of a first run would compile all tests.
 tests/__pycache__: | $(VENV)/.dev
@@ -88,8 +91,8 @@ twins: $(VENV)/.dev
 conformance: $(VENV)/.dev
 	PYKVD_CONFORMANCE_N=$(N) $(BIN)/python -m pytest tests/conformance/test_differential.py
 
-bench: $(VENV)/.dev
-	$(BIN)/python -m benchmarks.run
+bench: $(VENV)/.dev $(findstring build/compiled,$(SERVERS))
+	$(BIN)/python -m benchmarks.run --servers $(SERVERS) $(FLAGS)
 
 crash: $(VENV)/.dev
 	$(BIN)/python -m tests.integration.crash --rounds $(ROUNDS)
@@ -114,20 +117,21 @@ dist: $(VENV)/.dev
 	$(BIN)/python -m build --wheel --outdir dist packaging/client
 	$(BIN)/python -m pytest -m long tests/integration/packaging
 
-# Left out are tests that break a rule in the running code, which compiled code does not allow, and
-# those that count what the interpreter does.
-compiled: export PYTHONSAFEPATH = 1
-compiled: $(VENV)/.dev
+build/compiled: $(VENV)/.dev setup.py $(shell find pykvd pykvctl -name '*.py')
 	rm -rf build dist/pykvd-*-cp3*.whl
 	mkdir -p build dist
 	PYKVD_COMPILE=1 $(BIN)/python -c "from setuptools import build_meta; build_meta.build_wheel('dist')" >build/log 2>&1 \
 	  || { cat build/log; exit 1; }
-	$(BIN)/python -m pip install --quiet --no-deps --target build/compiled dist/pykvd-*-cp3*.whl
-	PYTHONPATH=build/compiled:. $(BIN)/pytest -o pythonpath= -m "not long" -n 6 --dist loadfile \
+	$(BIN)/python -m pip install --quiet --no-deps --target $@ dist/pykvd-*-cp3*.whl
+
+# Left out are tests that break a rule in the running code, which compiled code does not allow, and
+# those that count what the interpreter does.
+compiled: build/compiled
+	$(ON_COMPILED) $(BIN)/pytest -o pythonpath= $(QUICK) \
 	  --ignore-glob '*/test_broken_*' --ignore-glob '*/test_planted*' --ignore-glob '*/test_growth.py' \
 	  --deselect tests/unit/mvcc/test_backend.py::test_commits_without_records_leave_nothing_in_memory \
 	  $(TESTS)
-	PYTHONPATH=build/compiled:. $(BIN)/python -m tests.integration.crash --rounds $(ROUNDS)
+	$(ON_COMPILED) $(BIN)/python -m tests.integration.crash --rounds $(ROUNDS)
 
 lowest: $(VENV)/.python
 	$(BIN)/python scripts/lowest.py

@@ -5,46 +5,71 @@ packages are pure Python, and this file adds nothing to pyproject.toml.
 """
 
 import os
+from concurrent.futures import ThreadPoolExecutor
 
 from setuptools import setup
+from setuptools.command.build_ext import build_ext
 
 COMPILED = [
     "pykvd/api/guard.py",
     "pykvd/api/kv.py",
+    "pykvd/api/lease.py",
     "pykvd/api/quota.py",
+    "pykvd/api/watch.py",
     "pykvd/apply/applier.py",
     "pykvd/apply/commands.py",
     "pykvd/apply/guarded.py",
     "pykvd/apply/header.py",
     "pykvd/apply/single_key.py",
     "pykvd/apply/writes.py",
+    "pykvd/datadir/committer.py",
     "pykvd/histogram.py",
+    "pykvd/http/stream.py",
+    "pykvd/lease/lessor.py",
     "pykvd/mvcc/backend.py",
     "pykvd/mvcc/index.py",
+    "pykvd/mvcc/pages.py",
+    "pykvd/mvcc/ranges.py",
     "pykvd/mvcc/record.py",
     "pykvd/mvcc/store.py",
+    "pykvd/mvcc/timeline.py",
     "pykvd/node/admission.py",
     "pykvd/node/batches.py",
+    "pykvd/node/clock.py",
     "pykvd/node/driver.py",
     "pykvd/node/meter.py",
     "pykvd/node/proposals.py",
+    "pykvd/node/reads.py",
+    "pykvd/peer/channel.py",
+    "pykvd/peer/inbound.py",
+    "pykvd/peer/outbound.py",
+    "pykvd/peer/send_queue.py",
+    "pykvd/peer/wire.py",
     "pykvd/raft/candidate.py",
+    "pykvd/raft/codec.py",
     "pykvd/raft/core.py",
     "pykvd/raft/follower.py",
+    "pykvd/raft/inflights.py",
     "pykvd/raft/leader.py",
     "pykvd/raft/log.py",
+    "pykvd/raft/progress.py",
     "pykvd/raft/quorum.py",
     "pykvd/raft/raw_node.py",
+    "pykvd/raft/read_only.py",
     "pykvd/raft/replication.py",
     "pykvd/raft/role.py",
     "pykvd/transport/abuse.py",
     "pykvd/transport/calls.py",
+    "pykvd/transport/client_call.py",
+    "pykvd/transport/client_connection.py",
     "pykvd/transport/compressed.py",
     "pykvd/transport/connection.py",
     "pykvd/transport/control.py",
     "pykvd/transport/deadline_blocks.py",
     "pykvd/transport/deadlines.py",
+    "pykvd/transport/driver.py",
     "pykvd/transport/frames.py",
+    "pykvd/transport/grpc.py",
     "pykvd/transport/hpack.py",
     "pykvd/transport/request.py",
     "pykvd/transport/sender.py",
@@ -52,10 +77,29 @@ COMPILED = [
     "pykvd/transport/stream.py",
     "pykvd/transport/stream_calls.py",
     "pykvd/transport/timed.py",
+    "pykvd/wal/log.py",
     "pykvd/wal/record.py",
+    "pykvd/wal/writer.py",
     "pykvd/watch/hub.py",
     "pykvd/watch/watcher.py",
+    "pykvd/workers/http.py",
 ]
+
+
+class ParallelBuild(build_ext):
+    """Compiles on all processors; setuptools takes the files of one extension one by one."""
+
+    def build_extensions(self):
+        """Build with a compiler that works on several files at a time."""
+        compile_files = self.compiler.compile
+
+        def compile_all(sources, **options):
+            with ThreadPoolExecutor(os.cpu_count()) as pool:
+                return list(pool.map(lambda file: compile_files([file], **options)[0], sources))
+
+        self.compiler.compile = compile_all
+        super().build_extensions()
+
 
 extensions = []
 if os.environ.get("PYKVD_COMPILE") == "1":
@@ -65,4 +109,4 @@ if os.environ.get("PYKVD_COMPILE") == "1":
         COMPILED, opt_level="2", debug_level="0", multi_file=True, group_name="pykvd"
     )
 
-setup(ext_modules=extensions)
+setup(ext_modules=extensions, cmdclass={"build_ext": ParallelBuild})

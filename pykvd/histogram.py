@@ -25,8 +25,11 @@ class Histogram:
 
     __slots__ = ("bounds", "counts", "sum")
 
-    def __init__(self, bounds: Sequence[float]) -> None:
-        """`bounds` ascend; larger values go to one more bucket."""
+    def __init__(self, bounds: Sequence[float] = ()) -> None:
+        """`bounds` ascend; larger values go to one more bucket.
+
+        Unpickling a compiled one calls this without arguments.
+        """
         self.bounds = bounds
         self.counts = [0] * (len(bounds) + 1)
         self.sum = 0.0

@@ -226,12 +226,11 @@ class _PhysicalCompaction:
 
     def reply(self, message: bytes) -> None:
         """The compaction is applied: wait until its records are removed."""
+        self._tasks.run(self._call, self._reply_when_swept(message))
 
-        async def finish() -> None:
-            await self._node.sweeper.swept()
-            self._call.reply(message)
-
-        self._tasks.run(self._call, finish())
+    async def _reply_when_swept(self, message: bytes) -> None:
+        await self._node.sweeper.swept()
+        self._call.reply(message)
 
     def fail(self, code: int, message: str) -> None:
         """Fail the call."""

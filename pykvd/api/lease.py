@@ -98,20 +98,18 @@ class LeaseService:
         leads = self._node.is_leader
         if leads and request.ID in self._lessor.leases:
             return self._header() + self._time_to_live(payload)
-
-        async def ask() -> None:
-            if leads:
-                answer = await self._answer_time_to_live(payload)
-            else:
-                answer = await self._node.ask_leader(TIME_TO_LIVE, payload)
-            # Check again: keys may have been attached since the permissions were checked above.
-            keys = rpc.LeaseTimeToLiveResponse.FromString(answer).keys
-            check = self._permissions.check_reads
-            self._access.permit(call, "lease_time_to_live", check, keys)
-            call.reply(self._header() + answer)
-
-        self._tasks.run(call, ask())
+        self._tasks.run(call, self._ask_time_to_live(call, payload, leads=leads))
         return None
+
+    async def _ask_time_to_live(self, call: Call, payload: bytes, *, leads: bool) -> None:
+        if leads:
+            answer = await self._answer_time_to_live(payload)
+        else:
+            answer = await self._node.ask_leader(TIME_TO_LIVE, payload)
+        # Check again: keys may have been attached since the permissions were checked.
+        keys = rpc.LeaseTimeToLiveResponse.FromString(answer).keys
+        self._access.permit(call, "lease_time_to_live", self._permissions.check_reads, keys)
+        call.reply(self._header() + answer)
 
     def _permit_reads(self, call: Call, action: str, lease_ids: Iterable[int]) -> None:
         check = self._permissions.check_lease_reads
@@ -227,23 +225,32 @@ def renew(node: Node, lease_id: int, responder: Responder) -> None:
         return
     checkpoint = rpc.LeaseCheckpoint(ID=lease_id, remaining_TTL=0)
     command = rpc.LeaseCheckpointRequest(checkpoints=[checkpoint])
-
-    class Recorded:
-        @property
-        def done(self) -> bool:
-            return responder.done
-
-        def reply(self, _message: bytes) -> None:
-            responder.reply(b"%d" % (ttl if lease_id in node.lessor.leases else 0))
-
-        def fail(self, code: int, message: str) -> None:
-            if message == Failure.NOT_LEADER.text:
-                code, message = Failure.NO_LEADER.code, Failure.NO_LEADER.text
-            responder.fail(code, message)
-
+    recorded = _Recorded(node, lease_id, ttl, responder)
     payload = command.SerializeToString()
     # As leader only: after a change of leader our remaining time is stale.
-    node.propose(Command.LEASE_CHECKPOINT, payload, command, Recorded(), as_leader=True)
+    node.propose(Command.LEASE_CHECKPOINT, payload, command, recorded, as_leader=True)
+
+
+class _Recorded:
+    """Answers a renewal once the log has dropped the lease's remaining time."""
+
+    def __init__(self, node: Node, lease_id: int, ttl: int, responder: Responder) -> None:
+        self._lessor = node.lessor
+        self._lease_id = lease_id
+        self._ttl = ttl
+        self._responder = responder
+
+    @property
+    def done(self) -> bool:
+        return self._responder.done
+
+    def reply(self, _message: bytes) -> None:
+        self._responder.reply(b"%d" % (self._ttl if self._lease_id in self._lessor.leases else 0))
+
+    def fail(self, code: int, message: str) -> None:
+        if message == Failure.NOT_LEADER.text:
+            code, message = Failure.NO_LEADER.code, Failure.NO_LEADER.text
+        self._responder.fail(code, message)
 
 
 class _KeepAlive:

@@ -224,8 +224,8 @@ class CallDesk:
         except asyncio.CancelledError:
             call.fail(Code.UNAVAILABLE, "etcdserver: server stopped")
             raise
-        except Exception as error:  # noqa: BLE001 - the caller must be told something
-            _log.error("forwarded call failed", kind=kind, error=repr(error))
+        except Exception as fault:  # noqa: BLE001 - the caller must be told something
+            _log.error("forwarded call failed", kind=kind, error=repr(fault))
             call.fail(Code.UNKNOWN, "internal error")
 
     async def close(self) -> None:

@@ -189,9 +189,9 @@ class Peer:
                 context = self._context
                 self._channel = await Channel.connect(url, context.limits, context.tls)
                 await self._open_stream(self._channel)
-            except RpcError as error:
-                self._failed(error.message, refused=error.code in REFUSALS)
-                if error.code == REMOVED:
+            except RpcError as status:
+                self._failed(status.message, refused=status.code in REFUSALS)
+                if status.code == REMOVED:
                     self._context.removed()
             except (OSError, ValueError) as error:
                 told = reason(error) if isinstance(error, OSError) else str(error)

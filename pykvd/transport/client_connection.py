@@ -276,8 +276,8 @@ class ClientConnection:
             self._tail = data[self._parse(data) :]
         except Http2ConnectionError as fault:
             self.terminate(fault.code, fault.debug, f"{_FAULT}: {fault.debug}")
-        except HpackError as fault:
-            self.terminate(ErrorCode.COMPRESSION_ERROR, str(fault), f"{_FAULT}: {fault}")
+        except HpackError as error:
+            self.terminate(ErrorCode.COMPRESSION_ERROR, str(error), f"{_FAULT}: {error}")
 
     def _parse(self, data: bytes) -> int:
         """Process all complete frames; returns the position after them."""

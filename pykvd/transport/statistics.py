@@ -59,6 +59,15 @@ class Counters:
         self.methods: dict[str, dict[str, MethodCounters]] = {}
         """By path, then by version of the client API."""
 
+    def copy_from(self, other: "Counters") -> None:
+        """Take over the totals that another process has sent."""
+        self.connections_accepted = other.connections_accepted
+        self.connections_refused = other.connections_refused
+        self.calls = other.calls
+        self.bytes_received = other.bytes_received
+        self.bytes_sent = other.bytes_sent
+        self.methods = other.methods
+
     def of_method(self, path: str, version: str = "unknown") -> MethodCounters:
         """The counters of a method for a client version; after a few versions all are `unknown`."""
         versions = self.methods.setdefault(path, {})

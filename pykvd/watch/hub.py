@@ -17,6 +17,7 @@ from collections.abc import Callable
 from heapq import heappop, heappush
 from itertools import islice
 from time import perf_counter
+from typing import Final
 
 from pykvd.histogram import DISK_BOUNDS, Histogram
 from pykvd.mvcc.record import FRESH, MAIN_SHIFT, TOMBSTONE, encode_delete_event, key_of, varint
@@ -28,7 +29,7 @@ CATCH_UP_RECORDS = 1000
 #: Watchers served by one slice (etcd's figure).
 CATCH_UP_WATCHERS = 512
 #: The gRPC prefix of a message: not compressed, and its length.
-PREFIX_BYTES = 5
+PREFIX_BYTES: Final = 5
 #: WatchResponse.fragment = true.
 MORE_FOLLOWS = b"\x38\x01"
 
@@ -238,7 +239,8 @@ class Hub:
         self._catching_up = False
         if self._compacted != self._store.compact_revision:
             self._end_compacted()
-        reading = (watcher for watcher in self._unsynced if not watcher.session.congested)
+        # Not a generator expression, which compiled code would evaluate to its end.
+        reading = filter(lambda watcher: not watcher.session.congested, self._unsynced)
         ready = list(islice(reading, CATCH_UP_WATCHERS))
         if not ready:
             return
@@ -305,4 +307,4 @@ def _response(header: bytes, watch_id: int, body: bytes) -> bytes:
     """A WatchResponse with its gRPC prefix: not compressed, four bytes of length."""
     identity = b"\x10" + varint(watch_id) if watch_id else b""
     size = len(header) + len(identity) + len(body)
-    return b"".join((b"\x00", size.to_bytes(4, "big"), header, identity, body))
+    return b"".join((size.to_bytes(PREFIX_BYTES, "big"), header, identity, body))

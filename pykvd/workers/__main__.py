@@ -16,13 +16,13 @@ import uvloop
 from pykvd.logs import open_log
 from pykvd.transport import Server
 from pykvd.transport.budget import MemoryBudget
-from pykvd.transport.statistics import Counters
 from pykvd.version import VERSION
 from pykvd.workers import channel as kind
 from pykvd.workers.front import Front
 from pykvd.workers.http import Passage
 
 if TYPE_CHECKING:
+    from pykvd.transport.statistics import Counters
     from pykvd.workers.setup import Setup
 
 #: How often the counters are sent to the main process, in seconds.
@@ -73,8 +73,7 @@ class Worker:
             budget=MemoryBudget(setup.memory),
             overdue=setup.overdue,
         )
-        for name in Counters.__slots__:
-            setattr(server.counters, name, getattr(setup.counters, name))
+        server.counters.copy_from(setup.counters)
         return server
 
     def _count(self, counters: Counters, sent: int) -> None:

@@ -9,7 +9,6 @@ from typing import TYPE_CHECKING, NamedTuple
 from pykvd.api.calls import LocalCall, LocalStream
 from pykvd.apply.single_key import key_in
 from pykvd.status import RpcError
-from pykvd.transport.statistics import Counters
 from pykvd.workers import channel as kind
 from pykvd.workers.copies import CopiedKeys
 
@@ -20,6 +19,7 @@ if TYPE_CHECKING:
     from pykvd.api.services import Services
     from pykvd.mvcc.store import Event
     from pykvd.node.node import Node
+    from pykvd.transport.statistics import Counters
 
 
 class Head(NamedTuple):
@@ -75,9 +75,7 @@ class Link:
         self._heads[number] = pickle.loads(payload)  # noqa: S301 - of a process of our own
 
     def _count(self, _number: int, _extra: int, payload: bytes) -> None:
-        counters: Counters = pickle.loads(payload)  # noqa: S301 - of a process of our own
-        for name in Counters.__slots__:
-            setattr(self.counters, name, getattr(counters, name))
+        self.counters.copy_from(pickle.loads(payload))  # noqa: S301 - of a process of our own
 
     # Calls
 

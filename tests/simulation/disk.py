@@ -10,7 +10,6 @@ from typing import TYPE_CHECKING, Protocol, cast
 
 from pykvd.datadir.storage import APPLIED, APPLIED_KEY, Storage, open_storage
 from pykvd.mvcc.environment import Environment
-from pykvd.wal import Wal
 from tests.simulation.backend import simulated_backend
 from tests.simulation.files import LossyFiles
 
@@ -20,7 +19,7 @@ if TYPE_CHECKING:
     from random import Random
 
     from pykvd.datadir.storage import Founding
-    from pykvd.wal import Record
+    from pykvd.wal import Record, Wal
     from tests.simulation.loop import ProcessLoop
 
 SEGMENT_BYTES = 8 << 10
@@ -118,15 +117,11 @@ def _raise(error: BaseException) -> None:
     raise error
 
 
-class Unsynced(Wal):
+class Unsynced:
     """The log on a disk that takes writes and never gets to sync them: power is about to fail."""
 
     def __init__(self, wal: Wal) -> None:
-        self.__dict__ = wal.__dict__
-
-    def commit(self, records: Sequence[Record]) -> None:
-        """Write, and no more."""
-        self.append(records)
+        self.commit = wal.append
 
 
 class LogObserver(Protocol):

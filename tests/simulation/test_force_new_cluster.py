@@ -6,6 +6,7 @@ from contextlib import suppress
 from pathlib import Path
 from random import Random
 from tempfile import TemporaryDirectory
+from types import SimpleNamespace
 from typing import TYPE_CHECKING
 
 import pytest
@@ -147,10 +148,10 @@ def test_without_the_mark_of_the_commit_nobody_leads(monkeypatch: pytest.MonkeyP
     expel = disaster.expel_others
 
     def forget_mark(storage: Storage) -> None:
-        commit, state = storage.wal.commit, storage.hard_state
-        storage.wal.commit = lambda records: commit(records[:-1])  # type: ignore[method-assign]
+        wal, state = storage.wal, storage.hard_state
+        storage.wal = SimpleNamespace(commit=lambda records: wal.commit(records[:-1]))
         expel(storage)
-        storage.hard_state = state
+        storage.wal, storage.hard_state = wal, state
 
     monkeypatch.setattr("tests.simulation.member.expel_others", forget_mark)
     with suppress(_Seen), Script() as script:

@@ -1,0 +1,73 @@
+"""What mypyc translates without complaint, but what fails when the compiled code runs."""
+
+import ast
+import inspect
+import re
+from collections.abc import Iterator
+from dataclasses import is_dataclass
+from importlib import import_module
+from pathlib import Path
+from typing import Protocol, get_type_hints
+
+ROOT = Path(__file__).parents[2]
+FILES = [ROOT / name for name in re.findall(r'"(pykvd/.+\.py)"', (ROOT / "setup.py").read_text())]
+
+
+def module_of(file: Path) -> str:
+    return ".".join(file.relative_to(ROOT).with_suffix("").parts).removesuffix(".__init__")
+
+
+def functions() -> Iterator[tuple[str, list[ast.AST]]]:
+    """The name of each compiled function, and all that is in it."""
+    for file in FILES:
+        for node in ast.walk(ast.parse(file.read_text())):
+            if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef):
+                yield f"{module_of(file)}.{node.name}", list(ast.walk(node))[1:]
+
+
+def compiled_classes() -> list[type]:
+    return [
+        each
+        for name in set(map(module_of, FILES))
+        for _, each in inspect.getmembers(import_module(name), inspect.isclass)
+        if each.__module__ == name and Protocol not in each.__bases__
+    ]
+
+
+def test_the_types_of_compiled_fields_are_imported() -> None:
+    """Otherwise importing the compiled module raises KeyError."""
+    for each in compiled_classes():
+        if is_dataclass(each) or hasattr(each, "_fields"):
+            assert get_type_hints(each).keys() == set(each.__match_args__)
+
+
+def test_classes_that_derive_from_compiled_ones_are_compiled() -> None:
+    """Otherwise the compiled wheel raises TypeError, and only when it makes an instance."""
+    for file in ROOT.glob("pykvd/**/*.py"):
+        if re.search(r"^class \w+\(", file.read_text(), re.MULTILINE):
+            import_module(module_of(file))
+    derived = {
+        child.__module__
+        for base in compiled_classes()
+        for child in base.__subclasses__()
+        if child.__module__.startswith("pykvd.")
+    }
+    assert "pykvd.transport.calls" in derived
+    assert derived - set(map(module_of, FILES)) == set()
+
+
+def test_no_coroutine_is_defined_in_a_function() -> None:
+    """Closing one that has finished raises AttributeError."""
+    nested = [name for name, nodes in functions() if ast.AsyncFunctionDef in map(type, nodes)]
+    assert nested == []
+
+
+def test_different_exceptions_have_different_names() -> None:
+    """A variable has the type of its first exception; catching the second raises TypeError."""
+    mixed = []
+    for name, nodes in functions():
+        handlers = [each for each in nodes if isinstance(each, ast.ExceptHandler) and each.name]
+        caught = {(each.name, ast.unparse(each.type)) for each in handlers}
+        if len(dict(caught)) < len(caught):
+            mixed.append(name)
+    assert mixed == []
