@@ -6,8 +6,9 @@ import sys
 import tempfile
 import time
 from collections.abc import Callable, Iterable, Sequence
-from contextlib import AbstractContextManager
+from contextlib import AbstractContextManager, ExitStack
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 
 import uvloop
@@ -70,14 +71,13 @@ class Benchmark:
         self._duration = Duration(options.seconds / 4, options.seconds)
 
     def run(self) -> None:
-        """Run every round; servers take turns, and another one begins in each round."""
+        """Run every round; another server begins in each."""
         servers = self._options.servers
         with Generator(self._options.processes) as generator:
             for number in range(self._options.rounds):
                 first = number % len(servers)
-                for name in servers[first:] + servers[:first]:
-                    _say(f"round {number + 1} of {self._options.rounds}: {name}")
-                    self._measure_server(generator, name)
+                _say(f"round {number + 1} of {self._options.rounds}")
+                self._measure_round(generator, servers[first:] + servers[:first])
 
     def table(self) -> str:
         """The table of everything measured."""
@@ -88,36 +88,37 @@ class Benchmark:
         rows += self._failover_rows
         return report.table(rows, self._options.servers, self.results)
 
-    def _measure_server(self, generator: Generator, name: str) -> None:
+    def _measure_round(self, generator: Generator, names: Sequence[str]) -> None:
         root = self._options.data_root
-        self._measure_fresh(generator, fresh_server(name, root), self._workloads)
-        if self._scale_rows:
-            self._guard([row.name for row in self._scale_rows], name, lambda: self._scale(name))
-        self._measure_fresh(generator, fresh_cluster(name, root), self._cluster_workloads)
-        for row in self._failover_rows:
-            self._guard([row.name], name, lambda: self._failover(name))
+        self._measure_fresh(
+            generator, [fresh_server(name, root) for name in names], self._workloads
+        )
+        clusters = [fresh_cluster(name, root) for name in names]
+        self._measure_fresh(generator, clusters, self._cluster_workloads)
+        for rows, measure in (self._scale_rows, self._scale), (self._failover_rows, self._failover):
+            for name in names if rows else ():
+                self._guard([row.name for row in rows], name, partial(measure, name))
 
     def _measure_fresh(
         self,
         generator: Generator,
-        fresh: AbstractContextManager[Server | Cluster],
+        fresh: Iterable[AbstractContextManager[Server | Cluster]],
         workloads: Sequence[Workload],
     ) -> None:
-        if workloads:
-            with fresh as server:
-                if self._guard(_names(workloads), server.name, server.start):
-                    self._measure_workloads(generator, server, workloads)
-
-    def _measure_workloads(
-        self, generator: Generator, server: Server | Cluster, workloads: Sequence[Workload]
-    ) -> None:
+        """The servers take turns at each workload: a shared machine's speed changes in minutes."""
+        if not workloads:
+            return
         with_keys = _names(one for one in workloads if one.needs_keys)
-        loaded: bool | None = None
-        for workload in workloads:
-            if workload.needs_keys and loaded is None:
-                loaded = self._guard(with_keys, server.name, lambda: _load_keys(server))
-            if not workload.needs_keys or loaded:
-                self._measure_workload(generator, workload, server)
+        with ExitStack() as stack:
+            made = [stack.enter_context(each) for each in fresh]
+            servers = [one for one in made if self._guard(_names(workloads), one.name, one.start)]
+            for workload in workloads:
+                if workload.row.name in with_keys[:1]:
+                    for server in servers:
+                        self._guard(with_keys, server.name, partial(_load_keys, server))
+                for server in servers:
+                    if (workload.row.name, server.name) not in self.results.errors:
+                        self._measure_workload(generator, workload, server)
 
     def _measure_workload(
         self, generator: Generator, workload: Workload, server: Server | Cluster
@@ -133,7 +134,7 @@ class Benchmark:
             figures = generator.measure(workload, port, self._duration, followers)
             self.results.add(workload.row.name, server.name, figures)
             _say(
-                f"  {workload.row.name}: {figures.value:,.6g} {workload.row.unit}, "
+                f"  {workload.row.name}, {server.name}: {figures.value:,.6g} {workload.row.unit}, "
                 f"p50 {figures.p50_ms:.3g} ms, p99 {figures.p99_ms:.3g} ms, "
                 f"generator {figures.generator_busy:.2f} cores"
             )
@@ -144,12 +145,12 @@ class Benchmark:
         measured = scale.Scale(self._options.keys).measure(name, self._options.data_root)
         for row in self._scale_rows:
             self.results.add(row.name, name, measured[row.name])
-            _say(f"  {row.name}: {measured[row.name].value:,.6g} {row.unit}")
+            _say(f"  {row.name}, {name}: {measured[row.name].value:,.6g} {row.unit}")
 
     def _failover(self, name: str) -> None:
         for row, figures in failover.measure(name, self._options.data_root):
             self.results.add(row.name, name, figures)
-            _say(f"  {row.name}: {figures.value:,.6g} {row.unit}")
+            _say(f"  {row.name}, {name}: {figures.value:,.6g} {row.unit}")
 
     def _guard(self, rows: Sequence[str], server: str, step: Callable[[], object]) -> bool:
         """Run a step; when it fails, `rows` of this server have no figures at all."""

@@ -63,3 +63,13 @@ def test_table_shows_ratio_and_verdict() -> None:
 
 def cells(line: str) -> list[str]:
     return [cell.strip() for cell in line.strip("|").split("|")]
+
+
+def test_every_build_is_compared_with_etcd() -> None:
+    results = Results()
+    rates = {"pykvd": 1200, "build/compiled": 2000, "etcd": 1000}
+    for server, rate in rates.items():
+        results.add("put", server, Figures(rate, 1, 10))
+    line = table([PUT], list(rates), results).splitlines()[-1]
+    cells = [cell.strip() for cell in line.split("|")[1:-1]]
+    assert (cells[-8::4], cells[-5::4]) == (["1.20", "2.00"], ["NO", "yes"])
