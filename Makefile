@@ -16,7 +16,7 @@ TESTS ?= tests
 SERVERS ?= pykvd,$(shell command -v cc >/dev/null && echo build/compiled,)etcd
 QUICK := -m "not long" -n 6 --dist loadfile --no-loadscope-reorder
 ON_COMPILED := PYTHONSAFEPATH=1 PYTHONPATH="$(CURDIR)/build/compiled:$(CURDIR)"
-MODELS = $(shell grep -rl model_settings --include='test_*.py' tests)
+MODELS = $(shell grep -rl hypothesis --include='test_*.py' tests)
 # Shown by make, so that a run can be repeated.
 MODEL_SEED ?= $(shell date +%s)
 

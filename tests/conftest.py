@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 from typing import TYPE_CHECKING
 
 import pytest
@@ -12,11 +13,26 @@ if TYPE_CHECKING:
 
 # A busy machine makes an example slow, not wrong; pytest's timeout ends what does not end.
 settings.register_profile(
-    "busy", settings.default, deadline=None, suppress_health_check=[HealthCheck.too_slow]
+    "long",
+    settings.default,
+    deadline=None,
+    suppress_health_check=[HealthCheck.too_slow],
+    derandomize=False,
+    max_examples=500,
+    print_blob=True,
 )
-# For `make long`: see `tests/harness/models.py`.
-settings.register_profile("long", settings.get_profile("busy"), print_blob=True)
+# `make test` draws the same examples at every run, `make long` more and new ones.
+settings.register_profile("busy", settings.get_profile("long"), derandomize=True, max_examples=50)
 settings.load_profile("busy")
+
+# As the server does: with the default of 700 a worker spends much of its time looking for garbage.
+gc.set_threshold(50_000, 5)
+
+
+def pytest_collection_finish() -> None:
+    """Exclude the imported modules and collected tests from later searches for garbage."""
+    gc.collect()
+    gc.freeze()
 
 
 # Last, for pytest itself puts tests next to each other that share a fixture.
@@ -37,4 +53,6 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
         for files in folders.values()
         for number, path in enumerate(files)
     }
+    # The longest file would otherwise run alone at the end.
+    place |= {path: 0 for path in place if path.name == "test_simulation.py"}
     items.sort(key=lambda item: (place[item.path], item.path))

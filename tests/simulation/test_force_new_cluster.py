@@ -16,6 +16,7 @@ from pykvd.datadir.storage import Founding, Identity
 from pykvd.node import disaster
 from pykvd.node.disaster import expel_others
 from pykvd.wal import Entry, HardState
+from tests.harness.models import seeds
 from tests.simulation.disaster import lose_all_but
 from tests.simulation.disk import Disk, DiskSpeed, Unsynced
 from tests.simulation.loop import ProcessLoop, Scheduler
@@ -121,7 +122,7 @@ def test_a_start_with_the_flag_completes_what_another_began(
         assert found.hard_state.commit == found.replay.last_index > 4
 
 
-@pytest.mark.parametrize("seed", range(12))
+@pytest.mark.parametrize("seed", seeds(12, short=4))
 def test_the_member_that_is_left_serves_after_accidents_at_its_start(seed: int) -> None:
     with Script(seed=seed) as script:
         for number in range(5):

@@ -12,6 +12,7 @@ import pytest
 
 from pykvd.cluster.membership import Action, Member
 from pykvd.pb import rpc_pb2 as rpc
+from tests.harness.models import seeds
 from tests.simulation.operation import Method, Outcome
 from tests.simulation.plan import Plan
 from tests.simulation.run import run_seed
@@ -37,29 +38,29 @@ def loaded(seed: int, faults: tuple[str, ...], **settings: object) -> None:
     run_seed(seed, plan)
 
 
-@pytest.mark.parametrize("seed", range(8))
+@pytest.mark.parametrize("seed", seeds(8, short=2))
 def test_13766_revisions_agree_after_crashes_under_load(seed: int) -> None:
     loaded(seed, ("crash", "crash all"))
 
 
-@pytest.mark.parametrize("seed", range(8))
+@pytest.mark.parametrize("seed", seeds(8, short=2))
 def test_14370_a_lone_member_keeps_what_it_acknowledged(seed: int) -> None:
     loaded(seed, ("crash",), size=1)
 
 
-@pytest.mark.parametrize("seed", range(8))
+@pytest.mark.parametrize("seed", seeds(8, short=2))
 def test_17780_revisions_do_not_fall_after_a_crash_during_compaction(seed: int) -> None:
     loaded(seed, ("crash", "crash all"), compaction=True, keys=2)
 
 
-@pytest.mark.parametrize("seed", range(8))
+@pytest.mark.parametrize("seed", seeds(8, short=2))
 def test_18667_members_agree_on_transactions_that_read_what_is_being_compacted(seed: int) -> None:
     loaded(
         seed, ("pause",), compaction=True, weights={"txn": 5.0, "get": 0.1, "delete": 0.3, "put": 2}
     )
 
 
-@pytest.mark.parametrize("seed", range(4))
+@pytest.mark.parametrize("seed", seeds(4, short=2))
 def test_17529_many_slow_watches_miss_nothing(seed: int) -> None:
     loaded(seed, ("slow disk",), compaction=True, watchers=40)
 
@@ -235,7 +236,7 @@ def test_a_crash_between_an_installed_snapshot_and_its_mark_in_a_longer_log() ->
         script.until(lambda: old.serving and old.node.store.revision >= revision)
 
 
-@pytest.mark.parametrize("seed", range(6))
+@pytest.mark.parametrize("seed", seeds(6, short=2))
 def test_a_new_member_serves_soon_although_a_snapshot_held_its_own_entry(seed: int) -> None:
     """Its publication may be among the entries that the snapshot stands for: nobody answers it."""
     with Script(seed=seed, snapshot_count=5, snapshot_catchup=0) as script:

@@ -8,8 +8,8 @@ import pytest
 
 from tests.simulation.run import run_seed
 
-SEEDS = 60
-CHUNK = 12
+SEEDS = 100
+CHUNK = 10
 
 
 @pytest.mark.parametrize("first", range(0, SEEDS, CHUNK))

@@ -8,12 +8,13 @@ from typing import Any
 
 import jwt
 import pytest
-from hypothesis import example, given, settings
+from hypothesis import example, given
 from hypothesis import strategies as st
 
 from pykvd.auth.identity import Identity
 from pykvd.auth.jwt import METHODS, REMEMBERED, JwtTokens, UnusableKeyError
 from pykvd.errors import RpcError
+from tests.harness.models import model_settings
 from tests.unit.auth.keys import HMAC_SECRET, pair
 
 HOUR = 3600
@@ -137,7 +138,7 @@ def test_keys_that_cannot_be_used(method: str, fields: dict[str, bytes]) -> None
         make(method, **fields)
 
 
-@settings(max_examples=300, deadline=None)
+@model_settings(max_examples=300)
 @given(st.one_of(st.text(), st.from_regex(r"[A-Za-z0-9_-]*(\.[A-Za-z0-9_-]*){0,4}")))
 @example(base64.urlsafe_b64encode(b"[" * 6000).decode() + ".e30.c2ln")
 @example("eyJhbGciOiJIUzI1NiJ9.e30.")
@@ -145,7 +146,7 @@ def test_any_text_is_judged(text: str) -> None:
     assert make().find(text, 1) is None
 
 
-@settings(max_examples=200, deadline=None)
+@model_settings(max_examples=200)
 @given(position=st.integers(0, 400), character=st.sampled_from("Aa0_-.=~\xff"))
 def test_a_changed_token_is_none(position: int, character: str) -> None:
     token = sign({**GOOD, "pad": "x" * 40})

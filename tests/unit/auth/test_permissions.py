@@ -3,7 +3,7 @@
 from collections.abc import Iterator
 
 import pytest
-from hypothesis import given, settings
+from hypothesis import given
 from hypothesis import strategies as st
 
 from pykvd.apply.permissions import Permissions
@@ -14,6 +14,7 @@ from pykvd.errors import RpcError
 from pykvd.lease.lessor import Lessor
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.pb.auth_pb2 import Permission
+from tests.harness.models import model_settings
 from tests.unit.node.histories import ops, txns
 
 READ, WRITE = Permission.READ, Permission.WRITE
@@ -103,7 +104,7 @@ def sets_of(granted: Granted) -> dict[int, IntervalSet]:
     }
 
 
-@settings(max_examples=400, deadline=None)
+@model_settings(max_examples=400)
 @given(granted=granted_lists, request=requests)
 def test_a_transaction_is_as_allowed_as_its_worst_leaf(
     granted: Granted, request: rpc.TxnRequest
@@ -122,7 +123,7 @@ puts = st.builds(
 )
 
 
-@settings(max_examples=400, deadline=None)
+@model_settings(max_examples=400)
 @given(granted=granted_lists, put=puts)
 def test_a_put_needs_its_key_its_lease_and_its_past(granted: Granted, put: rpc.PutRequest) -> None:
     checks, _, caller = permissions(granted)
@@ -131,7 +132,7 @@ def test_a_put_needs_its_key_its_lease_and_its_past(granted: Granted, put: rpc.P
     assert allowed(checks.check_put, caller, put) == expected
 
 
-@settings(max_examples=100, deadline=None)
+@model_settings(max_examples=100)
 @given(request=txns(2))
 def test_root_may_do_everything_and_nobody_nothing(request: rpc.TxnRequest) -> None:
     checks, store, _ = permissions([])
@@ -169,7 +170,7 @@ steps = st.lists(
 )
 
 
-@settings(max_examples=300, deadline=None)
+@model_settings(max_examples=300)
 @given(granted=granted_lists, steps=steps)
 def test_keys_of_a_lease_that_come_and_go(
     granted: Granted, steps: list[tuple[str, str, bytes]]

@@ -5,7 +5,6 @@ from collections.abc import Callable
 from functools import partial
 
 import pytest
-from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, rule
 
@@ -14,6 +13,7 @@ from pykvd.auth.store import ROOT, AuthStore
 from pykvd.errors import Failure, RpcError
 from pykvd.keyrange import FROM_KEY
 from pykvd.pb.auth_pb2 import Permission
+from tests.harness.models import model_settings
 
 READ, WRITE, BOTH = Permission.READ, Permission.WRITE, Permission.READWRITE
 NAMES = ("root", "u", "v", "")
@@ -245,4 +245,4 @@ class AuthMachine(RuleBasedStateMachine):
 
 
 TestAuthStore = AuthMachine.TestCase
-TestAuthStore.settings = settings(max_examples=40, stateful_step_count=40, deadline=None)
+TestAuthStore.settings = model_settings(max_examples=40, stateful_step_count=40)

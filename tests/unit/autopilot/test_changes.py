@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import pytest
-from hypothesis import given, settings
+from hypothesis import given
 from hypothesis import strategies as st
 
 from pykvd.autopilot.changes import (
@@ -17,6 +17,7 @@ from pykvd.autopilot.changes import (
     to_replace,
 )
 from pykvd.autopilot.founders import Founder
+from tests.harness.models import model_settings
 
 POLICY = Policy(stabilization_time=10, remove_dead_after=60, min_members=3)
 
@@ -111,7 +112,7 @@ STATES = st.lists(
 )
 
 
-@settings(max_examples=200, deadline=None)
+@model_settings(max_examples=200)
 @given(STATES)
 def test_no_change_costs_the_majority(states: list[list[str]]) -> None:
     """Whatever happens, a change leaves more connected voters than half, before and after it."""

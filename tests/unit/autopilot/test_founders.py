@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 import pytest
-from hypothesis import given, settings
+from hypothesis import given
 from hypothesis import strategies as st
 
 from pykvd.autopilot.founders import (
@@ -16,6 +16,7 @@ from pykvd.autopilot.founders import (
     electorate,
     to_propose,
 )
+from tests.harness.models import model_settings
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -64,7 +65,7 @@ def chosen_in(expected: int, attempts: Sequence[Attempt], count: int) -> set[tup
     return chosen
 
 
-@settings(max_examples=300, deadline=None)
+@model_settings(max_examples=300)
 @given(st.data())
 def test_founders_are_chosen_once(data: st.DataObject) -> None:
     expected = data.draw(st.integers(1, 3))

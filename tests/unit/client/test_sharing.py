@@ -7,7 +7,7 @@ from collections import deque
 from typing import TYPE_CHECKING, cast
 
 import pytest
-from hypothesis import given, settings
+from hypothesis import given
 from hypothesis import strategies as st
 
 from pykvd.client import errors, sharing
@@ -20,6 +20,7 @@ from pykvd.client.watching import Watcher
 from pykvd.pb import kv_pb2
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.status import Code
+from tests.harness.models import model_settings
 from tests.unit.client.plans import Clock
 
 if TYPE_CHECKING:
@@ -233,7 +234,7 @@ ACTIONS = st.lists(
 )
 
 
-@settings(max_examples=300)
+@model_settings(max_examples=300)
 @given(ACTIONS)
 def test_all_events_once_and_in_order(actions: list[tuple[str, object]]) -> None:
     bench = Bench()

@@ -7,12 +7,13 @@ from typing import Any
 import pytest
 from google.protobuf import json_format
 from google.protobuf.message import Message
-from hypothesis import given, settings
+from hypothesis import given
 from hypothesis import strategies as st
 
 from pykvd.gateway.codec import JsonError, codec, load, unique_fields
 from pykvd.nesting import MAX_MESSAGE_DEPTH
 from pykvd.pb import rpc_pb2 as rpc
+from tests.harness.models import model_settings
 from tests.unit.gateway.messages import DESCRIPTORS, REQUESTS, json_near, messages
 
 
@@ -40,7 +41,7 @@ def read(name: str, text: str) -> Message:
     return codec(DESCRIPTORS[name]).parse(value)
 
 
-@settings(max_examples=100)
+@model_settings(max_examples=100)
 @given(ANY_MESSAGE)
 def test_what_is_written_is_what_json_format_writes(message: Message) -> None:
     text = codec(message.DESCRIPTOR).text(message)
@@ -49,7 +50,7 @@ def test_what_is_written_is_what_json_format_writes(message: Message) -> None:
     assert list(json.loads(text)) == list(oracle)
 
 
-@settings(max_examples=100)
+@model_settings(max_examples=100)
 @given(ANY_MESSAGE)
 def test_what_is_written_can_be_read(message: Message) -> None:
     own = codec(message.DESCRIPTOR)
@@ -57,14 +58,14 @@ def test_what_is_written_can_be_read(message: Message) -> None:
     assert own.parse(value) == message
 
 
-@settings(max_examples=100)
+@model_settings(max_examples=100)
 @given(ANY_MESSAGE)
 def test_lower_camel_names_are_read_too(message: Message) -> None:
     (value,) = load(json_format.MessageToJson(message).encode())
     assert codec(message.DESCRIPTOR).parse(value) == message
 
 
-@settings(max_examples=300)
+@model_settings(max_examples=300)
 @given(ANY_JSON)
 def test_what_is_read_is_what_json_format_reads(case: tuple[str, Any]) -> None:
     """What it accepts we accept, and alike, but for what Go refuses too."""

@@ -4,13 +4,14 @@ import asyncio
 from collections.abc import Callable, Coroutine
 
 import pytest
-from hypothesis import example, given, settings
+from hypothesis import example, given
 from hypothesis import strategies as st
 
 from pykvd.datadir.committer import Committer
 from pykvd.datadir.compaction_hashes import CompactionHash, CompactionHashes
 from pykvd.datadir.sweeper import Sweeper
 from pykvd.pb.rpc_pb2 import RangeRequest
+from tests.harness.models import model_settings
 from tests.unit.mvcc.disk import Disk
 
 Change = tuple[bytes, bool]
@@ -57,7 +58,7 @@ def _ignore(_index: int, _term: int) -> None:
     pass
 
 
-@settings(deadline=None, max_examples=60)
+@model_settings(max_examples=60)
 @given(st.lists(st.tuples(CHANGES, st.integers(0, 10), CHANGES), min_size=1, max_size=4))
 @example([([(b"a", True)], 0, []), ([(b"a", False)], 0, [])])  # nothing is kept
 def test_it_is_what_was_there(rounds: list[tuple[list[Change], int, list[Change]]]) -> None:

@@ -1,7 +1,7 @@
 """What is refused before it is proposed: fields, numbers of operations, duplicate keys."""
 
 import pytest
-from hypothesis import given, settings
+from hypothesis import given
 from hypothesis import strategies as st
 
 from pykvd.apply.validate import (
@@ -14,6 +14,7 @@ from pykvd.apply.validate import (
 )
 from pykvd.errors import Failure, RpcError
 from pykvd.pb.rpc_pb2 import Compare, PutRequest, RangeRequest, RequestOp, TxnRequest
+from tests.harness.models import model_settings
 from tests.unit.node.machine import delete_op, put_op, range_op, txn_op
 
 MAX_OPS = 128
@@ -268,7 +269,7 @@ def touched(ops: list[RequestOp]) -> tuple[list[bytes], list[tuple[bytes, bytes]
     return puts, deletes
 
 
-@settings(max_examples=100, deadline=None)
+@model_settings(max_examples=100)
 @given(st.lists(OPS, max_size=5))
 def test_duplicate_keys_are_those_that_pairs_show(ops: list[RequestOp]) -> None:
     try:

@@ -1,6 +1,6 @@
 """The deadline wheel against a sorted list."""
 
-from hypothesis import given, settings
+from hypothesis import given
 from hypothesis import strategies as st
 
 from pykvd.transport.deadlines import MAX_SLOTS, DeadlineWheel, Slot
@@ -34,7 +34,6 @@ def test_near_deadlines_are_kept_to_the_millisecond(timeouts: list[float], now: 
     assert all(entry.fired == 1 for entry in entries)
 
 
-@settings(deadline=None)
 @given(
     st.lists(st.tuples(st.floats(0, 60), st.booleans()), max_size=50),
     st.lists(st.floats(0.001, 20), max_size=30),

@@ -17,10 +17,11 @@ from h2.events import (
     StreamReset,
     TrailersReceived,
 )
-from hypothesis import given, settings
+from hypothesis import given
 from hypothesis import strategies as st
 
 from pykvd.transport import grpc
+from tests.harness.models import model_settings
 from tests.unit.transport.harness import CHAT, ECHO, Peer, request_headers
 
 Cut = Callable[[bytes], Iterator[bytes]]
@@ -107,7 +108,7 @@ def test_unary_calls_of_many_sizes(cut: Cut) -> None:
         assert stream_id in client.ended
 
 
-@settings(max_examples=50, deadline=None)
+@model_settings(max_examples=50)
 @given(
     st.lists(
         st.tuples(st.binary(max_size=300), st.integers(1, 10**8 - 1) | st.none()), max_size=12

@@ -1,12 +1,13 @@
 """Hostile clients: each case is bounded and ends with the protocol's own error."""
 
 import pytest
-from hypothesis import given, settings
+from hypothesis import given
 from hypothesis import strategies as st
 
 from pykvd.transport import frames, grpc
 from pykvd.transport.frames import ErrorCode
 from pykvd.transport.limits import Limits
+from tests.harness.models import model_settings
 from tests.unit.transport.harness import CHAT, LATER, Peer, data_frame, raw_frame, request_headers
 
 CALM = ErrorCode.ENHANCE_YOUR_CALM
@@ -283,7 +284,6 @@ def test_any_sign_of_life_answers_the_keepalive_ping() -> None:
 # Garbage.
 
 
-@settings(deadline=None)
 @given(st.binary(max_size=400))
 def test_garbage_before_the_preface_ends_the_connection_or_waits(data: bytes) -> None:
     peer = Peer(start=False)
@@ -291,7 +291,6 @@ def test_garbage_before_the_preface_ends_the_connection_or_waits(data: bytes) ->
     assert peer.connection.closing or frames.CLIENT_PREFACE.startswith(data)
 
 
-@settings(deadline=None)
 @given(st.binary(max_size=600), st.integers(1, 50))
 def test_garbage_after_the_preface_never_raises(data: bytes, chunk: int) -> None:
     peer = Peer()
@@ -314,7 +313,7 @@ frame_soup = st.lists(
 )
 
 
-@settings(max_examples=400, deadline=None)
+@model_settings(max_examples=400)
 @given(frame_soup)
 def test_well_framed_nonsense_never_raises(
     soup: list[tuple[int, int, int, bytes]],

@@ -5,10 +5,11 @@ from pathlib import Path
 
 import pytest
 from hpack import Decoder, Encoder
-from hypothesis import given, settings
+from hypothesis import given
 from hypothesis import strategies as st
 
 from pykvd.transport.hpack import HeaderListTooLargeError, HpackDecoder, HpackError
+from tests.harness.models import model_settings
 
 RECORDED = Path(__file__).with_name("testdata") / "etcdctl_3_4_blocks.json"
 
@@ -23,7 +24,6 @@ def plain(decoder: HpackDecoder, block: bytes) -> list[tuple[str, str]]:
     return [(name, value) for name, value, _ in decoder.decode(block)]
 
 
-@settings(deadline=None)
 @given(st.lists(st.tuples(header_lists, st.booleans(), st.none() | st.integers(0, 4096))))
 def test_decodes_what_the_hpack_library_encodes(
     blocks: list[tuple[list[tuple[str, str, bool]], bool, int | None]],
@@ -38,7 +38,6 @@ def test_decodes_what_the_hpack_library_encodes(
         assert plain(decoder, block) == [(name, value) for name, value, _ in fields]
 
 
-@settings(deadline=None)
 @given(st.lists(st.binary(max_size=60), max_size=8))
 def test_agrees_with_the_hpack_library_on_garbage(blocks: list[bytes]) -> None:
     """Either both decode to the same fields or ours refuses.
@@ -117,7 +116,7 @@ def test_list_above_the_limit_is_refused_but_keeps_the_table_in_step() -> None:
     assert plain(decoder, encoder.encode([("late", "entry")])) == [("late", "entry")]
 
 
-@settings(deadline=None, max_examples=30)
+@model_settings(max_examples=30)
 @given(
     st.lists(st.tuples(header_lists, st.sampled_from([1, 5000, 20_000])), max_size=5),
     st.integers(50, 5000),

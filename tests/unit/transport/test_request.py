@@ -3,7 +3,7 @@
 import random
 
 from hpack import Decoder, Encoder
-from hypothesis import given, settings
+from hypothesis import given
 from hypothesis import strategies as st
 
 from pykvd.transport.request import RequestDecoder, RequestHead
@@ -19,7 +19,6 @@ def new_decoder(routed: list[RequestHead] | None = None) -> RequestDecoder:
     return RequestDecoder(heads.append, 1 << 16)
 
 
-@settings(deadline=None)
 @given(st.lists(st.tuples(paths, timeouts, tokens), max_size=120))
 def test_caches_are_transparent(requests: list[tuple[str, str | None, str | None]]) -> None:
     """Repeated blocks, tables that change under them, evictions: as if decoded afresh."""

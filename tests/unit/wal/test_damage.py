@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import pytest
-from hypothesis import given, settings
+from hypothesis import given
 from hypothesis import strategies as st
 
 from pykvd.wal import HardState, Record, Replay, Wal, WalDamaged
 from pykvd.wal.memory_filesystem import MemoryFileSystem
 from pykvd.wal.record import HEADER_BYTES, decode_frame
+from tests.harness.models import model_settings
 from tests.unit.wal.support import DIRECTORY, create, entries, only_segment
 
 BATCHES: list[list[Record]] = [
@@ -130,7 +131,7 @@ def test_the_message_names_the_file_the_offset_and_the_way_out() -> None:
     assert "pykvctl member remove" in text
 
 
-@settings(max_examples=60, deadline=None)
+@model_settings(max_examples=60)
 @given(st.data())
 def test_a_batch_with_lost_sectors_is_torn_even_if_later_records_are_whole(
     data: st.DataObject,
