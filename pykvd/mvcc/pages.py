@@ -9,6 +9,7 @@ The format is that of LMDB 0.9 on a 64-bit little-endian machine (`struct MDB_pa
 `MDB_meta` of its mdb.c).
 """
 
+from inspect import isfunction
 from mmap import ACCESS_READ, mmap
 from pathlib import Path
 from struct import Struct
@@ -54,6 +55,16 @@ def check_pages(file: Path, size: int | None = None) -> None:
             raise StoreDamagedError(file, 0, "the file is cut short: its first page is missing")
         with mmap(source.fileno(), 0, access=ACCESS_READ) as content:
             _Walk(file, content, size).check()
+
+
+def _fits(page: bytes, node: int, room: int) -> bool:
+    """Whether the record at `node` has no flags and ends within its page.
+
+    Compiled, reading single bytes takes a quarter of the time of unpacking; interpreted, twice it.
+    """
+    if page[node + 2] or page[node + 3] or page[node + 4] or page[node + 5]:
+        return False
+    return node + page[node] + page[node + 6] + 256 * (page[node + 1] + page[node + 7]) <= room
 
 
 class _Walk:
@@ -135,26 +146,24 @@ class _Walk:
             raise self._damage(number, f"the head of page {number} is damaged")
         nodes: list[int] = memoryview(page)[_HEAD:lower].cast("H").tolist()
         room = size - _NODE.size
+        if nodes and not (upper <= min(nodes) and max(nodes) <= room):
+            raise self._damage(number, f"the pointers of page {number} are damaged")
+        unpack = _NODE.unpack_from
+        if kind & _BRANCH:
+            found = (unpack(page, node) for node in nodes)
+            return [low | flags << 32 for low, flags, _ in found]
+        self._found += len(nodes)
         further: list[int] = []
-        leaf = kind == _LEAF
+        compiled = not isfunction(_fits)
         # The one loop that runs for every record of a store.
         for node in nodes:
-            if not upper <= node <= room:
-                raise self._damage(number, f"the pointers of page {number} are damaged")
-            if leaf and not (page[node + 2] or page[node + 3] or page[node + 4] or page[node + 5]):
-                # A short record without flags. Compiled code reads bytes without making objects.
-                end = node + page[node] + page[node + 6] + 256 * (page[node + 1] + page[node + 7])
-                if end <= room:
-                    continue
-            length, flags, key = _NODE.unpack_from(page, node)
-            if not leaf:
-                further.append(length | flags << 32)
-            elif flags:
+            if compiled and _fits(page, node, room):
+                continue
+            length, flags, key = unpack(page, node)
+            if flags:
                 further += self._special(number, node + _NODE.size + key, flags, length)
-            else:
+            elif node + key + length > room:
                 raise self._damage(number, f"a record of page {number} is longer than the page")
-        if leaf:
-            self._found += len(nodes)
         return further
 
     def _special(self, number: int, end: int, flags: int, length: int) -> list[int]:
