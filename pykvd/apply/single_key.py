@@ -56,12 +56,13 @@ def plain_put(request: bytes) -> PlainPut | None:
         if not size or request[0] != 0x0A or request[end] != 0x12:
             return None
         key = request[start:end]
-        size, start = request[end + 1], end + 2
-        if size > 127:
-            high = request[start]
-            size, start = (
-                (size - 128 + high * 128, end + 3) if high < 128 else read_varint(request, end + 1)
-            )
+        size = request[end + 1]
+        if size < 128:
+            start = end + 2
+        elif (high := request[end + 2]) < 128:
+            size, start = size - 128 + high * 128, end + 3
+        else:
+            size, start = read_varint(request, end + 1)
     except IndexError:
         return None
     return PlainPut(request, key, request[start:]) if start + size == len(request) else None

@@ -72,3 +72,15 @@ def test_varints_change_length_at_powers_of_128(bits: int) -> None:
     assert len(record.varint((1 << bits) - 1)) == short
     assert len(record.varint(1 << bits)) == short + 1
     assert len(record.varint(-1)) == 10
+
+
+@pytest.mark.parametrize("version", [1, 16_351, 16_384])
+@pytest.mark.parametrize("revision", [2, (1 << 63) - 1])
+def test_records_whose_size_needs_two_bytes_or_three(revision: int, version: int) -> None:
+    key = bytes(200)
+    for value in map(bytes, range(16_140, 16_190)):
+        kv = KeyValue(
+            key=key, create_revision=revision, mod_revision=revision, version=version, value=value
+        )
+        framed = record.encode_key_value(key, revision, revision, version, value, 0)
+        assert framed == RangeResponse(kvs=[kv]).SerializeToString()

@@ -64,7 +64,7 @@ async def test_both_ways_give_the_same_answers() -> None:
 
 
 @pytest.mark.parametrize("key", [b"k", b"\x12\x01", b"k" * 127, b"k" * 128, b"k" * 20_000])
-@pytest.mark.parametrize("value", [b"v", bytes(127), bytes(128), bytes(20_000)])
+@pytest.mark.parametrize("value", [b"v", bytes(127), bytes(128), bytes(16_383), bytes(16_384)])
 def test_plain_puts_are_recognised(key: bytes, value: bytes) -> None:
     request = PutRequest(key=key, value=value)
     found = plain_put(request.SerializeToString())
