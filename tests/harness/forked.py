@@ -19,16 +19,22 @@ from threading import Lock
 from typing import Any
 
 MESSAGE_BYTES = 1 << 20
-PAUSE_S = 0.002
-#: What servers of tests import: some for every server, some for its first HTTP connection.
+PAUSE_S = 0.01
+#: What servers of tests import: some for every server, some for the first call of a kind.
 MODULES = (
+    "bcrypt",
     "uvloop",
+    "pykvd.api.election",
+    "pykvd.api.health",
+    "pykvd.api.lock",
     "pykvd.cli",
     "pykvd.config.assemble",
     "pykvd.config.environment",
+    "pykvd.discovery.gathering",
     "pykvd.endpoints.servers",
     "pykvd.metrics.server",
     "pykvd.peer",
+    "pykvd.server.advice",
     "pykvd.server.member",
     "pykvd.server.process",
     "pykvd.tls.configured",

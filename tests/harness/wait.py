@@ -8,8 +8,10 @@ def wait_until(
     condition: Callable[[], bool], what: str, timeout: float = 60.0, pause: float = 0.005
 ) -> None:
     """Return when `condition()` is true; `AssertionError` naming `what` after `timeout` seconds."""
-    deadline = time.monotonic() + timeout
+    begun = time.monotonic()
     while not condition():
-        if time.monotonic() > deadline:
+        waited = time.monotonic() - begun
+        if waited > timeout:
             raise AssertionError(f"waited {timeout} s for {what}")
-        time.sleep(pause)
+        # Ask less often as time passes: asking takes processor time from what is waited for.
+        time.sleep(max(pause, min(waited / 4, 0.1)))
