@@ -3,7 +3,7 @@ ARG BASE=python:3.12-slim-bookworm
 FROM ${BASE} AS build
 WORKDIR /src
 COPY . .
-# The environment leaves out pip, which nobody needs any more once it is copied.
+# The environment leaves out pip, which the final image does not need.
 RUN python -m venv --without-pip /opt/pykvd \
  && pip --python /opt/pykvd install --no-cache-dir --only-binary :all: --constraint constraints.txt .
 

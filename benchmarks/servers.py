@@ -36,7 +36,7 @@ REPOSITORY = Path(__file__).parents[1]  # where `-m benchmarks.responder` is fou
 
 
 def _free_port() -> int:
-    """A port that nobody uses and that no outgoing connection is given while its owner is down."""
+    """A free port that no outgoing connection is given while its owner is down."""
     for port in _PORTS:
         with socket.socket() as listener, suppress(OSError):
             listener.bind(("127.0.0.1", port))
@@ -92,7 +92,7 @@ def _etcd_flags(member: Member, cluster: Sequence[Member]) -> list[str]:
 
 
 def _tls_flags(member: Member) -> list[str]:
-    """A certificate for P-256, the same kind for all servers; nobody verifies it."""
+    """A certificate for P-256, the same kind for all servers; it is not verified."""
     pair = self_signed(member.directory / "tls", ["127.0.0.1"], years=1)
     return [f"--cert-file={pair.certificate}", f"--key-file={pair.key}"]
 

@@ -96,7 +96,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "Commits to the store take {{ $value }} s on {{ $labels.instance }}."
-          description: Nobody waits for them, but memory grows meanwhile (pykvd_backend_uncommitted_bytes).
+          description: Requests do not wait for them, but memory grows meanwhile (pykvd_backend_uncommitted_bytes).
 
       - alert: PykvdUncommitted
         expr: pykvd_backend_uncommitted_bytes > 134217728

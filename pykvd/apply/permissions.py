@@ -32,7 +32,7 @@ class Permissions:
     def check_put(self, caller: Caller, request: rpc.PutRequest | PlainPut) -> None:
         """A Put writes its key, may read it, and may attach it to a lease.
 
-        Whoever attaches a key to a lease may also let the lease expire. So the caller needs write
+        A caller that attaches a key to a lease may also let the lease expire. So it needs write
         permission for the keys that the lease already has.
         """
         self._auth.check_write(caller, request.key)

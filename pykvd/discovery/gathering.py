@@ -144,7 +144,7 @@ class Gathering:
         """The founders of a new cluster that waits for this member; empty if it does not.
 
         A founder that has missed both the vote and the news learns of it in this way only: without
-        it there may be no majority, so nobody could add it either.
+        it there may be no majority, so it could not be added either.
         """
         own, members = self._lobby.founder, [Member.decode(data) for data in running.members]
         ids = [member_id(member.peer_urls, self._token) for member in members]

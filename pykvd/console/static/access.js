@@ -1,4 +1,4 @@
-// Users and roles, and the question what somebody may do.
+// Users and roles, and a check of what a user may do.
 
 import { call, session } from "./api.js";
 import { fromText, prefixEnd, show, toBase64 } from "./bytes.js";
