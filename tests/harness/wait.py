@@ -8,10 +8,8 @@ def wait_until(
     condition: Callable[[], bool], what: str, timeout: float = 60.0, pause: float = 0.005
 ) -> None:
     """Return when `condition()` is true; `AssertionError` naming `what` after `timeout` seconds."""
-    begun = time.monotonic()
+    deadline = time.monotonic() + timeout
     while not condition():
-        waited = time.monotonic() - begun
-        if waited > timeout:
+        if time.monotonic() > deadline:
             raise AssertionError(f"waited {timeout} s for {what}")
-        # Ask less often as time passes: asking takes processor time from what is waited for.
-        time.sleep(max(pause, min(waited / 4, 0.1)))
+        time.sleep(pause)
