@@ -65,16 +65,17 @@ class Subject:
             for number in range(start, start + 100):
                 put = txn.success.add().request_put
                 put.key, put.value = key_of(number), b"v" * VALUE_BYTES
-            self._txn(txn.SerializeToString())
+            answer = rpc_pb2.TxnResponse.FromString(self._txn(txn.SerializeToString()))
+            for operation in txn.success:
+                self._seen[operation.request_put.key] = answer.header.revision
 
     def _update(self, number: int) -> int:
-        """Put a key if it is as it was last seen, else read it; returns the store's revision."""
+        """Put a key if it is as it was last seen; returns the store's revision."""
         key = key_of(number)
         answer = rpc_pb2.TxnResponse.FromString(self._txn(self._guarded(key)))
-        revision = answer.header.revision
         if not answer.succeeded:
-            revision = answer.responses[0].response_range.kvs[0].mod_revision
-        self._seen[key] = revision
+            raise BenchmarkError(f"the guarded update of {key.decode()} changed nothing")
+        self._seen[key] = answer.header.revision
         return answer.header.revision
 
     def _guarded(self, key: bytes) -> bytes:
@@ -91,7 +92,7 @@ class Subject:
         self._update(next(self._turn) * 7919 % (NAMESPACES * PODS))
 
     def changing(self, ask: Ask) -> Ask:
-        """The same, with a key updated before: who lists all keys again finds some changed."""
+        """The same, with a key updated before: keys change between a client's listings."""
 
         def work() -> bytes:
             self.update()
