@@ -4,6 +4,7 @@ One such process serves a whole test worker. It stays the parent of the servers,
 ended, and ends them when the worker is gone.
 """
 
+import atexit
 import gc
 import os
 import pickle
@@ -89,6 +90,13 @@ class _Parent:
             # -P: this file's neighbours are no modules of the server.
             command = [sys.executable, "-P", __file__, str(theirs.fileno())]
             self._process = subprocess.Popen(command, pass_fds=[theirs.fileno()])
+        atexit.register(self._close)
+
+    def _close(self) -> None:
+        # Unlike close, shutdown ends the stream even if a forked process has a copy of the socket.
+        self._socket.shutdown(socket.SHUT_RDWR)
+        self._socket.close()
+        self._process.wait()
 
     def ask(self, request: tuple[Any, ...], *descriptors: int) -> Any:
         """Its answer to a request; `descriptors` go along."""
