@@ -16,11 +16,13 @@ from tests.conformance.steps import Reset, Step
 from tests.conformance.watch_requests import watch_episode
 from tests.harness import Kind
 
-pytestmark = pytest.mark.etcd
-
 SEED = int(os.environ.get("PYKVD_CONFORMANCE_SEED", "1"))
 STEPS = int(os.environ.get("PYKVD_CONFORMANCE_N", "0"))
 EPISODE = 250
+#: The time limit grows with the steps: one of a watch takes up to 70 ms on a slow machine.
+LIMIT_S = max(600, STEPS // 5)
+
+pytestmark = [pytest.mark.etcd, pytest.mark.timeout(LIMIT_S)]
 
 Generate = Callable[[random.Random, int], list[Step]]
 
@@ -52,18 +54,15 @@ def test_requests_under_auth(reference_kind: Kind, subject_kind: Kind) -> None:
 
 
 @pytest.mark.long
-@pytest.mark.timeout(600)
 def test_many_unary_requests(reference_kind: Kind, subject_kind: Kind) -> None:
     run(reference_kind, subject_kind, unary_episode, STEPS or 50_000)
 
 
 @pytest.mark.long
-@pytest.mark.timeout(600)
 def test_many_watch_streams(reference_kind: Kind, subject_kind: Kind) -> None:
     run(reference_kind, subject_kind, watch_episode, STEPS or 10_000)
 
 
 @pytest.mark.long
-@pytest.mark.timeout(600)
 def test_many_requests_under_auth(reference_kind: Kind, subject_kind: Kind) -> None:
     run(reference_kind, subject_kind, auth_episode, STEPS or 20_000)
