@@ -10,11 +10,13 @@ Sorting is bounded too: rows are sorted in runs, and the runs merged while the a
 from collections.abc import Generator, Iterable, Iterator
 from heapq import merge
 from itertools import islice
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple, Protocol
 
 from pykvd.keyrange import FROM_KEY
+from pykvd.mvcc.backend import Backend
 from pykvd.mvcc.errors import CompactedError
-from pykvd.mvcc.index import LiveEntry, Page, Resume, ids_of
+from pykvd.mvcc.index import Index, LiveEntry, Page, Resume, ids_of
+from pykvd.mvcc.key_runs import KeyRuns
 from pykvd.mvcc.record import (
     FRESH,
     LEASED,
@@ -26,9 +28,6 @@ from pykvd.mvcc.record import (
 )
 from pykvd.pb.rpc_pb2 import RangeRequest
 
-if TYPE_CHECKING:
-    from pykvd.mvcc.store import Store
-
 #: Keys examined in a step: about a millisecond.
 STEP = 1000
 #: Bytes of records read in a step, except the first ones. So few are still in the processor's
@@ -39,6 +38,21 @@ READ_TOGETHER = 64
 #: Steps whose rows are sorted together: about a millisecond.
 RUN_STEPS = 2
 UNLIMITED = 1 << 63
+
+
+class Readable(Protocol):
+    """The parts of a store that a Range reads."""
+
+    backend: Backend
+    index: Index
+    key_runs: KeyRuns
+    lease_of: dict[bytes, int]
+    step: int
+    swept_revision: int
+
+    @property
+    def newest(self) -> int:
+        """The revision of the newest state, including the write in progress."""
 
 
 class Totals(NamedTuple):
@@ -72,7 +86,7 @@ _PLACES = (1 << _PLACE_BITS) - 1
 class RangeReader:
     """One Range at a readable revision, or at that of the write in progress."""
 
-    def __init__(self, store: "Store", request: RangeRequest, revision: int) -> None:
+    def __init__(self, store: Readable, request: RangeRequest, revision: int) -> None:
         self._store = store
         self._step = store.step
         self._together = READ_TOGETHER
