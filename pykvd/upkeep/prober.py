@@ -1,6 +1,7 @@
 """Measures the round trip to the other members, and compares their clocks with this one's."""
 
 import asyncio
+from collections.abc import Coroutine
 from itertools import count
 from time import perf_counter
 
@@ -24,36 +25,42 @@ class Prober:
     def __init__(self, node: Node) -> None:
         self.seconds: dict[int, Histogram] = {}
         self._node = node
-        self._task: asyncio.Task[None] | None = None
-        #: The others' clocks as found in this round, as `ClusterClock.compare` takes them.
-        self._clocks_ns: dict[int, int] = {}
+        self._tasks: list[asyncio.Task[None]] = []
         node.answers[PING] = self._pong
 
     def start(self) -> None:
         """Begin to probe."""
-        self._task = asyncio.get_running_loop().create_task(self._run())
+        self._begin(self._run())
 
     def stop(self) -> None:
         """Stop probing."""
-        if self._task:
-            self._task.cancel()
+        for task in self._tasks:
+            task.cancel()
+
+    def _begin(self, work: Coroutine[None, None, None]) -> None:
+        task = asyncio.get_running_loop().create_task(work)
+        self._tasks.append(task)
+        task.add_done_callback(self._tasks.remove)
 
     async def _run(self) -> None:
         for number in count():
-            await self._round()
+            # Rounds may overlap, so that a lost probe does not delay the next comparison.
+            self._begin(self._round())
+            await asyncio.sleep(FIRST_INTERVAL)
             agreed = self._node.clock.agreed or len(self._node.membership.members) == 1
-            early = number < FIRST_ROUNDS and not agreed
-            await asyncio.sleep(FIRST_INTERVAL if early else INTERVAL)
+            if agreed or number >= FIRST_ROUNDS:
+                await asyncio.sleep(INTERVAL - FIRST_INTERVAL)
 
     async def _round(self) -> None:
         members = [each for each in self._node.membership.members if each != self._node.member_id]
         for gone in self.seconds.keys() - set(members):
             del self.seconds[gone]
-        self._clocks_ns.clear()
         self._node.clock.compare((), len(members) + 1)
-        await asyncio.gather(*map(self._probe, members))
+        clocks_ns: dict[int, int] = {}
+        await asyncio.gather(*(self._probe(member, clocks_ns) for member in members))
 
-    async def _probe(self, member: int) -> None:
+    async def _probe(self, member: int, clocks_ns: dict[int, int]) -> None:
+        """Add a member's clock to those of the round, as `ClusterClock.compare` takes them."""
         seconds = self.seconds.setdefault(member, Histogram(ROUND_TRIP_BOUNDS))
         network = self._node.network
         assert network
@@ -67,8 +74,8 @@ class Prober:
         # Earlier versions answer without a time.
         if answer:
             answered_ns = (sent_ns + clock.elapsed_ns()) // 2
-            self._clocks_ns[member] = int.from_bytes(answer, "big") - answered_ns
-            clock.compare(self._clocks_ns.values(), len(self._node.membership.members))
+            clocks_ns[member] = int.from_bytes(answer, "big") - answered_ns
+            clock.compare(clocks_ns.values(), len(self._node.membership.members))
 
     async def _pong(self, _payload: bytes) -> bytes:
         return self._node.clock.own_ns().to_bytes(8, "big")

@@ -130,7 +130,7 @@ def _call_overdue_writes_refused(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(Offered, "overdue", lambda *_: OVERDUE)
 
 
-@fault("error passed over", "a member goes on behind an entry that it could not apply")
+@fault("error passed over", "a member continues after an entry that it could not apply")
 def _skip_what_fails(patch: pytest.MonkeyPatch) -> None:
     def not_applied(self: Node, entry: Entry, _: Exception) -> None:
         self.raft.applied_to(entry.index)
