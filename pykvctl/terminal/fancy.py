@@ -32,8 +32,13 @@ def console_on(stream: BinaryIO) -> Iterator["Console"]:
     from rich.console import Console  # noqa: PLC0415
 
     text = io.TextIOWrapper(stream, "utf-8", "surrogateescape", write_through=True)
+    console = Console(file=text, highlight=False)
     try:
-        yield Console(file=text, highlight=False)
+        yield console
+    except KeyboardInterrupt:
+        # A bar that is interrupted while it starts has hidden the cursor and is never stopped.
+        console.show_cursor()
+        raise
     finally:
         text.flush()
         # Otherwise it would close the stream.

@@ -14,6 +14,7 @@ import pytest
 from pykvctl.commands.check_perf import Workload, judge, write
 from pykvctl.errors import CommandError, ReportedError
 from pykvctl.session import Session
+from pykvctl.tasks import checking
 from pykvctl.tasks.load import Load, Pace, Results
 from pykvctl.terminal.streams import Streams
 from tests.harness import PYKVD, Server, kind_from_environment, running, wait_until
@@ -170,18 +171,41 @@ def test_ctrl_c_ends_it_early_and_cleans_up(server: Server) -> None:
     )
     os.close(slave)
     wait_until(lambda: keys(server, PERF_PREFIX).count(b"\n") > 200, "some writes", WAIT_S)
-    assert select.select([master], [], [], WAIT_S)[0], "no bar is drawn"
+    drawn = b""
+    while b"/60" not in drawn:
+        assert select.select([master], [], [], WAIT_S)[0], "no bar is drawn"
+        drawn += os.read(master, 65536)
     for _ in range(2):
         process.send_signal(signal.SIGINT)
     out, _ = process.communicate(timeout=WAIT_S)
-    drawn = os.read(master, 65536)
     os.close(master)
     assert "━".encode() in drawn
-    assert b"/60" in drawn
     lines = out.decode().splitlines()
     assert lines[-1] in {"PASS", "FAIL"}
     assert process.returncode == (0 if lines[-1] == "PASS" else 1)
     assert keys(server, PERF_PREFIX) == b""
+
+
+def test_ctrl_c_while_the_bar_starts_leaves_the_cursor_visible(monkeypatch):
+    hide, show = b"\x1b[?25l", b"\x1b[?25h"
+
+    class Terminal(BytesIO):
+        def isatty(self):
+            return True
+
+        def write(self, data):
+            first = not self.tell()
+            written = super().write(data)
+            if first and hide in data:
+                raise KeyboardInterrupt
+            return written
+
+    monkeypatch.setenv("TERM", "xterm")
+    terminal = Terminal()
+    session = Session(Streams(BytesIO(), BytesIO(), terminal), {"TERM": "xterm"}, {})
+    with pytest.raises(KeyboardInterrupt):
+        checking.wait_until(session, lambda: True, 1, lambda: 0)
+    assert terminal.getvalue().endswith(show)
 
 
 def short_load(environ: dict[str, str]) -> Results:
