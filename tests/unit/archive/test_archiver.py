@@ -58,7 +58,7 @@ async def test_what_a_dead_store_missed_is_made_up_for(
         store.failure = None
         await member.archived()
         assert whole(store) == (1, 16)
-        assert member.archiver.state.error == ""
+        await until(lambda: member.archiver.state.error == "")
         await until(lambda: not member.node.sweeper.sweeping)
     lines = [record.msg.text for record in caplog.records if record.name == "pykvd.backup"]
     assert lines.count("failed to archive changes; trying again") == 1
