@@ -279,6 +279,6 @@ def _write_header_first(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(LongReads, "txn", txn)
 
 
-@fault("progress before start", "a watch hears of progress before the revision it starts at")
+@fault("progress before start", "a watch gets a progress report before the revision it starts at")
 def _notify_before_start(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(_WatchStream, "_is_current", lambda _, watcher: watcher.synced)
