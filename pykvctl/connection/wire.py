@@ -21,6 +21,7 @@ from pykvd.status import Code
 API_VERSION = ("client-api-version", "3.6.0")
 # Messages that a stream reads before they are asked for.
 AHEAD = 8
+CLOSE_TIMEOUT_S = 2.0
 
 
 class GrpcTransport:
@@ -67,7 +68,7 @@ class GrpcTransport:
 
     def close(self) -> None:
         """End all calls."""
-        self._channel.close()
+        _close(self._channel)
         if self._tunnel is not None:
             self._tunnel.close()
 
@@ -88,12 +89,19 @@ class GrpcTransport:
             return  # They are being replaced; the next failure looks again.
         if files != self._files:
             self._files = files
-            self._channel.close()
+            _close(self._channel)
             self._channel = self._open()
 
     def _open(self) -> grpc.Channel:
         tunnel = self._tunnel.target if self._tunnel else ""
         return open_channel(self._endpoint, self._flags, self._files, tunnel)
+
+
+def _close(channel: grpc.Channel) -> None:
+    """Close a channel in bounded time: grpcio waits forever for a call that Ctrl-C interrupted."""
+    closing = threading.Thread(target=channel.close, name="closing", daemon=True)
+    closing.start()
+    closing.join(CLOSE_TIMEOUT_S)
 
 
 def _closed() -> CallError:

@@ -219,6 +219,24 @@ def test_a_second_holder_waits(replay: Replay, tmp_path: Path) -> None:
     check(step, second.finish())
 
 
+INTERRUPTED_IN_GRPC = """
+import runpy, signal, grpc._channel
+# At this point grpcio has registered a stream, but has not started the thread that ends it.
+grpc._channel._run_channel_spin_thread = lambda _state: signal.raise_signal(signal.SIGINT)
+runpy.run_module("pykvctl", run_name="__main__")
+"""
+
+
+def test_a_signal_while_a_stream_opens_ends_the_program(replay: Replay) -> None:
+    replay.start("lock opens").wait_lines(1)
+    command = [sys.executable, "-c", INTERRUPTED_IN_GRPC, "lock", "--ttl=600", "opens"]
+    ended = subprocess.run(
+        command, env=replay.environ, capture_output=True, timeout=WAIT_S, check=False
+    )
+    assert (ended.returncode, ended.stderr) == (1, b"Error: context canceled\n")
+    assert replay.keys("opens") == 1
+
+
 def test_a_signal_while_waiting_leaves_no_key(replay: Replay) -> None:
     step = step_like("17-lock.txt", r"lock mylock sleep 3 & ")
     first = replay.start("lock waits")
