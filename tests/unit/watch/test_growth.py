@@ -2,10 +2,12 @@
 
 from collections import deque
 from collections.abc import Callable, Iterator
+from hashlib import sha256
 
 import pytest
 
 from pykvd.apply.header import HeaderEncoder
+from pykvd.watch import intervals
 from pykvd.watch.hub import Hub
 from pykvd.watch.watcher import Selector, Watcher
 from tests.harness.steps import assert_linear, count_steps
@@ -20,6 +22,16 @@ KINDS: dict[str, Callable[[int], tuple[bytes, bytes]]] = {
     "ranges without an end": lambda number: (b"%06d" % number, b"\0"),
 }
 SIZE = 300
+
+
+@pytest.fixture(autouse=True)
+def fixed_ranks(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The shape of the tree follows from hashes, which differ from process to process."""
+
+    def rank(place: object) -> int:
+        return int.from_bytes(sha256(repr(place).encode()).digest())
+
+    monkeypatch.setattr(intervals, "hash", rank, raising=False)
 
 
 @pytest.fixture
