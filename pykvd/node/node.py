@@ -101,8 +101,10 @@ class Node:
         #: Heartbeats that this member, as leader, sent an interval late or more.
         self.late_ticks = 0
         self._ticked = math.inf
-        #: Ticks in which to campaign at once, until there is a leader: the others may start later.
+        #: Ticks after the start in which to campaign at once: the others may start later.
         self._first_campaigns = 0
+        #: When the term changed last, on the loop's clock.
+        self._term_began = -math.inf
         self._stopping = False
         #: Whether this member knows that it was removed.
         self._left = False
@@ -181,8 +183,12 @@ class Node:
         return not any(each.started for each in voters) and self.member_id == min(voters).id
 
     def campaign(self) -> None:
-        """Start an election now instead of after a timeout, if no leader is known."""
-        if not self.leader and not self._stopping:
+        """Start an election now instead of after a timeout, if no leader is known.
+
+        It does nothing in the first election timeout of a term: it would end that term's election.
+        """
+        electing = self._loop.time() < self._term_began + self.config.election_timeout
+        if not (self.leader or electing or self._stopping):
             self.raft.campaign()
             self._driver.process()
 
@@ -477,9 +483,9 @@ class Node:
         self.late_ticks += late and self.is_leader
         self._ticked = now
         self.raft.tick()
-        if self._first_campaigns and not self.leader:
+        if self._first_campaigns:
             self._first_campaigns -= 1
-            self.raft.campaign()
+            self.campaign()
         self._driver.process()
         self._reads.tick(now)
         self._proposals.tick(now)
@@ -491,6 +497,7 @@ class Node:
 
     def term_changed(self, term: int) -> None:
         """A new term has begun."""
+        self._term_began = self._loop.time()
         self.header.set_term(term)
 
     def role_changed(self, state: SoftState) -> None:

@@ -150,7 +150,7 @@ class Server:
         return self._node.leader if self._node else 0
 
     def campaign(self) -> None:
-        """Start an election now if this member knows no leader."""
+        """Start an election now if this member knows no leader and no election is in progress."""
         if self._node:
             self._node.campaign()
 

@@ -55,8 +55,7 @@ async def test_compacts_at_every_look_while_space_is_short(
 
 @pytest.mark.parametrize(("mode", "retention"), [("periodic", 0.2), ("revision", 3.0)])
 async def test_only_the_leader_compacts(tmp_path: Path, mode: str, retention: float) -> None:
-    # Only the transfer may change the leader, even if the machine stalls.
-    async with together(tmp_path, election_timeout=10_000) as cluster:
+    async with together(tmp_path) as cluster:
         first = await cluster.leader()
         compactors = [
             AutoCompactor(cluster.node(name), mode, retention, interval=0.05) for name in NAMES

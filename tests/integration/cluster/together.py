@@ -24,8 +24,6 @@ class Together:
 
     def __init__(self, home: Path, options: dict[str, Any]) -> None:
         urls = {name: f"http://127.0.0.1:{free_port()}" for name in NAMES}
-        # A long turn of the shared loop should not start an election.
-        options = {"election_timeout": 1000, **options}
         self.configs = {
             name: Config(
                 name=name,
@@ -35,6 +33,8 @@ class Together:
                 initial_advertise_peer_urls=parse_urls(url),
                 initial_cluster=",".join(f"{each}={there}" for each, there in urls.items()),
                 heartbeat_interval=50,
+                # A turn of the loop that they share may be long: nobody is to be missed for it.
+                election_timeout=1000,
                 **options,
             )
             for name, url in urls.items()

@@ -1,0 +1,57 @@
+"""One founder calls the first election of a new cluster at once, and no later one."""
+
+from __future__ import annotations
+
+import pytest
+
+from pykvd.pb import rpc_pb2 as rpc
+from tests.simulation.disk import DiskSpeed
+from tests.simulation.operation import Method
+from tests.simulation.script import Script
+from tests.simulation.world import ELECTION_SECONDS, HEARTBEAT_SECONDS
+
+#: A vote takes longer to be stored than a tick lasts.
+SLOW = (1.5 * HEARTBEAT_SECONDS, 1.5 * HEARTBEAT_SECONDS)
+
+
+def elections(script: Script) -> list[tuple[int, int]]:
+    """The terms that had a leader, and that leader."""
+    return [(each.term, each.member) for each in script.world.checks.raft.elections]
+
+
+@pytest.mark.parametrize("pre_vote", [True, False])
+def test_the_first_election_needs_no_timeout(pre_vote: bool) -> None:
+    with Script(pre_vote=pre_vote) as script:
+        assert script.world.scheduler.now < ELECTION_SECONDS
+        assert elections(script) == [(2, 1)]
+
+
+@pytest.mark.parametrize("pre_vote", [True, False])
+def test_the_founder_waits_for_the_votes_of_slow_disks(pre_vote: bool) -> None:
+    with Script(pre_vote=pre_vote, disk=DiskSpeed(sync=SLOW)) as script:
+        assert elections(script) == [(2, 1)]
+
+
+@pytest.mark.parametrize("pre_vote", [True, False])
+def test_the_founder_does_not_compete_with_the_target_of_a_transfer(pre_vote: bool) -> None:
+    with Script(pre_vote=pre_vote) as script:
+        script.world.plan.disk.sync = SLOW
+        script.do(script.leader, Method.MOVE_LEADER, rpc.MoveLeaderRequest(targetID=2))
+        script.run(3 * ELECTION_SECONDS)
+        assert elections(script) == [(2, 1), (3, 2)]
+
+
+def test_repeated_calls_for_an_election_do_not_end_it() -> None:
+    """An embedded cluster calls every few milliseconds until its members serve."""
+    with Script() as script:
+        for process in script.members:
+            process.crash()
+        script.world.plan.disk.sync = SLOW
+        for process in script.members:
+            process.start()
+        script.run(HEARTBEAT_SECONDS)
+        caller = script.members[2]
+        for _ in range(150):
+            caller.loop.run(caller.node.campaign)
+            script.run(0.005)
+        assert elections(script) == [(2, 1), (3, 3)]
