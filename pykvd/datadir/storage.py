@@ -21,7 +21,7 @@ from pykvd.mvcc.backend import Backend
 from pykvd.mvcc.digest import Recount
 from pykvd.mvcc.environment import FORMAT_KEY, SNAPSHOT_KEY, Environment, fsync_directory, latest
 from pykvd.mvcc.errors import StoreDamagedError
-from pykvd.mvcc.pages import check_pages
+from pykvd.mvcc.pages import check_tables
 from pykvd.mvcc.store import COMPACT_KEY, Store
 from pykvd.raft import ConfState, HardState
 from pykvd.wal import SEGMENT_BYTES, DataDirLock, Replay, ReplayError, Snapshot, Wal, WalNotFound
@@ -148,14 +148,14 @@ def open_storage(
         backend = make_backend(environment, post=post, on_failure=on_failure)
         undo.callback(backend.close)
         meta = dict(backend.table("meta"))
-        with reading(file):
-            facts = _facts(meta)
-        wal, replay = _open_log(directory, facts, segment_bytes=segment_bytes, sync=sync)
-        undo.callback(wal.close)
         store = Store(backend)
         with reading(file):
+            facts = _facts(meta)
             recount = Recount(backend.digest, int(meta.get(COMPACT_KEY, b"-1")))
+            # This checks the records' pages, so it comes before the log may be cut.
             store.load(seen=recount.add)
+        wal, replay = _open_log(directory, facts, segment_bytes=segment_bytes, sync=sync)
+        undo.callback(wal.close)
         identity = Identity.decode(replay.metadata)
         if CLUSTER_KEY not in meta:
             backend.set("meta", CLUSTER_KEY, CLUSTER.pack(identity.cluster_id))
@@ -183,13 +183,13 @@ def open_storage(
 
 
 def _check_file(directory: Directory) -> Path:
-    """Check the pages of the store's file; returns its path. Raises StoreDamagedError."""
+    """Check the pages that opening the store reads; returns its file. Raises StoreDamagedError."""
     newest = latest(directory.db)
     assert newest, "the directory was examined"
     file = newest / "data.mdb"
     if not file.is_file():
         raise StoreDamagedError(file, -1, "the file is missing")
-    check_pages(file)
+    check_tables(file)
     return file
 
 

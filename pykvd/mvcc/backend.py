@@ -419,10 +419,6 @@ class Backend:
         """Committed records by id, for loading."""
         return self.environment.scan(first, last)
 
-    def slices(self, limit: int) -> Iterator[tuple[list[bytes], list[bytes]]]:
-        """Stored ids and values of all committed records, ascending, `limit` at a time."""
-        return self.environment.slices(limit)
-
     def table(self, name: str) -> list[tuple[bytes, bytes]]:
         """Committed entries of a small table, for loading."""
         return self.environment.table(name)

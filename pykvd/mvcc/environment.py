@@ -12,7 +12,7 @@ import shutil
 import time
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import nullcontext, suppress
-from itertools import chain, islice, repeat
+from itertools import repeat
 from mmap import MAP_PRIVATE, PROT_READ, mmap
 from pathlib import Path
 from threading import Lock, Thread
@@ -24,6 +24,7 @@ from pykvd import formats
 from pykvd.formats import NewerFormatError
 from pykvd.mvcc.errors import StoreDamagedError
 from pykvd.mvcc.export import Export, measure
+from pykvd.mvcc.pages import read_records
 from pykvd.mvcc.record import ID_BYTES
 
 TABLES = ("kv", "meta", "lease", "alarm", "member", "removed", "time", "auth", "user", "role")
@@ -63,9 +64,13 @@ def latest(directory: Path) -> Path | None:
     return max(complete, key=lambda path: int(path.name), default=None)
 
 
+def _data_file(path: Path) -> Path:
+    return path / "data.mdb" if path.is_dir() else path
+
+
 def _open(path: Path, **options: Any) -> lmdb.Environment:
     """Open a file with address space to grow, or with little if that is limited."""
-    file = path / "data.mdb" if path.is_dir() else path
+    file = _data_file(path)
     size = file.stat().st_size if file.exists() else 0
     wanted = MAP_BYTES_MIN if _limited() else MAP_BYTES
     while wanted < 2 * size:
@@ -241,12 +246,9 @@ class Environment:
                     return
                 yield int.from_bytes(key, "big"), value
 
-    def slices(self, limit: int) -> Iterator[tuple[list[bytes], list[bytes]]]:
-        """Stored ids and values of all records, ascending, `limit` at a time."""
-        with self._env.begin(self._kv) as txn, txn.cursor() as cursor:
-            alternating = chain.from_iterable(cursor)
-            while some := list(islice(alternating, 2 * limit)):
-                yield some[::2], some[1::2]
+    def slices(self, together: int) -> Iterator[tuple[list[int], list[bytes]]]:
+        """As `pages.read_records`; nothing may be written meanwhile."""
+        return read_records(_data_file(self.path), together)
 
     def newest(self) -> int:
         """The highest record id; 0 if there is no record."""

@@ -1,36 +1,51 @@
-"""Checks the pages of a data file before LMDB opens it.
+"""Checks the pages of a data file before LMDB reads them, and reads all records on the way.
 
 LMDB maps the file and trusts its content: a truncated file, or a flipped bit in the head of a page,
 can crash the process. This module visits all used pages and checks the values that LMDB relies on
-(numbers, kinds and bounds), in a fraction of the time for loading the records. `lmdb.verify` knows
-more rules and takes longer than loading.
+(numbers, kinds and bounds). Checking a record finds its id and its value, so a start takes them
+from here: a second pass with a cursor would take as long again. `lmdb.verify` knows more rules and
+takes longer than a whole start.
 
 The format is that of LMDB 0.9 on a 64-bit little-endian machine (`struct MDB_page`, `MDB_node` and
 `MDB_meta` of its mdb.c).
 """
 
-from inspect import isfunction
-from mmap import ACCESS_READ, mmap
+import os
+from collections.abc import Iterator
 from pathlib import Path
 from struct import Struct
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from pykvd.mvcc.errors import StoreDamagedError
+from pykvd.mvcc.record import ID_BYTES
 
-_PAGE = Struct("<QHHHH")  # number, padding, kind, end of the pointers, begin of the nodes
-_NODE = Struct("<IHH")  # size of the data, flags, size of the key
-_META = Struct("<II16x")  # magic, version
-_TREE = Struct("<IHHQQQQQ")  # page size, flags, depth, branch, leaf, overflow pages, entries, root
-_END = Struct("<QQ")  # last page, transaction
-_NUMBER = Struct("<Q")
-_PAGES = Struct("<12xI")
+_PAGE: Final = Struct("<QHHHH")  # number, padding, kind, end of the pointers, begin of the nodes
+_NODE: Final = Struct("<IHH")  # size of the data, flags, size of the key
+_META: Final = Struct("<II16x")  # magic, version
+# page size, flags, depth, branch, leaf, overflow pages, entries, root
+_TREE: Final = Struct("<IHHQQQQQ")
+_END: Final = Struct("<QQ")  # last page, transaction
+_NUMBER: Final = Struct("<Q")
+#: A node with its id: two bytes of the size, what is the same in most, and the rest of the id.
+_RECORD: Final = Struct(">BB10sQ")
+#: Those ten bytes if the value is in the page, and the revision is below 2 ** 32.
+_USUAL: Final = _NODE.pack(0, 0, ID_BYTES)[2:] + bytes(4)
 
-_MAGIC, _VERSION = 0xBEEFC0DE, 1
+_MAGIC: Final = 0xBEEFC0DE
+_VERSION: Final = 1
 _BRANCH, _LEAF, _OVERFLOW, _META_PAGE = 1, 2, 4, 8
 _BIG, _TABLE = 1, 2
-_NO_PAGE = (1 << 64) - 1
-_HEAD = _PAGE.size
-_META_BYTES = _HEAD + _META.size + 2 * _TREE.size + _END.size
+_NO_PAGE: Final = (1 << 64) - 1
+_HEAD: Final = _PAGE.size
+_META_BYTES: Final = _HEAD + _META.size + 2 * _TREE.size + _END.size
+_RECORDS: Final = b"kv"
+
+
+class _Tree(NamedTuple):
+    """The root of a tree, and how many entries its leaves should have."""
+
+    root: int
+    entries: int
 
 
 class _Meta(NamedTuple):
@@ -39,9 +54,8 @@ class _Meta(NamedTuple):
     transaction: int
     last_page: int
     page_size: int
-    roots: tuple[int, int]
-    entries: int
-    """Of the tree of tables."""
+    free: _Tree
+    tables: _Tree
 
 
 def check_pages(file: Path, size: int | None = None) -> None:
@@ -49,138 +63,196 @@ def check_pages(file: Path, size: int | None = None) -> None:
 
     Only the first `size` bytes are the data, if something else follows them.
     """
+    for _ in read_records(file, 1, size):
+        pass
+
+
+def check_tables(file: Path) -> None:
+    """As `check_pages`, but for the records: `read_records` must run before LMDB reads one."""
     with file.open("rb") as source:
-        size = source.seek(0, 2) if size is None else size
-        if size < _META_BYTES:
-            raise StoreDamagedError(file, 0, "the file is cut short: its first page is missing")
-        with mmap(source.fileno(), 0, access=ACCESS_READ) as content:
-            _Walk(file, content, size).check()
+        _Walk(file, source.fileno(), None).check_tables()
 
 
-def _fits(page: bytes, node: int, room: int) -> bool:
-    """Whether the record at `node` has no flags and ends within its page.
+def read_records(
+    file: Path, together: int, size: int | None = None
+) -> Iterator[tuple[list[int], list[bytes]]]:
+    """As `check_pages`, and yield the ids and values of all records, ascending.
 
-    Compiled, reading single bytes takes a quarter of the time of unpacking; interpreted, twice it.
+    They come as whole pages, as soon as there are `together` of them.
     """
-    if page[node + 2] or page[node + 3] or page[node + 4] or page[node + 5]:
-        return False
-    return node + page[node] + page[node + 6] + 256 * (page[node + 1] + page[node + 7]) <= room
+    with file.open("rb") as source:
+        walk = _Walk(file, source.fileno(), size)
+        yield from walk.records(walk.check_tables(), together)
 
 
 class _Walk:
     """One pass over the trees of a file."""
 
-    def __init__(self, file: Path, content: mmap, size: int) -> None:
+    def __init__(self, file: Path, descriptor: int, size: int | None) -> None:
         self._file = file
-        self._content = content
-        self._size = size
-        self._page_size = 0
-        self._last = 0
-        #: Entries of all trees: those in their leaves, and as many as the trees say they have.
-        self._found = self._expected = 0
-
-    def check(self) -> None:
-        """Check everything that can be reached from the newest meta page."""
-        first = self._meta(0)
+        self._descriptor = descriptor
+        self._size = os.fstat(descriptor).st_size if size is None else size
+        if self._size < _META_BYTES:
+            raise StoreDamagedError(file, 0, "the file is cut short: its first page is missing")
+        first = self._read_meta(0)
+        self._meta = max(first, self._read_meta(first.page_size))
         self._page_size = first.page_size
-        meta = max(first, self._meta(first.page_size))
-        self._last = meta.last_page
-        left = self._last + 1
-        free, tables = meta.roots
-        left = self._tree(free, left)
-        self._found, self._expected = 0, meta.entries
-        self._tree(tables, left)
-        if self._found != self._expected:
-            reason = f"its pages have {self._found} entries instead of {self._expected}"
-            raise StoreDamagedError(self._file, -1, reason)
+        #: Pages that may still be visited; only a cycle leads to more.
+        self._left = self._meta.last_page + 1
 
-    def _tree(self, root: int, left: int) -> int:
-        """Check the pages below a root, at most `left`; returns how many are left."""
-        pages = [] if root == _NO_PAGE else [root]
+    def check_tables(self) -> _Tree:
+        """Check everything but the tree of the records, and return that."""
+        self._check_tree(self._meta.free)
+        records = _Tree(_NO_PAGE, 0)
+        tables = self._check_tree(self._meta.tables)
+        while tables:
+            name, tree = tables.pop()
+            if name == _RECORDS:
+                records = tree
+            else:
+                tables += self._check_tree(tree)
+        return records
+
+    def records(self, tree: _Tree, together: int) -> Iterator[tuple[list[int], list[bytes]]]:
+        """Check and read the tree of the records."""
+        ids: list[int] = []
+        values: list[bytes] = []
+        for number, page, nodes in self._leaves(tree):
+            self._read_leaf(number, page, nodes, ids, values)
+            if len(ids) >= together:
+                yield ids, values
+                ids, values = [], []
+        if ids:
+            yield ids, values
+
+    def _read_leaf(
+        self, number: int, page: bytes, nodes: list[int], ids: list[int], values: list[bytes]
+    ) -> None:
+        """Append the records of a page. This is the one loop that runs for all of a store."""
+        unpack, head, size = _RECORD.unpack_from, _RECORD.size, len(page)
+        if nodes and max(nodes) + head > size:
+            raise self._damage(number, f"the pointers of page {number} are damaged")
+        low: int
+        high: int
+        shape: bytes
+        for node in nodes:
+            low, high, shape, record_id = unpack(page, node)
+            start = node + head
+            end = start + low + 256 * high
+            if shape == _USUAL and end <= size:
+                values.append(page[start:end])
+            else:
+                flags, key, value = self._entry(number, page, node)
+                if flags == _TABLE or len(key) != ID_BYTES:
+                    raise self._damage(number, f"a record of page {number} is damaged")
+                record_id = int.from_bytes(key)
+                values.append(value)
+            ids.append(record_id)
+
+    def _check_tree(self, tree: _Tree) -> list[tuple[bytes, _Tree]]:
+        """Check a tree; returns those of its entries that are tables."""
+        tables = []
+        for number, page, nodes in self._leaves(tree):
+            for node in nodes:
+                flags, key, value = self._entry(number, page, node)
+                if flags == _TABLE:
+                    tables.append((key, _tree_at(value, 0)))
+        return tables
+
+    def _leaves(self, tree: _Tree) -> Iterator[tuple[int, bytes, list[int]]]:
+        """The leaves of a tree in order: their numbers, contents, and the offsets of entries."""
+        pages = [] if tree.root == _NO_PAGE else [tree.root]
+        found = 0
         while pages:
             number = pages.pop()
-            left -= 1
-            if left < 0:
-                raise self._damage(number, "its pages refer to each other in a cycle")
-            pages += self._page(number)
-        return left
+            kind, page, nodes = self._page(number)
+            if kind == _LEAF:
+                found += len(nodes)
+                yield number, page, nodes
+            else:
+                children = [_NODE.unpack_from(page, node) for node in reversed(nodes)]
+                pages += [low | high << 32 for low, high, _ in children]
+        if found != tree.entries:
+            reason = f"its pages have {found} entries instead of {tree.entries}"
+            raise StoreDamagedError(self._file, -1, reason)
 
     def _damage(self, number: int, reason: str) -> StoreDamagedError:
         return StoreDamagedError(self._file, number * self._page_size, reason)
 
-    def _meta(self, offset: int) -> _Meta:
+    def _read_meta(self, offset: int) -> _Meta:
         if offset + _META_BYTES > self._size:
             raise StoreDamagedError(self._file, offset, "the file is cut short")
-        _, _, kind, _, _ = _PAGE.unpack_from(self._content, offset)
-        magic, version = _META.unpack_from(self._content, offset + _HEAD)
+        page = os.pread(self._descriptor, _META_BYTES, offset)
+        _, _, kind, _, _ = _PAGE.unpack_from(page)
+        magic, version = _META.unpack_from(page, _HEAD)
         if not kind & _META_PAGE or (magic, version) != (_MAGIC, _VERSION):
             raise StoreDamagedError(self._file, offset, "this is not the head of an LMDB file")
-        trees = offset + _HEAD + _META.size
-        free, main = (_TREE.unpack_from(self._content, trees + i * _TREE.size) for i in (0, 1))
-        last, transaction = _END.unpack_from(self._content, trees + 2 * _TREE.size)
-        size = free[0]
+        trees = _HEAD + _META.size
+        size = _TREE.unpack_from(page, trees)[0]
         if not 512 <= size <= 1 << 16 or size & (size - 1):
             raise StoreDamagedError(self._file, offset, f"it says that pages have {size} bytes")
-        return _Meta(transaction, last, size, (free[7], main[7]), main[6])
+        last, transaction = _END.unpack_from(page, trees + 2 * _TREE.size)
+        free, tables = _tree_at(page, trees), _tree_at(page, trees + _TREE.size)
+        return _Meta(transaction, last, size, free, tables)
 
-    def _head(self, number: int) -> tuple[int, int, int]:
-        """Kind and bounds of a page."""
-        if number > self._last:
-            raise self._damage(number, f"page {number} is in use, but the last one is {self._last}")
-        offset = number * self._page_size
+    def _read(self, number: int) -> bytes:
+        """A page that is in the file and has its own number."""
+        last, offset = self._meta.last_page, number * self._page_size
+        if number > last:
+            raise self._damage(number, f"page {number} is in use, but the last one is {last}")
         if offset + self._page_size > self._size:
             raise self._damage(
                 number, f"the file is cut short: it ends at byte {self._size}, in or before a page"
             )
-        stored, _, kind, lower, upper = _PAGE.unpack_from(self._content, offset)
+        page = os.pread(self._descriptor, self._page_size, offset)
+        (stored,) = _NUMBER.unpack_from(page)
         if stored != number:
             raise self._damage(number, f"this should be page {number}, and says it is {stored}")
-        return kind, lower, upper
+        return page
 
-    def _page(self, number: int) -> list[int]:
-        """Check a page of a tree; the pages that it refers to."""
-        kind, lower, upper = self._head(number)
-        size, start = self._page_size, number * self._page_size
-        page = self._content[start : start + size]
-        if not _HEAD <= lower <= upper <= size or lower % 2 or kind not in (_BRANCH, _LEAF):
+    def _page(self, number: int) -> tuple[int, bytes, list[int]]:
+        """Kind and content of a page of a tree, and the offsets of its entries."""
+        self._left -= 1
+        if self._left < 0:
+            raise self._damage(number, "its pages refer to each other in a cycle")
+        page = self._read(number)
+        _, _, kind, lower, upper = _PAGE.unpack_from(page)
+        if not _HEAD <= lower <= upper <= len(page) or lower % 2 or kind not in (_BRANCH, _LEAF):
             raise self._damage(number, f"the head of page {number} is damaged")
         nodes: list[int] = memoryview(page)[_HEAD:lower].cast("H").tolist()
-        room = size - _NODE.size
-        if nodes and not (upper <= min(nodes) and max(nodes) <= room):
+        if nodes and not (upper <= min(nodes) and max(nodes) + _NODE.size <= len(page)):
             raise self._damage(number, f"the pointers of page {number} are damaged")
-        unpack = _NODE.unpack_from
-        if kind & _BRANCH:
-            found = (unpack(page, node) for node in nodes)
-            return [low | flags << 32 for low, flags, _ in found]
-        self._found += len(nodes)
-        further: list[int] = []
-        compiled = not isfunction(_fits)
-        # The one loop that runs for every record of a store.
-        for node in nodes:
-            if compiled and _fits(page, node, room):
-                continue
-            length, flags, key = unpack(page, node)
-            if flags:
-                further += self._special(number, node + _NODE.size + key, flags, length)
-            elif node + key + length > room:
-                raise self._damage(number, f"a record of page {number} is longer than the page")
-        return further
+        return kind, page, nodes
 
-    def _special(self, number: int, end: int, flags: int, length: int) -> list[int]:
-        """Check a record with data on separate pages, or one that is a table."""
-        at = number * self._page_size + end
-        width = _TREE.size if flags == _TABLE else _NUMBER.size
-        if flags not in (_BIG, _TABLE) or end + width > self._page_size:
+    def _entry(self, number: int, page: bytes, node: int) -> tuple[int, bytes, bytes]:
+        """Flags, key and value of an entry of a leaf."""
+        length, flags, key_size = _NODE.unpack_from(page, node)
+        start = node + _NODE.size + key_size
+        end = start + (_NUMBER.size if flags == _BIG else _TREE.size if flags else length)
+        if flags not in (0, _BIG, _TABLE) or (flags and end > len(page)):
             raise self._damage(number, f"a record of page {number} is damaged")
-        if flags == _TABLE:
-            *_, entries, root = _TREE.unpack_from(self._content, at)
-            self._expected += entries
-            return [] if root == _NO_PAGE else [root]
-        (first,) = _NUMBER.unpack_from(self._content, at)
-        kind, _, _ = self._head(first)
-        (count,) = _PAGES.unpack_from(self._content, first * self._page_size)
+        if end > len(page):
+            raise self._damage(number, f"a record of page {number} is longer than the page")
+        value = page[start:end]
+        if flags == _BIG:
+            value = self._big_value(_NUMBER.unpack(value)[0], length)
+        return flags, page[node + _NODE.size : start], value
+
+    def _big_value(self, first: int, length: int) -> bytes:
+        """A value that has pages of its own."""
+        page = self._read(first)
+        _, _, kind, low, high = _PAGE.unpack_from(page)
+        count = low | high << 16
         if not kind & _OVERFLOW or count * self._page_size < _HEAD + length:
             raise self._damage(first, f"the head of page {first} is damaged")
-        if (first + count) * self._page_size > self._size or first + count > self._last + 1:
+        end = first + count
+        if end * self._page_size > self._size or end > self._meta.last_page + 1:
             raise self._damage(first, f"the file is cut short: it ends at byte {self._size}")
-        return []
+        if count == 1:
+            return page[_HEAD : _HEAD + length]
+        return os.pread(self._descriptor, length, first * self._page_size + _HEAD)
+
+
+def _tree_at(content: bytes, offset: int) -> _Tree:
+    entries, root = _TREE.unpack_from(content, offset)[-2:]
+    return _Tree(root, entries)

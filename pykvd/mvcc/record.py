@@ -10,7 +10,7 @@ is `RangeResponse.kvs`, `PutResponse.prev_kv` and `Event.kv` alike, so most repl
 stored bytes. A tombstone has a KeyValue with only the key, as in etcd.
 """
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Sequence
 from typing import Final
 
 from pykvd.pb.kv_pb2 import KeyValue
@@ -26,8 +26,6 @@ SUB_SHIFT: Final = 3
 #: Bytes of an id as an LMDB key; big endian, so that byte order is revision order.
 ID_BYTES: Final = 12
 
-#: Last bytes of stored ids that have the flag FRESH and no other.
-_FRESH_ENDS: Final = bytes(byte for byte in range(256) if byte & FLAGS == FRESH)
 _KV_FIELD: Final = b"\x12"
 _BYTES: Final = tuple(bytes((n,)) for n in range(256))
 #: The varints of one byte and of two.
@@ -38,9 +36,9 @@ _SHORT: Final = (1 << 14) - 32
 _LOW: Final = tuple(low + high for high in _BYTES[128:] for low in _BYTES[128:])
 
 
-def are_fresh(names: Iterable[bytes]) -> bool:
-    """Whether all records did no more than create a key; by their ids, as they are stored."""
-    return not b"".join(names)[ID_BYTES - 1 :: ID_BYTES].translate(None, _FRESH_ENDS)
+def are_fresh(ids: list[int]) -> bool:
+    """Whether all records did no more than create a key."""
+    return {each & FLAGS for each in ids} == {FRESH}
 
 
 def varint(number: int) -> bytes:

@@ -112,11 +112,11 @@ class Store:
 
     def _slices(self, seen: Callable[[list[int], list[bytes]], None]) -> Iterator[Slice]:
         """The records as the index wants them; notes leases and the revision."""
-        for names, records in self.backend.slices(LOADED_TOGETHER):
-            ids, keys = list(map(int.from_bytes, names)), keys_of(records)
+        for ids, records in self.backend.environment.slices(LOADED_TOGETHER):
+            keys = keys_of(records)
             seen(ids, records)
             self.revision = max(self.revision, ids[-1] >> MAIN_SHIFT)
-            if are_fresh(names):
+            if are_fresh(ids):
                 yield ids, keys, None
             else:
                 yield ids, keys, self._details(ids, keys, records)
