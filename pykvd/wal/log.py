@@ -199,11 +199,12 @@ class Wal:
         return wal, replay
 
     def _read(self, names: Sequence[str], replay: Replay, check: Callable[[Replay], None]) -> None:
+        tail = b""
         with self._disk:
             for position, name in enumerate(names):
                 path = self.directory / name
                 try:
-                    self._load(path, replay, is_last=position == len(names) - 1)
+                    tail = self._load(path, replay, is_last=position == len(names) - 1)
                 except NewerRecordError as newer:
                     raise WalNewer(path, newer.version, formats.LOG, newer.what) from None
             try:
@@ -215,7 +216,7 @@ class Wal:
             except ReplayError as broken:
                 raise WalDamaged(self._segments[-1].path, self._offset, str(broken)) from None
             _remove_temporaries(self.directory, self._files)
-            self._settle_tail()
+            self._settle_tail(tail)
 
     def _abandon(self) -> None:
         """Close the file of a log that cannot be used."""
@@ -371,8 +372,11 @@ class Wal:
         self._sync_names()
         self._offset = self._synced = size
 
-    def _load(self, path: Path, replay: Replay, *, is_last: bool) -> None:
-        """Read one segment into the replay; the last one stays open."""
+    def _load(self, path: Path, replay: Replay, *, is_last: bool) -> bytes:
+        """Read one segment into the replay; the last one stays open.
+
+        Returns the good records that no later one confirms as durable.
+        """
         fd = self._files.open(path, create=False)
         try:
             data = self._files.read(fd)
@@ -391,6 +395,7 @@ class Wal:
             self._note(record)
         self._metadata = Metadata(replay.metadata)
         self._load_end(path, reader, replay, len(data), is_last=is_last)
+        return data[self._synced : self._offset]
 
     def _load_head(self, path: Path, reader: SegmentReader) -> None:
         """Check that the segment matches its name and continues the one before it."""
@@ -424,12 +429,10 @@ class Wal:
         self._synced = reader.synced
         self._extent = size
 
-    def _settle_tail(self) -> None:
+    def _settle_tail(self, tail: bytes) -> None:
         """Cut everything after the last good record, rewrite what may not be durable, and sync."""
-        data = self._files.read(self._fd)
         self._files.truncate(self._fd, self._offset)
         self._extent = self._offset
-        tail = data[self._synced : self._offset]
         if tail:
             self._write_at(self._synced, [tail], len(tail))
         self._fdatasync()

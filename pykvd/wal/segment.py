@@ -38,6 +38,17 @@ if TYPE_CHECKING:
 
 __all__ = ["Damage", "SegmentReader"]
 
+_ZEROS = bytes(1 << 16)
+
+
+def _content_end(data: bytes) -> int:
+    """The offset behind the last byte that is not zero; `rstrip` alone would copy the segment."""
+    end = len(data)
+    while data.endswith(_ZEROS, 0, end):
+        end -= len(_ZEROS)
+    start = max(0, end - len(_ZEROS))
+    return start + len(data[start:end].rstrip(b"\0"))
+
 
 class Damage(NamedTuple):
     """The first bad record; `torn` if a crash during a write explains it."""
@@ -57,7 +68,7 @@ class SegmentReader:
 
     def __init__(self, data: bytes) -> None:
         self._data = data
-        self._content_end = len(data.rstrip(b"\0"))
+        self._content_end = _content_end(data)
         self.head: SegmentHead | None = None
         self.first_prev = 0
         self.seed = 0
