@@ -100,7 +100,10 @@ class StorageOptions(Options):
         zero_is_default=True,
     )
     snapshot_count: int = option(
-        10_000, UINT64, "Applied entries between two snapshots of the log.", zero_is_default=True
+        10_000,
+        UINT64,
+        "Applied entries between two snapshots of the log; 32 MiB of changes also make one.",
+        zero_is_default=True,
     )
     snapshot_catchup_entries: int = option(
         5000,

@@ -8,13 +8,17 @@ from pykvd.datadir.storage import APPLIED, APPLIED_KEY
 from pykvd.errors import Failure
 from pykvd.mvcc.backend import Backend
 
+#: Bytes of records after which the log is released in any case. An entry is a batch of requests, so
+#: their number alone bounds neither the log's memory nor the time for reading it at a start.
+RELEASE_BYTES = 32 << 20
+
 
 class Committer:
     """Commits the backend's pending batch every `interval` seconds or `limit` records.
 
     The applied index travels in the same transaction. `advanced(index, term)` is called after a
-    commit that lies `snapshot_count` entries behind the last such call: the store is the snapshot,
-    and the log before it is not needed for recovery any more.
+    commit that lies `snapshot_count` entries or RELEASE_BYTES behind the last such call: the store
+    is the snapshot, and the log before it is not needed for recovery any more.
     """
 
     def __init__(
@@ -34,6 +38,7 @@ class Committer:
         self._advanced = advanced
         self.index, self._term = applied
         self._marked = self._stored = self.index
+        self._marked_bytes = 0
         self._timer: asyncio.TimerHandle | None = None
         self._wanted = False
         self._halted = False
@@ -67,8 +72,12 @@ class Committer:
 
     def _committed(self, index: int, term: int) -> None:
         self._stored = index
-        if index - self._marked >= self._snapshot_count:
-            self._marked = index
+        written = self._backend.statistics.record_bytes
+        if (
+            index - self._marked >= self._snapshot_count
+            or written - self._marked_bytes >= RELEASE_BYTES
+        ):
+            self._marked, self._marked_bytes = index, written
             self._advanced(index, term)
         while self._waiters and self._waiters[0][0] <= index:
             future = self._waiters.popleft()[1]
