@@ -10,6 +10,7 @@ from pykvctl.errors import BadArgumentsError
 from pykvctl.options.global_flags import GlobalFlags
 from pykvd.client.wire.tls import load_identity
 from pykvd.gotext.durations import MILLISECOND, SECOND
+from pykvd.pem import is_der
 
 SEND_LIMIT_BYTES = 2 * 1024 * 1024
 RECEIVE_LIMIT_BYTES = (1 << 31) - 1
@@ -50,6 +51,8 @@ def _check(flags: GlobalFlags, files: TlsFiles) -> None:
         try:
             context.load_verify_locations(cafile=flags.cacert)
         except ssl.SSLError:
+            if is_der(files.ca):
+                raise BadArgumentsError(f"tls: ca {flags.cacert}: it is DER, not PEM") from None
             raise BadArgumentsError("x509: malformed tbs certificate") from None
     if files.cert is not None:
 

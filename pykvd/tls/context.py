@@ -5,6 +5,7 @@ from __future__ import annotations
 import ssl
 from typing import TYPE_CHECKING
 
+from pykvd.pem import CERTIFICATE, PRIVATE_KEY, pem_fault
 from pykvd.tls.ciphers import openssl_names
 from pykvd.tls.errors import TlsError
 from pykvd.tls.reloading import read_bytes
@@ -13,7 +14,7 @@ if TYPE_CHECKING:
     from pykvd.tls.settings import TlsSettings
 
 _VERSIONS = {"TLS1.2": ssl.TLSVersion.TLSv1_2, "TLS1.3": ssl.TLSVersion.TLSv1_3}
-_CERTIFICATE = b"-----BEGIN CERTIFICATE-----"
+_NO_PEM = "tls: failed to find any PEM data in"
 
 
 def server_context(settings: TlsSettings) -> ssl.SSLContext:
@@ -60,12 +61,12 @@ def client_key_pair(settings: TlsSettings) -> tuple[str, str]:
 
 
 def load_key_pair(context: ssl.SSLContext, certificate: str, key: str) -> None:
-    """Load a chain and its key. Raises TlsError, with Go's text if there is one."""
-    if _CERTIFICATE not in read_bytes(certificate):
-        raise TlsError("tls: failed to find any PEM data in certificate input")
+    """Load a chain and its key. Raises TlsError, which begins with Go's text if there is one."""
+    if fault := pem_fault(read_bytes(certificate), CERTIFICATE):
+        raise TlsError(f"{_NO_PEM} certificate input ({certificate}: {fault})")
     data = read_bytes(key)
-    if b"PRIVATE KEY-----" not in data:
-        raise TlsError("tls: failed to find any PEM data in key input")
+    if fault := pem_fault(data, PRIVATE_KEY):
+        raise TlsError(f"{_NO_PEM} key input ({key}: {fault})")
     if b"ENCRYPTED" in data:
         raise TlsError(f"tls: {key} is encrypted: decrypt it with `openssl pkey -in {key}`")
     try:
@@ -86,8 +87,8 @@ def _trust(context: ssl.SSLContext, path: str, purpose: ssl.Purpose) -> None:
         context.load_default_certs(purpose)
         return
     data = read_bytes(path)
-    if _CERTIFICATE not in data:
-        raise TlsError(f"tls: {path} has no certificate")
+    if fault := pem_fault(data, CERTIFICATE):
+        raise TlsError(f"tls: {path} has no certificate: {fault}")
     try:
         context.load_verify_locations(cadata=data.decode("ascii", "ignore"))
     except (OSError, ValueError) as error:

@@ -7,6 +7,8 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, NamedTuple
 
+from pykvd.pem import CERTIFICATE, PRIVATE_KEY, pem_fault
+
 if TYPE_CHECKING:
     from collections.abc import Callable
 
@@ -100,7 +102,7 @@ class TLS:
         try:
             context = verifying_context(self.ca)
         except OSError as error:
-            fault = _fault(self.ca, "CERTIFICATE", error)
+            fault = _fault(self.ca, CERTIFICATE, error)
             raise ValueError(f"tls: ca {self.ca}: {fault}") from None
         if not self.verify:
             context.check_hostname = False
@@ -130,7 +132,7 @@ def load_identity(
     try:
         context.load_cert_chain(cert, key, passphrase)
     except OSError as error:
-        for name, path, kind in (("cert", cert, "CERTIFICATE"), ("key", key, "PRIVATE KEY")):
+        for name, path, kind in (("cert", cert, CERTIFICATE), ("key", key, PRIVATE_KEY)):
             fault = _fault(path, kind, None)
             if fault:
                 raise ValueError(f"tls: {name} {path}: {fault}") from None
@@ -158,13 +160,7 @@ def _fault(path: str | Path | None, kind: str, error: OSError | None) -> str:
         data = Path(path or "").read_bytes()
     except OSError as unreadable:
         return unreadable.strerror or str(unreadable)
-    if b"-----BEGIN" not in data:
-        return "it is DER, not PEM" if data.startswith(b"0") else "it is not a PEM file"
-    if f"{kind}-----".encode() not in data:
-        other = "a private key" if b"PRIVATE KEY-----" in data else "a certificate"
-        wanted = "a private key" if kind == "PRIVATE KEY" else "a certificate"
-        return f"it holds {other}, not {wanted}" if other != wanted else f"it holds no {wanted[2:]}"
-    return str(error) if error else ""
+    return pem_fault(data, kind) or (str(error) if error else "")
 
 
 class TlsSession:

@@ -219,6 +219,13 @@ def test_files_that_cannot_be_used_are_named(folder: Path) -> None:
         assert (err.decode().startswith(f"Error: tls: {text}"), status) == (True, 128), err
 
 
+def test_an_authority_in_der_is_named(folder: Path) -> None:
+    shutil.copy("ca.pem", "ca.der")
+    to_der(Path("ca.der"))
+    _, err, status = run_cli(["--endpoints=https://127.0.0.1:1", "--cacert=ca.der", "get", "a"], {})
+    assert (err, status) == (b"Error: tls: ca ca.der: it is DER, not PEM\n", 128)
+
+
 def test_a_load_over_tls(folder: Path) -> None:
     """Which has a transport of its own."""
     with secured(folder, *VERIFY) as server:

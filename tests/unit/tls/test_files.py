@@ -19,7 +19,7 @@ from pykvd.tls import TlsClient, TlsError, TlsServer, TlsSettings
 from pykvd.tls.ciphers import OPENSSL, TLS13, openssl_names
 from pykvd.tls.reloading import Reloaded, read_bytes
 from pykvd.tls.revocation import RevocationList, revoked_serials, serial_number
-from tests.harness.certificates import Authority, Pair
+from tests.harness.certificates import Authority, Pair, to_der
 
 quick = hypothesis_settings(
     max_examples=100, deadline=None, suppress_health_check=[HealthCheck.function_scoped_fixture]
@@ -77,6 +77,23 @@ def test_wrong_files_are_told_apart(ca: Authority, pair: Pair, tmp_path: Path) -
             serve(cert, key)
     with pytest.raises(TlsError, match="has no certificate"):
         serve(pair.cert, pair.key, trusted_ca_file=str(pair.key))
+
+
+def test_swapped_files_and_der_are_named_after_the_text_of_etcd(ca: Authority, pair: Pair) -> None:
+    der = ca.issue("der").cert
+    to_der(der)
+    no_pem = "tls: failed to find any PEM data in"
+    for cert, key, text in (
+        (pair.key, pair.cert, f"certificate input ({pair.key}: it holds a private key, not a cert"),
+        (pair.cert, pair.cert, f"key input ({pair.cert}: it holds a certificate, not a private"),
+        (der, pair.key, f"certificate input ({der}: it is DER, not PEM)"),
+        (pair.cert, der, f"key input ({der}: it is DER, not PEM)"),
+    ):
+        with pytest.raises(TlsError) as raised:
+            serve(cert, key)
+        assert str(raised.value).startswith(f"{no_pem} {text}")
+    with pytest.raises(TlsError, match=r"der\.crt has no certificate: it is DER, not PEM$"):
+        serve(pair.cert, pair.key, trusted_ca_file=str(der))
 
 
 def test_cipher_suites() -> None:
