@@ -50,12 +50,24 @@ _HOMES = {
 }
 
 
+def _is_installed(name: str) -> bool:
+    """Whether the folder of a name is there: the distribution pykvd-client lacks the server's."""
+    from importlib.util import find_spec  # noqa: PLC0415 - as cheap as can be
+
+    return name not in _HOMES or find_spec(".".join(_HOMES[name].split(".")[:2])) is not None
+
+
 def _load(name: str) -> object:
     from importlib import import_module  # noqa: PLC0415 - as cheap as can be
 
     if name == "__version__":
         value: object = import_module("pykvd.version").VERSION
     elif name in _HOMES:
+        if not _is_installed(name):
+            raise ModuleNotFoundError(
+                f"pykvd.{name} is not part of pykvd-client: install pykvd in its place",
+                name=_HOMES[name],
+            )
         value = getattr(import_module(_HOMES[name]), name)
     else:
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
@@ -71,4 +83,4 @@ if not TYPE_CHECKING:  # type checkers that see it accept any name
 
 
 def __dir__() -> list[str]:
-    return sorted({*globals(), *__all__})
+    return [*filter(_is_installed, __all__), "__doc__", "__file__", "__name__", "__path__"]

@@ -136,6 +136,18 @@ with pykvd.Client(sys.argv[1]) as client:
         directory=tmp_path,
     )
     assert said == "Error: No module named 'click': pip install 'pykvd-client[pykvctl]'\n"
+    program = f"""
+import pydoc, sys
+sys.path.insert(0, {str(site)!r})
+import pykvd
+pydoc.render_doc(pykvd)
+try:
+    from pykvd import serve
+except ImportError as error:
+    print(error)
+"""
+    said = run(sys.executable, "-I", "-S", "-c", program, directory=tmp_path)
+    assert said == "pykvd.serve is not part of pykvd-client: install pykvd in its place\n"
 
 
 def test_commands_are_installed(programs: Path, tmp_path: Path) -> None:
