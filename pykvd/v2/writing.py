@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, Protocol
 
 from pykvd.apply.commands import Command
 from pykvd.auth.identity import ITSELF
@@ -18,13 +18,32 @@ from pykvd.v2.changes import Change, Event, KeyRequest, Planner
 from pykvd.v2.errors import RAFT_INTERNAL, V2Error
 
 if TYPE_CHECKING:
-    from pykvd.v2.store import V2Store
+    from collections.abc import Coroutine
+
+    from pykvd.node.node import Node
+    from pykvd.v2.state import State
 
 #: The most that one transaction has; a single larger change is written alone.
 CHANGES_AT_ONCE: Final = 64
 BYTES_AT_ONCE: Final = 256 << 10
 #: Waiting changes that are looked at for one transaction.
 LOOKED_AT: Final = 2 * CHANGES_AT_ONCE
+
+
+class Store(Protocol):
+    """The part of `V2Store` that a writer uses."""
+
+    node: Node
+    state: State
+
+    def run(self, work: Coroutine[object, object, None]) -> None:
+        """Run a task until the store stops."""
+
+    async def settle(self) -> None:
+        """Wait until `state` is as new as the cluster's. Raises V2Error."""
+
+    async def commit(self, guard: bytes, success: list[rpc.RequestOp]) -> bool:
+        """Run the operations if `guard` has the revision in `state`; returns whether they ran."""
 
 
 @dataclass(slots=True, eq=False)
@@ -42,7 +61,7 @@ class _Asked:
 class Writer:
     """Makes the changes of one member, in the order in which they are asked for."""
 
-    def __init__(self, store: V2Store) -> None:
+    def __init__(self, store: Store) -> None:
         self._store = store
         self._node = store.node
         self._state = store.state
