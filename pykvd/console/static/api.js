@@ -22,7 +22,7 @@ const NO_TOKEN = "etcdserver: invalid auth token";
 /** Whether a call failed because the server is a real etcd, which has no such route. */
 export const isLacking = (error) => error instanceof ApiError && (error.status === 404 || error.status === 501);
 
-/** `ask` is called when the server wants to know who calls; it resolves when that is settled. */
+/** `ask` is called when the server asks for a login; it resolves when the login is done. */
 export const session = {
   ask: null,
   get user() {
@@ -48,7 +48,7 @@ const UNAVAILABLE = 14;
 
 let silent = "";
 
-/** Tell all pages why the server does not answer; an empty text means that it does. */
+/** Notify all pages why the server does not answer; an empty text means that it does. */
 function reached(why) {
   if (silent === why) return;
   silent = why;

@@ -7,7 +7,7 @@ import "./login.js";
 import { routeOf } from "./route.js";
 import { arrive } from "./start.js";
 
-/** Name in addresses, title, module; those that are not seen first are loaded when they are. */
+/** Name in addresses, title, module; pages other than the first are loaded when they are opened. */
 const PAGES = [
   ["keys", "Keys", async () => keys],
   ["watch", "Watch", () => import("./watch.js")],
@@ -79,7 +79,7 @@ document.addEventListener("session", () => {
 });
 
 document.addEventListener("contact", ({ detail: why }) => {
-  lost.textContent = why && `${why} This page goes on as soon as it does.`;
+  lost.textContent = why && `${why} This page continues when the server answers again.`;
 });
 
 addEventListener("hashchange", show);

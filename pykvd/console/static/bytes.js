@@ -70,7 +70,7 @@ export const after = (key) => concat(key, new Uint8Array(1));
 
 const hex = (byte) => byte.toString(16).padStart(2, "0");
 
-/** A key as people read it: bytes that are no printable text are shown as \xNN. */
+/** A key as people read it: unprintable bytes are shown as \xNN. */
 export function show(bytes) {
   const text = toText(bytes);
   if (text !== null && !/[\p{Cc}\p{Cf}\p{Zl}\p{Zp}]/u.test(text)) return text;
@@ -86,7 +86,7 @@ export function show(bytes) {
 
 const PLAIN = /[A-Za-z0-9\-._~/:@!$'()*+,;=]/;
 
-/** Bytes as a part of an address; every key has one. */
+/** Encode any bytes as a part of an address. */
 export const toAddress = (bytes) =>
   Array.from(bytes, (byte) => {
     const character = String.fromCharCode(byte);
@@ -116,7 +116,7 @@ export function hexDump(bytes, start = 0) {
   return lines.join("\n");
 }
 
-/** Bytes as pairs of digits, for editing what is no text. */
+/** Bytes as pairs of digits, for editing binary values. */
 export const toHex = (bytes) =>
   Array.from(bytes, hex)
     .join(" ")

@@ -13,7 +13,7 @@ const LINES = 100;
 
 const hex = (id) => BigInt(id ?? 0).toString(16);
 
-/** How each member is; from a real etcd only the one that answers tells. */
+/** The status of each member; with a real etcd, only that of the member that answers. */
 async function members(signal) {
   try {
     const reply = await call("overview/members", {}, { signal });
@@ -63,7 +63,7 @@ export function mount(root) {
       try {
         const [found, allowed] = await Promise.all([members(signal), rights()]);
         draw(found, allowed.root);
-        // Without a majority of members this has no answer, but the page has.
+        // Not awaited: without a majority this call gets no answer, and the page must still show.
         call("maintenance/alarm", {}, { signal }).then((reply) => warn(reply.alarms ?? [], found, allowed.root), () => {});
         await listen();
         if (Date.now() - drawn >= PLOT_MS) {
@@ -86,7 +86,7 @@ export function mount(root) {
     const furthest = Math.max(0, ...known.map((status) => Number(status.raftIndex)));
     summary.textContent = `${hex(found.header.cluster_id)} · ${leader ? `led by ${name(leader)}` : "no leader, so nothing can be written"} · this page comes from ${name(here)}`;
     const again = () => look();
-    // Elements that are looked at stay, so that focus and open menus do.
+    // Keep the elements that are in use, so that focus and open menus stay.
     const focused = document.activeElement?.closest(".card")?.dataset.member;
     replace(table, all.map((each) => card(each, { here, leader, furthest, admin, whole: found.whole, again })));
     if (focused) table.querySelector(`[data-member="${focused}"] button`)?.focus();
@@ -115,7 +115,7 @@ export function mount(root) {
       reply = await call("overview/log", { limit: LINES }, { signal });
     } catch (error) {
       if (!isLacking(error)) throw error;
-      replace(log, h("li", { class: "note" }, "Only pykvd tells what its members have logged."));
+      replace(log, h("li", { class: "note" }, "Only pykvd provides the logs of its members."));
       return;
     }
     const lines = (reply.lines ?? []).toReversed().map((each) => ({ ...each, time: Number(each.time_ns) / 1e6 }));
@@ -151,7 +151,7 @@ export function mount(root) {
     const moments = samples.map((each) => Number(each.time_ns) / 1e6);
     const step = Number(reply.step_seconds);
     const of = (kind, field, scale) => samples.map((each) => Number(each[kind]?.[field] ?? 0) * scale);
-    // Where nothing was asked, nothing took time.
+    // An interval without requests has no latency.
     const durations = (kind) => {
       const [half, most] = [of(kind, "median_us", 1e-6), of(kind, "slowest_us", 1e-6)];
       const there = (values) => values.map((value, at) => (Number(samples[at][kind]?.requests ?? 0) ? value : null));
@@ -183,7 +183,7 @@ export function mount(root) {
 function card({ member, status, version, error }, { here, leader, furthest, admin, whole, again }) {
   const leads = member.ID === leader;
   const role = leads ? "leader" : member.isLearner ? "learner, without a vote" : "follower";
-  // Members of a real etcd do not pass the wish on.
+  // Followers of a real etcd do not forward this request to the leader.
   const deaf = !whole && leader !== here;
   const behind = status ? furthest - Number(status.raftAppliedIndex) : 0;
   const quota = Number(status?.dbSizeQuota ?? 0);
@@ -205,7 +205,7 @@ function card({ member, status, version, error }, { here, leader, furthest, admi
           ].map(([term, value]) => h("div", {}, h("dt", {}, term), h("dd", {}, value)))),
           quota > 0 && h("meter", { min: 0, max: quota, high: quota * 0.8, value: used, "aria-label": "Part of the quota that is used" }),
         ]
-      : h("p", { class: "note" }, whole ? error : "Only pykvd tells how the other members are."),
+      : h("p", { class: "note" }, whole ? error : "Only pykvd reports the state of the other members."),
     h("p", { class: "note" }, (member.peerURLs ?? []).join(", ")),
     h(
       "div",

@@ -83,7 +83,7 @@ setInterval(() => {
 const announcer = h("div", { class: "toast", role: "status", "aria-live": "polite" });
 let hiding = 0;
 
-/** Tell something in passing; screen readers hear it too. */
+/** Show a short notice; screen readers announce it too. */
 export function tell(text, ...actions) {
   if (!announcer.isConnected) document.body.append(announcer);
   replace(announcer, h("span", {}, text), actions);

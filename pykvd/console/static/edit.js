@@ -82,7 +82,7 @@ function valueField(bytes) {
     element: h("div", {}, area, h("div", { class: "line" }, isText && format, state)),
     /** What must be confirmed before it is saved. */
     doubt: () => (wasJson && jsonFault(area.value) ? "The value was JSON and is not any more." : ""),
-    /** The bytes; null for what is no hexadecimal. */
+    /** The bytes; null if the text is not valid hexadecimal. */
     read: () => {
       if (!isText) return fromHex(area.value);
       // Browsers write line ends as \n; values that had \r\n keep them.

@@ -126,7 +126,7 @@ export function mount(root, route, { go }) {
     } catch {
       // The tree says what is wrong.
     }
-    // A login may have planted another one meanwhile.
+    // A login may have replaced the tree in the meantime.
     if (made === tree) await made.start(roots);
     return made;
   }
@@ -147,7 +147,7 @@ export function mount(root, route, { go }) {
     // The pane reads at the same time; neither waits for the other.
     if (route.chosen) planted.then((made) => made === tree && made.reveal(route.path, route.folder));
     shown = route.folder ? showFolder(pane, route, go) : showKey(pane, route, go);
-    // Going on from a result keeps the others at hand.
+    // Opening a search result keeps the list of results.
     if (!find && box.value && !found.contains(document.activeElement)) box.value = searched = "";
     look();
   }
@@ -253,7 +253,7 @@ function showFolder(pane, route, go) {
   return { stop: () => controller.abort() };
 }
 
-/** The way back to the tree, where there is room for one of both only. */
+/** The way back to the tree, where there is room for one pane only. */
 const backTo = (folder, query) =>
   h("a", { class: "back", href: addressOf(folder, true, { ...query, tab: "" }) }, icon("back"), "Keys");
 

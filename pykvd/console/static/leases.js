@@ -1,4 +1,4 @@
-// Leases, and what hangs on them: locks and elections, with who holds, who waits, and how long.
+// Leases with their keys; locks and elections with their holders, waiters and waiting times.
 
 import { below, call, range, times } from "./api.js";
 import { fromBase64, fromText, show, startsWith, toText } from "./bytes.js";
@@ -7,7 +7,7 @@ import { count, counted, seconds } from "./format.js";
 import { addressOf } from "./route.js";
 
 const LOOK_MS = 3000;
-/** Leases that are asked about in one look. */
+/** How many leases one refresh asks about. */
 const SHOWN = 100;
 
 const hex = (id) => BigInt.asUintN(64, BigInt(id)).toString(16);
@@ -143,7 +143,7 @@ const revoke = (lease) =>
     };
     return [
       told,
-      h("p", {}, lease.keys.length ? `This deletes ${counted(lease.keys.length, "key")} at once. Locks and elections that hang on it pass on.` : "No key hangs on it."),
+      h("p", {}, lease.keys.length ? `This deletes ${counted(lease.keys.length, "key")} at once. Locks and elections that hang on it pass on.` : "No key is attached to it."),
       h("footer", {}, button("Cancel", () => close()), button("End it", go, { kind: "danger", autofocus: true })),
     ];
   });

@@ -1,5 +1,5 @@
 // One level of the tree: the names below a prefix, page by page. The server lists them; from a real
-// etcd keys are read, and reading goes on behind each folder.
+// etcd the page reads keys and skips the contents of each folder.
 
 import { below, call, isLacking, range } from "./api.js";
 import { after, compare, fromBase64, prefixEnd, startsWith, toBase64 } from "./bytes.js";
@@ -122,7 +122,7 @@ export async function page(prefix, { separator, from = null, revision = 0, signa
     if (!found.next) return { rows, next: null, revision: newest };
     next = found.next;
     if (folder) {
-      // Go on behind the last folder, however many keys it holds.
+      // Continue after the last folder, however many keys it holds.
       const behind = prefixEnd(folder);
       if (isEnd(behind)) return { rows, next: null, revision: newest };
       if (compare(behind, next) > 0) next = behind;

@@ -5,7 +5,7 @@ import { pair, stream } from "./api.js";
 const WATCHERS = 100;
 const SETTLE_MS = 150;
 const RETRY_MS = 2000;
-/** How long an old stream goes on beside the new one, for what it has still to deliver. */
+/** How long an old stream stays open beside the new one, to deliver its remaining events. */
 const OVERLAP_MS = 1000;
 
 /**
@@ -57,12 +57,12 @@ export class Live {
       this.drop();
       return;
     }
-    // One may still begin; the ones before it have not ended then.
+    // The newest stream may still be starting; then the older ones are still open.
     if (this.streams.length > 1) this.drop();
     const controller = new AbortController();
     this.current = controller;
     this.streams.push(controller);
-    // What the old stream follows goes on from now; both run for a while.
+    // Ranges that the old stream follows start at the current revision; both run for a while.
     const requests = ranges.map(({ level, key, range_end }) => ({
       create_request: {
         key,
@@ -98,7 +98,7 @@ export class Live {
     try {
       await stream("watch", requests, receive, controller.signal);
     } catch {
-      // The connection is lost or was ended; which one it is, the signal tells.
+      // The connection is lost or was ended; the signal shows which.
     }
     this.streams = this.streams.filter((each) => each !== controller);
     if (this.stopped || this.current !== controller) return;

@@ -145,7 +145,7 @@ export function showDeleted(root, prefix, { signal, query }) {
   replace(root, h("h2", {}, "Deleted keys"), state, h("div", { class: "line" }, h("label", {}, all, " All shown"), back), list, more);
   const fail = (error) => {
     if (signal.aborted) return;
-    replace(root, h("h2", {}, "Deleted keys"), isLacking(error) ? h("p", { class: "note" }, "This server does not tell which keys were deleted; pykvd does.") : failure(error));
+    replace(root, h("h2", {}, "Deleted keys"), isLacking(error) ? h("p", { class: "note" }, "This server cannot list deleted keys; pykvd can.") : failure(error));
   };
 
   function check(to) {

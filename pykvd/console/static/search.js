@@ -8,7 +8,7 @@ import { addressOf } from "./route.js";
 
 const SHOWN = 20;
 const PAGE = 1000;
-/** Keys that are read before the reader is asked whether to go on. */
+/** How many keys are read before the page asks whether to continue. */
 const READ = 20000;
 
 const link = (key, query) => h("li", {}, h("a", { href: addressOf(key, false, query) }, show(key)));

@@ -160,7 +160,7 @@ class Level {
     return counts(ranges, 0, { signal: this.tree.signal }).catch(() => []);
   }
 
-  /** Count all that is shown here; if something is missing or too much, read it again. */
+  /** Count all that is shown here; if a count does not match, read it again. */
   async check() {
     const folders = this.rows.filter((row) => row.folder);
     const named = new Set(folders.map((row) => toBase64(row.path)));
@@ -215,7 +215,7 @@ class Level {
     await this.count(added.filter((row) => !row.keys));
   }
 
-  /** Say so where there is nothing. */
+  /** Show a notice if the level is empty. */
   tell() {
     this.list.querySelector(":scope > .empty")?.remove();
     if (!this.rows.length) this.list.append(h("li", { role: "none", class: "empty" }, "No keys here"));

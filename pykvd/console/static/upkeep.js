@@ -9,7 +9,7 @@ import { revisionAt } from "./past.js";
 const hex = (id) => BigInt(id ?? 0).toString(16);
 const nameOf = (member) => member.name || hex(member.ID);
 
-/** Ask, do, and tell how it went. `act` gets the dialog's place for progress. */
+/** Ask for confirmation, run the action, and show the result. `act` gets the dialog's place for progress. */
 async function confirm(title, texts, action, act, { kind = "primary", fields = [], done, again = () => {} } = {}) {
   const acted = await dialog(title, (close) => {
     const told = h("div", { role: "status" });
@@ -67,7 +67,7 @@ export const lead = (member, again) =>
         await call("overview/transfer-leadership", target);
       } catch (error) {
         if (!isLacking(error)) throw error;
-        // A real etcd: the leader alone takes it.
+        // In a real etcd only the leader accepts this request.
         await call("maintenance/transfer-leadership", target);
       }
     },
@@ -132,7 +132,7 @@ export async function compact(again) {
 }
 
 export const defragment = async (name, again) => {
-  const meanwhile = (await isPlain()) ? "the member does not answer meanwhile" : "reads and writes go on";
+  const meanwhile = (await isPlain()) ? "the member does not answer meanwhile" : "reads and writes continue";
   return confirm(
     `Defragment ${name}?`,
     [
@@ -167,7 +167,7 @@ export const snapshot = () =>
   confirm(
     "Take a snapshot",
     [
-      "All keys with their history, leases, users and roles of this member are written to a file. The server goes on meanwhile.",
+      "All keys with their history, leases, users and roles of this member are written to a file. The server keeps serving meanwhile.",
       "pykvctl snapshot restore makes a new cluster of it.",
     ],
     "Save to a file",

@@ -9,7 +9,7 @@ const PIECE = 64 * 1024;
 const TOKENS = /"(?:[^"\\]|\\.)*"|[{}[\],:]|[^\s{}[\],:"]+/g;
 const KUBERNETES = new Uint8Array([0x6b, 0x38, 0x73, 0]);
 
-/** Why a text is no JSON; empty if it is. */
+/** Why a text is not valid JSON; empty if it is valid. */
 export function jsonFault(text) {
   try {
     JSON.parse(text);
@@ -49,7 +49,7 @@ export function comparable(bytes) {
   return isStructured(text) ? formatJson(text) : text;
 }
 
-/** The fields of a protobuf message, by number; null where the bytes are none. */
+/** The fields of a protobuf message, by number; null if the bytes are not a message. */
 function fields(bytes) {
   const found = new Map();
   let at = 0;
@@ -145,7 +145,7 @@ async function yaml(text) {
     load(text);
     return pieces(text);
   } catch (error) {
-    return h("div", {}, h("p", { class: "note" }, `No YAML: ${error.reason ?? error.message}`), pieces(text));
+    return h("div", {}, h("p", { class: "note" }, `Not valid YAML: ${error.reason ?? error.message}`), pieces(text));
   }
 }
 

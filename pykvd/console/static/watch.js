@@ -24,7 +24,7 @@ export function mount(root, route, { go }) {
   const prefix = h("input", { "aria-keyshortcuts": "/", "aria-label": "Prefix", placeholder: "all keys", spellcheck: "false" });
   const pause = button("Pause", () => {
     paused = !paused;
-    pause.textContent = paused ? "Go on" : "Pause";
+    pause.textContent = paused ? "Resume" : "Pause";
     if (!paused) held.splice(0).forEach(add);
     told();
   });
@@ -89,7 +89,7 @@ export function mount(root, route, { go }) {
           [{ create_request: { ...below(route.path), start_revision: from } }],
           (message) => {
             if (message.created && !message.canceled) {
-              // From here on after an interruption, even if nothing has come until then.
+              // After an interruption resume from this revision, even if no event has arrived.
               from ||= Number(message.header.revision) + 1;
               told();
             }
