@@ -15,7 +15,7 @@ services:
       - --name=n1
       - --data-dir=/var/lib/pykvd/default.etcd
       - --listen-client-urls=http://0.0.0.0:2379
-      # What clients are told to connect to; other containers use http://pykvd:2379.
+      # The address advertised to clients; other containers use http://pykvd:2379.
       - --advertise-client-urls=http://127.0.0.1:2379
       # Keep an hour of history, so that the store does not grow for ever.
       - --auto-compaction-retention=1h

@@ -7,7 +7,7 @@ data-dir: /var/lib/pykvd/default.etcd
 # The log on a disk of its own, if that is faster.
 #wal-dir: /fast/pykvd
 
-# Where clients connect, and what they are told to connect to.
+# Where clients connect, and the address advertised to them.
 listen-client-urls: http://127.0.0.1:2379
 advertise-client-urls: http://127.0.0.1:2379
 # Health and metrics without the rest, for probes and Prometheus.

@@ -54,7 +54,7 @@ def one_place(args: list[str], command: str) -> str:
     usage="list <url>",
     short_help="Shows what can be restored, and the gaps",
     help="Each line is a stretch of time of which every revision can be restored, or a gap.\n"
-    "Only names are read, so that it takes no key.",
+    "It reads only the names of objects, so it needs no key file.",
 )
 @click.pass_obj
 def list_(session: Session, args: list[str]) -> None:
@@ -136,10 +136,10 @@ def verify(session: Session, args: list[str], key_file: str) -> None:
     "prune",
     usage="prune [options] <url>",
     short_help="Removes what a retention does not keep",
-    help="The leading server does so after each snapshot, by its --backup-keep.",
+    help="The leader does this after each snapshot, by its --backup-keep.",
 )
 @flag("--keep", type=STRING, default="", help="As --backup-keep: 7d, or 2d,daily=14,weekly=8")
-@flag("--dry-run", type=BOOL, default=False, help="Only show what would go")
+@flag("--dry-run", type=BOOL, default=False, help="Only show what would be removed")
 @click.pass_obj
 def prune(session: Session, args: list[str], keep: str, dry_run: bool) -> None:
     """Remove old objects."""

@@ -25,7 +25,7 @@ _CALLER = "pykvctl/commands/backup_restore.py"
     "the same --revision, --initial-cluster and --initial-cluster-token. The new cluster begins\n"
     "at a revision beyond all that clients may have seen, unless --exact is given.\n"
     "With --into and --prefix keys of a running cluster are written back instead: the difference\n"
-    "is shown as `diff` shows it. Keys that hang on leases are left alone.",
+    "is shown as `diff` shows it. Keys attached to leases are left alone.",
 )
 @flag("--at", type=STRING, default="", help="A time; 10m or 2d ago, 2026-01-01T10:00")
 @flag("--revision", type=UINT, default=0, help="A revision")

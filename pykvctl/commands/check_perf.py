@@ -116,7 +116,7 @@ def judge(session: Session, workload: Workload, results: "Results") -> None:
         line(f"FAIL: Throughput too low: {int(results.rate) + 1} writes/s")
         passed = False
         if results.cpu > BUSY * results.took:
-            session.streams.error_line("This client was busy all the time: the limit may be its.")
+            session.streams.error_line("This client was busy all the time and may be the limit.")
     else:
         line(f"PASS: Throughput is {int(results.rate) + 1} writes/s")
     if results.slowest > SLOWEST_MAX_S:

@@ -1,4 +1,4 @@
-"""cluster-health: the health of every member as the v2 client told it."""
+"""cluster-health: the health of every member as the v2 client printed it."""
 
 import time
 from concurrent.futures import ThreadPoolExecutor

@@ -74,8 +74,8 @@ def defragment_directory(session: Session, data_dir: str) -> None:
     "verify",
     usage="verify --data-dir <directory>",
     short_help="Checks the log and the store of a stopped member",
-    help="Reads every record and changes nothing. Damage is told with its file and offset and\n"
-    "with the way out; the exit status is 1 then.",
+    help="Reads every record and changes nothing. For damage it prints the file, the offset\n"
+    "and how to repair it, and exits with status 1.",
 )
 @flag("--data-dir", type=STRING, default="", help="Data directory of the member")
 @flag("--wal-dir", type=STRING, default="", help="Directory of the log (default in --data-dir)")

@@ -26,7 +26,7 @@ if TYPE_CHECKING:
     help="One line a change: revision, time (- if the server does not know it), PUT or DELETE,\n"
     "version, what changed, value. A line that starts with # says what is compacted.",
 )
-@flag("--limit", type=INT, default=0, help="Only so many of the newest changes (0: all)")
+@flag("--limit", type=INT, default=0, help="Number of newest changes to show (0: all)")
 @click.pass_obj
 def history(session: Session, args: list[str], limit: int) -> None:
     """Print the changes of a key, oldest first."""

@@ -25,12 +25,12 @@ REPORT_INTERVAL_S = 30.0
     "make-mirror",
     usage="make-mirror [options] <destination>",
     short_help="Makes a mirror at the destination etcd cluster",
-    help="Copies all keys, then follows changes until it is ended. With --bookmark it writes down\n"
-    "how far it has got, and goes on from there when it is started again; --rev goes on from\n"
-    "a revision that is known otherwise.",
+    help="Copies all keys, then follows changes until it is ended. With --bookmark it records\n"
+    "its progress and resumes from there when it is started again; --rev starts from the given\n"
+    "revision instead.",
 )
 @flag("--prefix", type=STRING, default="", help="Key-value prefix to mirror")
-@flag("--bookmark", type=STRING, default="", help="Key of the destination to keep the place in")
+@flag("--bookmark", type=STRING, default="", help="Destination key that records the progress")
 @flag("--rev", type=INT, default=0, help="Specify the kv revision to start to mirror")
 @flag("--max-txn-ops", type=UINT, default=128, help="Operations in one transaction at most")
 @flag("--dest-prefix", type=STRING, default="", help="Prefix in the destination cluster")

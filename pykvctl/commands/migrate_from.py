@@ -33,11 +33,11 @@ PAUSE_S = 1.0
     short_help="Moves a running cluster here, with its revisions and without a pause",
     help="With --data-dir a snapshot of the source is restored there first; then start the server\n"
     "on it. As soon as --endpoints answers, every change of the source is repeated there at its\n"
-    "own revision, until the command is ended. `level` tells when clients can be moved.",
+    "own revision, until the command is ended. Move the clients when it prints `level`.",
 )
 @flag("--data-dir", type=STRING, default="", help="Directory to restore a snapshot to first")
 @new_member
-@flag("--until-level", type=BOOL, default=False, help="End when the two are level")
+@flag("--until-level", type=BOOL, default=False, help="End when the destination has caught up")
 @flag("--max-txn-ops", type=UINT, default=128, help="Operations in one transaction at most")
 @flag("--source-cert", type=STRING, default="", help="TLS certificate for the source")
 @flag("--source-key", type=STRING, default="", help="TLS key for the source")

@@ -53,7 +53,7 @@ SECTOR_BYTES = 512
     short_help="Stores an etcd node backend snapshot to a given file",
     help="The file ends with the SHA-256 of what precedes it.",
 )
-@flag("--format", type=STRING, default="", help="pykvd or etcd; default is that of the server")
+@flag("--format", type=STRING, default="", help="pykvd or etcd; default is the server's own")
 @click.pass_obj
 def save(session: Session, /, args: list[str], format: str) -> None:  # noqa: A002  # the flag
     """Download to FILE.part, sync it, and rename it to FILE."""

@@ -83,8 +83,8 @@ def get(
     "verify",
     usage="verify <filename>",
     short_help="Checks every record of a saved snapshot",
-    help="Reads every record and changes nothing. Damage is told with the way out; the exit\n"
-    "status is 1 then.",
+    help="Reads every record and changes nothing. If it finds damage it prints what to do\n"
+    "and exits with status 1.",
 )
 @click.pass_obj
 def verify(session: Session, args: list[str]) -> None:

@@ -145,7 +145,7 @@ def _row(now: Reading, before: Reading | None, newest: int) -> Row:
 )
 @flag("--cluster", type=BOOL, default=True, help="All members, not only those of --endpoints")
 @flag("--interval", type=DURATION, default=SECOND, help="Time between two looks")
-@flag("--count", type=INT, default=0, help="End after so many looks (0: see above)")
+@flag("--count", type=INT, default=0, help="End after this many updates (0: see above)")
 @click.pass_obj
 def top(session: Session, args: list[str], cluster: bool, interval: int, count: int) -> None:
     """Watch the members."""

@@ -253,8 +253,8 @@ def _is_directory(session: Session, key: bytes) -> bool:
 @command("ls", usage="ls [options] [key]", short_help="v2: lists keys", inherited=[PEERS])
 @flag("--sort", type=BOOL, default=False, help="Accepted: keys always come in order")
 @flag("-r", "--recursive", type=BOOL, default=False, help="Also what lies deeper")
-@flag("-p", "mark", type=BOOL, default=False, help="A slash behind names that others lie below")
-@flag("-q", "--quorum", type=BOOL, default=False, help="Accepted: reads always have one")
+@flag("-p", "mark", type=BOOL, default=False, help="Append a slash to names with keys below")
+@flag("-q", "--quorum", type=BOOL, default=False, help="Accepted: reads always use a quorum")
 @click.pass_obj
 def list_keys(
     session: Session,

@@ -33,7 +33,7 @@ def fall_back(session: Session, error: str) -> "Leaderless":
         raise CommandError(error) from None
     session.streams.error_line(f"Error: {error}")
     session.streams.error_line(found.text)
-    session.streams.error_line(f"What follows is of {found.source} alone and may be old.")
+    session.streams.error_line(f"What follows comes from {found.source} alone and may be old.")
     return found
 
 

@@ -1,4 +1,4 @@
-"""What to do next, told to people: on standard error, and only if that is a terminal."""
+"""Prints hints about what to do next on standard error, only if that is a terminal."""
 
 from collections.abc import Iterable
 
@@ -28,7 +28,7 @@ _FLAGS = {
     "--no-sync": "nothing: the member list is never fetched",
     "--recursive": "--prefix",
     "-r": "--prefix",
-    "--quorum": "nothing: reads always have one, unless --consistency=s",
+    "--quorum": "nothing: reads always use a quorum, unless --consistency=s",
 }
 
 

@@ -81,8 +81,8 @@ def finished(
     """Return the result of a write, which is one call; without a result the write is undone.
 
     `attempt` is that of `undo`. With a deadline the caller leaves soon after it by TimeoutError,
-    and the write may go on for as long as its own timeout: then its outcome gets known and can be
-    undone also where servers are slow. Without one the caller waits for the write.
+    and the write may continue until its own timeout, so that its outcome becomes known and can be
+    undone even if servers are slow. Without one the caller waits for the write.
     """
     job = _Job(engine, write, attempt)
     try:

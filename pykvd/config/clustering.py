@@ -54,7 +54,7 @@ class ClusterOptions(Options):
     bootstrap_expect: int = option(
         0,
         INT,
-        "So many members without data found the cluster together, where --join finds none that "
+        "This many members without data found the cluster together, where --join finds none that "
         "runs. Ignored once there is data.",
     )
     stabilization_time: float = option(
@@ -73,9 +73,9 @@ class ClusterOptions(Options):
     remove_dead_after: float = option(
         0.0,
         DURATION,
-        "Remove members that were not seen for so long, one at a time; 0 means never.",
+        "Remove members that were not seen for this long, one at a time; 0 means never.",
     )
-    min_members: int = option(3, INT, "So many members stay at least when dead ones are removed.")
+    min_members: int = option(3, INT, "Dead members are not removed below this number of members.")
     strict_reconfig_check: bool = option(
         True, BOOL, "Refuse changes of membership that would lose the quorum."
     )

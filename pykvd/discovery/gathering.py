@@ -226,11 +226,11 @@ class Gathering:
             self._rounds_ready = 0
             return None
         if len({each.nonce for each in newcomers}) > len(voters):
-            self._reasons["--name"] = "several members without data have the same"
+            self._reasons["--name"] = "several members without data have the same name"
             return None
         if there is None or there.nonce != self._lobby.nonce:
             self._reasons["--join"] = (
-                "it does not lead to this member, which others then must found"
+                "none of its addresses is this member, so others must found the cluster"
             )
             return None
         self._rounds_ready += 1

@@ -29,7 +29,7 @@ _PACKED = ".gz"
 
 @dataclass(frozen=True, slots=True)
 class RotationConfig:
-    """When to rotate and what to keep; 0 is no limit."""
+    """When to rotate and what to keep; 0 means no limit."""
 
     max_size: int = DEFAULT_SIZE
     """Mebibytes of a file."""

@@ -224,7 +224,7 @@ class CallDesk:
         except asyncio.CancelledError:
             call.fail(Code.UNAVAILABLE, "etcdserver: server stopped")
             raise
-        except Exception as fault:  # noqa: BLE001 - the caller must be told something
+        except Exception as fault:  # noqa: BLE001 - the caller must get an answer
             _log.error("forwarded call failed", kind=kind, error=repr(fault))
             call.fail(Code.UNKNOWN, "internal error")
 

@@ -193,7 +193,7 @@ class _Partial:
         self._digest = hashlib.sha256()
 
     def open(self, whole: int, max_bytes: int) -> None:
-        """Go on with what there is, and delete other files. Raises RpcError without space."""
+        """Resume the partial file, and delete other files. Raises RpcError without space."""
         path, directory = self._path, self._path.parent
         directory.mkdir(parents=True, exist_ok=True)
         for other in directory.glob(f"*{SUFFIX}"):

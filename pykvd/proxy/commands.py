@@ -110,7 +110,7 @@ def serve(
     show_default=True,
     help="Time before a failed endpoint is tried again.",
 )
-@click.option("--trusted-ca-file", default="", help="CA that discovered endpoints must be of.")
+@click.option("--trusted-ca-file", default="", help="CA bundle for discovered endpoints.")
 def gateway_start(**options: Any) -> int:
     """Forward TCP connections to the members, TLS included."""
     return serve(lambda stop: start_gateway(stop, **options))
@@ -134,7 +134,7 @@ _TEXTS = {
     "discovery_srv": "Domain whose SRV records name the members.",
     "discovery_srv_name": "Suffix of the names of those services.",
     "insecure_discovery": "Take SRV records without TLS too.",
-    "endpoints_auto_sync_interval": "Time between two looks at where the members are; 0 for never.",
+    "endpoints_auto_sync_interval": "Time between two updates of the member list; 0 for never.",
     "namespace": "Prefix that all keys get.",
     "resolver_prefix": "Key below which the proxies of a cluster register.",
     "resolver_ttl": "Seconds that a registration lasts.",
@@ -146,10 +146,10 @@ _TEXTS = {
     "insecure_skip_tls_verify": "Do not verify the members' certificates: for tests only.",
     "cert_file": "Certificate to show to clients.",
     "key_file": "Its key.",
-    "trusted_ca_file": "CA that clients must be of.",
+    "trusted_ca_file": "CA bundle for client certificates.",
     "client_crl_file": "Revoked certificates of clients.",
     "auto_tls": "Make a certificate for clients.",
-    "self_signed_cert_validity": "Years that it is valid.",
+    "self_signed_cert_validity": "Years that this certificate is valid.",
     "listen_cipher_suites": "Cipher suites of TLS 1.2, by Go's names, with commas.",
     "tls_min_version": "Lowest TLS version for clients: TLS1.2 or TLS1.3.",
     "tls_max_version": "Highest TLS version for clients.",

@@ -42,7 +42,7 @@ def report_opened(storage: "Storage", config: "Config") -> None:
 
 
 def _report_altered(storage: "Storage", config: "Config") -> None:
-    """Say that the store has changed on disk; the member goes on, because most of it is right."""
+    """Log that the store has changed on disk; the member continues, as most of it is right."""
     from pykvd.server.advice import advise  # noqa: PLC0415 - sound members start without
 
     file = storage.backend.environment.path / "data.mdb"
@@ -50,7 +50,7 @@ def _report_altered(storage: "Storage", config: "Config") -> None:
     members = [Member.decode(value) for _, value in storage.backend.table("member")]
     advise(config, error, members)
     _log.error(
-        "some stored records are not what was written: go on with them, or stop this member and "
-        "follow the way out",
+        "some stored records are not what was written: keep running with them, or stop this "
+        "member and follow the way out",
         error=str(error),
     )

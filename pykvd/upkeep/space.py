@@ -111,7 +111,7 @@ class SpaceKeeper:
         try:
             await self._node.committer.flush()
             await self._backend.defragment()
-        except Exception as error:  # noqa: BLE001 - the member goes on with the file that it has
+        except Exception as error:  # noqa: BLE001 - the member keeps using its present file
             self._rest_until = clock() + PAUSE_AFTER_FAILURE
             _log.warn("could not defragment; trying again later", error=str(error))
             return

@@ -215,7 +215,7 @@ class Front:
 
 
 class _Receiver:
-    """What a client does on a stream, told to the main process (`transport.StreamReceiver`)."""
+    """Forwards the events of a client's stream to the main process (`transport.StreamReceiver`)."""
 
     __slots__ = ("_front", "_number", "_taken", "stream")
 

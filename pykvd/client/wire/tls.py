@@ -176,7 +176,7 @@ class TlsSession:
         )
 
     def handshake(self, data: bytes) -> tuple[bool, bytes]:
-        """Go on with what the server sent; whether it is done, and what to write.
+        """Continue the handshake with received bytes; return whether it is done, and what to write.
 
         Raises:
             ssl.SSLError: no agreement, or the server speaks no HTTP/2.

@@ -39,7 +39,7 @@ PASSING = ("unhealthy cluster", "in sync with leader", "context deadline exceede
 #: Commands that list members, and see a change a moment later on one than on another.
 LOOKING = re.compile(r"etcdctl (--\S+ )?(member list|endpoint|defrag)")
 #: Precedes a list of members where no majority can confirm it.
-ALONE = re.compile(r"What follows is of \S+ alone and may be old\.$")
+ALONE = re.compile(r"What follows comes from \S+ alone and may be old\.$")
 #: What 3.6 words otherwise.
 NEWER = (
     (" added as learner to ", " added to "),

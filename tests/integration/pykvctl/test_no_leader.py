@@ -11,7 +11,7 @@ from tests.integration.cluster.cluster import Member, clustered
 from tests.integration.pykvctl.runner import run_cli
 
 LATE = "Error: context deadline exceeded"
-ALONE = "What follows is of n1 alone and may be old."
+ALONE = "What follows comes from n1 alone and may be old."
 
 
 @pytest.fixture(scope="module")
