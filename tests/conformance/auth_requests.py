@@ -33,7 +33,7 @@ M = TypeVar("M", bound="Message")
 
 ROOT = "root"
 USERS = ("ann", "bob", "carol")
-#: Whoever has a token, most of the time.
+#: The users that have a token most of the time.
 KNOWN = (ROOT, *USERS)
 EVERYBODY = (*KNOWN, NOBODY, BAD_TOKEN)
 UNKNOWN = "who"
@@ -175,7 +175,7 @@ def _lease(dice: Dice, user: str) -> Step:
     lease = UNKNOWN_LEASE if dice.chance(0.1) else dice.pick(LEASES)
     choice = dice.rng.random()
     if choice < 0.4:
-        # Nobody's grants and revokes were not checked before 3.5.
+        # Grants and revokes without credentials were not checked before 3.5.
         known = user if user in (*KNOWN, "") else dice.pick(KNOWN)
         if choice < 0.25:
             return Call(methods.GRANT, rpc_pb2.LeaseGrantRequest(ID=lease, TTL=600), known)

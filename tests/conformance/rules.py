@@ -28,7 +28,7 @@ PUT_REFUSALS = (
 DENIED = Failure("PERMISSION_DENIED", "etcdserver: permission denied")
 USER_EMPTY = Failure("INVALID_ARGUMENT", "etcdserver: user name is empty")
 INVALID_TOKEN = Failure("UNAUTHENTICATED", "etcdserver: invalid auth token")
-#: What a call by nobody, and one with a token that is none, must be answered.
+#: The required answers to a call without credentials and to one with an invalid token.
 WITHOUT_CREDENTIALS = {NOBODY: USER_EMPTY, BAD_TOKEN: INVALID_TOKEN}
 UNMAPPED = {
     failure.text.replace("etcdserver:", "auth:"): failure
@@ -233,7 +233,7 @@ def _take(values: list[int], value: int) -> bool:
 
 
 def unchecked_leases(reference: Answer, ours: Answer) -> tuple[Answer, Answer]:
-    """Lease calls without credentials: refused since 3.5, looked at by nobody in 3.4.
+    """Lease calls without credentials: refused since 3.5, not checked in 3.4.
 
     The token of a known user may have become none; 3.4 tells for calls that go through its log.
     """

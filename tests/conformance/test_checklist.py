@@ -124,7 +124,7 @@ def test_two_events_of_a_key_at_one_revision(client: Client) -> None:
         assert response.header.revision == revision
         kinds = [(event.type, event.kv.mod_revision) for event in response.events]
         assert kinds == [(kv_pb2.Event.PUT, revision), (kv_pb2.Event.DELETE, revision)]
-        # A state that only existed within the transaction is nobody's previous one.
+        # A state that only existed within the transaction is never reported as a previous one.
         assert not any(event.HasField("prev_kv") for event in response.events)
 
 

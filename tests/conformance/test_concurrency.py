@@ -174,7 +174,7 @@ def login(client: Client, name: str) -> tuple[tuple[str, str], ...]:
 
 
 def test_locks_are_taken_in_the_name_of_the_caller(fresh: Client, subject_kind: Kind) -> None:
-    """Whoever may write the keys of a lock may take it, and give it up while waiting."""
+    """A user who may write the keys of a lock may take it, and give it up while waiting."""
     for user in ("root", "alice"):
         add = rpc_pb2.AuthUserAddRequest(name=user, password="p")
         fresh.call(methods.USER_ADD, add)

@@ -1,6 +1,6 @@
 """Loopback ports for servers under test.
 
-They lie below the kernel's ephemeral range: while a server is down nobody's outgoing connection
+They lie below the kernel's ephemeral range: while a server is down no outgoing connection
 may sit on its port, and a client that dials it in vain must not meet itself. A process hands out
 no port twice, and none that another test process of this machine may hand out.
 """
@@ -15,7 +15,7 @@ _BLOCK = 100
 
 
 def free_port() -> int:
-    """A TCP port of 127.0.0.1 that nobody listens on, and that nobody else is given."""
+    """A TCP port of 127.0.0.1 without a listener, which no other test is given."""
     for port in _own_ports:
         with closing(socket.socket()) as probe, suppress(OSError):
             probe.bind(("127.0.0.1", port))

@@ -1,6 +1,6 @@
 """Do clients get what their user may have, and no more, as far as they can know?
 
-Whoever asks for something after a change of rights was in force gets what the change says, on any
+A request that begins after a change of rights took effect is judged by the new rights, on any
 member; while rights change, either will do. Serializable reads may be judged by old rights.
 """
 

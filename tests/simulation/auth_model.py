@@ -1,6 +1,6 @@
 """Who may do what: the rules of auth once more, without merging, caching or trees.
 
-`needs` says what a request needs, an `AuthState` whether somebody has it. What a role may do with
+`needs` says what a request needs, an `AuthState` whether a user has it. What a role may do with
 keys is a list of intervals, looked through from the first key of a range to its last.
 """
 

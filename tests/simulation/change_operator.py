@@ -37,7 +37,7 @@ class Operator:
         serving = [each for each in world.members.values() if each.serving and not each.gone]
         if serving:
             self._ask(self._rng.choice(serving), self._change)
-        # Whoever was asked may be gone: do not wait for ever.
+        # The member that was asked may be gone: do not wait for ever.
         number = self._change
         world.scheduler.after(
             CHANGE_TIMEOUT_SECONDS, lambda: self._next() if number == self._change else None

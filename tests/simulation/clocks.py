@@ -11,7 +11,7 @@ from tests.simulation.loop import EPOCH
 COMPARING_NS = 1_500_000_000
 """How wrong a clock may be that is corrected: half of the longest round trip."""
 DRIFT_NS = 60 * RESOLUTION_NS
-"""More than clocks differ by that nobody has set wrongly."""
+"""More than the difference between clocks that are set correctly."""
 
 
 def right_time(now: float) -> int:

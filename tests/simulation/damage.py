@@ -1,8 +1,8 @@
 """Members that find a part of their directory lost, old, zeroed or flipped when they start.
 
 The directory is damaged and opened as it stands after a crash. The product must refuse it with a
-reason, or open a member that lacks nothing. Then the directory is put back as it was: whoever runs
-the member has mounted the disk again.
+reason, or open a member that lacks nothing. Then the directory is put back as it was, as if the
+operator had mounted the disk again.
 """
 
 from __future__ import annotations
@@ -121,7 +121,7 @@ class Damage:
             raise Violation(f"m{process.id} with its {kind} passes for a new member")
         running = [each for each in world.members.values() if each.running]
         known = [each.node.membership.members.get(process.id) for each in running]
-        # Whoever starts later might not have heard yet that this member has run.
+        # A member that starts later might not know yet that this member has run.
         if len(running) == len(world.members) - 1 and all(own and own.name for own in known):
             begin_with_nothing(process)
 

@@ -13,7 +13,7 @@ if TYPE_CHECKING:
 
 
 def begin_with_nothing(process: Process) -> None:
-    """Start a member without data beside its directory; whoever has seen it run must refuse it."""
+    """Start a member without data beside its directory; members that saw it run must refuse it."""
     world = process.world
     loop = ProcessLoop(world.scheduler, rate=1.0, offset=0.0, stepped=lambda: None)
     loop.owner = process

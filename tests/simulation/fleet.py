@@ -1,6 +1,6 @@
 """The machines of a cluster that looks after itself: they lose data, die, leave and arrive.
 
-Nobody changes the membership by hand; the members' own autopilot does. At no time do more voters
+Only the members' own autopilot changes the membership, no operator. At no time do more voters
 lose their data than the cluster can bear, so it has to recover from all of it.
 """
 
@@ -142,7 +142,7 @@ class Fleet:
             self._later(host.seek, 2.0)
 
     def heal(self) -> None:
-        """Bring back the lost hosts that nobody has removed."""
+        """Bring back the lost hosts that have not been removed."""
         for host in self.hosts.values():
             process = host.process
             if process and process.gone and process.id in self._known() and not host.seeks:
@@ -173,7 +173,7 @@ class Fleet:
             raise Violation(f"of the voters {sorted(self._voters)} only {sorted(whole)} have data")
 
     def check(self) -> None:
-        """In the end every host that is there votes, and nobody else is a member."""
+        """In the end every host that is there votes, and there are no other members."""
         members = self._known()
         there = {each.process.id for each in self.hosts.values() if each.is_member}
         if seeking := [each.id for each in self.hosts.values() if each.seeks]:

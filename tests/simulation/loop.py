@@ -73,7 +73,7 @@ class ProcessLoop(asyncio.BaseEventLoop):
 
     `rate` is how fast the process's
     clock runs and `offset` what it shows in the beginning; `wall_offset` is how wrong its time of
-    day is; `stepped` is called after each turn. An exception that nobody in the process handles
+    day is; `stepped` is called after each turn. An exception that the process does not handle
     ends the run: `Scheduler.run` raises it.
     """
 
@@ -259,10 +259,10 @@ class ProcessLoop(asyncio.BaseEventLoop):
         return self._in_turn
 
     def call_exception_handler(self, context: dict[str, Any]) -> None:
-        """Take an exception that nobody handled; it ends the run."""
+        """Take an unhandled exception; it ends the run."""
         self.fail(context.get("exception") or RuntimeError(context["message"]))
 
     def fail(self, error: BaseException) -> None:
-        """Have the run end with an error, whoever else catches it."""
+        """Have the run end with an error, even if other code catches it."""
         if self.alive and self._error is None:
             self._error = error

@@ -110,7 +110,7 @@ class Process:
         self.forced = False
         """Whether it is started with --force-new-cluster."""
         self.steps_to_error = 0
-        """After so many steps of applying one raises what nobody expects; 0 is never."""
+        """After this many steps of applying, one raises an unexpected error; 0 means never."""
         self.stumbled = False
         """Whether that has happened in this life."""
         self.loop: ProcessLoop

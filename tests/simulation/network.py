@@ -90,7 +90,7 @@ class Network:
         lost: Callable[[], None] | None,
     ) -> None:
         def arrive() -> None:
-            # A cut also takes what is on its way.
+            # A cut also drops the messages in flight.
             if self._cut and (source, target) in self._cut:
                 self.counts["cut"] += 1
                 self._report(lost)

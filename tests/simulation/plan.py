@@ -94,7 +94,7 @@ class Plan:
     users: tuple[str, ...] = ()
     """Auth is turned on, and clients are these users."""
     token_seconds: int = 300
-    """How long a token lives that nobody uses."""
+    """How long an unused token lives."""
     quota_bytes: int = 0
     """What the store's file may have before the alarm, some 60 kB at first; 0 is no limit."""
     wall_skew: float = 0.0

@@ -197,7 +197,7 @@ class LogChecks:
         """The disk promises to keep these."""
         for record in records:
             if isinstance(record, wal.Entry):
-                # Unless a later batch, which is on its way, overwrites it.
+                # Unless a later batch, which is being written, overwrites it.
                 if self._submitted.get(record.index) == record.term:
                     self._durable[record.index] = record.term
             elif isinstance(record, wal.HardState):

@@ -44,7 +44,7 @@ def run_world(world: World) -> None:
 
 @contextmanager
 def quiet_logs() -> Iterator[None]:
-    """Formatting lines that nobody reads takes most of a run's time."""
+    """Formatting lines that are never read takes most of a run's time."""
     logger = logging.getLogger("pykvd")
     level = logger.level
     logger.setLevel(logging.CRITICAL + 1)

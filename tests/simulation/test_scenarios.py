@@ -238,7 +238,7 @@ def test_a_crash_between_an_installed_snapshot_and_its_mark_in_a_longer_log() ->
 
 @pytest.mark.parametrize("seed", seeds(6, short=2))
 def test_a_new_member_serves_soon_although_a_snapshot_held_its_own_entry(seed: int) -> None:
-    """Its publication may be among the entries that the snapshot stands for: nobody answers it."""
+    """Its publication may be among the entries that the snapshot replaces: it gets no answer."""
     with Script(seed=seed, snapshot_count=5, snapshot_catchup=0) as script:
         leader = script.leader
         for number in range(30):

@@ -1,4 +1,4 @@
-"""Whoever was told that leadership has moved can rely on it."""
+"""Checks that leadership has really moved when a transfer reports success."""
 
 from __future__ import annotations
 

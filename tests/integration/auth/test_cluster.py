@@ -95,7 +95,7 @@ def test_a_login_on_one_member_is_good_on_all(three: Cluster) -> None:
     for entry in three:
         with Client(entry.endpoint) as client:
             ann = as_ann(client)
-        # At once: whoever has not applied the login yet waits for it.
+        # At once: a member that has not applied the login yet waits for it.
         for member in three:
             assert attempt_put(member, ann) is None
             assert attempt_put(member, ann, b"other") == DENIED
@@ -245,7 +245,7 @@ def test_a_new_member_learns_users_and_roles_by_snapshot(three: Cluster) -> None
 
 
 def test_leases_end_although_auth_is_on(three: Cluster) -> None:
-    """Nobody's credentials stand behind an expiry."""
+    """An expiry needs no credentials."""
     leader, followers = leader_and_followers(three)
     with Client(leader.endpoint) as client:
         enable_auth(client)

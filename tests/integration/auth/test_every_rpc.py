@@ -237,7 +237,7 @@ def stale(guarded: Guarded) -> Metadata:
 
 @pytest.fixture(scope="module")
 def expired() -> Iterator[tuple[Client, Metadata]]:
-    """A server whose tokens live for a second, and one that nobody used in that time."""
+    """A server whose tokens live for a second, and a token that was not used in that time."""
     flags = (*FLAGS, "--auth-token-ttl=1")
     with running(PYKVD, flags) as server, Client(server.endpoint) as client:
         enable_auth(client)

@@ -120,7 +120,7 @@ def test_prev_kv_needs_the_right_to_read(guarded: Guarded) -> None:
 
 
 def test_a_lease_with_foreign_keys_cannot_be_used(guarded: Guarded) -> None:
-    """Whoever hangs a key on a lease, revokes it or keeps it alive decides on its other keys."""
+    """Attaching a key to a lease, revoking it or keeping it alive affects its other keys."""
     client = guarded.client
     put = rpc.PutRequest(key=OWN + b"x", lease=7)
     assert client.attempt(methods.PUT, put, guarded.ann) == DENIED

@@ -258,7 +258,7 @@ async def test_a_loop_that_is_blocked_longer_than_a_lease_lives(server: Server, 
 
 
 def test_closing_while_others_are_at_it(server: Server, name: str) -> None:
-    """Whoever waits in any call of a client that is closed hears of it at once."""
+    """Closing a client ends every call that waits in it at once."""
     for attempt in range(5):
         key = f"{name}{attempt}"
         client = Client(server.endpoint)

@@ -29,7 +29,7 @@ SNAPSHOTS = LEVELS[:2]
 
 @pytest.fixture
 def other(server: Server) -> Iterator[Client]:
-    """Somebody who interferes."""
+    """Another client that interferes."""
     with Client(server.endpoint) as client:
         yield client
 

@@ -1,4 +1,4 @@
-"""Each comparison by itself: what it finds, and that it accuses nobody while all is well."""
+"""Each comparison by itself: what it finds, and that it accuses no member while all is well."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ SECRET = b"the value that the disk will change"
 
 
 async def alone(cluster: Together, **intervals: float) -> ConsistencyMonitor:
-    """Only these comparisons, on whoever leads now."""
+    """Only these comparisons, on the current leader."""
     leader = await cluster.leader()
     for name in NAMES:
         cluster.servers[name]._upkeep._monitor.stop()  # type: ignore[union-attr]

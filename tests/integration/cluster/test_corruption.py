@@ -1,4 +1,4 @@
-"""Members whose data differ are found and named, whoever it is and however it happened."""
+"""Members whose data differ are found and named, whatever their role and whatever the cause."""
 
 from __future__ import annotations
 
@@ -100,7 +100,7 @@ def test_the_way_out_is_to_let_the_member_join_anew() -> None:
         put(cluster["n1"], b"after", b"v")
         wait_until(lambda: get(victim, b"secret", serializable=True) == SECRET, "the right value")
         cluster.wait_equal()
-        # Several rounds of comparisons accuse nobody any more.
+        # Several rounds of comparisons accuse no member any more.
         with urllib.request.urlopen(f"{cluster.leader().url}/metrics") as reply:
             rounds = equal_slices(reply.read().decode())
 

@@ -83,7 +83,7 @@ def test_a_leader_without_followers_acknowledges_nothing(three: Cluster) -> None
             follower.pause()
         paused = time.monotonic()
         wait_until(lambda: leader.call(STATUS).leader == 0, "the leader to step down")
-        # What the followers had confirmed before may still be on its way, one write to each client.
+        # What the followers had confirmed before may still be in flight, one write to each client.
         assert len([moment for moment in load.times if moment > paused]) <= writers
         leader.kill()
         for follower in followers:

@@ -36,7 +36,7 @@ def leave(member: Member) -> None:
         connection.settimeout(PATIENCE)
         with pytest.raises(TimeoutError):
             connection.recv(1)
-        # A reset: whoever only closes may still wait for an answer.
+        # A reset: a client that only closes may still wait for an answer.
         connection.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
 
 

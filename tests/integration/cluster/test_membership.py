@@ -35,7 +35,7 @@ if TYPE_CHECKING:
     from tests.harness.methods import Method
     from tests.integration.cluster.cluster import Member
 
-#: The log is compacted so soon that whoever was away needs a snapshot.
+#: The log is compacted so soon that a member that was down needs a snapshot.
 SHORT_LOG = (*QUICK, "--snapshot-count=100", "--snapshot-catchup-entries=10")
 NOT_FOR_LEARNERS = Failure("FAILED_PRECONDITION", "etcdserver: rpc not supported for learner")
 NOT_IN_SYNC = "etcdserver: can only promote a learner member which is in sync with leader"
@@ -47,7 +47,7 @@ def snapshots_installed(member: Member) -> int:
 
 
 def free_url() -> str:
-    """A peer URL that nobody uses."""
+    """An unused peer URL."""
     return f"http://127.0.0.1:{free_port()}"
 
 

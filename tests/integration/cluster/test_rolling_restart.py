@@ -74,7 +74,7 @@ def test_no_write_fails_or_counts_twice() -> None:
 
 
 def test_writes_through_followers_survive_a_killed_leader() -> None:
-    """What was on its way to the leader is proposed to the next one, unless the log has it."""
+    """Proposals in flight to the leader go to the next one, unless the log has them."""
     with clustered() as cluster:
         cluster.start()
         asyncio.run(kill_under_writes(cluster))

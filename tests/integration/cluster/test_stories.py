@@ -58,7 +58,7 @@ def test_a_cluster_is_started_by_hand_one_member_at_a_time() -> None:
         n1, n2, n3 = cluster
         n1.spawn()
         wait_until(lambda: "serving peer traffic" in n1.messages(), "n1 to listen to its peers")
-        # Alone it is nobody's leader, and serves no client.
+        # Alone it does not become leader, and serves no client.
         assert isinstance(n1.ask(STATUS, timeout=0.3), Failure)
         n2.spawn()
         n1.wait_ready()
@@ -251,7 +251,7 @@ def test_a_member_that_lost_its_data_is_refused(three: Cluster, state: str) -> N
 
 
 def test_a_member_that_lost_its_data_is_refused_when_all_start_at_once(three: Cluster) -> None:
-    """Nobody answers while it founds itself anew; it must not vote before somebody has."""
+    """No peer answers while it founds itself anew; it must not vote before one has answered."""
     victim = next(member for member in three.followers() if member.state == "new")
     put(three.leader(), b"known", b"v")
     for member in three:

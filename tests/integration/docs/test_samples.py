@@ -102,7 +102,7 @@ def test_commands_print_what_is_shown(
 
 
 def test_samples_are_found() -> None:
-    """A fence that the collector does not understand would be a sample that nobody runs."""
+    """A fence that the collector does not understand would be a sample that is never run."""
     for page in PAGES:
         fences = re.findall(r"^ *```python", page.read_text(), re.MULTILINE)
         assert len(fences) == sum(each.language == "python" for each in samples(page)), page

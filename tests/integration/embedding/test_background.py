@@ -155,10 +155,10 @@ def test_a_configuration(tmp_path: Path) -> None:
     with pykvd.serve(config, port=0, data_dir=tmp_path / "other") as server:
         assert server.endpoint.startswith("127.0.0.1:")
         assert (server.config.max_txn_ops, server.config.name) == (3, "mine")
-    # Nobody wants the peer port of a server that is given a port of its own.
+    # A server that is given a port of its own does not bind the default peer port.
     with socket.socket() as taken:
         taken.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-        with contextlib.suppress(OSError):  # somebody else's, just as well
+        with contextlib.suppress(OSError):  # taken by another process: just as good
             taken.bind(("127.0.0.1", 2380))
             taken.listen()
         with pykvd.serve(pykvd.Config(), port=0, data_dir=tmp_path / "third") as server:

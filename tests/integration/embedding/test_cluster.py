@@ -30,7 +30,7 @@ def read(member: ClusterMember, *, serializable: bool = False) -> bytes:
 
 
 def refused(member: ClusterMember, seconds: float = 0.1) -> Code:
-    """How a member fails to write that has nobody to agree with."""
+    """The failure of a write at a member without a majority."""
     with pytest.raises(CallError) as caught:
         write(member, time.monotonic() + seconds)
     return Code(caught.value.code)

@@ -133,7 +133,7 @@ def test_a_message_that_cannot_be_read_ends_the_stream(transport: ThreadTranspor
     stream.send(b"\xff\xff\xff")
     with pytest.raises(CallError):
         stream.receive(soon())
-    # A write finds nobody to tell, and the end stays the end.
+    # A later write reaches no watcher, and the stream stays ended.
     transport.unary(PUT, put(), soon(), ())
     with pytest.raises(CallError):
         stream.receive(soon())
@@ -186,7 +186,7 @@ def test_a_server_that_stops_and_comes_back(
 
 
 def test_calls_while_the_server_stops_all_end(server: pykvd.BackgroundServer) -> None:
-    """Nobody is left waiting, whenever the stop comes."""
+    """No call is left waiting, whenever the stop comes."""
     transport = server.transport()
     stopping = threading.Event()
 
@@ -209,7 +209,7 @@ def test_calls_while_the_server_stops_all_end(server: pykvd.BackgroundServer) ->
         ends = [caller.result(20) for caller in callers]
     assert max(done for done, _ in ends) >= 5
     assert {code for _, code in ends} == {Code.UNAVAILABLE}
-    assert time.monotonic() - started < 10, "somebody waited for the deadline"
+    assert time.monotonic() - started < 10, "a call waited for the deadline"
 
 
 def test_a_call_that_waits_for_others_ends_with_the_server(server: pykvd.BackgroundServer) -> None:

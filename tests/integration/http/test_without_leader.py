@@ -1,4 +1,4 @@
-"""A member that has lost its majority while somebody watches its health."""
+"""A member that has lost its majority while a client watches its health."""
 
 import json
 import re

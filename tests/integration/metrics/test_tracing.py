@@ -1,4 +1,4 @@
-"""Traces: who is sampled, what a span says, and that nothing is loaded where nobody asks."""
+"""Traces: who is sampled, what a span says, and that nothing is loaded while tracing is off."""
 
 import asyncio
 import contextlib

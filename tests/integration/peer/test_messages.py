@@ -55,7 +55,7 @@ async def test_messages_of_one_turn_are_one_batch(stations: list[Station]) -> No
 
 
 async def test_a_commit_index_travels_with_the_next_append(stations: list[Station]) -> None:
-    """Alone it is sent soon nevertheless, sooner if somebody waits, at once if told so."""
+    """Alone it is still sent soon: sooner if a caller waits, and at once on request."""
     one, two, _ = stations
     await connected(*stations)
     commit = replace(append(2, 1, 1), kind=MessageKind.COMMIT, entries=())

@@ -9,7 +9,7 @@ from tests.harness import ETCD, PYKVD, Kind, Server, running
 
 PEER_URL = "http://127.0.0.1:32380"
 
-#: Member and cluster IDs follow from the advertised peer URL and the token. Nobody dials that URL,
+#: Member and cluster IDs follow from the advertised peer URL and the token. No peer dials it,
 #: so the IDs of the transcripts can be had on any port.
 GOLDEN_IDS = (
     "--name=n1",

@@ -108,7 +108,7 @@ class Replay:
         wait_until(lambda: self.keys(name) == count, f"{count} keys of {name}", WAIT_S)
 
     def revoke_newest(self) -> None:
-        """End the lease granted last, as somebody else might."""
+        """End the lease granted last, as another client might."""
         out, _, _ = run_cli(["lease", "list"], self.environ)
         assert run_cli(["lease", "revoke", out.split()[-1].decode()], self.environ)[2] == 0
 

@@ -232,7 +232,7 @@ def often_reporting(source: Server, destination: Server, out: int) -> "subproces
 
 
 def test_the_count_is_told_from_time_to_time(empty: tuple[Server, Server]) -> None:
-    """Every half minute; here more often. It ends when nobody reads it any more."""
+    """Every half minute; here more often. It ends when its output is closed."""
     source, destination = empty
     put(source, a="1", b="2")
     process = often_reporting(source, destination, subprocess.PIPE)

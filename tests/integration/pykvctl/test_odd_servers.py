@@ -42,7 +42,7 @@ def no_message(_context: grpc.ServicerContext) -> Iterator[bytes]:
 
 
 def watches_nobody_asked_for(_context: grpc.ServicerContext) -> Iterator[bytes]:
-    # One is created; of a unary answer it is a field that nobody knows.
+    # One is created; read as a unary answer this is an unknown field.
     yield rpc.WatchResponse(created=True).SerializeToString()
 
 

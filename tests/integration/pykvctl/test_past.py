@@ -226,7 +226,7 @@ def test_undo_and_leases(cli: Cli) -> None:
 
 
 def test_undo_refuses_what_changed_meanwhile(cli: Cli) -> None:
-    """Between the look at the key and the transaction, somebody writes."""
+    """Between the look at the key and the transaction, another client writes."""
     cli("put", "k", "1")
     cli("put", "k", "2")
     cli("put", "gone", "1")

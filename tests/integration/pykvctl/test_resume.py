@@ -162,7 +162,7 @@ def test_closed_pipe_ends_quietly(server: Server) -> None:
         stderr=subprocess.PIPE,
         env=environment(server),
     )
-    # Nobody reads after the first line; the next event finds the pipe closed.
+    # The reader leaves after the first line; the next event finds the pipe closed.
     line = os.read(cast(BinaryIO, process.stdout).fileno(), 4)
     number = 1
     while process.poll() is None:

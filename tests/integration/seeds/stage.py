@@ -5,8 +5,8 @@ Each line of a script is one thing:
     % TITLE              a new scene: all servers end, all data are gone
     @ NAME ADDRESS       what follows is typed on this machine
     $ COMMAND            as the document has it
-    & COMMAND            a server, which goes on
-    + COMMAND            brings about what the document begins with; nobody types it
+    & COMMAND            a server, which keeps running
+    + COMMAND            sets up the state that the document assumes; not part of it
     > PATTERN            what the command above must print, in standard output or error;
                          without one it must succeed
     = NAME ...           wait until the servers of these machines are healthy

@@ -95,7 +95,7 @@ class Client:
         return await self.call(methods.HASH_KV, rpc.HashKVRequest(revision=revision))
 
     def start_snapshot(self) -> grpc.aio.UnaryStreamCall[Any, rpc.SnapshotResponse]:
-        """A snapshot on its way."""
+        """A snapshot that is being streamed."""
         method = self.channel.unary_stream(
             "/etcdserverpb.Maintenance/Snapshot",
             request_serializer=rpc.SnapshotRequest.SerializeToString,

@@ -1,4 +1,4 @@
-"""Defragmentation holds nobody up: how long the slowest request of a running client takes."""
+"""Defragmentation stalls no request: how long the slowest request of a running client takes."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A disk that fails: writes stop, nobody is told what is not true, nothing acknowledged is lost."""
+"""A disk that fails: writes stop, no client gets a false answer, nothing acknowledged is lost."""
 
 import asyncio
 from collections.abc import AsyncIterator

@@ -15,7 +15,7 @@ from tests.harness import Client, Failure, free_port
 from tests.harness.methods import DEFRAGMENT, HASH, PUT
 from tests.harness.wait import wait_until
 
-#: Runs a command with a small disk mounted at a directory, which nobody else sees.
+#: Runs a command with a small disk mounted at a directory, which no other process sees.
 ON_A_SMALL_DISK = 'mount -t tmpfs -o size="$1" none "$2" && shift 2 && exec "$@"'
 #: Runs a command whose files may hold so many blocks of 512 bytes.
 WITH_SMALL_FILES = 'ulimit -f "$1" && shift && exec "$@"'

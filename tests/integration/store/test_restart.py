@@ -139,7 +139,7 @@ async def test_a_second_server_on_a_directory_is_refused(tmp_path: Path) -> None
 
 
 async def test_a_start_that_fails_leaves_the_directory_to_the_next(tmp_path: Path) -> None:
-    """In the same process too: whoever embeds a server may mend what is wrong and try again."""
+    """In the same process too: a program that embeds a server may fix the cause and retry."""
     async with serving(tmp_path) as client:
         await client.put(b"k")
     (segment,) = (tmp_path / "member" / "wal").glob("*.wal")

@@ -17,7 +17,7 @@ NEW_PROCESSES = ("unshare", "--map-root-user", "--pid", "--fork", "--kill-child"
 
 @contextmanager
 def taken() -> Iterator[int]:
-    """A port that somebody listens on."""
+    """A port that already has a listener."""
     with socket.socket() as listener:
         listener.bind(("127.0.0.1", 0))
         listener.listen()

@@ -52,7 +52,7 @@ def call(port: int, papers: Papers, pair: Pair | None, message: bytes = b"") -> 
     [
         ("alice", True, b"alice"),
         ("nameless", True, b""),
-        # Asked for by its authority only, a certificate lets in and is nobody's name.
+        # With only a trusted CA set, a certificate admits the connection but names no user.
         ("alice", False, b""),
     ],
 )

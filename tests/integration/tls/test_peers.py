@@ -202,7 +202,7 @@ def test_renewed_certificates_and_a_new_authority_need_no_restart(tmp_path: Path
         for name, pair in pairs.items():
             new.issue(f"{name}-new").copy_to(pair)
         trusted.file.write_bytes(new.file.read_bytes())
-        # Whoever comes back meets the others as they are now.
+        # A member that comes back meets the others as they are now.
         cluster["n3"].kill()
         cluster["n3"].start()
         works(cluster, "n1", "n2", "n3")

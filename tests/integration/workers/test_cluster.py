@@ -39,7 +39,7 @@ def test_nothing_is_left_of_a_store_that_was_replaced() -> None:
             sleeper.pause()
             for number in range(LOG_MB + 50):
                 writer.put("filling", os.urandom(1 << 20))
-                if number == 30:  # beyond what is on its way to the sleeper already
+                if number == 30:  # beyond what is already in flight to the sleeper
                     writer.put("k", "new")
             sleeper.resume()
             wait_until(lambda: "installed a snapshot" in sleeper.messages(), "the snapshot")

@@ -86,7 +86,7 @@ def test_long_streams(clients: list[Client]) -> None:
 
 
 def test_a_slow_watcher_misses_nothing(clients: list[Client]) -> None:
-    """More comes than a stream may hold on either side while nobody reads it."""
+    """More comes than a stream may hold on either side while it is not read."""
     with clients[0].watch("slow") as watch:
         for number in range(40):
             clients[1].put("slow", b"%d " % number + bytes(200_000))

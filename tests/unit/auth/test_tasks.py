@@ -14,7 +14,7 @@ class LocalCall:
 
 
 async def test_work_that_is_given_up_before_its_first_step_is_ended() -> None:
-    """Nothing is said about coroutines that nobody awaited."""
+    """There is no warning about coroutines that were never awaited."""
     call = LocalCall()
 
     async def work() -> None:

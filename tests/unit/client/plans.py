@@ -37,7 +37,7 @@ def _play(
             result: object = None
             if isinstance(step, Pause):
                 clock.now += step.seconds
-            elif isinstance(step, Await):  # nobody else is there to set it
+            elif isinstance(step, Await):  # no other thread is there to set it
                 assert step.deadline is not None
                 clock.now = max(clock.now, step.deadline)
                 result = TimeoutError()

@@ -46,7 +46,7 @@ class Server:
 
     @property
     def live(self) -> list[ServerStream]:
-        """The streams that nobody has closed or broken."""
+        """The streams that are neither closed nor broken."""
         return [stream for stream in self.streams if not stream.over]
 
     def put(self, key: bytes) -> int:
@@ -118,7 +118,7 @@ class ServerStream:
 
 
 class Consumer:
-    """Somebody who takes the events of one watch; each `advance` does one step of the plan."""
+    """A consumer of the events of one watch; each `advance` does one step of the plan."""
 
     def __init__(self, test: Bench, key: bytes, *, start: int = 0) -> None:
         self._bench = test
@@ -214,7 +214,7 @@ class Bench:
         return None
 
     def settle(self) -> None:
-        """Advance all until nobody can do anything."""
+        """Advance all until none can take a step."""
         while sum(consumer.advance() for consumer in self.consumers):
             pass
 

@@ -123,7 +123,7 @@ permissions = st.builds(
     key=keys,
     range_end=ends,
 )
-#: Whoever may stand in a log: of any revision, known or not.
+#: The callers that a log may name: of any auth revision, known or not.
 callers = st.one_of(
     st.none(), st.just(ITSELF), st.builds(Identity, names, st.sampled_from((0, 1, 3, 5, 1 << 40)))
 )

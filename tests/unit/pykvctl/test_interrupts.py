@@ -33,7 +33,7 @@ def test_the_first_interrupts_and_the_second_does_not(number: signal.Signals) ->
 
 @pytest.mark.parametrize("number", SIGNALS)
 def test_one_that_comes_too_early_interrupts_later(number: signal.Signals) -> None:
-    """Otherwise it would be lost, and with it the only Ctrl-C that somebody presses."""
+    """Otherwise it would be lost, and with it the only Ctrl-C that the user presses."""
     with uninterrupted():
         signal.raise_signal(number)
         with pytest.raises(KeyboardInterrupt), interruptible():

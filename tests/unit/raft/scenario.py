@@ -202,7 +202,7 @@ class Scenario:
         self._collect(member)
 
     def do_persist(self, *nodes: str) -> None:
-        """The oldest Ready on its way reaches the disk."""
+        """The oldest pending Ready reaches the disk."""
         for node in nodes:
             member = self.members[int(node)]
             if not member.unpersisted:
@@ -227,7 +227,7 @@ class Scenario:
                 self._collect(member)
 
     def do_deliver(self, *nodes: str, drop: str = "") -> None:
-        """Deliver what is on its way to these members; `drop=2` loses what is for 2."""
+        """Deliver the messages in flight to these members; `drop=2` loses what is for 2."""
         lost = {int(text) for text in drop.split(",") if text}
         chosen = {int(node) for node in nodes}
         messages, self.network = self.network, []
@@ -248,11 +248,11 @@ class Scenario:
         self.members[message.to].node.step(decode_message(encode_message(message)))
 
     def do_duplicate(self) -> None:
-        """Everything on its way arrives twice."""
+        """Every message in flight arrives twice."""
         self.network *= 2
 
     def do_reverse(self) -> None:
-        """Everything on its way arrives in the opposite order."""
+        """The messages in flight arrive in the opposite order."""
         self.network.reverse()
 
     def do_stabilize(self, *words: str) -> None:

@@ -195,7 +195,7 @@ class World:
             pass
 
     def crash(self, member: Member) -> None:
-        """Lose memory, and what was on its way to the disk: all, some, or only the news of it."""
+        """Lose memory and the pending disk writes: all, some, or only their confirmation."""
         while member.unpersisted and self.rng.random() < 0.5:
             member.disk.write(member.unpersisted.popleft())
         if member.unpersisted and member.unpersisted[0].snapshot is None:

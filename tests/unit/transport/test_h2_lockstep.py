@@ -50,7 +50,7 @@ class Client:
         self.exchange()
 
     def exchange(self) -> None:
-        """Carry bytes both ways until nobody has any."""
+        """Carry bytes both ways until neither side has any."""
         while True:
             data = self.h2.data_to_send()
             for piece in self.cut(data):
