@@ -101,7 +101,7 @@ class _Walk:
         self._left = self._meta.last_page + 1
 
     def check_tables(self) -> _Tree:
-        """Check everything but the tree of the records, and return that."""
+        """Check everything but what is below the root of the records; returns their tree."""
         self._check_tree(self._meta.free)
         records = _Tree(_NO_PAGE, 0)
         tables = self._check_tree(self._meta.tables)
@@ -111,6 +111,8 @@ class _Walk:
                 records = tree
             else:
                 tables += self._check_tree(tree)
+        if records.root != _NO_PAGE:
+            self._page(records.root)  # LMDB reads it for the size of the table
         return records
 
     def records(self, tree: _Tree, together: int) -> Iterator[tuple[list[int], list[bytes]]]:

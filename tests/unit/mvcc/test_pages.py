@@ -11,7 +11,7 @@ import pytest
 
 from pykvd.mvcc.environment import Environment
 from pykvd.mvcc.errors import StoreDamagedError
-from pykvd.mvcc.pages import check_pages
+from pykvd.mvcc.pages import check_pages, check_tables, read_records
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -122,3 +122,49 @@ def test_a_page_that_has_lost_its_last_entry_is_noticed(file: Path, tmp_path: Pa
         except StoreDamagedError:
             found += 1
     assert found > len(leaves) / 2, "the others are free pages"
+
+
+def test_the_records_are_those_that_lmdb_reads(file: Path) -> None:
+    slices = list(read_records(file, 1000))
+    environment = Environment(file, readonly=True)
+    expected = list(environment.scan(0, 1 << 95))
+    environment.close()
+    assert [pair for each in slices for pair in zip(*each, strict=True)] == expected
+    assert all(1000 <= len(ids) < 1200 for ids, _ in slices[:-1])
+
+
+def test_records_of_every_size_and_with_high_ids(tmp_path: Path) -> None:
+    """Around the sizes at which a value leaves its leaf, and needs a second page."""
+    sizes = (0, 1, 255, 256, *range(2000, 2050), *range(4070, 4100), 70_000)
+    records = [
+        (high << 64 | number, random.Random(size).randbytes(size))
+        for high in (0, 1)
+        for number, size in enumerate(sizes)
+    ]
+    environment = Environment(tmp_path, sync=False)
+    environment.write(records, [], {})
+    ((ids, values),) = environment.slices(1000)
+    environment.close()
+    assert list(zip(ids, values, strict=True)) == records
+
+
+def test_opening_reads_only_pages_that_the_check_of_tables_covers(
+    file: Path, tmp_path: Path
+) -> None:
+    """A start checks the pages of the records later; LMDB looks at their root before that."""
+    content, flipped = file.read_bytes(), tmp_path / "flipped.mdb"
+    passed = 0
+    for at in range(2 * PAGE, len(content), PAGE):
+        damaged = bytearray(content)
+        damaged[at : at + 16] = b"\xff" * 16
+        flipped.write_bytes(damaged)
+        try:
+            check_tables(flipped)
+        except StoreDamagedError:
+            continue
+        passed += 1
+        environment = Environment(flipped, readonly=True)
+        assert environment.sizes()[0] == len(content)
+        assert environment.table("meta") == [(b"k", b"v")]
+        environment.close()
+    assert passed > 50
