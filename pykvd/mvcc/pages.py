@@ -3,8 +3,8 @@
 LMDB maps the file and trusts its content: a truncated file, or a flipped bit in the head of a page,
 can crash the process. This module visits all used pages and checks the values that LMDB relies on
 (numbers, kinds and bounds). Checking a record finds its id and its value, so a start takes them
-from here: a second pass with a cursor would take as long again. `lmdb.verify` knows more rules and
-takes longer than a whole start.
+from here and needs no second pass with a cursor. `lmdb.verify` knows more rules and takes longer
+than a whole start.
 
 The format is that of LMDB 0.9 on a 64-bit little-endian machine (`struct MDB_page`, `MDB_node` and
 `MDB_meta` of its mdb.c).
@@ -12,6 +12,7 @@ The format is that of LMDB 0.9 on a 64-bit little-endian machine (`struct MDB_pa
 
 import os
 from collections.abc import Iterator
+from inspect import isfunction
 from pathlib import Path
 from struct import Struct
 from typing import Final, NamedTuple
@@ -26,9 +27,9 @@ _META: Final = Struct("<II16x")  # magic, version
 _TREE: Final = Struct("<IHHQQQQQ")
 _END: Final = Struct("<QQ")  # last page, transaction
 _NUMBER: Final = Struct("<Q")
-#: A node with its id: two bytes of the size, what is the same in most, and the rest of the id.
+#: A node with an id: two bytes of its size, ten that most records share, and the rest of the id.
 _RECORD: Final = Struct(">BB10sQ")
-#: Those ten bytes if the value is in the page, and the revision is below 2 ** 32.
+#: Those ten: a size below 64 kB, no flags, the size of an id, and a revision below 2 ** 32.
 _USUAL: Final = _NODE.pack(0, 0, ID_BYTES)[2:] + bytes(4)
 
 _MAGIC: Final = 0xBEEFC0DE
@@ -39,6 +40,9 @@ _NO_PAGE: Final = (1 << 64) - 1
 _HEAD: Final = _PAGE.size
 _META_BYTES: Final = _HEAD + _META.size + 2 * _TREE.size + _END.size
 _RECORDS: Final = b"kv"
+
+#: Ids and values.
+Records = tuple[list[int], list[bytes]]
 
 
 class _Tree(NamedTuple):
@@ -73,9 +77,7 @@ def check_tables(file: Path) -> None:
         _Walk(file, source.fileno(), None).check_tables()
 
 
-def read_records(
-    file: Path, together: int, size: int | None = None
-) -> Iterator[tuple[list[int], list[bytes]]]:
+def read_records(file: Path, together: int, size: int | None = None) -> Iterator[Records]:
     """As `check_pages`, and yield the ids and values of all records, ascending.
 
     They come as whole pages, as soon as there are `together` of them.
@@ -83,6 +85,48 @@ def read_records(
     with file.open("rb") as source:
         walk = _Walk(file, source.fileno(), size)
         yield from walk.records(walk.check_tables(), together)
+
+
+def _usual_by_struct(page: bytes) -> Records | None:
+    """The records of a leaf; None unless all are sound, small, and have the usual ids."""
+    _, _, _, lower, upper = _PAGE.unpack_from(page)
+    unpack, body = _RECORD.unpack_from, page[_RECORD.size :]
+    room = len(body)
+    ids: list[int] = []
+    values: list[bytes] = []
+    for node in memoryview(page)[_HEAD:lower].cast("H").tolist():
+        if node < upper or node > room:
+            return None
+        low, high, shape, record_id = unpack(page, node)
+        end = node + (low + 256 * high)
+        if shape != _USUAL or end > room:
+            return None
+        ids.append(record_id)
+        values.append(body[node:end])
+    return ids, values
+
+
+def _usual_by_byte(page: bytes) -> Records | None:
+    """The same for the compiled build, in half the time; interpreted it takes four times longer."""
+    lower, upper = page[12] + 256 * page[13], page[14] + 256 * page[15]
+    ids: list[int] = []
+    values: list[bytes] = []
+    for pointer in range(_HEAD, lower, 2):
+        node = page[pointer] + 256 * page[pointer + 1]
+        start = node + 20
+        if node < upper or start > len(page):
+            return None
+        end = start + page[node] + 256 * page[node + 1]
+        others = page[node + 2] | page[node + 3] | page[node + 4] | page[node + 5] | page[node + 7]
+        others |= page[node + 8] | page[node + 9] | page[node + 10] | page[node + 11]
+        if others or page[node + 6] != ID_BYTES or end > len(page):
+            return None
+        record_id = 0
+        for at in range(node + 12, start):
+            record_id = record_id << 8 | page[at]
+        ids.append(record_id)
+        values.append(page[start:end])
+    return ids, values
 
 
 class _Walk:
@@ -115,63 +159,50 @@ class _Walk:
             self._page(records.root)  # LMDB reads it for the size of the table
         return records
 
-    def records(self, tree: _Tree, together: int) -> Iterator[tuple[list[int], list[bytes]]]:
+    def records(self, tree: _Tree, together: int) -> Iterator[Records]:
         """Check and read the tree of the records."""
+        usual = _usual_by_struct if isfunction(_usual_by_byte) else _usual_by_byte
         ids: list[int] = []
         values: list[bytes] = []
-        for number, page, nodes in self._leaves(tree):
-            self._read_leaf(number, page, nodes, ids, values)
+        for number, page in self._leaves(tree):
+            found = usual(page) or self._any_records(number, page)
+            ids += found[0]
+            values += found[1]
             if len(ids) >= together:
                 yield ids, values
                 ids, values = [], []
         if ids:
             yield ids, values
 
-    def _read_leaf(
-        self, number: int, page: bytes, nodes: list[int], ids: list[int], values: list[bytes]
-    ) -> None:
-        """Append the records of a page. This is the one loop that runs for all of a store."""
-        unpack, head, size = _RECORD.unpack_from, _RECORD.size, len(page)
-        if nodes and max(nodes) + head > size:
-            raise self._damage(number, f"the pointers of page {number} are damaged")
-        low: int
-        high: int
-        shape: bytes
-        for node in nodes:
-            low, high, shape, record_id = unpack(page, node)
-            start = node + head
-            end = start + low + 256 * high
-            if shape == _USUAL and end <= size:
-                values.append(page[start:end])
-            else:
-                flags, key, value = self._entry(number, page, node)
-                if flags == _TABLE or len(key) != ID_BYTES:
-                    raise self._damage(number, f"a record of page {number} is damaged")
-                record_id = int.from_bytes(key)
-                values.append(value)
-            ids.append(record_id)
+    def _any_records(self, number: int, page: bytes) -> Records:
+        """The records of a leaf, whatever their size; raises for damaged ones."""
+        entries = [self._entry(number, page, node) for node in self._nodes(number, page)]
+        if any(flags == _TABLE or len(key) != ID_BYTES for flags, key, _ in entries):
+            raise self._damage(number, f"a record of page {number} is damaged")
+        return [int.from_bytes(key) for _, key, _ in entries], [value for _, _, value in entries]
 
     def _check_tree(self, tree: _Tree) -> list[tuple[bytes, _Tree]]:
         """Check a tree; returns those of its entries that are tables."""
         tables = []
-        for number, page, nodes in self._leaves(tree):
-            for node in nodes:
+        for number, page in self._leaves(tree):
+            for node in self._nodes(number, page):
                 flags, key, value = self._entry(number, page, node)
                 if flags == _TABLE:
                     tables.append((key, _tree_at(value, 0)))
         return tables
 
-    def _leaves(self, tree: _Tree) -> Iterator[tuple[int, bytes, list[int]]]:
-        """The leaves of a tree in order: their numbers, contents, and the offsets of entries."""
+    def _leaves(self, tree: _Tree) -> Iterator[tuple[int, bytes]]:
+        """The numbers and contents of the leaves of a tree, in order."""
         pages = [] if tree.root == _NO_PAGE else [tree.root]
         found = 0
         while pages:
             number = pages.pop()
-            kind, page, nodes = self._page(number)
+            kind, entries, page = self._page(number)
             if kind == _LEAF:
-                found += len(nodes)
-                yield number, page, nodes
+                found += entries
+                yield number, page
             else:
+                nodes = self._nodes(number, page)
                 children = [_NODE.unpack_from(page, node) for node in reversed(nodes)]
                 pages += [low | high << 32 for low, high, _ in children]
         if found != tree.entries:
@@ -212,8 +243,8 @@ class _Walk:
             raise self._damage(number, f"this should be page {number}, and says it is {stored}")
         return page
 
-    def _page(self, number: int) -> tuple[int, bytes, list[int]]:
-        """Kind and content of a page of a tree, and the offsets of its entries."""
+    def _page(self, number: int) -> tuple[int, int, bytes]:
+        """Kind, number of entries and content of a page of a tree."""
         self._left -= 1
         if self._left < 0:
             raise self._damage(number, "its pages refer to each other in a cycle")
@@ -221,10 +252,15 @@ class _Walk:
         _, _, kind, lower, upper = _PAGE.unpack_from(page)
         if not _HEAD <= lower <= upper <= len(page) or lower % 2 or kind not in (_BRANCH, _LEAF):
             raise self._damage(number, f"the head of page {number} is damaged")
+        return kind, (lower - _HEAD) // 2, page
+
+    def _nodes(self, number: int, page: bytes) -> list[int]:
+        """The offsets of the entries of a page."""
+        _, _, _, lower, upper = _PAGE.unpack_from(page)
         nodes: list[int] = memoryview(page)[_HEAD:lower].cast("H").tolist()
         if nodes and not (upper <= min(nodes) and max(nodes) + _NODE.size <= len(page)):
             raise self._damage(number, f"the pointers of page {number} are damaged")
-        return kind, page, nodes
+        return nodes
 
     def _entry(self, number: int, page: bytes, node: int) -> tuple[int, bytes, bytes]:
         """Flags, key and value of an entry of a leaf."""

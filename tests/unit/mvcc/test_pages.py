@@ -11,6 +11,8 @@ import pytest
 
 from pykvd.mvcc.environment import Environment
 from pykvd.mvcc.errors import StoreDamagedError
+from pykvd.mvcc.pages import _usual_by_byte as usual_compiled
+from pykvd.mvcc.pages import _usual_by_struct as usual
 from pykvd.mvcc.pages import check_pages, check_tables, read_records
 
 if TYPE_CHECKING:
@@ -168,3 +170,17 @@ def test_opening_reads_only_pages_that_the_check_of_tables_covers(
         assert environment.table("meta") == [(b"k", b"v")]
         environment.close()
     assert passed > 50
+
+
+def test_both_builds_read_a_leaf_alike(file: Path) -> None:
+    """Each has a loop of its own. The bits are those of a pointer and of the last record."""
+    content = file.read_bytes()
+    leaves = (content[at : at + PAGE] for at in range(0, len(content), PAGE))
+    leaf = next(page for page in leaves if page[10] == 2 and page[12] > 100 and usual(page))
+    results = []
+    for at in (16, 17, *range(PAGE - 40, PAGE)):
+        for bit in range(8):
+            page = leaf[:at] + bytes([leaf[at] ^ 1 << bit]) + leaf[at + 1 :]
+            results.append(usual(page))
+            assert usual_compiled(page) == results[-1]
+    assert 80 < results.count(None) < 120
