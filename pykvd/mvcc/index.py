@@ -29,9 +29,9 @@ Page = tuple[list[bytes], list[LiveEntry]]
 #: A key and an end, as in requests.
 Resume = tuple[bytes, bytes]
 
-#: Records by id: their ids, their keys, and create_revision and version by id of those that neither
-#: created nor deleted a key; None instead where all created one.
-Slice = tuple[list[int], list[bytes], dict[int, tuple[int, int]] | None]
+#: Records in order: their ids, their keys, and their entries for `live`, which for tombstones are
+#: the ids; None instead where all created a key.
+Slice = tuple[list[int], list[bytes], list[LiveEntry] | None]
 
 #: Removing one key from a sorted list costs as much as re-adding this many keys to a new one.
 REBUILDING: Final = 16
@@ -56,22 +56,19 @@ class Index:
         """Fill an empty index from the records of a store, in the order of their ids."""
         live, past = self.live, self.past
         record_id = 0
-        for ids, keys, details in slices:
+        for ids, keys, entries in slices:
             record_id = ids[-1]
-            if details is None:
+            if entries is None:
                 live.update(zip(keys, ids, strict=True))
                 continue
-            for each, key in zip(ids, keys, strict=True):
-                old = live.get(key)
-                if old is not None:
+            for each, key, entry in zip(ids, keys, entries, strict=True):
+                old = live.setdefault(key, entry)
+                if old != entry:
                     past.setdefault(key, []).append(old if isinstance(old, int) else old[0])
+                    live[key] = entry
                 if each & TOMBSTONE:
-                    live.pop(key, None)
+                    del live[key]
                     past.setdefault(key, []).append(each)
-                elif each & FRESH:
-                    live[key] = each
-                else:
-                    live[key] = (each, *details[each])
         self._sorted = SortedList(live)
         self._deleted = SortedList(filterfalse(live.__contains__, past))
         self._turned_from = record_id >> MAIN_SHIFT

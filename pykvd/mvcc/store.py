@@ -14,11 +14,11 @@ from bisect import bisect_left
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
-from itertools import islice
+from itertools import compress, islice
 
 from pykvd.mvcc.backend import Backend
 from pykvd.mvcc.errors import CompactedError, FutureRevisionError
-from pykvd.mvcc.index import Index, Slice, ids_of
+from pykvd.mvcc.index import Index, LiveEntry, Slice, ids_of
 from pykvd.mvcc.key_runs import KeyRuns
 from pykvd.mvcc.ranges import STEP, RangeReader, Steps, has_filters
 from pykvd.mvcc.record import (
@@ -104,6 +104,11 @@ class Store:
         self.lease_of.clear()
         slices = self._slices(seen)
         self.index.load(_chosen(slices, wanted) if wanted else slices)
+        # A key has the lease of its last leased record only if that is its newest record.
+        for key in list(self.lease_of):
+            found = self.index.find(key)
+            if not (found and found[0] & LEASED):
+                del self.lease_of[key]
         for key, value in self.backend.table("meta"):
             if key == COMPACT_KEY:
                 self.compact_revision = int(value)
@@ -119,28 +124,25 @@ class Store:
             if are_fresh(ids):
                 yield ids, keys, None
             else:
-                yield ids, keys, self._details(ids, keys, records)
+                yield ids, keys, self._entries(ids, keys, records)
 
-    def _details(
-        self, ids: list[int], keys: list[bytes], records: list[bytes]
-    ) -> dict[int, tuple[int, int]]:
-        """What only the records tell of some, and the leases of all."""
+    def _entries(self, ids: list[int], keys: list[bytes], records: list[bytes]) -> list[LiveEntry]:
+        """The index's entries; parses the records whose ids do not tell all, and notes leases."""
+        entries: list[LiveEntry] = list(ids)
+        places = [
+            place
+            for place, each in enumerate(ids)
+            if each & LEASED or not each & (FRESH | TOMBSTONE)
+        ]
         # One message of many is parsed in a fraction of the time that many messages take.
-        parsed = RangeResponse.FromString(
-            b"".join([one for each, one in zip(ids, records, strict=True) if not _is_plain(each)])
-        )
-        kvs, details = iter(parsed.kvs), {}
-        for each, key in zip(ids, keys, strict=True):
-            if _is_plain(each):
-                self.lease_of.pop(key, None)
-                continue
-            kv = next(kvs)
-            details[each] = kv.create_revision, kv.version
+        parsed = RangeResponse.FromString(b"".join(map(records.__getitem__, places)))
+        for place, kv in zip(places, parsed.kvs, strict=True):
+            each = ids[place]
+            if not each & FRESH:
+                entries[place] = each, kv.create_revision, kv.version
             if each & LEASED:
-                self.lease_of[key] = kv.lease
-            else:
-                self.lease_of.pop(key, None)
-        return details
+                self.lease_of[keys[place]] = kv.lease
+        return entries
 
     # Reads
 
@@ -341,21 +343,15 @@ class Store:
                 yield
 
 
-def _is_plain(record_id: int) -> bool:
-    """Whether the id of a record and its key tell all that the index wants to know."""
-    return bool(record_id & (FRESH | TOMBSTONE)) and not record_id & LEASED
-
-
 def _chosen(slices: Iterable[Slice], wanted: Callable[[bytes], bool]) -> Iterator[Slice]:
     """Records of wanted keys, and of those that have or had a lease."""
     leased: set[bytes] = set()
-    for ids, keys, details in slices:
+    for ids, keys, entries in slices:
         leased.update(key for each, key in zip(ids, keys, strict=True) if each & LEASED)
-        chosen = [
-            pair for pair in zip(ids, keys, strict=True) if pair[1] in leased or wanted(pair[1])
-        ]
-        if chosen:
-            yield [each for each, _ in chosen], [key for _, key in chosen], details
+        chosen = [key in leased or wanted(key) for key in keys]
+        if any(chosen):
+            some = entries and list(compress(entries, chosen))
+            yield list(compress(ids, chosen)), list(compress(keys, chosen)), some
 
 
 def is_plain(request: RangeRequest) -> bool:
