@@ -72,6 +72,7 @@ COMPILED = [
     "pykvd/transport/grpc.py",
     "pykvd/transport/hpack.py",
     "pykvd/transport/request.py",
+    "pykvd/transport/request_decoder.py",
     "pykvd/transport/sender.py",
     "pykvd/transport/statistics.py",
     "pykvd/transport/stream.py",

@@ -22,7 +22,8 @@ from pykvd.transport.control import ControlFrames, check_dependency
 from pykvd.transport.frames import ErrorCode, Http2ConnectionError
 from pykvd.transport.hpack import HeaderListTooLargeError
 from pykvd.transport.keepalive import Action, KeepAlive
-from pykvd.transport.request import MalformedRequestError, RequestDecoder
+from pykvd.transport.request import MalformedRequestError
+from pykvd.transport.request_decoder import RequestDecoder
 
 if TYPE_CHECKING:
     from collections.abc import Callable

@@ -6,7 +6,8 @@ from hpack import Decoder, Encoder
 from hypothesis import given
 from hypothesis import strategies as st
 
-from pykvd.transport.request import RequestDecoder, RequestHead
+from pykvd.transport.request import RequestHead
+from pykvd.transport.request_decoder import RequestDecoder
 from tests.unit.transport.harness import request_headers
 
 paths = st.sampled_from(["/kv/put", "/kv/range", "/lease/grant"])
