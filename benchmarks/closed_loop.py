@@ -118,7 +118,7 @@ class Caller:
         self._recorder.reply_bytes += len(payload)
 
     def end(self) -> None:
-        """Record the answer and go on until the time is over."""
+        """Record the answer and continue until the time is over."""
         now = self._connection.now_ns
         self._recorder.record(self._sent_ns, now)
         if now < self._recorder.end_ns:

@@ -39,7 +39,7 @@ _STAMP_SIZE = len(_STAMP_FORMAT % 0)
 _PADDING = b"." * (256 - _STAMP_SIZE)
 
 # Undelivered Puts that the single writer lets pile up: enough to keep the server busy while the
-# last events of the Put before are on their way, few enough that latency is not that of a queue.
+# last events of the Put before are in flight, few enough that latency is not that of a queue.
 _MAX_UNDELIVERED_PUTS = 4
 
 _DEADLINE_SECONDS = 15.0

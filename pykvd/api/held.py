@@ -41,7 +41,7 @@ class DeferredStream:
                 receiver.half_closed()
         except RpcError as error:
             self._end(error.code, error.message)
-        except Exception:  # noqa: BLE001  # whatever failed, the caller must hear
+        except Exception:  # noqa: BLE001  # the caller needs an answer in any case
             _log.exception("a stream could not be started")
             self._end(Code.UNKNOWN, "pykvd: internal error")
 

@@ -9,7 +9,7 @@ from pykvd.api.access import Access, Caller
 from pykvd.api.decode import decode
 from pykvd.api.quota import Quota
 from pykvd.api.tasks import CallTasks
-from pykvd.api.turns import Assembly, Turns, check_still_wanted
+from pykvd.api.turns import Assembly, ReadScheduler, check_still_wanted
 from pykvd.apply.commands import Command
 from pykvd.errors import Code, Failure, RpcError
 from pykvd.logs import get_logger
@@ -54,7 +54,7 @@ class LeaseService:
         self._new_id = LeaseIds(node.member_id, node.machine.time_ns())
         self._now = asyncio.get_running_loop().time
         self._tasks = CallTasks()
-        self._turns = Turns(node.machine.stopwatch)
+        self._turns = ReadScheduler(node.machine.stopwatch)
         node.answers[TIME_TO_LIVE] = self._answer_time_to_live
         node.answers[KEEP_ALIVE] = self._answer_keep_alive
 

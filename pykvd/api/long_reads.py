@@ -9,12 +9,12 @@ from collections.abc import Iterable, Iterator
 from time import perf_counter
 
 from pykvd.api.access import Access
-from pykvd.api.turns import Assembly, Turns, check_still_wanted
+from pykvd.api.turns import Assembly, ReadScheduler, check_still_wanted
 from pykvd.apply.txn import check_revision, encode_totals, oldest_revision, read_in_steps
 from pykvd.errors import Code, RpcError
 from pykvd.mvcc.ranges import Totals, has_filters
 from pykvd.mvcc.record import varint
-from pykvd.mvcc.store import is_plain
+from pykvd.mvcc.store import is_by_key_unfiltered
 from pykvd.node.node import Node
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.transport import AsyncStream, Call
@@ -32,7 +32,7 @@ class LongReads:
         self._access = access
         self._permissions = node.applier.permissions
         self._store = node.store
-        self._turns = Turns(node.machine.stopwatch)
+        self._turns = ReadScheduler(node.machine.stopwatch)
 
     def is_long(self, key: bytes, range_end: bytes) -> bool:
         """Whether a range has more keys than a step looks at."""
@@ -42,7 +42,9 @@ class LongReads:
         """Whether a Range may take more than a step."""
         if 0 < request.revision < self._store.revision:
             return bool(request.range_end)
-        if request.count_only or (0 < request.limit <= self._store.step and is_plain(request)):
+        if request.count_only or (
+            0 < request.limit <= self._store.step and is_by_key_unfiltered(request)
+        ):
             return False
         return self.is_long(request.key, request.range_end)
 

@@ -44,6 +44,6 @@ async def _guard(call: Call, work: Coroutine[None, None, None]) -> None:
         await work
     except RpcError as error:
         refuse(call, error.code, error.message)
-    except Exception:  # noqa: BLE001  # whatever failed, the caller must hear
+    except Exception:  # noqa: BLE001  # the caller needs an answer in any case
         _log.exception("background work of a call failed")
         refuse(call, Code.UNKNOWN, "pykvd: internal error")

@@ -38,7 +38,7 @@ async def _nothing() -> None:
     """Do nothing between turns."""
 
 
-class Turns:
+class ReadScheduler:
     """Lets one long read run in each pass of the loop, in rotation."""
 
     def __init__(self, stopwatch: Callable[[], float]) -> None:

@@ -105,7 +105,7 @@ class Recount:
 
     @property
     def difference(self) -> str:
-        """What is wrong with the records; empty if nothing is, or if it cannot be told."""
+        """What is wrong with the records; empty if nothing is, or if that is unknown."""
         found, recorded = self._found, self._recorded
         if not self._possible or found == recorded.newest:
             return ""

@@ -41,6 +41,6 @@ class JobThread:
                 continue
             try:
                 job()
-            except Exception as error:  # noqa: BLE001  # whatever failed, the store must not go on
+            except Exception as error:  # noqa: BLE001  # any failure stops the store
                 failed = True
                 self._on_failure(error)

@@ -202,7 +202,7 @@ class Store:
         self.ranges += 1
         if revision <= 0:
             revision = self.newest
-        if revision >= self.newest and not request.keys_only and is_plain(request):
+        if revision >= self.newest and not request.keys_only and is_by_key_unfiltered(request):
             return self._plain(request)
         kvs: list[bytes] = []
         steps = RangeReader(self, request, revision).steps()
@@ -354,6 +354,6 @@ def _chosen(slices: Iterable[Slice], wanted: Callable[[bytes], bool]) -> Iterato
             yield list(compress(ids, chosen)), list(compress(keys, chosen)), some
 
 
-def is_plain(request: RangeRequest) -> bool:
+def is_by_key_unfiltered(request: RangeRequest) -> bool:
     """Whether a Range is sorted by key and has no filters."""
     return request.sort_target == RangeRequest.KEY and not has_filters(request)

@@ -190,7 +190,7 @@ class Leader(RoleState):
             self._held.append(message)
 
     def _end_transfer(self) -> None:
-        """Go on leading, with the proposals that came meanwhile."""
+        """Continue as leader, and take the proposals that were held back."""
         self.transferee = NONE
         held, self._held = self._held, []
         for message in held:

@@ -21,7 +21,7 @@ class Holder(Protocol):
     """A connection, as the budget sees it."""
 
     noted: bool
-    """Whether the budget counts it, and so has to be told when its buffers are empty again."""
+    """Whether the budget counts it; it must then notify the budget when its buffers are empty."""
 
     @property
     def held(self) -> int:

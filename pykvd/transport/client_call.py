@@ -31,7 +31,7 @@ _HTTP_STATUS: Final = {
 }
 
 
-def unheard() -> None:
+def no_listener() -> None:
     """The value of `Call.changed` without a listener."""
 
 
@@ -78,7 +78,7 @@ class Call:
         self.unread_bytes = 0
         self.code: int | None = None
         self.text = ""
-        self.changed: Callable[[], None] = unheard
+        self.changed: Callable[[], None] = no_listener
 
     @property
     def opened(self) -> bool:

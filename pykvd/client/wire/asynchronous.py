@@ -24,7 +24,7 @@ from pykvd.client.wire.limits import (
 from pykvd.client.wire.tls import reason
 from pykvd.shield import shield
 from pykvd.status import Code
-from pykvd.transport.client_call import Call, timeout_text, unheard
+from pykvd.transport.client_call import Call, no_listener, timeout_text
 from pykvd.transport.client_connection import DEFAULT_LIMITS, ClientConnection
 from pykvd.transport.keepalive import Action
 
@@ -251,7 +251,7 @@ class Connection(asyncio.Protocol):
         try:
             await changed
         finally:
-            call.changed = unheard
+            call.changed = no_listener
             if timer is not None:
                 timer.cancel()
 

@@ -24,7 +24,7 @@ from pykvd.client.wire.limits import (
     READ_BYTES,
     SILENT,
 )
-from pykvd.transport.client_call import Call, timeout_text, unheard
+from pykvd.transport.client_call import Call, no_listener, timeout_text
 from pykvd.transport.client_connection import ClientConnection
 from pykvd.transport.keepalive import Action, KeepAlive
 
@@ -226,7 +226,7 @@ class Connection:
             raise
         with self._lock:
             self._waiters.remove(waiter)
-            call.changed = unheard
+            call.changed = no_listener
 
     def _lead(self, call: Call, deadline: float | None, ready: Callable[[Call], bool]) -> None:
         try:

@@ -1,4 +1,4 @@
-"""Automatic compaction in a cluster: only the leader compacts, in both modes, whoever leads."""
+"""Automatic compaction in a cluster: only the leader compacts, in both modes, also a new one."""
 
 from __future__ import annotations
 
