@@ -13,7 +13,7 @@ import pytest
 
 from pykvd.client import AsyncClient, DeadlineExceeded, Times, Unavailable, version
 from pykvd.client import put as putting
-from tests.harness import Server, free_port, wait_until
+from tests.harness import Server, free_port
 from tests.integration.client.blocked import Loop, Making
 from tests.integration.peer.proxy import Proxy
 
@@ -66,29 +66,26 @@ WRITES: dict[str, Callable[[Client, str], Any]] = {
 def test_a_write_cut_off_after_it_was_sent_is_not_repeated(
     make: Making, server: Server, proxy: Proxy, name: str, write: str
 ) -> None:
-    direct, client = make(server.endpoint), make([endpoint(proxy), server.endpoint])
-    wait_until(lambda: bool(client.get(name) is None and proxy.connections), "a warm connection")
-    client = make(endpoint(proxy))
+    direct, client = make(server.endpoint), make(endpoint(proxy))
     client.get(name)
-    before = direct.maintenance.status().revision
-    connections = proxy.connections
-    proxy.cut_after = proxy.passed + 1
+    proxy.cut_behind = b"twice?"
     with pytest.raises(Unavailable) as lost:
         WRITES[write](client, name)
     assert lost.value.maybe_applied
-    assert proxy.connections == connections
-    assert direct.maintenance.status().revision <= before + 1
+    assert proxy.connections == 1
+    # Not by the revision: leases of earlier tests end on this server at any time.
+    assert sum(each.version for each in direct.range(name, prefix=True).kvs) <= 1
     WRITES[write](client, name)
 
 
 def test_a_read_cut_off_after_it_was_sent_is(make: Making, proxy: Proxy, name: str) -> None:
     client = make(endpoint(proxy))
     client.put(name, "value")
-    proxy.cut_after = proxy.passed + 1
+    proxy.cut_behind = name.encode()
     found = client.get(name)
     assert found is not None
     assert (found.value, proxy.connections) == (b"value", 2)
-    proxy.cut_after = proxy.passed + 1
+    proxy.cut_behind = name.encode()
     assert not client.txn().when(version(name) == 0).commit()
     assert proxy.connections == 3
 

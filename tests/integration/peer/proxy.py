@@ -7,7 +7,10 @@ from typing import Self, cast
 
 
 class Proxy:
-    """Forwards to `target`. Cuts once after `cut_after` bytes, flips a bit at `damage_at`."""
+    """Forwards to `target`. Cuts once after `cut_after` bytes, flips a bit at `damage_at`.
+
+    It also cuts once after the bytes `cut_behind`, which answers to pings cannot set off.
+    """
 
     def __init__(self, target: int) -> None:
         self.target = target
@@ -16,6 +19,7 @@ class Proxy:
         """Bytes forwarded from clients, of all connections."""
         self.connections = 0
         self.cut_after: int | None = None
+        self.cut_behind: bytes | None = None
         self.damage_at: int | None = None
         self.sides: set[_Side] = set()
 
@@ -115,4 +119,7 @@ class _Front(_Side):
         super().data_received(data)
         if proxy.cut_after is not None and proxy.passed >= proxy.cut_after:
             proxy.cut_after = None
+            self.transport.abort()
+        elif proxy.cut_behind is not None and proxy.cut_behind in data:
+            proxy.cut_behind = None
             self.transport.abort()
