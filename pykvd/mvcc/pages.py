@@ -72,7 +72,7 @@ def check_pages(file: Path, size: int | None = None) -> None:
 
 
 def check_tables(file: Path) -> None:
-    """As `check_pages`, but for the records: `read_records` must run before LMDB reads one."""
+    """As `check_pages`, without the records: `read_records` must run before LMDB reads one."""
     with file.open("rb") as source:
         _Walk(file, source.fileno(), None).check_tables()
 
