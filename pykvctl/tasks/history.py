@@ -113,24 +113,21 @@ def _collect(
     updates: Iterable[WatchUpdate], current: kvpb.KeyValue | None, newest: int
 ) -> tuple[list[kvpb.Event], int]:
     events: list[kvpb.Event] = []
-    heard = time.monotonic()
+    quiet, last = 0.0, time.monotonic()
     for update in updates:
         response = update.response
         if response.compact_revision:
             return [], response.compact_revision
         if response.canceled:
             raise CommandError(f"watch was canceled ({update.reason})", ExitCode.INTERRUPTED)
-        if response.events:
-            heard = time.monotonic()
+        # A stall of this process or of the server counts as one interval: events may lie behind it.
+        before, last = last, time.monotonic()
+        quiet = 0.0 if response.events else quiet + min(last - before, PROGRESS_S)
         events += [event for event in response.events if event.kv.mod_revision <= newest]
         if current is not None:
             if events and events[-1].kv.mod_revision >= current.mod_revision:
                 break
-        elif (
-            update.is_progress
-            and response.header.revision >= newest
-            and time.monotonic() > heard + SETTLED_S
-        ):
+        elif update.is_progress and response.header.revision >= newest and quiet > SETTLED_S:
             break
     return events, 0
 
