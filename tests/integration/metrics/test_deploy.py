@@ -122,7 +122,7 @@ async def keep_scraping(scrapes: Scrapes) -> None:
         await asyncio.sleep(0.3)  # reading the metrics takes the loop that serves them
 
 
-async def use_everything(cluster: Together) -> None:
+async def use_everything(cluster: Together, scrapes: Scrapes) -> None:
     """Reads, writes, failures, watches, leases, compaction, defragmentation."""
     client = cluster.clients["n1"]
     watch = client.channel.stream_stream(
@@ -137,6 +137,14 @@ async def use_everything(cluster: Together) -> None:
     for number in range(60):
         # Much more than the watcher, who does not read, is sent ahead of time.
         revision = await client.put(b"k%d" % (number % 5), b"v" * 100_000)
+
+    async def watcher_is_slow() -> bool:
+        """It stays slow only until the next read, which may come before the next timed scrape."""
+        await client.put(b"k0", b"v" * 100_000)
+        scrapes.take()
+        return scrapes.moved("etcd_debugging_mvcc_slow_watcher_total")
+
+    await eventually(watcher_is_slow, "a slow watcher")
     await client.grant(7, 1)
     await client.delete(b"k1")
     await client.all()
@@ -223,7 +231,7 @@ async def test_what_dashboards_and_alerts_name_exists_and_moves(
         scrapes.remember_first()
         scraping = asyncio.get_running_loop().create_task(keep_scraping(scrapes))
         leader = await cluster.leader()
-        await use_everything(cluster)
+        await use_everything(cluster, scrapes)
         await mend_backups(cluster, archive)
 
         async def expired() -> bool:
