@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import mmap
 import os
 import shutil
 import signal
@@ -14,7 +15,7 @@ import pytest
 from pykvd.pb import rpc_pb2
 from pykvd.wal import HardState, Wal, filesystem
 from tests.harness import PYKVD, Client, Failure, Server
-from tests.harness.methods import PUT, RANGE
+from tests.harness.methods import HASH_KV, PUT, RANGE
 from tests.harness.server import memory_directory
 
 if TYPE_CHECKING:
@@ -120,8 +121,11 @@ def test_a_store_that_is_cut_while_it_is_used_ends_with_words(server: Server) ->
     server.start()
     put(server, 40, 1 << 20)
     (file,) = server.data.glob("member/db/*/data.mdb")
-    os.truncate(file, 20_000)
     with Client(server.endpoint) as client:
+        # This commits all records, so that the oldest leave the memory.
+        client.call(HASH_KV, rpc_pb2.HashKVRequest())
+        # Only the two meta pages stay: a page that is cut in the middle reads as zeros.
+        os.truncate(file, 2 * mmap.PAGESIZE)
         answer = client.attempt(RANGE, rpc_pb2.RangeRequest(key=b"0"))
     assert isinstance(answer, Failure)
     assert server.process is not None
