@@ -64,13 +64,14 @@ def latest(directory: Path) -> Path | None:
     return max(complete, key=lambda path: int(path.name), default=None)
 
 
-def _data_file(path: Path) -> Path:
+def data_file(path: Path) -> Path:
+    """The data file of an environment, which is given by its directory or by that file."""
     return path / "data.mdb" if path.is_dir() else path
 
 
 def _open(path: Path, **options: Any) -> lmdb.Environment:
     """Open a file with address space to grow, or with little if that is limited."""
-    file = _data_file(path)
+    file = data_file(path)
     size = file.stat().st_size if file.exists() else 0
     wanted = MAP_BYTES_MIN if _limited() else MAP_BYTES
     while wanted < 2 * size:
@@ -248,7 +249,7 @@ class Environment:
 
     def slices(self, together: int) -> Iterator[tuple[list[int], list[bytes]]]:
         """As `pages.read_records`; nothing may be written meanwhile."""
-        return read_records(_data_file(self.path), together)
+        return read_records(data_file(self.path), together)
 
     def newest(self) -> int:
         """The highest record id; 0 if there is no record."""

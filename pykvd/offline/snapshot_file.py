@@ -20,7 +20,7 @@ from pykvd.bolt.pages import BoltError
 from pykvd.datadir.storage import APPLIED_KEY
 from pykvd.etcdfiles.database import EtcdDatabase, is_etcd
 from pykvd.formats import NewerFormatError
-from pykvd.mvcc.environment import SNAPSHOT_KEY, Environment
+from pykvd.mvcc.environment import SNAPSHOT_KEY, Environment, data_file
 from pykvd.mvcc.errors import StoreDamagedError
 from pykvd.mvcc.hash import hash_all, hash_kv
 from pykvd.mvcc.pages import check_pages
@@ -150,7 +150,7 @@ def opened(path: Path, size: int, *, readonly: bool = False) -> Iterator[Environ
     """Open a data file or its directory; raises RestoreError if it is not a complete store."""
     invalid = RestoreError("invalid database")
     try:
-        check_pages(path / "data.mdb" if path.is_dir() else path, size)
+        check_pages(data_file(path), size)
         environment = Environment(path, readonly=readonly)
     except (lmdb.Error, StoreDamagedError):
         raise invalid from None

@@ -33,7 +33,7 @@ class Together:
                 initial_advertise_peer_urls=parse_urls(url),
                 initial_cluster=",".join(f"{each}={there}" for each, there in urls.items()),
                 heartbeat_interval=50,
-                # A turn of the loop that they share may be long: nobody is to be missed for it.
+                # A long turn of the shared loop should not start an election.
                 election_timeout=1000,
                 **options,
             )
