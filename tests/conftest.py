@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import gc
+import signal
 from typing import TYPE_CHECKING
 
 import pytest
@@ -27,6 +28,9 @@ settings.load_profile("busy")
 
 # As the server does: with the default of 700 a worker spends much of its time looking for garbage.
 gc.set_threshold(50_000, 5)
+
+# After `make test &` in a script Ctrl-C is ignored, and the programs of tests would inherit that.
+signal.signal(signal.SIGINT, signal.default_int_handler)
 
 
 def pytest_collection_finish() -> None:

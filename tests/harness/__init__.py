@@ -4,6 +4,7 @@ Nothing here knows which implementation answers: a `Server` is started from a `K
 else needs only its endpoint.
 """
 
+from tests.harness.forked import Forked
 from tests.harness.ports import free_port
 from tests.harness.rpc import Client, Failure
 from tests.harness.server import (
@@ -24,6 +25,7 @@ __all__ = [
     "PYKVD",
     "Client",
     "Failure",
+    "Forked",
     "Kind",
     "Server",
     "ServerError",

@@ -1,60 +1,95 @@
-"""Servers forked from a process that has imported them: each start costs half a second less.
+"""Programs forked from a process that has imported them: a start costs 0.2 to 0.5 s less.
 
-One such process serves a whole test worker. It stays the parent of the servers, tells how they
-ended, and ends them when the worker is gone.
+One such process for each program serves a whole test worker. It stays the parent of what it
+starts, tells how that ended, and ends it when the worker is gone. Tests of the start itself, such
+as those of imports or of closed standard streams, use `subprocess`.
 """
 
 import atexit
 import gc
 import os
 import pickle
+import runpy
 import signal
 import socket
 import subprocess
 import sys
 import time
+from collections.abc import Mapping, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
 from functools import cache
 from importlib import import_module
 from pathlib import Path
 from threading import Lock
-from typing import Any
+from typing import Any, BinaryIO
 
 MESSAGE_BYTES = 1 << 20
 PAUSE_S = 0.01
-#: What servers of tests import: some for every server, some for the first call of a kind.
-MODULES = (
-    "bcrypt",
-    "uvloop",
-    "pykvd.api.election",
-    "pykvd.api.health",
-    "pykvd.api.lock",
-    "pykvd.cli",
-    "pykvd.config.assemble",
-    "pykvd.config.environment",
-    "pykvd.discovery.gathering",
-    "pykvd.endpoints.servers",
-    "pykvd.metrics.server",
-    "pykvd.peer",
-    "pykvd.server.advice",
-    "pykvd.server.member",
-    "pykvd.server.process",
-    "pykvd.tls.configured",
-)
+#: What the programs import: some at every start, some for the first call of a kind.
+MODULES = {
+    "pykvd": (
+        "bcrypt",
+        "uvloop",
+        "pykvd.api.election",
+        "pykvd.api.health",
+        "pykvd.api.lock",
+        "pykvd.cli",
+        "pykvd.config.assemble",
+        "pykvd.config.environment",
+        "pykvd.discovery.gathering",
+        "pykvd.endpoints.servers",
+        "pykvd.metrics.server",
+        "pykvd.peer",
+        "pykvd.server.advice",
+        "pykvd.server.member",
+        "pykvd.server.process",
+        "pykvd.tls.configured",
+    ),
+    "pykvctl": (
+        "pykvctl.cli",
+        "pykvctl.commands.elect",
+        "pykvctl.commands.lock",
+        "pykvctl.commands.watch",
+        "pykvctl.connection.client",
+        "pykvctl.dispatch",
+        "rich.console",
+        "rich.table",
+    ),
+}
 
 
-class ForkedServer:
-    """What `subprocess.Popen` offers, of `python -m pykvd` with `arguments`."""
+class Forked:
+    """What `subprocess.Popen` offers, of `python -m program` with `arguments`.
 
-    def __init__(self, arguments: list[str], output: int) -> None:
-        self.args = arguments
+    A stream is a descriptor, `subprocess.PIPE` or `subprocess.DEVNULL`.
+    """
+
+    def __init__(
+        self,
+        program: str,
+        arguments: Sequence[str],
+        *,
+        stdin: int = subprocess.DEVNULL,
+        stdout: int = 1,
+        stderr: int = 2,
+        env: Mapping[str, str] = os.environ,
+        cwd: Path | None = None,
+    ) -> None:
+        self.args = [program, *arguments]
         self.returncode: int | None = None
-        request = "start", arguments, dict(os.environ), str(Path.cwd())
-        self.pid: int = _parent().ask(request, output)
+        self._parent = _parent(program)
+        request = "start", list(arguments), dict(env), str(cwd or Path.cwd())
+        with ExitStack() as theirs:
+            source, _ = _stream(stdin, theirs)
+            out, self.stdout = _stream(stdout, theirs)
+            err, self.stderr = _stream(stderr, theirs)
+            self.pid: int = self._parent.ask(request, source, out, err)
 
     def poll(self) -> int | None:
         """The exit status, as `Popen` has it; None while it runs."""
         if self.returncode is None:
-            self.returncode = _parent().ask(("poll", self.pid))
+            self.returncode = self._parent.ask(("poll", self.pid))
         return self.returncode
 
     def wait(self, timeout: float | None = None) -> int:
@@ -65,6 +100,16 @@ class ForkedServer:
                 raise subprocess.TimeoutExpired(self.args, timeout or 0)
             time.sleep(PAUSE_S)
         return status
+
+    def communicate(self, timeout: float | None = None) -> tuple[bytes, bytes]:
+        """Read its pipes to their ends and wait. Unlike `Popen`, kills it after `timeout`."""
+        with ThreadPoolExecutor(2) as pool:
+            out, err = (pool.submit(_drain, pipe) for pipe in (self.stdout, self.stderr))
+            try:
+                self.wait(timeout)
+            finally:
+                self.kill()
+        return out.result(), err.result()
 
     def send_signal(self, number: int) -> None:
         """Send a signal, if it has not ended."""
@@ -80,15 +125,33 @@ class ForkedServer:
         self.send_signal(signal.SIGKILL)
 
 
+def _stream(given: int, theirs: ExitStack) -> tuple[int, BinaryIO | None]:
+    """The program's descriptor, which `theirs` closes if it is new, and our end of an output."""
+    if given == subprocess.DEVNULL:
+        return theirs.enter_context(open(os.devnull, "r+b")).fileno(), None
+    if given == subprocess.PIPE:
+        reader, writer = os.pipe()
+        theirs.callback(os.close, writer)
+        return writer, open(reader, "rb")
+    return given, None
+
+
+def _drain(pipe: BinaryIO | None) -> bytes:
+    if pipe is None or pipe.closed:
+        return b""
+    with pipe:
+        return pipe.read()
+
+
 class _Parent:
     """The process that is forked, as seen by the test worker."""
 
-    def __init__(self) -> None:
+    def __init__(self, program: str) -> None:
         self._lock = Lock()
         self._socket, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
         with theirs:
-            # -P: this file's neighbours are no modules of the server.
-            command = [sys.executable, "-P", __file__, str(theirs.fileno())]
+            # -P: this file's neighbours are no modules of the program.
+            command = [sys.executable, "-P", __file__, program, str(theirs.fileno())]
             self._process = subprocess.Popen(command, pass_fds=[theirs.fileno()])
         atexit.register(self._close)
 
@@ -106,15 +169,15 @@ class _Parent:
 
 
 @cache
-def _parent() -> _Parent:
-    return _Parent()
+def _parent(program: str) -> _Parent:
+    return _Parent(program)
 
 
 def serve(channel: socket.socket) -> None:
-    """Fork and watch servers until the worker is gone; returns in each new server."""
+    """Fork and watch programs until the worker is gone; returns in each new process."""
     running: set[int] = set()
     while True:
-        data, descriptors, _, _ = socket.recv_fds(channel, MESSAGE_BYTES, 1)
+        data, descriptors, _, _ = socket.recv_fds(channel, MESSAGE_BYTES, 3)
         if not data:
             for pid in running:
                 os.kill(pid, signal.SIGKILL)
@@ -124,9 +187,10 @@ def serve(channel: socket.socket) -> None:
             pid = os.fork()
             if not pid:
                 channel.close()
-                _become(*details, descriptors[0])
+                _become(*details, descriptors)
                 return
-            os.close(descriptors[0])
+            for descriptor in descriptors:
+                os.close(descriptor)
             running.add(pid)
             answer = pid
         else:
@@ -136,11 +200,13 @@ def serve(channel: socket.socket) -> None:
         channel.send(pickle.dumps(answer))
 
 
-def _become(arguments: list[str], environment: dict[str, str], place: str, output: int) -> None:
+def _become(
+    arguments: list[str], environment: dict[str, str], place: str, streams: list[int]
+) -> None:
     """Take over what `Popen` would have given to a process of its own."""
-    os.dup2(output, 1)
-    os.dup2(output, 2)
-    os.close(output)
+    for number, descriptor in enumerate(streams):
+        os.dup2(descriptor, number)
+        os.close(descriptor)
     os.chdir(place)
     os.environ.clear()
     os.environ.update(environment)
@@ -148,11 +214,12 @@ def _become(arguments: list[str], environment: dict[str, str], place: str, outpu
 
 
 if __name__ == "__main__":
-    for name in MODULES:
+    _program = sys.argv[1]
+    for name in MODULES[_program]:
         import_module(name)
-    # The worker ends us by closing its side, after it has seen how its servers end.
+    # The worker ends us by closing its side, after it has seen how its programs end.
     signal.signal(signal.SIGINT, signal.SIG_IGN)
     gc.freeze()
-    serve(socket.socket(fileno=int(sys.argv[1])))
+    serve(socket.socket(fileno=int(sys.argv[2])))
     signal.signal(signal.SIGINT, signal.default_int_handler)
-    sys.exit(import_module("pykvd.cli").main())
+    runpy.run_module(_program, run_name="__main__")

@@ -20,7 +20,7 @@ from functools import cache
 from pathlib import Path
 from typing import Any
 
-from tests.harness.forked import ForkedServer
+from tests.harness.forked import Forked
 from tests.harness.ports import free_port
 from tests.harness.wait import wait_until
 
@@ -101,7 +101,7 @@ class Server:
         self.log_path = home / "stderr.log"
         self.client_port = free_port()
         self.peer_port = free_port()
-        self.process: subprocess.Popen[bytes] | ForkedServer | None = None
+        self.process: subprocess.Popen[bytes] | Forked | None = None
         self._log_start = 0
 
     @property
@@ -131,7 +131,8 @@ class Server:
         command = [*self.kind.command, *self._addresses(), *self.kind.flags, *self.flags]
         with self.log_path.open("ab") as log:
             if self.kind.command == PYKVD.command:
-                self.process = ForkedServer(command[len(PYKVD.command) :], log.fileno())
+                flags = command[len(PYKVD.command) :]
+                self.process = Forked("pykvd", flags, stdout=log.fileno(), stderr=log.fileno())
             else:
                 self.process = subprocess.Popen(command, stdout=log, stderr=log)
 

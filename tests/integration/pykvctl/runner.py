@@ -10,7 +10,6 @@ import os
 import re
 import signal
 import subprocess
-import sys
 import threading
 import time
 from collections.abc import Callable, Mapping
@@ -20,6 +19,7 @@ from typing import BinaryIO, cast
 
 from pykvctl.dispatch import run
 from pykvctl.terminal.streams import Streams
+from tests.harness import Forked
 from tests.integration.pykvctl.transcript import Outcome, outcome_of
 
 DEADLINE_S = 60.0
@@ -88,9 +88,10 @@ class Runner:
         if not _CALL.match(stages[0]):
             feeder = self._bash(stages.pop(0), stdin=subprocess.DEVNULL)
         words, environ = self._call(stages[0])
-        process = subprocess.Popen(
-            [sys.executable, "-m", "pykvctl", *words],
-            stdin=feeder.stdout if feeder else subprocess.DEVNULL,
+        process = Forked(
+            "pykvctl",
+            words,
+            stdin=cast(BinaryIO, feeder.stdout).fileno() if feeder else subprocess.DEVNULL,
             stdout=subprocess.PIPE,
             stderr=subprocess.PIPE,
             env=environ,
@@ -196,7 +197,7 @@ class _Collector:
         return self.data
 
 
-def _has_begun(process: "subprocess.Popen[bytes]") -> bool:
+def _has_begun(process: Forked) -> bool:
     """Whether gRPC's threads run, and so a signal is the command's and not the interpreter's."""
     try:
         return len(os.listdir(f"/proc/{process.pid}/task")) > 1

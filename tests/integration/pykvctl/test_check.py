@@ -5,7 +5,6 @@ import pty
 import select
 import signal
 import subprocess
-import sys
 from collections.abc import Callable, Iterator
 from io import BytesIO
 
@@ -17,13 +16,12 @@ from pykvctl.session import Session
 from pykvctl.tasks import checking
 from pykvctl.tasks.load import Load, Pace, Results
 from pykvctl.terminal.streams import Streams
-from tests.harness import PYKVD, Server, kind_from_environment, running, wait_until
+from tests.harness import PYKVD, Forked, Server, kind_from_environment, running, wait_until
 from tests.integration.pykvctl.conftest import environment
 from tests.integration.pykvctl.runner import run_cli
 from tests.integration.pykvctl.transcript import Outcome, outcome_of, read_transcript
 
 WAIT_S = 60.0
-PROGRAM = [sys.executable, "-m", "pykvctl"]
 PERF_PREFIX, SCALE_PREFIX = "/etcdctl-check-perf/", "/etcdctl-check-datascale/"
 
 
@@ -163,8 +161,9 @@ def without_figures(line: str) -> str:
 def test_ctrl_c_ends_it_early_and_cleans_up(server: Server) -> None:
     """With a verdict on the time there was; at a terminal a bar is drawn."""
     master, slave = pty.openpty()
-    process = subprocess.Popen(
-        [*PROGRAM, "check", "perf"],
+    process = Forked(
+        "pykvctl",
+        ["check", "perf"],
         stdout=subprocess.PIPE,
         stderr=slave,
         env=environment(server) | {"TERM": "xterm"},

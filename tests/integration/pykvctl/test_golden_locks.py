@@ -17,7 +17,7 @@ from typing import BinaryIO, cast
 
 import pytest
 
-from tests.harness import PYKVD, Server, kind_from_environment, running, wait_until
+from tests.harness import PYKVD, Forked, Server, kind_from_environment, running, wait_until
 from tests.integration.pykvctl.conftest import GOLDEN_IDS, environment
 from tests.integration.pykvctl.normalise import recorded, replayed
 from tests.integration.pykvctl.runner import run_cli
@@ -25,7 +25,6 @@ from tests.integration.pykvctl.test_golden import start_at_revision
 from tests.integration.pykvctl.transcript import Outcome, Step, outcome_of, read_transcript
 
 WAIT_S = 60.0
-PROGRAM = [sys.executable, "-m", "pykvctl"]
 
 # Steps that pykvctl does not have, and why.
 NOT_OURS = {
@@ -39,9 +38,9 @@ class Live:
     """A running pykvctl whose output can be awaited."""
 
     def __init__(self, words: list[str], environ: dict[str, str]) -> None:
-        self.process = subprocess.Popen(
-            [*PROGRAM, *words],
-            stdin=subprocess.DEVNULL,
+        self.process = Forked(
+            "pykvctl",
+            words,
             stdout=subprocess.PIPE,
             stderr=subprocess.PIPE,
             env=environ,

@@ -9,14 +9,13 @@ from typing import BinaryIO, Self, cast
 
 import pytest
 
-from tests.harness import PYKVD, Server, kind_from_environment, running, wait_until
+from tests.harness import PYKVD, Forked, Server, kind_from_environment, running, wait_until
 from tests.integration.pykvctl.conftest import environment
 from tests.integration.pykvctl.normalise import recorded, replayed
 from tests.integration.pykvctl.runner import Runner, run_cli
 from tests.integration.pykvctl.transcript import Outcome, Step, outcome_of, read_transcript
 
 NAME = "19-make-mirror.txt"
-PROGRAM = [sys.executable, "-m", "pykvctl"]
 WAIT_S = 60.0
 # Steps that are not replayed, and why.
 NOT_HERE = {
@@ -46,8 +45,9 @@ class Mirror:
     """A running make-mirror; a context manager that interrupts it."""
 
     def __init__(self, source: Server, words: list[str]) -> None:
-        self.process = subprocess.Popen(
-            [*PROGRAM, "make-mirror", *words],
+        self.process = Forked(
+            "pykvctl",
+            ["make-mirror", *words],
             stdout=subprocess.PIPE,
             stderr=subprocess.PIPE,
             env=environment(source),
@@ -265,8 +265,9 @@ def test_an_unreachable_side_is_waited_for(servers: tuple[Server, Server], side:
     endpoint = "127.0.0.1:1" if side == "source" else servers[0].endpoint
     target = "127.0.0.1:1" if side == "destination" else servers[1].endpoint
     environ = environment(servers[0]) | {"ETCDCTL_ENDPOINTS": endpoint}
-    process = subprocess.Popen(
-        [*PROGRAM, "--debug", "make-mirror", target],
+    process = Forked(
+        "pykvctl",
+        ["--debug", "make-mirror", target],
         stdout=subprocess.PIPE,
         stderr=subprocess.PIPE,
         env=environ,

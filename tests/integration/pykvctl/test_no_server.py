@@ -1,13 +1,12 @@
 """Commands that no server answers: they say so, and end unless they are endless by nature."""
 
-import os
 import signal
 import subprocess
-import sys
 from pathlib import Path
 
 import pytest
 
+from tests.harness import Forked
 from tests.integration.pykvctl.runner import run_cli
 
 NOWHERE = "127.0.0.1:1"
@@ -60,10 +59,10 @@ def test_ends_within_the_command_timeout(
     ],
 )
 def test_endless_commands_say_that_they_wait(words: str) -> None:
-    process = subprocess.Popen(
-        [sys.executable, "-m", "pykvctl", *LIMITS, *words.split()],
+    process = Forked(
+        "pykvctl",
+        [*LIMITS, *words.split()],
         stderr=subprocess.PIPE,
-        env=dict(os.environ),
     )
     try:
         assert process.stderr is not None
@@ -75,10 +74,10 @@ def test_endless_commands_say_that_they_wait(words: str) -> None:
 
 
 def test_an_interrupted_snapshot_leaves_no_file(tmp_path: Path) -> None:
-    process = subprocess.Popen(
-        [sys.executable, "-m", "pykvctl", *LIMITS, "snapshot", "save", str(tmp_path / "saved")],
+    process = Forked(
+        "pykvctl",
+        [*LIMITS, "snapshot", "save", str(tmp_path / "saved")],
         stderr=subprocess.PIPE,
-        env=dict(os.environ),
     )
     assert process.stderr is not None
     assert b"created temporary db file" in process.stderr.readline()

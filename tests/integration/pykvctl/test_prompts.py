@@ -4,14 +4,12 @@ import os
 import pty
 import re
 import signal
-import subprocess
-import sys
 import termios
 from collections.abc import Iterator
 
 import pytest
 
-from tests.harness import PYKVD, Server, kind_from_environment, running
+from tests.harness import PYKVD, Forked, Server, kind_from_environment, running
 from tests.integration.pykvctl.conftest import GOLDEN_IDS, environment
 from tests.integration.pykvctl.normalise import recorded, replayed
 from tests.integration.pykvctl.runner import Runner, run_cli
@@ -24,7 +22,6 @@ from tests.integration.pykvctl.transcript import (
 )
 
 NAME = "15-auth-prompts.txt"
-PROGRAM = [sys.executable, "-m", "pykvctl"]
 # Users that the transcript before this one has made.
 USERS = ("alice", "bob", "carol", "eve", "frank", "gina", "hank")
 WAIT_S = 60.0
@@ -56,9 +53,7 @@ def server() -> Iterator[Server]:
 def at_a_terminal(words: list[str], typed: list[str], environ: dict[str, str]) -> Outcome:
     """Run a call at a terminal; each line is typed when its prompt has appeared."""
     master, slave = pty.openpty()
-    process = subprocess.Popen(
-        [*PROGRAM, *words], stdin=slave, stdout=slave, stderr=slave, env=environ
-    )
+    process = Forked("pykvctl", words, stdin=slave, stdout=slave, stderr=slave, env=environ)
     os.close(slave)
     shown = b""
     left = list(typed)
@@ -130,8 +125,9 @@ def test_a_password_from_standard_input_is_the_whole_line(server: Server) -> Non
 
 def test_ctrl_c_at_a_prompt_leaves_the_echo_on(server: Server) -> None:
     master, slave = pty.openpty()
-    process = subprocess.Popen(
-        [*PROGRAM, "--user=root", "get", "k"],
+    process = Forked(
+        "pykvctl",
+        ["--user=root", "get", "k"],
         stdin=slave,
         stdout=slave,
         stderr=slave,

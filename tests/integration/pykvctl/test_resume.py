@@ -10,7 +10,7 @@ from typing import BinaryIO, cast
 
 import pytest
 
-from tests.harness import PYKVD, Server, kind_from_environment, running, wait_until
+from tests.harness import PYKVD, Forked, Server, kind_from_environment, running, wait_until
 from tests.integration.pykvctl.conftest import environment
 from tests.integration.pykvctl.relay import relayed
 from tests.integration.pykvctl.runner import run_cli
@@ -22,9 +22,7 @@ class Live:
     """A running command whose lines of output can be awaited."""
 
     def __init__(self, environ: dict[str, str], *words: str) -> None:
-        self.process = subprocess.Popen(
-            [sys.executable, "-m", "pykvctl", *words], stdout=subprocess.PIPE, env=environ
-        )
+        self.process = Forked("pykvctl", words, stdout=subprocess.PIPE, env=environ)
         self.lines: list[str] = []
         self._thread = threading.Thread(target=self._read, daemon=True)
         self._thread.start()

@@ -3,15 +3,13 @@
 import os
 import pty
 import re
-import subprocess
-import sys
 import threading
 from collections.abc import Iterator, Mapping
 from pathlib import Path
 
 import pytest
 
-from tests.harness import PYKVD, Server, running
+from tests.harness import PYKVD, Forked, Server, running
 from tests.integration.pykvctl.conftest import environment
 from tests.integration.pykvctl.relay import relayed
 from tests.integration.pykvctl.runner import run_cli
@@ -36,8 +34,9 @@ def filled() -> Iterator[Server]:
 def on_pty(words: list[str], environ: Mapping[str, str], status: int = 0) -> bytes:
     """What a command writes to a terminal; it must end with the status."""
     master, slave = pty.openpty()
-    process = subprocess.Popen(
-        [sys.executable, "-m", "pykvctl", *words],
+    process = Forked(
+        "pykvctl",
+        words,
         stdin=slave,
         stdout=slave,
         stderr=slave,

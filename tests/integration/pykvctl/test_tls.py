@@ -2,8 +2,6 @@
 
 import re
 import shutil
-import subprocess
-import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
 from datetime import timedelta
@@ -11,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.harness import PYKVD, Server, kind_from_environment, wait_until
+from tests.harness import PYKVD, Forked, Server, kind_from_environment, wait_until
 from tests.harness.certificates import CLIENT, DAY, LOCAL, Authority, encrypt, to_der
 from tests.integration.pykvctl.conftest import GOLDEN_IDS, environment
 from tests.integration.pykvctl.normalise import recorded, replayed
@@ -191,9 +189,7 @@ def test_a_mirror_over_tls(server: SecureServer) -> None:
     environ = plain_environment(server)
     refused = run_cli([*words, "--dest-cacert=nosuch.pem"], environ)
     assert refused == (b"", b"Error: open nosuch.pem: no such file or directory\n", 128)
-    mirror = subprocess.Popen(
-        [sys.executable, "-m", "pykvctl", *words, "--dest-cacert=ca.pem"], env=environ
-    )
+    mirror = Forked("pykvctl", [*words, "--dest-cacert=ca.pem"], env=environ)
     get = [f"--endpoints={server.url}", "--cacert=ca.pem", "get", "copy/"]
     try:
         wait_until(lambda: run_cli(get, environ)[0] == b"copy/\nv\n", "the copy")

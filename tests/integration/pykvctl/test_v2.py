@@ -3,14 +3,13 @@
 import re
 import signal
 import subprocess
-import sys
 from collections.abc import Iterator
 from typing import BinaryIO, cast
 
 import pytest
 
 from pykvctl.commands.retired import INSTEAD
-from tests.harness import PYKVD, Server, running
+from tests.harness import PYKVD, Forked, Server, running
 from tests.integration.cluster.cluster import Cluster, clustered
 from tests.integration.pykvctl.conftest import GOLDEN_IDS, environment, installed_kinds
 from tests.integration.pykvctl.runner import run_cli
@@ -135,8 +134,9 @@ def test_no_member_can_be_asked() -> None:
 
 def test_forever() -> None:
     with running(PYKVD) as server:
-        process = subprocess.Popen(
-            [sys.executable, "-m", "pykvctl", "cluster-health", "-f"],
+        process = Forked(
+            "pykvctl",
+            ["cluster-health", "-f"],
             stdout=subprocess.PIPE,
             env=environment(server),
         )
