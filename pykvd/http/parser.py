@@ -156,10 +156,19 @@ class RequestParser:
         if len(buffer) < stop:
             return None
         body = bytes(buffer[end:stop])
-        self._buffer = buffer[stop:]
+        self._drop(stop)
         self._head = None
         self._continued = False
         return head, body
+
+    def _drop(self, count: int) -> None:
+        """Remove the first bytes of the buffer, without a copy of the rest for each request."""
+        if count == len(self._buffer):
+            self._buffer = b""
+        elif isinstance(self._buffer, bytes):
+            self._buffer = bytearray(self._buffer[count:])
+        else:
+            del self._buffer[:count]
 
     def _read(self, connection: h11.Connection, start: bytes) -> tuple[Head, bytes] | None:
         """Parse with h11; `start` has the beginning of the input, or is empty if h11 has it."""

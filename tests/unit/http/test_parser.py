@@ -1,6 +1,7 @@
 """Requests out of bytes, however they arrive, and bytes that are none."""
 
 import itertools
+import tracemalloc
 
 import h11
 import pytest
@@ -208,3 +209,17 @@ def test_a_known_head_keeps_to_the_limits_of_its_server() -> None:
     assert parse(request)
     with pytest.raises(BadRequestError):
         parse(request, limits=HttpLimits(max_body_bytes=100))
+
+
+def test_requests_sent_ahead_are_not_copied_for_each_one_that_is_taken() -> None:
+    parser = RequestParser(LIMITS)
+    parser.feed(b"GET /ahead HTTP/1.1\r\nHost: h\r\n\r\n" * 30_000)
+    assert parser.next()
+    assert parser.next()
+    tracemalloc.start()
+    try:
+        assert all(parser.next() for _ in range(100))
+        _, peak = tracemalloc.get_traced_memory()
+    finally:
+        tracemalloc.stop()
+    assert peak < parser.held / 10
