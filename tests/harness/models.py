@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from typing import Any
+
 import pytest
 from hypothesis import settings
 
@@ -9,7 +11,7 @@ LONG_FACTOR = 10
 SHORT_DIVISOR = 2
 
 
-def model_settings(*, max_examples: int, **more: int) -> settings:
+def model_settings(*, max_examples: int, **more: Any) -> settings:
     """Fewer and the same examples at every run; new ones under `--hypothesis-profile=long`."""
     if settings.get_current_profile_name() == "long":
         return settings(max_examples=max_examples * LONG_FACTOR, **more)

@@ -7,12 +7,13 @@ from typing import Any
 
 import jsonschema  # type: ignore[import-untyped]  # has no stubs of its own
 import pytest
-from hypothesis import HealthCheck, given, settings
+from hypothesis import HealthCheck, given
 from hypothesis import strategies as st
 
 from pykvd.gateway.openapi import describe
 from pykvd.gateway.routes import ROUTES, find_method
 from tests.harness import Server
+from tests.harness.models import model_settings
 from tests.integration.http.serving import Connection
 from tests.unit.gateway.messages import json_near
 
@@ -55,9 +56,7 @@ def bodies(path: str) -> st.SearchStrategy[Any]:
     return json_near(find_method(*ROUTES[path]).input_type)
 
 
-@settings(
-    max_examples=400, deadline=None, suppress_health_check=[HealthCheck.function_scoped_fixture]
-)
+@model_settings(max_examples=400, suppress_health_check=[HealthCheck.function_scoped_fixture])
 @given(data=st.data())
 def test_answers_keep_to_the_description(connection: Connection, data: st.DataObject) -> None:
     path = data.draw(st.sampled_from(PATHS))

@@ -12,7 +12,7 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 
 import pytest
-from hypothesis import HealthCheck, given, settings
+from hypothesis import HealthCheck, given
 from hypothesis import strategies as st
 
 from pykvctl.commands import ROOT
@@ -21,6 +21,7 @@ from pykvctl.options.command import Group
 from pykvctl.options.global_flags import GLOBAL_OPTIONS
 from pykvctl.terminal.streams import Streams
 from tests.harness import PYKVD, Server, kind_from_environment, running
+from tests.harness.models import model_settings
 from tests.integration.pykvctl.conftest import environment
 from tests.integration.pykvctl.runner import run_cli
 
@@ -212,9 +213,8 @@ words_of = st.lists(
 )
 
 
-@settings(
+@model_settings(
     max_examples=150,
-    deadline=None,
     suppress_health_check=[HealthCheck.function_scoped_fixture, HealthCheck.too_slow],
 )
 @given(command=st.sampled_from(COMMANDS), words=words_of, stdin=st.binary(max_size=30))

@@ -4,16 +4,17 @@ from pathlib import Path
 
 import google_crc32c
 import pytest
-from hypothesis import HealthCheck, given, settings
+from hypothesis import HealthCheck, given
 from hypothesis import strategies as st
 
 from pykvd.mvcc.environment import Environment
 from pykvd.mvcc.hash import hash_all
 from pykvd.offline.restore import RestoreError, Target, restore, snapshot_status
+from tests.harness.models import model_settings
 from tests.unit.restore.conftest import RECORDS, REVISION, Old, make_snapshot
 
-SHARED_FOLDER = settings(
-    max_examples=60, deadline=None, suppress_health_check=[HealthCheck.function_scoped_fixture]
+SHARED_FOLDER = model_settings(
+    max_examples=60, suppress_health_check=[HealthCheck.function_scoped_fixture]
 )
 
 

@@ -12,7 +12,6 @@ from cryptography import x509
 from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import rsa
 from hypothesis import HealthCheck, given
-from hypothesis import settings as hypothesis_settings
 from hypothesis import strategies as st
 
 from pykvd.tls import TlsClient, TlsError, TlsServer, TlsSettings
@@ -20,9 +19,10 @@ from pykvd.tls.ciphers import OPENSSL, TLS13, openssl_names
 from pykvd.tls.reloading import Reloaded, read_bytes
 from pykvd.tls.revocation import RevocationList, revoked_serials, serial_number
 from tests.harness.certificates import Authority, Pair, to_der
+from tests.harness.models import model_settings
 
-quick = hypothesis_settings(
-    max_examples=100, deadline=None, suppress_health_check=[HealthCheck.function_scoped_fixture]
+quick = model_settings(
+    max_examples=100, suppress_health_check=[HealthCheck.function_scoped_fixture]
 )
 
 

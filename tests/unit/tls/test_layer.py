@@ -9,13 +9,13 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 from hypothesis import HealthCheck, given
-from hypothesis import settings as hypothesis_settings
 from hypothesis import strategies as st
 
 from pykvd.client.wire.tls import verifying_context
 from pykvd.tls import TlsServer, TlsSettings
 from pykvd.tls.layer import TlsLayer
 from tests.harness.certificates import Authority
+from tests.harness.models import model_settings
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -126,9 +126,7 @@ def contexts(tmp_path_factory: pytest.TempPathFactory) -> tuple[ssl.SSLContext, 
 
 Contexts = tuple[ssl.SSLContext, ssl.SSLContext]
 messages = st.lists(st.integers(1, 50_000), min_size=1, max_size=5)
-quick = hypothesis_settings(
-    max_examples=50, deadline=None, suppress_health_check=[HealthCheck.function_scoped_fixture]
-)
+quick = model_settings(max_examples=50, suppress_health_check=[HealthCheck.function_scoped_fixture])
 
 
 @quick
