@@ -26,8 +26,8 @@ settings.register_profile(
 settings.register_profile("busy", settings.get_profile("long"), derandomize=True, max_examples=50)
 settings.load_profile("busy")
 
-# As the server does: with the default of 700 a worker spends much of its time looking for garbage.
-gc.set_threshold(50_000, 5)
+# Collecting the tests makes little garbage, and looking for it takes a quarter of that time.
+gc.disable()
 
 # After `make test &` in a script Ctrl-C is ignored, and the programs of tests would inherit that.
 signal.signal(signal.SIGINT, signal.default_int_handler)
@@ -35,8 +35,10 @@ signal.signal(signal.SIGINT, signal.default_int_handler)
 
 def pytest_collection_finish() -> None:
     """Exclude the imported modules and collected tests from later searches for garbage."""
-    gc.collect()
     gc.freeze()
+    # With the default of 700 a worker spends much of its time looking for garbage.
+    gc.set_threshold(200_000, 5)
+    gc.enable()
 
 
 # Last, for pytest itself puts tests next to each other that share a fixture.
@@ -57,6 +59,8 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
         for files in folders.values()
         for number, path in enumerate(files)
     }
+    # Short files come last, or a few workers would wait for servers while the others are done.
+    place |= {path: at * 0.85 for path, at in place.items() if "unit" not in path.parts[-3:]}
     # The longest file would otherwise run alone at the end.
     place |= {path: 0 for path in place if path.name == "test_simulation.py"}
     items.sort(key=lambda item: (place[item.path], item.path))

@@ -139,7 +139,7 @@ class Server:
     def wait_ready(self) -> None:
         """Wait until it serves clients; ServerError with its log if it ends instead."""
         try:
-            wait_until(self._settled, f"{self.kind.name} to be ready", START_TIMEOUT)
+            wait_until(self._settled, f"{self.kind.name} to be ready", START_TIMEOUT, pause=0.03)
         except AssertionError as error:
             self.kill()
             raise ServerError(f"{error}\n{self.log_text()}") from error
@@ -193,7 +193,7 @@ class Server:
 
     def _settled(self) -> bool:
         assert self.process is not None
-        return self.process.poll() is not None or self._ready()
+        return self._ready() or self.process.poll() is not None
 
     def _end(self, number: signal.Signals) -> int:
         if self.process is None:

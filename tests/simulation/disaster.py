@@ -4,8 +4,6 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from pykvd.cluster.membership import Member
-
 if TYPE_CHECKING:
     from tests.simulation.member import Process
     from tests.simulation.world import World
@@ -48,7 +46,7 @@ class Disaster:
     def _has_all(self, process: Process) -> bool:
         """Whether a member's disk has every committed entry."""
         checks = self._world.checks
-        members = {Member.decode(each).id for each in checks.truth.newest.members}
+        members = {each.id for each in checks.truth.newest.members}
         applied, _ = process.disk.applied()
         commit = checks.raft.commit
         term = checks.raft.log_of(process).durable_term(commit)

@@ -35,7 +35,7 @@ class Fleet:
         self._world = world
         self._rng = world.rng_for("fleet")
         self._ids: set[int] = set()
-        self._members: tuple[bytes, ...] = ()
+        self._members: tuple[Member, ...] = ()
         self._voters: set[int] = set()
 
     def host(self, number: int) -> Host:
@@ -151,9 +151,9 @@ class Fleet:
     # Checks
 
     def _known(self) -> dict[int, Member]:
-        return {each.id: each for each in map(Member.decode, self._members)}
+        return {each.id: each for each in self._members}
 
-    def changed(self, members: tuple[bytes, ...]) -> None:
+    def changed(self, members: tuple[Member, ...]) -> None:
         """Look at the members after a change of them."""
         if members == self._members:
             return

@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING, NamedTuple
 
 if TYPE_CHECKING:
     from pykvd.apply.applier import Applier
+    from pykvd.cluster.membership import Member
 
 
 class State(NamedTuple):
@@ -18,7 +19,7 @@ class State(NamedTuple):
     alarms: tuple[tuple[int, int], ...]
     downgrade: str
     timeline: tuple[bytes, bytes]
-    members: tuple[bytes, ...]
+    members: tuple[Member, ...]
     removed: tuple[int, ...]
     auth: tuple[bool, int]
     """Whether it is on, and its revision."""
@@ -39,7 +40,7 @@ class State(NamedTuple):
             tuple(sorted(applier.alarms)),
             applier.downgrade_target,
             (timeline._times.tobytes(), timeline._revisions.tobytes()),
-            tuple(member.encode() for member in membership.in_order()),
+            tuple(membership.in_order()),
             tuple(sorted(membership.removed)),
             (auth.enabled, auth.revision),
             tuple(auth.users[name].SerializeToString() for name in sorted(auth.users)),

@@ -24,7 +24,7 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
             item.add_marker(pytest.mark.long)
 
 
-@pytest.fixture(scope="package", params=[PYKVD, ETCD], ids=lambda kind: kind.name)
+@pytest.fixture(scope="module", params=[PYKVD, ETCD], ids=lambda kind: kind.name)
 def kind(request: pytest.FixtureRequest) -> Kind:
     """Which server; skipped by name where it is not installed."""
     found: Kind = request.param
@@ -33,7 +33,7 @@ def kind(request: pytest.FixtureRequest) -> Kind:
     return found
 
 
-@pytest.fixture(scope="package")
+@pytest.fixture(scope="module")
 def server(kind: Kind) -> Iterator[Server]:
     """A server that scenarios share; each uses keys of its own."""
     with running(kind) as server:

@@ -8,6 +8,7 @@ import shlex
 import shutil
 import subprocess
 import sys
+import time
 from contextlib import contextmanager
 from typing import TYPE_CHECKING
 
@@ -121,6 +122,7 @@ def _type(script: str) -> str:
         if "unhealthy cluster" not in done.stderr:
             assert done.returncode == 0, done.stderr
             return done.stdout
+        time.sleep(1)
 
 
 @contextmanager

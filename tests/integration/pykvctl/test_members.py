@@ -83,7 +83,7 @@ class Replay:
             return got == expected or not (LOOKING.match(step.command) or passes(got))
 
         try:
-            wait_until(settled, "the answer of the transcript", SETTLE_S)
+            wait_until(settled, "the answer of the transcript", SETTLE_S, pause=0.2)
         except AssertionError:
             assert got == expected, f"step {step.number}: {command}"
         assert got == expected, f"step {step.number}: {command}"

@@ -59,9 +59,12 @@ class Started:
         goal = self._written + count
 
         def written() -> bool:
-            request = rpc.PutRequest(key=b"%d" % self._written, value=bytes(VALUE_BYTES))
-            self._written += not isinstance(self.client.attempt(PUT, request), Failure)
-            return self._written == goal or self.process.poll() is not None
+            while self._written < goal:
+                request = rpc.PutRequest(key=b"%d" % self._written, value=bytes(VALUE_BYTES))
+                if isinstance(self.client.attempt(PUT, request), Failure):
+                    return self.process.poll() is not None
+                self._written += 1
+            return True
 
         wait_until(written, "the values to be written")
 

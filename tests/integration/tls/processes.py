@@ -6,14 +6,13 @@ import contextlib
 import os
 import shutil
 import subprocess
-import sys
 from typing import TYPE_CHECKING
 
 import grpc
 import pytest
 
 from pykvd.pb import rpc_pb2
-from tests.harness import PYKVD, Server
+from tests.harness import PYKVD, Forked, Server
 from tests.harness.methods import PUT, RANGE
 from tests.harness.server import memory_directory
 from tests.integration.cluster.cluster import QUICK, Cluster, Member
@@ -70,12 +69,27 @@ def put_and_get(endpoint: str, ca: Authority, pair: Pair | None = None) -> bytes
 
 def run(*command: str, check: bool = True) -> subprocess.CompletedProcess[str]:
     """A client's command line, with nothing from the environment in its way."""
-    if command[0] == "pykvctl":
-        command = (sys.executable, "-m", *command)
-    elif shutil.which(command[0]) is None:
-        pytest.skip(f"{command[0]} is not installed")
     environment = {key: text for key, text in os.environ.items() if key[:4] != "ETCD"}
-    done = subprocess.run(
+    done = (_pykvctl if command[0] == "pykvctl" else _other_client)(command, environment)
+    assert not check or done.returncode == 0, f"{done.returncode}: {done.stderr}"
+    return done
+
+
+def _pykvctl(
+    command: Sequence[str], environment: dict[str, str]
+) -> subprocess.CompletedProcess[str]:
+    pipe = subprocess.PIPE
+    process = Forked("pykvctl", command[1:], stdout=pipe, stderr=pipe, env=environment)
+    out, err = process.communicate(TIMEOUT)
+    return subprocess.CompletedProcess(command, process.wait(), out.decode(), err.decode())
+
+
+def _other_client(
+    command: Sequence[str], environment: dict[str, str]
+) -> subprocess.CompletedProcess[str]:
+    if shutil.which(command[0]) is None:
+        pytest.skip(f"{command[0]} is not installed")
+    return subprocess.run(
         command,
         stdin=subprocess.DEVNULL,
         capture_output=True,
@@ -84,8 +98,6 @@ def run(*command: str, check: bool = True) -> subprocess.CompletedProcess[str]:
         check=False,
         env=environment | ({"ETCDCTL_API": "3"} if command[0] == "etcdctl" else {}),
     )
-    assert not check or done.returncode == 0, f"{done.returncode}: {done.stderr}"
-    return done
 
 
 class SecureMember(Member):
