@@ -41,12 +41,14 @@ class Script:
 
     def __enter__(self) -> Self:
         """Start all members."""
-        self._exits.enter_context(quiet_logs())
-        self._exits.enter_context(simulated_questions())
-        self._exits.callback(self.world.close)
-        for process in self.world.members.values():
-            process.start()
-        self.until(lambda: all(process.serving for process in self.members))
+        with ExitStack() as exits:
+            exits.enter_context(quiet_logs())
+            exits.enter_context(simulated_questions())
+            exits.callback(self.world.close)
+            for process in self.world.members.values():
+                process.start()
+            self.until(lambda: all(process.serving for process in self.members))
+            self._exits = exits.pop_all()
         return self
 
     def __exit__(self, kind: object, *_: object) -> None:
