@@ -9,7 +9,6 @@ from __future__ import annotations
 import shutil
 from typing import TYPE_CHECKING
 
-from pykvd.cluster.membership import Member
 from pykvd.errors import RpcError
 from pykvd.raft import EntryKind
 from tests.simulation.host import Host
@@ -18,6 +17,7 @@ from tests.simulation.raft_checks import Violation
 if TYPE_CHECKING:
     from collections.abc import Callable
 
+    from pykvd.cluster.membership import Member
     from pykvd.config.urls import URL
     from tests.simulation.member import Process
     from tests.simulation.world import World
