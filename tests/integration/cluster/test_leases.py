@@ -33,7 +33,8 @@ def test_a_follower_renews_a_lease(three: Cluster) -> None:
     while time.monotonic() < end:
         assert renew(follower, lease) == ttl
         assert get(other, b"kept") == b"v"
-    wait_until(lambda: get(other, b"kept") is None, "the lease to expire")
+        time.sleep(0.05)
+    wait_until(lambda: get(other, b"kept") is None, "the lease to expire", pause=0.05)
     assert renew(follower, lease) == 0
 
 
