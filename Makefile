@@ -14,21 +14,22 @@ FIRST ?= 0
 N ?= 20000
 TESTS ?= tests
 SERVERS ?= pykvd,$(shell command -v cc >/dev/null && echo build/compiled,)etcd
-QUICK := -m "not long" -n 6 --dist loadfile --no-loadscope-reorder
+WORKERS := -n 6 --dist loadfile --no-loadscope-reorder
 ON_COMPILED := PYTHONSAFEPATH=1 PYTHONPATH="$(CURDIR)/build/compiled:$(CURDIR)"
 MODELS = $(shell grep -rl hypothesis --include='test_*.py' tests)
 # Shown by make, so that a run can be repeated.
 MODEL_SEED ?= $(shell date +%s)
 
-.PHONY: help run test long lint format check protos twins conformance bench crash sim sim-many soak audit \
+.PHONY: help run test interop long lint format check protos twins conformance bench crash sim sim-many soak audit \
 	lowest dist compiled docs clean
 
 help:
 	@echo "make run          one node on $(CLIENT_URL), data in ./$(DATA_DIR)"
-	@echo "make test         the tests"
+	@echo "make test         the tests, without those of interop and long"
+	@echo "make interop      the tests with other programs: etcd, its clients, a browser, an object store"
 	@echo "make long         the long tests, with new random runs of the models and simulations"
 	@echo "make lint         ruff and mypy"
-	@echo "make check        lint and test: what a change must pass"
+	@echo "make check        lint, test and interop: what a change must pass"
 	@echo "make format       let ruff format the code"
 	@echo "make protos       generate pykvd/pb and the gateway's description from protos/"
 	@echo "make twins        write the blocking client's calls from those for asyncio"
@@ -55,10 +56,13 @@ run: $(VENV)/.run
 	  --listen-client-urls $(CLIENT_URL) --advertise-client-urls $(CLIENT_URL) $(FLAGS)
 
 # Without compiled modules every process that a test starts would compile pykvd anew.
-test long dist compiled bench: export PYTHONDONTWRITEBYTECODE =
+test interop long dist compiled bench: export PYTHONDONTWRITEBYTECODE =
 
 test: $(VENV)/.dev tests/__pycache__
-	$(BIN)/python -m pytest $(QUICK)
+	$(BIN)/python -m pytest $(WORKERS) -m "not long and not interop"
+
+interop: $(VENV)/.dev tests/__pycache__
+	$(BIN)/python -m pytest $(WORKERS) -m "not long and interop"
 
 # Compiled here, or every worker of a first run would compile all tests.
 tests/__pycache__: | $(VENV)/.dev
@@ -79,7 +83,7 @@ format: $(VENV)/.dev
 	$(BIN)/ruff check --fix .
 	$(BIN)/ruff format .
 
-check: lint test
+check: lint test interop
 
 protos: $(VENV)/.dev
 	$(BIN)/python scripts/protos.py
@@ -127,7 +131,7 @@ build/compiled: $(VENV)/.dev setup.py $(shell find pykvd pykvctl -name '*.py')
 # Left out are tests that break a rule in the running code, which compiled code does not allow, and
 # those that count what the interpreter does.
 compiled: build/compiled
-	$(ON_COMPILED) $(BIN)/pytest -o pythonpath= $(QUICK) \
+	$(ON_COMPILED) $(BIN)/pytest -o pythonpath= $(WORKERS) -m "not long" \
 	  --ignore-glob '*/test_broken_*' --ignore-glob '*/test_planted*' --ignore-glob '*/test_growth.py' \
 	  --deselect tests/unit/mvcc/test_backend.py::test_commits_without_records_leave_nothing_in_memory \
 	  $(TESTS)

@@ -9,6 +9,8 @@ from typing import TYPE_CHECKING
 import pytest
 from hypothesis import HealthCheck, settings
 
+from tests.harness import ETCD
+
 if TYPE_CHECKING:
     from pathlib import Path
 
@@ -31,6 +33,14 @@ gc.disable()
 
 # After `make test &` in a script Ctrl-C is ignored, and the programs of tests would inherit that.
 signal.signal(signal.SIGINT, signal.default_int_handler)
+
+
+def pytest_itemcollected(item: pytest.Item) -> None:
+    """Mark tests with a real etcd or a browser as `interop`, except those of conformance."""
+    params = item.callspec.params.values() if hasattr(item, "callspec") else ()
+    with_etcd = item.get_closest_marker("etcd") or any(param is ETCD for param in params)
+    if (with_etcd and item.path.parent.name != "conformance") or "browser" in item.fixturenames:
+        item.add_marker(pytest.mark.interop)
 
 
 def pytest_collection_finish() -> None:
