@@ -46,8 +46,8 @@ def pytest_itemcollected(item: pytest.Item) -> None:
 def pytest_collection_finish() -> None:
     """Exclude the imported modules and collected tests from later searches for garbage."""
     gc.freeze()
-    # With the default of 700 a worker spends much of its time looking for garbage.
-    gc.set_threshold(200_000, 5)
+    # As the server does: with the default of 700 much time goes into looking for garbage.
+    gc.set_threshold(50_000, 5)
     gc.enable()
 
 

@@ -1,5 +1,6 @@
 """Counts the steps of a piece of work, so that tests can tell how it grows without a clock."""
 
+import gc
 import sys
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
@@ -23,11 +24,14 @@ def counting() -> Iterator[Steps]:
         return trace
 
     before = sys.gettrace()
+    # A collection would run the finalizers of other tests' garbage, and their lines would count.
+    gc.disable()
     sys.settrace(trace)
     try:
         yield steps
     finally:
         sys.settrace(before)
+        gc.enable()
 
 
 def count_steps(work: Callable[[], object]) -> int:
