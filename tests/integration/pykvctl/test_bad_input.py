@@ -207,10 +207,10 @@ FLAGS = sorted(
     {flag for option in GLOBAL_OPTIONS if DIALLING.isdisjoint(option.opts) for flag in option.opts}
     | {"--prefix", "--from-key", "--rev", "--lease", "--ttl", "--listen", "--detail", "--help"}
 )
-ODD = ["", "-", "--", "0", "-1", "x", NOT_UTF8, "\0", "é", "a=b", ":", "'", '"', "9" * 30, "=", "~"]
-words_of = st.lists(
-    st.one_of(st.sampled_from(ODD), st.sampled_from(FLAGS), st.text(max_size=5)), max_size=5
-)
+ODD = ["", "-", "--", "0", "-1", "x", NOT_UTF8, "\t", "é", "a=b", ":", "'", '"', "9" * 30, "=", "~"]
+# The kernel passes no NUL in the arguments of a program.
+texts = st.text(st.characters(codec="utf-8", exclude_characters="\0"), max_size=5)
+words_of = st.lists(st.one_of(st.sampled_from(ODD), st.sampled_from(FLAGS), texts), max_size=5)
 
 
 @model_settings(
