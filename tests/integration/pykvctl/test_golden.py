@@ -23,6 +23,7 @@ class Start:
     revision: int = 1
     pair: tuple[str, str] | None = None
     flags: tuple[str, ...] = ()
+    pykvd_flags: tuple[str, ...] = ()
     revisions_vary: bool = False
 
 
@@ -39,8 +40,9 @@ TRANSCRIPTS = {
     "11-endpoint-single.txt": Start(),
     "12-errors-and-global-flags.txt": Start(pair=("foo", "bar")),
     "13-alarm.txt": Start(
+        flags=("--quota-backend-bytes=16777216",),
         # The steps disarm it themselves.
-        flags=("--quota-backend-bytes=16777216", "--auto-disarm=false"),
+        pykvd_flags=("--auto-disarm=false",),
         revisions_vary=True,
     ),
     "14-auth-roles-users.txt": Start(flags=("--bcrypt-cost=4",)),
@@ -268,7 +270,8 @@ def replay(
     start = TRANSCRIPTS[name]
     folder = tmp_path_factory.mktemp("cwd")
     monkeypatch.chdir(folder)
-    with running(kind, [*GOLDEN_IDS, *start.flags]) as server:
+    own = () if kind == ETCD else start.pykvd_flags
+    with running(kind, [*GOLDEN_IDS, *start.flags, *own]) as server:
         start_at_revision(server, start.revision)
         if start.pair is not None:
             run_cli(["put", *start.pair], environment(server))
