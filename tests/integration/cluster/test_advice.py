@@ -8,14 +8,13 @@ import shlex
 import shutil
 import subprocess
 import sys
-import time
 from contextlib import contextmanager
 from typing import TYPE_CHECKING
 
 import pytest
 
 from pykvd.pb import rpc_pb2
-from tests.harness import PYKVD, Client, Server
+from tests.harness import PYKVD, Client, Server, wait_until
 from tests.harness.methods import PUT, RANGE
 from tests.harness.server import memory_directory
 from tests.integration.cluster.cluster import clustered
@@ -117,12 +116,19 @@ def follow(advice: str, changes: dict[str, str]) -> str:
 
 def _type(script: str) -> str:
     """What a script prints; typed again while the members have not been connected for 5 s."""
-    while True:
+    printed = ""
+
+    def accepted() -> bool:
+        nonlocal printed
         done = subprocess.run(["bash", "-ec", script], check=False, capture_output=True, text=True)
-        if "unhealthy cluster" not in done.stderr:
-            assert done.returncode == 0, done.stderr
-            return done.stdout
-        time.sleep(1)
+        if "unhealthy cluster" in done.stderr:
+            return False
+        assert done.returncode == 0, done.stderr
+        printed = done.stdout
+        return True
+
+    wait_until(accepted, "members to be connected for long enough", pause=1)
+    return printed
 
 
 @contextmanager

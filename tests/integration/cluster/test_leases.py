@@ -30,10 +30,13 @@ def test_a_follower_renews_a_lease(three: Cluster) -> None:
     lease = grant(follower, ttl)
     put(follower, b"kept", b"v", lease)
     end = time.monotonic() + 1.5 * ttl
-    while time.monotonic() < end:
+
+    def outlived_its_ttl() -> bool:
         assert renew(follower, lease) == ttl
         assert get(other, b"kept") == b"v"
-        time.sleep(0.05)
+        return time.monotonic() >= end
+
+    wait_until(outlived_its_ttl, "the renewed lease to outlive its TTL", pause=0.05)
     wait_until(lambda: get(other, b"kept") is None, "the lease to expire", pause=0.05)
     assert renew(follower, lease) == 0
 
