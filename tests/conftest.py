@@ -69,7 +69,7 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
         for files in folders.values()
         for number, path in enumerate(files)
     }
-    # Short files come last, or a few workers would wait for servers while the others are done.
+    # End with the short files of unit tests, so that all workers finish at about the same time.
     place |= {path: at * 0.85 for path, at in place.items() if "unit" not in path.parts[-3:]}
     # The longest file would otherwise run alone at the end.
     place |= {path: 0 for path in place if path.name == "test_simulation.py"}

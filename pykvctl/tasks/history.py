@@ -120,7 +120,7 @@ def _collect(
             return [], response.compact_revision
         if response.canceled:
             raise CommandError(f"watch was canceled ({update.reason})", ExitCode.INTERRUPTED)
-        # A stall of this process or of the server counts as one interval: events may lie behind it.
+        # Count a stall as one interval only: events may still be queued after it.
         before, last = last, time.monotonic()
         quiet = 0.0 if response.events else quiet + min(last - before, PROGRESS_S)
         events += [event for event in response.events if event.kv.mod_revision <= newest]

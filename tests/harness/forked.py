@@ -60,7 +60,7 @@ MODULES = {
 
 
 class Forked:
-    """What `subprocess.Popen` offers, of `python -m program` with `arguments`.
+    """Runs `python -m program` with `arguments`, and has the methods of `subprocess.Popen`.
 
     A stream is a descriptor, `subprocess.PIPE` or `subprocess.DEVNULL`.
     """
@@ -126,7 +126,10 @@ class Forked:
 
 
 def _stream(given: int, theirs: ExitStack) -> tuple[int, BinaryIO | None]:
-    """The program's descriptor, which `theirs` closes if it is new, and our end of an output."""
+    """Return the descriptor for the program and, for a pipe, the end that the test reads.
+
+    A descriptor that is opened here is closed by `theirs`.
+    """
     if given == subprocess.DEVNULL:
         return theirs.enter_context(open(os.devnull, "r+b")).fileno(), None
     if given == subprocess.PIPE:
@@ -150,7 +153,7 @@ class _Parent:
         self._lock = Lock()
         self._socket, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
         with theirs:
-            # -P: this file's neighbours are no modules of the program.
+            # -P keeps this folder off sys.path, where its files would hide other modules.
             command = [sys.executable, "-P", __file__, program, str(theirs.fileno())]
             self._process = subprocess.Popen(command, pass_fds=[theirs.fileno()])
         atexit.register(self._close)
@@ -217,7 +220,7 @@ if __name__ == "__main__":
     _program = sys.argv[1]
     for name in MODULES[_program]:
         import_module(name)
-    # The worker ends us by closing its side, after it has seen how its programs end.
+    # Ignore Ctrl-C: this process exits when the test worker closes the socket.
     signal.signal(signal.SIGINT, signal.SIG_IGN)
     gc.freeze()
     serve(socket.socket(fileno=int(sys.argv[2])))

@@ -139,7 +139,7 @@ async def use_everything(cluster: Together, scrapes: Scrapes) -> None:
         revision = await client.put(b"k%d" % (number % 5), b"v" * 100_000)
 
     async def watcher_is_slow() -> bool:
-        """It stays slow only until the next read, which may come before the next timed scrape."""
+        """Scrape at once: the watcher may have caught up before the next periodic scrape."""
         await client.put(b"k0", b"v" * 100_000)
         scrapes.take()
         return scrapes.moved("etcd_debugging_mvcc_slow_watcher_total")

@@ -88,7 +88,7 @@ def _other_client(
     command: Sequence[str], environment: dict[str, str]
 ) -> subprocess.CompletedProcess[str]:
     if shutil.which(command[0]) is None:
-        pytest.skip(f"{command[0]} is not installed")
+        pytest.skip(f"{command[0]} is not on the PATH")
     return subprocess.run(
         command,
         stdin=subprocess.DEVNULL,
