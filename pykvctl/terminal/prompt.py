@@ -1,10 +1,11 @@
 """Questions that must not be echoed."""
 
+import select
 import termios
 from collections.abc import Iterator
 from contextlib import contextmanager, nullcontext
 
-from pykvctl.terminal.interrupts import interruptible
+from pykvctl.terminal.interrupts import LOOK_UP_S, interruptible
 from pykvctl.terminal.streams import Streams
 
 
@@ -20,6 +21,9 @@ def read_password(streams: Streams, prompt: str) -> str:
     with _silenced(streams.stdin.fileno()) if at_terminal else nullcontext():
         streams.write(prompt.encode("utf-8", "surrogateescape"))
         try:
+            # A blocking read would miss a Ctrl-C that came just before it.
+            while at_terminal and not select.select([streams.stdin], [], [], LOOK_UP_S)[0]:
+                pass
             return read_line(streams)
         finally:
             streams.write(b"\n")
