@@ -122,8 +122,11 @@ class TreeWriter:
             self._branches.append(_Branch())
         branch = self._branches[level]
         size = ELEMENT_BYTES + len(key)
-        if branch.size + size > self._room and len(branch.children) > 1:
+        if branch.size + size > self._room and len(branch.children) > 2:
+            # The next branch starts with two children: bbolt panics on a branch with one.
+            last = branch.children.pop()
             self._write_branch(level)
+            self._attach(level, *last)
             branch = self._branches[level]
         branch.children.append((key, page))
         branch.size += size

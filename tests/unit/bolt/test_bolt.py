@@ -2,6 +2,7 @@
 
 import io
 from bisect import bisect_left
+from collections.abc import Sequence
 from struct import pack_into
 
 import pytest
@@ -11,6 +12,7 @@ from hypothesis import strategies as st
 from pykvd.bolt.pages import BRANCH, BUCKET, HEADER, IS_BUCKET, PAGE_SIZES, BoltError
 from pykvd.bolt.reader import is_bolt, open_root, read_meta
 from pykvd.bolt.writer import BoltWriter, TreeWriter
+from tests.unit.bolt.invariants import check
 
 Buckets = dict[bytes, dict[bytes, bytes]]
 
@@ -40,6 +42,7 @@ def read(data: bytes) -> Buckets:
 @given(BUCKETS, st.sampled_from(PAGE_SIZES), KEYS)
 def test_what_is_written_is_read(buckets: Buckets, page_size: int, start: bytes) -> None:
     data = written(buckets, page_size)
+    check(data)
     assert is_bolt(data)
     assert len(data) == read_meta(data).pages * page_size
     assert read(data) == buckets
@@ -56,6 +59,35 @@ def test_a_tree_of_many_levels() -> None:
     ((_, bucket),) = open_root(data).buckets()
     assert dict(bucket.items()) == content
     assert next(bucket.items(b"%0400d" % 2999))[1] == b"2999"
+
+
+def height_of(leaves: int, key_bytes: int, page_size: int) -> int:
+    """Check a tree with one key in each leaf; returns its height."""
+    value = bytes(page_size // 2)
+    content = {b"%0*d" % (key_bytes, number): value for number in range(leaves)}
+    data = written({b"key": content}, page_size)
+    assert read(data) == {b"key": content}
+    return check(data)[b"key"]
+
+
+@pytest.mark.parametrize("key_bytes", [200, 300, 480, 1100])
+def test_every_number_of_leaves_gives_a_tree_that_bbolt_can_change(key_bytes: int) -> None:
+    """A branch has room for four, three, two or none of these keys."""
+    heights = [height_of(leaves, key_bytes, 1024) for leaves in range(70)]
+    assert set(heights) >= {1, 2, 3, 4}
+
+
+#: A branch of 4096 bytes has room for 123 of etcd's revision keys.
+@pytest.mark.parametrize(
+    "leaves",
+    [
+        [*range(120, 127), *range(242, 250)],
+        pytest.param(range(122 * 123 - 3, 123 * 123 + 4), marks=pytest.mark.long),
+    ],
+)
+def test_leaves_around_the_boundaries_of_etcds_levels(leaves: Sequence[int]) -> None:
+    heights = [height_of(each, 17, 4096) for each in leaves]
+    assert heights[-1] == heights[0] + 1
 
 
 def test_buckets_in_buckets() -> None:
