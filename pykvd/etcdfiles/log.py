@@ -3,6 +3,9 @@
 A record is framed by eight bytes: its length, and in the highest byte how many bytes of padding
 follow. Its CRC-32C continues that of the record before it, across files; each file starts with the
 CRC so far. After the last record there are zeros, or after a crash a part of an unfinished record.
+
+Files are only appended to, so they also hold entries that raft has discarded since: those at and
+after the index of a later entry, and all before a snapshot that the leader sent.
 """
 
 import re
@@ -20,7 +23,7 @@ from pykvd.bolt.reader import open_map
 from pykvd.pb.etcd_files_pb2 import Entry, HardState, Record, Snapshot
 
 #: Kinds of records.
-_ENTRY, _STATE, _CRC, _SNAPSHOT = 2, 3, 4, 5
+_METADATA, _ENTRY, _STATE, _CRC, _SNAPSHOT = 1, 2, 3, 4, 5
 
 _FRAME = Struct("<Q")
 _LENGTH_MASK = (1 << 56) - 1
@@ -34,35 +37,70 @@ class LogError(ValueError):
 
 @dataclass
 class LogTail:
-    """The entries after `start`, which is the last one in the database."""
+    """The member's raft log after `start`, which is the last entry in the database."""
 
     start: int
     """Later than requested if the member installed another one's snapshot since."""
     commit: int = 0
     """The last entry that the member knew was committed."""
     entries: list[Entry] = field(default_factory=list)
+    term: int = 0
+    """The term of the log's last entry."""
+    _received: Snapshot | None = None
+    """The leader's snapshot, until the next records show whether the member installed it."""
+
+    @property
+    def last(self) -> int:
+        """The index of the last entry."""
+        return self.start + len(self.entries)
 
     def add(self, entry: Entry) -> None:
         """Add an entry; it replaces an earlier one with the same index, and all after that."""
-        position = entry.index - self.start - 1
-        if position < 0:
-            return
-        if position > len(self.entries):
-            last = self.start + len(self.entries)
-            raise LogError(f"entry {entry.index} follows entry {last}")
-        del self.entries[position:]
-        self.entries.append(entry)
+        if self._received and entry.index == self._received.index + 1:
+            self._install(self._received)
+        self._received = None
+        if entry.index > self.last + 1:
+            raise LogError(f"entry {entry.index} follows entry {self.last}")
+        self._truncate(entry.index - 1)
+        self.term = entry.term
+        if entry.index > self.start:
+            self.entries.append(entry)
 
-    def jump(self, index: int) -> None:
-        """Continue after a snapshot of the state at `index`."""
-        if index > self.start + len(self.entries):
-            self.start = index
-            self.entries.clear()
+    def add_state(self, state: HardState) -> None:
+        """Take the commit index; a received snapshot counts once that has reached it."""
+        self.commit = state.commit
+        if self._received and state.commit >= self._received.index:
+            self._install(self._received)
+
+    def add_snapshot(self, snapshot: Snapshot) -> None:
+        """Take the record of a snapshot; one of the member's own log changes nothing."""
+        position = snapshot.index - self.start - 1
+        matches = 0 <= position < len(self.entries) and self.entries[position].term == snapshot.term
+        if snapshot.index > self.commit and not matches:
+            self._received = snapshot
+
+    def finish(self) -> None:
+        """End the log. Raises LogError if committed entries are missing."""
+        if self._received:
+            # The leader sent a snapshot because this log does not lead to its own.
+            self._truncate(self.commit)
+        if self.commit > self.last:
+            raise LogError(
+                f"entry {self.commit} is committed, but the log ends with entry {self.last}"
+            )
+
+    def _install(self, snapshot: Snapshot) -> None:
+        self.start, self.term = max(self.start, snapshot.index), snapshot.term
+        self.entries.clear()
+        self._received = None
+
+    def _truncate(self, last: int) -> None:
+        del self.entries[max(0, last - self.start) :]
 
 
 def read_tail(directory: Path, index: int) -> LogTail:
     """Read the entries after `index`. Raises LogError, OSError."""
-    paths = _files(directory, index)
+    paths = [path for path in _files(directory, index) if path.stat().st_size]
     tail = LogTail(index)
     reader = _Reader()
     for path in paths:
@@ -70,6 +108,8 @@ def read_tail(directory: Path, index: int) -> LogTail:
             try:
                 for record in reader.records(data, is_last=path == paths[-1]):
                     _take(record, tail)
+                if path == paths[-1]:
+                    tail.finish()
             except (LogError, DecodeError) as error:
                 raise LogError(f"{path} at byte {reader.offset}: {error}") from None
     return tail
@@ -100,6 +140,7 @@ class _Reader:
 
     def __init__(self) -> None:
         self._crc = 0
+        self._metadata = b""
         #: The offset in its file of the last record read.
         self.offset = 0
 
@@ -119,6 +160,10 @@ class _Reader:
                 if is_last and (padded > len(data) or _is_torn(data, start, padded)):
                     return
                 raise LogError("a record is damaged")
+            if record.type == _METADATA:
+                if self._metadata not in (b"", record.data):
+                    raise LogError("it belongs to another member than the files before it")
+                self._metadata = record.data
             yield record
             following = padded
 
@@ -150,6 +195,8 @@ def _take(record: Record, tail: LogTail) -> None:
     if record.type == _ENTRY:
         tail.add(Entry.FromString(record.data))
     elif record.type == _STATE:
-        tail.commit = HardState.FromString(record.data).commit
+        tail.add_state(HardState.FromString(record.data))
     elif record.type == _SNAPSHOT:
-        tail.jump(Snapshot.FromString(record.data).index)
+        tail.add_snapshot(Snapshot.FromString(record.data))
+    elif record.type not in (_METADATA, _CRC):
+        raise LogError(f"a record has the unknown type {record.type}")

@@ -25,7 +25,7 @@ _sym_db = _symbol_database.Default()
 from pykvd.pb import rpc_pb2 as rpc__pb2
 
 
-DESCRIPTOR = _POOL.AddSerializedFile(b'\n\x10\x65tcd_files.proto\x12\x0b\x65tcdfilespb\x1a\trpc.proto\"7\n\x05Lease\x12\n\n\x02id\x18\x01 \x01(\x03\x12\x0b\n\x03ttl\x18\x02 \x01(\x03\x12\x15\n\rremaining_ttl\x18\x03 \x01(\x03\"1\n\x06Record\x12\x0c\n\x04type\x18\x01 \x01(\x03\x12\x0b\n\x03\x63rc\x18\x02 \x01(\r\x12\x0c\n\x04\x64\x61ta\x18\x03 \x01(\x0c\"@\n\x05\x45ntry\x12\x0c\n\x04type\x18\x01 \x01(\x05\x12\x0c\n\x04term\x18\x02 \x01(\x04\x12\r\n\x05index\x18\x03 \x01(\x04\x12\x0c\n\x04\x64\x61ta\x18\x04 \x01(\x0c\"7\n\tHardState\x12\x0c\n\x04term\x18\x01 \x01(\x04\x12\x0c\n\x04vote\x18\x02 \x01(\x04\x12\x0e\n\x06\x63ommit\x18\x03 \x01(\x04\"\'\n\x08Snapshot\x12\r\n\x05index\x18\x01 \x01(\x04\x12\x0c\n\x04term\x18\x02 \x01(\x04\"D\n\rRequestHeader\x12\n\n\x02id\x18\x01 \x01(\x04\x12\x10\n\x08username\x18\x02 \x01(\t\x12\x15\n\rauth_revision\x18\x03 \x01(\x04\"\xce\t\n\x07Request\x12*\n\x06header\x18\x64 \x01(\x0b\x32\x1a.etcdfilespb.RequestHeader\x12\n\n\x02id\x18\x01 \x01(\x04\x12\n\n\x02v2\x18\x02 \x01(\x0c\x12%\n\x03put\x18\x04 \x01(\x0b\x32\x18.etcdserverpb.PutRequest\x12\x36\n\x0c\x64\x65lete_range\x18\x05 \x01(\x0b\x32 .etcdserverpb.DeleteRangeRequest\x12%\n\x03txn\x18\x06 \x01(\x0b\x32\x18.etcdserverpb.TxnRequest\x12\x33\n\ncompaction\x18\x07 \x01(\x0b\x32\x1f.etcdserverpb.CompactionRequest\x12\x34\n\x0blease_grant\x18\x08 \x01(\x0b\x32\x1f.etcdserverpb.LeaseGrantRequest\x12\x36\n\x0clease_revoke\x18\t \x01(\x0b\x32 .etcdserverpb.LeaseRevokeRequest\x12)\n\x05\x61larm\x18\n \x01(\x0b\x32\x1a.etcdserverpb.AlarmRequest\x12>\n\x10lease_checkpoint\x18\x0b \x01(\x0b\x32$.etcdserverpb.LeaseCheckpointRequest\x12\x35\n\x0b\x61uth_enable\x18\xe8\x07 \x01(\x0b\x32\x1f.etcdserverpb.AuthEnableRequest\x12\x37\n\x0c\x61uth_disable\x18\xf3\x07 \x01(\x0b\x32 .etcdserverpb.AuthDisableRequest\x12\x38\n\rauth_user_add\x18\xcc\x08 \x01(\x0b\x32 .etcdserverpb.AuthUserAddRequest\x12>\n\x10\x61uth_user_delete\x18\xcd\x08 \x01(\x0b\x32#.etcdserverpb.AuthUserDeleteRequest\x12O\n\x19\x61uth_user_change_password\x18\xcf\x08 \x01(\x0b\x32+.etcdserverpb.AuthUserChangePasswordRequest\x12\x45\n\x14\x61uth_user_grant_role\x18\xd0\x08 \x01(\x0b\x32&.etcdserverpb.AuthUserGrantRoleRequest\x12G\n\x15\x61uth_user_revoke_role\x18\xd1\x08 \x01(\x0b\x32\'.etcdserverpb.AuthUserRevokeRoleRequest\x12\x38\n\rauth_role_add\x18\xb0\t \x01(\x0b\x32 .etcdserverpb.AuthRoleAddRequest\x12>\n\x10\x61uth_role_delete\x18\xb1\t \x01(\x0b\x32#.etcdserverpb.AuthRoleDeleteRequest\x12Q\n\x1a\x61uth_role_grant_permission\x18\xb3\t \x01(\x0b\x32,.etcdserverpb.AuthRoleGrantPermissionRequest\x12S\n\x1b\x61uth_role_revoke_permission\x18\xb4\t \x01(\x0b\x32-.etcdserverpb.AuthRoleRevokePermissionRequestb\x06proto3')
+DESCRIPTOR = _POOL.AddSerializedFile(b'\n\x10\x65tcd_files.proto\x12\x0b\x65tcdfilespb\x1a\trpc.proto\"7\n\x05Lease\x12\n\n\x02id\x18\x01 \x01(\x03\x12\x0b\n\x03ttl\x18\x02 \x01(\x03\x12\x15\n\rremaining_ttl\x18\x03 \x01(\x03\"1\n\x06Record\x12\x0c\n\x04type\x18\x01 \x01(\x03\x12\x0b\n\x03\x63rc\x18\x02 \x01(\r\x12\x0c\n\x04\x64\x61ta\x18\x03 \x01(\x0c\"1\n\x08Metadata\x12\x11\n\tmember_id\x18\x01 \x01(\x04\x12\x12\n\ncluster_id\x18\x02 \x01(\x04\"@\n\x05\x45ntry\x12\x0c\n\x04type\x18\x01 \x01(\x05\x12\x0c\n\x04term\x18\x02 \x01(\x04\x12\r\n\x05index\x18\x03 \x01(\x04\x12\x0c\n\x04\x64\x61ta\x18\x04 \x01(\x0c\"7\n\tHardState\x12\x0c\n\x04term\x18\x01 \x01(\x04\x12\x0c\n\x04vote\x18\x02 \x01(\x04\x12\x0e\n\x06\x63ommit\x18\x03 \x01(\x04\"\'\n\x08Snapshot\x12\r\n\x05index\x18\x01 \x01(\x04\x12\x0c\n\x04term\x18\x02 \x01(\x04\"%\n\x08SnapFile\x12\x0b\n\x03\x63rc\x18\x01 \x01(\r\x12\x0c\n\x04\x64\x61ta\x18\x02 \x01(\x0c\"#\n\x0fSnapFileContent\x12\x10\n\x08v2_store\x18\x01 \x01(\x0c\"\x96\x01\n\nConfChange\x12*\n\x04type\x18\x02 \x01(\x0e\x32\x1c.etcdfilespb.ConfChange.Type\x12\x11\n\tmember_id\x18\x03 \x01(\x04\x12\x0f\n\x07\x63ontext\x18\x04 \x01(\x0c\"8\n\x04Type\x12\x07\n\x03\x41\x44\x44\x10\x00\x12\n\n\x06REMOVE\x10\x01\x12\n\n\x06UPDATE\x10\x02\x12\x0f\n\x0b\x41\x44\x44_LEARNER\x10\x03\"\xdb\x01\n\tV2Request\x12\x0e\n\x06method\x18\x02 \x01(\x0c\x12\x0c\n\x04path\x18\x03 \x01(\x0c\x12\r\n\x05value\x18\x04 \x01(\x0c\x12\x0b\n\x03\x64ir\x18\x05 \x01(\x08\x12\x12\n\nprev_value\x18\x06 \x01(\x0c\x12\x12\n\nprev_index\x18\x07 \x01(\x04\x12\x17\n\nprev_exist\x18\x08 \x01(\x08H\x00\x88\x01\x01\x12\x12\n\nexpiration\x18\t \x01(\x03\x12\x11\n\trecursive\x18\x0c \x01(\x08\x12\x0c\n\x04time\x18\x0f \x01(\x03\x12\x0f\n\x07refresh\x18\x11 \x01(\x08\x42\r\n\x0b_prev_exist\"D\n\rRequestHeader\x12\n\n\x02id\x18\x01 \x01(\x04\x12\x10\n\x08username\x18\x02 \x01(\t\x12\x15\n\rauth_revision\x18\x03 \x01(\x04\"\xce\t\n\x07Request\x12*\n\x06header\x18\x64 \x01(\x0b\x32\x1a.etcdfilespb.RequestHeader\x12\n\n\x02id\x18\x01 \x01(\x04\x12\n\n\x02v2\x18\x02 \x01(\x0c\x12%\n\x03put\x18\x04 \x01(\x0b\x32\x18.etcdserverpb.PutRequest\x12\x36\n\x0c\x64\x65lete_range\x18\x05 \x01(\x0b\x32 .etcdserverpb.DeleteRangeRequest\x12%\n\x03txn\x18\x06 \x01(\x0b\x32\x18.etcdserverpb.TxnRequest\x12\x33\n\ncompaction\x18\x07 \x01(\x0b\x32\x1f.etcdserverpb.CompactionRequest\x12\x34\n\x0blease_grant\x18\x08 \x01(\x0b\x32\x1f.etcdserverpb.LeaseGrantRequest\x12\x36\n\x0clease_revoke\x18\t \x01(\x0b\x32 .etcdserverpb.LeaseRevokeRequest\x12)\n\x05\x61larm\x18\n \x01(\x0b\x32\x1a.etcdserverpb.AlarmRequest\x12>\n\x10lease_checkpoint\x18\x0b \x01(\x0b\x32$.etcdserverpb.LeaseCheckpointRequest\x12\x35\n\x0b\x61uth_enable\x18\xe8\x07 \x01(\x0b\x32\x1f.etcdserverpb.AuthEnableRequest\x12\x37\n\x0c\x61uth_disable\x18\xf3\x07 \x01(\x0b\x32 .etcdserverpb.AuthDisableRequest\x12\x38\n\rauth_user_add\x18\xcc\x08 \x01(\x0b\x32 .etcdserverpb.AuthUserAddRequest\x12>\n\x10\x61uth_user_delete\x18\xcd\x08 \x01(\x0b\x32#.etcdserverpb.AuthUserDeleteRequest\x12O\n\x19\x61uth_user_change_password\x18\xcf\x08 \x01(\x0b\x32+.etcdserverpb.AuthUserChangePasswordRequest\x12\x45\n\x14\x61uth_user_grant_role\x18\xd0\x08 \x01(\x0b\x32&.etcdserverpb.AuthUserGrantRoleRequest\x12G\n\x15\x61uth_user_revoke_role\x18\xd1\x08 \x01(\x0b\x32\'.etcdserverpb.AuthUserRevokeRoleRequest\x12\x38\n\rauth_role_add\x18\xb0\t \x01(\x0b\x32 .etcdserverpb.AuthRoleAddRequest\x12>\n\x10\x61uth_role_delete\x18\xb1\t \x01(\x0b\x32#.etcdserverpb.AuthRoleDeleteRequest\x12Q\n\x1a\x61uth_role_grant_permission\x18\xb3\t \x01(\x0b\x32,.etcdserverpb.AuthRoleGrantPermissionRequest\x12S\n\x1b\x61uth_role_revoke_permission\x18\xb4\t \x01(\x0b\x32-.etcdserverpb.AuthRoleRevokePermissionRequestb\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -36,14 +36,26 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['_LEASE']._serialized_end=99
   _globals['_RECORD']._serialized_start=101
   _globals['_RECORD']._serialized_end=150
-  _globals['_ENTRY']._serialized_start=152
-  _globals['_ENTRY']._serialized_end=216
-  _globals['_HARDSTATE']._serialized_start=218
-  _globals['_HARDSTATE']._serialized_end=273
-  _globals['_SNAPSHOT']._serialized_start=275
-  _globals['_SNAPSHOT']._serialized_end=314
-  _globals['_REQUESTHEADER']._serialized_start=316
-  _globals['_REQUESTHEADER']._serialized_end=384
-  _globals['_REQUEST']._serialized_start=387
-  _globals['_REQUEST']._serialized_end=1617
+  _globals['_METADATA']._serialized_start=152
+  _globals['_METADATA']._serialized_end=201
+  _globals['_ENTRY']._serialized_start=203
+  _globals['_ENTRY']._serialized_end=267
+  _globals['_HARDSTATE']._serialized_start=269
+  _globals['_HARDSTATE']._serialized_end=324
+  _globals['_SNAPSHOT']._serialized_start=326
+  _globals['_SNAPSHOT']._serialized_end=365
+  _globals['_SNAPFILE']._serialized_start=367
+  _globals['_SNAPFILE']._serialized_end=404
+  _globals['_SNAPFILECONTENT']._serialized_start=406
+  _globals['_SNAPFILECONTENT']._serialized_end=441
+  _globals['_CONFCHANGE']._serialized_start=444
+  _globals['_CONFCHANGE']._serialized_end=594
+  _globals['_CONFCHANGE_TYPE']._serialized_start=538
+  _globals['_CONFCHANGE_TYPE']._serialized_end=594
+  _globals['_V2REQUEST']._serialized_start=597
+  _globals['_V2REQUEST']._serialized_end=816
+  _globals['_REQUESTHEADER']._serialized_start=818
+  _globals['_REQUESTHEADER']._serialized_end=886
+  _globals['_REQUEST']._serialized_start=889
+  _globals['_REQUEST']._serialized_end=2119
 # @@protoc_insertion_point(module_scope)

@@ -1,4 +1,5 @@
 from pykvd.pb import rpc_pb2 as _rpc_pb2
+from google.protobuf.internal import enum_type_wrapper as _enum_type_wrapper
 from google.protobuf import descriptor as _descriptor
 from google.protobuf import message as _message
 from collections.abc import Mapping as _Mapping
@@ -25,6 +26,14 @@ class Record(_message.Message):
     crc: int
     data: bytes
     def __init__(self, type: _Optional[int] = ..., crc: _Optional[int] = ..., data: _Optional[bytes] = ...) -> None: ...
+
+class Metadata(_message.Message):
+    __slots__ = ("member_id", "cluster_id")
+    MEMBER_ID_FIELD_NUMBER: _ClassVar[int]
+    CLUSTER_ID_FIELD_NUMBER: _ClassVar[int]
+    member_id: int
+    cluster_id: int
+    def __init__(self, member_id: _Optional[int] = ..., cluster_id: _Optional[int] = ...) -> None: ...
 
 class Entry(_message.Message):
     __slots__ = ("type", "term", "index", "data")
@@ -55,6 +64,66 @@ class Snapshot(_message.Message):
     index: int
     term: int
     def __init__(self, index: _Optional[int] = ..., term: _Optional[int] = ...) -> None: ...
+
+class SnapFile(_message.Message):
+    __slots__ = ("crc", "data")
+    CRC_FIELD_NUMBER: _ClassVar[int]
+    DATA_FIELD_NUMBER: _ClassVar[int]
+    crc: int
+    data: bytes
+    def __init__(self, crc: _Optional[int] = ..., data: _Optional[bytes] = ...) -> None: ...
+
+class SnapFileContent(_message.Message):
+    __slots__ = ("v2_store",)
+    V2_STORE_FIELD_NUMBER: _ClassVar[int]
+    v2_store: bytes
+    def __init__(self, v2_store: _Optional[bytes] = ...) -> None: ...
+
+class ConfChange(_message.Message):
+    __slots__ = ("type", "member_id", "context")
+    class Type(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
+        __slots__ = ()
+        ADD: _ClassVar[ConfChange.Type]
+        REMOVE: _ClassVar[ConfChange.Type]
+        UPDATE: _ClassVar[ConfChange.Type]
+        ADD_LEARNER: _ClassVar[ConfChange.Type]
+    ADD: ConfChange.Type
+    REMOVE: ConfChange.Type
+    UPDATE: ConfChange.Type
+    ADD_LEARNER: ConfChange.Type
+    TYPE_FIELD_NUMBER: _ClassVar[int]
+    MEMBER_ID_FIELD_NUMBER: _ClassVar[int]
+    CONTEXT_FIELD_NUMBER: _ClassVar[int]
+    type: ConfChange.Type
+    member_id: int
+    context: bytes
+    def __init__(self, type: _Optional[_Union[ConfChange.Type, str]] = ..., member_id: _Optional[int] = ..., context: _Optional[bytes] = ...) -> None: ...
+
+class V2Request(_message.Message):
+    __slots__ = ("method", "path", "value", "dir", "prev_value", "prev_index", "prev_exist", "expiration", "recursive", "time", "refresh")
+    METHOD_FIELD_NUMBER: _ClassVar[int]
+    PATH_FIELD_NUMBER: _ClassVar[int]
+    VALUE_FIELD_NUMBER: _ClassVar[int]
+    DIR_FIELD_NUMBER: _ClassVar[int]
+    PREV_VALUE_FIELD_NUMBER: _ClassVar[int]
+    PREV_INDEX_FIELD_NUMBER: _ClassVar[int]
+    PREV_EXIST_FIELD_NUMBER: _ClassVar[int]
+    EXPIRATION_FIELD_NUMBER: _ClassVar[int]
+    RECURSIVE_FIELD_NUMBER: _ClassVar[int]
+    TIME_FIELD_NUMBER: _ClassVar[int]
+    REFRESH_FIELD_NUMBER: _ClassVar[int]
+    method: bytes
+    path: bytes
+    value: bytes
+    dir: bool
+    prev_value: bytes
+    prev_index: int
+    prev_exist: bool
+    expiration: int
+    recursive: bool
+    time: int
+    refresh: bool
+    def __init__(self, method: _Optional[bytes] = ..., path: _Optional[bytes] = ..., value: _Optional[bytes] = ..., dir: _Optional[bool] = ..., prev_value: _Optional[bytes] = ..., prev_index: _Optional[int] = ..., prev_exist: _Optional[bool] = ..., expiration: _Optional[int] = ..., recursive: _Optional[bool] = ..., time: _Optional[int] = ..., refresh: _Optional[bool] = ...) -> None: ...
 
 class RequestHeader(_message.Message):
     __slots__ = ("id", "username", "auth_revision")

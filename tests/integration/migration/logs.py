@@ -6,9 +6,9 @@ from pathlib import Path
 import google_crc32c
 from google.protobuf.message import Message
 
-from pykvd.pb.etcd_files_pb2 import Entry, HardState, Record, Snapshot
+from pykvd.pb.etcd_files_pb2 import Entry, HardState, Metadata, Record, Snapshot
 
-KINDS: dict[type[Message], int] = {Entry: 2, HardState: 3, Snapshot: 5}
+KINDS: dict[type[Message], int] = {Metadata: 1, Entry: 2, HardState: 3, Snapshot: 5}
 
 
 def encoded(records: Iterable[Message], crc: int = 0) -> tuple[bytes, int]:

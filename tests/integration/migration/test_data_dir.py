@@ -17,7 +17,7 @@ from pykvd.etcdfiles.replay import replay
 from pykvd.mvcc.environment import Environment
 from pykvd.mvcc.hash import hash_kv
 from pykvd.offline.filling import index_of
-from pykvd.pb.etcd_files_pb2 import Snapshot
+from pykvd.pb.etcd_files_pb2 import HardState, Snapshot
 from tests.harness import ETCD, PYKVD, Server
 from tests.integration.migration.answers import answers, ctl
 from tests.integration.migration.filled import COMPACTED, ROOT, fill
@@ -118,7 +118,7 @@ def test_after_a_kill_before_a_snapshot_was_installed(
     snap, wal = ahead.data / "member" / "snap", ahead.data / "member" / "wal"
     log = read_tail(wal, 0).entries
     shutil.rmtree(wal)
-    write_log(wal, [(0, [*log[:4], Snapshot(index=index), *log[index:]])])
+    write_log(wal, [(0, [*log[:4], Snapshot(index=index), HardState(commit=index), *log[index:]])])
     received = tmp_path / "received.db"
     (snap / "db").rename(received)
     shutil.copy(data / "member" / "snap" / "db", snap / "db")

@@ -5,8 +5,8 @@ from pathlib import Path
 import pytest
 
 from pykvd.etcdfiles.log import LogError, read_tail
-from pykvd.pb.etcd_files_pb2 import HardState, Snapshot
-from tests.integration.migration.logs import entries, write_log
+from pykvd.pb.etcd_files_pb2 import HardState, Metadata, Record, Snapshot
+from tests.integration.migration.logs import encoded, entries, framed, write_log
 
 
 def indexes(directory: Path, index: int) -> list[int]:
@@ -28,10 +28,65 @@ def test_entries_of_a_new_leader_replace_others(tmp_path: Path) -> None:
 
 
 def test_a_snapshot_of_another_member_is_where_the_log_goes_on(tmp_path: Path) -> None:
-    records = [*entries(1, 5), Snapshot(index=3), Snapshot(index=40), *entries(41, 42)]
+    records = [*entries(1, 5), Snapshot(index=3, term=1), Snapshot(index=40), *entries(41, 42)]
     write_log(tmp_path, [(0, records)])
     assert read_tail(tmp_path, 2).start == 40
     assert indexes(tmp_path, 2) == indexes(tmp_path, 40) == [41, 42]
+
+
+@pytest.mark.parametrize("database", [4, 5, 6])
+def test_entries_that_the_database_has_replace_later_ones(tmp_path: Path, database: int) -> None:
+    write_log(tmp_path, [(0, [*entries(1, 40), *entries(4, 6, term=2)])])
+    assert indexes(tmp_path, database) == list(range(database + 1, 7))
+
+
+@pytest.mark.parametrize("database", [3, 20, 22])
+def test_a_received_snapshot_replaces_a_longer_log(tmp_path: Path, database: int) -> None:
+    received = [Snapshot(index=20, term=2), HardState(term=2, commit=20)]
+    write_log(tmp_path, [(0, [*entries(1, 40), HardState(term=1, commit=3), *received])])
+    tail = read_tail(tmp_path, database)
+    assert (tail.start, tail.entries) == (max(database, 20), [])
+
+
+def test_a_snapshot_that_the_member_took_replaces_nothing(tmp_path: Path) -> None:
+    write_log(tmp_path, [(0, [*entries(1, 9), HardState(commit=6), Snapshot(index=5, term=1)])])
+    assert indexes(tmp_path, 4) == [5, 6, 7, 8, 9]
+    assert indexes(tmp_path, 6) == [7, 8, 9]
+
+
+@pytest.mark.parametrize("index", [8, 40])
+def test_a_snapshot_counts_only_once_it_is_committed(tmp_path: Path, index: int) -> None:
+    """The member was killed between the two records; later it got entries instead."""
+    crashed = [*entries(1, 9), HardState(commit=4), Snapshot(index=index, term=2)]
+    write_log(tmp_path, [(0, crashed)])
+    assert indexes(tmp_path, 2) == [3, 4]
+    write_log(tmp_path, [(0, [*crashed, *entries(5, 41, term=2), HardState(commit=41)])])
+    assert indexes(tmp_path, 2) == list(range(3, 42))
+
+
+def test_logs_that_etcd_refuses(tmp_path: Path) -> None:
+    logs = {
+        "entry 7 follows entry 5": [*entries(1, 5), *entries(7, 7)],
+        "entry 9 is committed, but the log ends with entry 5": [
+            *entries(1, 5),
+            HardState(commit=9),
+        ],
+        "it belongs to another member": [Metadata(member_id=1), Metadata(member_id=2)],
+    }
+    for text, records in logs.items():
+        write_log(tmp_path, [(0, records)])
+        with pytest.raises(LogError, match=text):
+            read_tail(tmp_path, 2)
+    (path,) = tmp_path.iterdir()
+    path.write_bytes(encoded([])[0] + framed(Record(type=9)))
+    with pytest.raises(LogError, match="a record has the unknown type 9"):
+        read_tail(tmp_path, 2)
+
+
+def test_an_empty_last_file_has_no_entries(tmp_path: Path) -> None:
+    write_log(tmp_path, [(0, [*entries(1, 5)]), (6, [])])
+    max(tmp_path.iterdir()).write_bytes(b"")
+    assert indexes(tmp_path, 3) == [4, 5]
 
 
 def test_an_older_file_may_be_gone_but_no_needed_one(tmp_path: Path) -> None:
