@@ -69,6 +69,7 @@ def status(session: Session, args: list[str]) -> None:
     default=False,
     help="Do not check the digest; needed for a copied data file, which has none",
 )
+@flag("--skip-v2", type=BOOL, default=False, help="Leave the v2 keys of --from-data-dir behind")
 @flag("--wal-dir", type=STRING, default="", help="Directory of the log (default in --data-dir)")
 @click.pass_obj
 def restore(
@@ -80,6 +81,7 @@ def restore(
     from_data_dir: str,
     from_wal_dir: str,
     skip_hash_check: bool,
+    skip_v2: bool,
     bump_revision: int,
     mark_compacted: bool,
     initial_memory_map_size: int,  # noqa: ARG001
@@ -107,6 +109,7 @@ def restore(
                 Target(data_dir=directory, wal_dir=log_directory, **member),
                 from_wal_dir=Path(from_wal_dir) if from_wal_dir else None,
                 skip_hash_check=skip_hash_check,
+                skip_v2=skip_v2,
                 bump_revision=bump_revision,
                 mark_compacted=mark_compacted,
                 report=report,

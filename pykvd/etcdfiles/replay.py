@@ -7,6 +7,7 @@ that memory does not grow with the store.
 import threading
 from base64 import b64encode
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import contextmanager
 from hashlib import sha256
 from pathlib import Path
 
@@ -68,6 +69,25 @@ def replay(directory: Path, entries: Sequence[Entry]) -> int:
     requests = [found for entry in entries if (found := _request_of(entry))]
     if not requests:
         return 0
+    with editing(directory, _touched(requests)) as (store, commit):
+        applier = Applier(
+            store, HeaderEncoder(0, 0), min_lease_ttl=MIN_LEASE_TTL, clock=lambda: 0.0
+        )
+        applier.load()
+        applied = 0
+        for request in requests:
+            applied += _apply(applier, request)
+            if store.backend.pending_records >= _COMMIT_RECORDS:
+                commit()
+        commit()
+    return applied
+
+
+@contextmanager
+def editing(
+    directory: Path, wanted: Callable[[bytes], bool]
+) -> Iterator[tuple[Store, Callable[[], None]]]:
+    """The store in `directory` with the `wanted` keys, and a function that commits and syncs."""
     failures: list[BaseException] = []
     done = threading.Event()
 
@@ -86,20 +106,10 @@ def replay(directory: Path, entries: Sequence[Entry]) -> int:
 
     try:
         store = Store(backend)
-        store.load(_touched(requests))
-        applier = Applier(
-            store, HeaderEncoder(0, 0), min_lease_ttl=MIN_LEASE_TTL, clock=lambda: 0.0
-        )
-        applier.load()
-        applied = 0
-        for request in requests:
-            applied += _apply(applier, request)
-            if backend.pending_records >= _COMMIT_RECORDS:
-                commit()
-        commit()
+        store.load(wanted)
+        yield store, commit
     finally:
         backend.close()
-    return applied
 
 
 def _request_of(entry: Entry) -> Request | None:

@@ -19,6 +19,7 @@ from pykvd.offline.snapshot_file import (
     opened_etcd,
     parts_of,
 )
+from pykvd.offline.v2_import import V2ImportError, import_v2
 from pykvd.oserrors import opening, reason
 
 _WAY_OUT = (
@@ -71,17 +72,27 @@ def fill_from_snapshot(
 
 
 def fill_from_member(
-    data_dir: Path, wal_dir: Path | None, directory: Path, progress: Progress, report: Report
+    data_dir: Path,
+    wal_dir: Path | None,
+    directory: Path,
+    progress: Progress,
+    report: Report,
+    *,
+    skip_v2: bool = False,
+    alone: bool = True,
 ) -> None:
     """Make the store in `directory` from a stopped etcd's database and newer log entries.
 
     Entries that the member did not know were committed are applied too: another member may have
-    acknowledged them. Raises RestoreError, OSError.
+    acknowledged them. v2 keys are converted unless `skip_v2`; `alone` says that the new cluster has
+    one member. Raises RestoreError, OSError.
     """
     snap, wal = data_dir / "member" / "snap", wal_dir or data_dir / "member" / "wal"
     file = snap / "db"
     _check_kind(data_dir, file)
     with opened_etcd(file) as database:
+        # etcd 3.6 and newer, which record their storage version, have no v2 API.
+        skip_v2 = skip_v2 or bool(database.storage_version)
         tail = _read_log(wal, database, file)
         is_followed = tail.start == index_of(database)
         if is_followed:
@@ -95,16 +106,32 @@ def fill_from_member(
             tail = _read_log(wal, database, file)
             _copy(database, file.stat().st_size, directory, progress)
     changes = replay(directory, tail.entries)
-    last = tail.start + len(tail.entries)
     report(
         "applied the log beyond the database",
         database=str(file),
         database_index=tail.start,
-        last_index=last,
+        last_term=tail.term,
+        last_index=tail.last,
         changes=changes,
-        not_known_to_be_committed=max(0, last - max(tail.commit, tail.start)),
+        not_known_to_be_committed=tail.last - max(tail.commit, tail.start),
     )
+    if not skip_v2:
+        _add_v2(snap, wal, tail, directory, report, alone=alone)
     fsync_directory(directory)
+
+
+def _add_v2(
+    snap: Path, wal: Path, tail: LogTail, directory: Path, report: Report, *, alone: bool
+) -> None:
+    try:
+        counts = import_v2(snap, wal, tail, directory, alone=alone)
+    except V2ImportError as error:
+        raise RestoreError(
+            f"the keys of the v2 API cannot be converted: {error}\n"
+            "way out: use the data directory of another member, or leave them behind with --skip-v2"
+        ) from None
+    if any(counts):
+        report("converted the v2 data: start the server with --enable-v2", **counts._asdict())
 
 
 def index_of(database: EtcdDatabase) -> int:

@@ -78,6 +78,7 @@ def restore(
     *,
     from_wal_dir: Path | None = None,
     skip_hash_check: bool = False,
+    skip_v2: bool = False,
     bump_revision: int = 0,
     mark_compacted: bool = False,
     report: Report = _silent,
@@ -86,7 +87,7 @@ def restore(
     """Make the data directory of one member of a new cluster; returns what it was founded with.
 
     `snapshot` is a file, or the data directory of a stopped etcd; then `from_wal_dir` is the
-    directory of its log, if that is separate.
+    directory of its log, if that is separate, and `skip_v2` leaves its v2 keys behind.
 
     `bump_revision` is added to the newest revision, and everything up to there counts as compacted.
     Clients of the old cluster may have seen revisions that the snapshot does not have; this way
@@ -97,7 +98,10 @@ def restore(
 
     def fill(store: Path) -> None:
         if snapshot.is_dir():
-            fill_from_member(snapshot, from_wal_dir, store, progress, report)
+            alone = len(parse_members(target.initial_cluster)) == 1
+            fill_from_member(
+                snapshot, from_wal_dir, store, progress, report, skip_v2=skip_v2, alone=alone
+            )
         else:
             fill_from_snapshot(snapshot, store, progress, skip_hash_check=skip_hash_check)
 

@@ -126,7 +126,8 @@ def test_after_a_kill_before_a_snapshot_was_installed(
     assert ctl(*words, fails=True).endswith(f"{index:016x}.snap.db is missing")
     assert not (tmp_path / "x").exists()
     received.rename(snap / f"{index:016x}.snap.db")
-    ctl(*words)
+    # This directory lacks the .snap file that would have come with the snapshot.
+    ctl(*words, "--skip-v2")
     file = tmp_path / "x" / "member" / "db" / "1" / "data.mdb"
     assert ctl("hashkv", file).split(",")[0] == str(told["hash"])
 
