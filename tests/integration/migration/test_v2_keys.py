@@ -65,7 +65,7 @@ def change_members(server: Server) -> None:
     """Changes of the membership use up indexes, unless etcd refuses them."""
     first, second, third = (f"http://127.0.0.1:{free_port()}" for _ in range(3))
     with Client(server.endpoint) as client:
-        added, _ = client.cluster.add([first], learner=True)
+        added = client.cluster.add([first], learner=True).id
         for refused in (first, second):
             with pytest.raises(EtcdError):
                 client.cluster.add([refused], learner=True)
