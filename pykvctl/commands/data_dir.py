@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING
 
 import click
 
+from pykvctl.commands.snapshot_input import snapshot_input, unpack_limit
 from pykvctl.errors import BadArgumentsError, CommandError, ReportedError
 from pykvctl.options.command import command, flag
 from pykvctl.options.values import BOOL, INT, STRING
@@ -184,20 +185,17 @@ def _value(found: "Verification") -> dict[str, object]:
     "`endpoint hashkv` for the same revision.",
 )
 @flag("--rev", type=INT, default=0, help="Revision to hash up to (0: the newest)")
+@unpack_limit
 @click.pass_obj
-def hashkv(session: Session, args: list[str], rev: int) -> None:
+def hashkv(session: Session, args: list[str], rev: int, max_unpacked_bytes: int) -> None:
     """Print hash, hash revision and compact revision of a file."""
     if len(args) != 1:
         raise CommandError(f"accepts 1 arg(s), received {len(args)}")
     printer = session.printer
-    from pykvd.offline.directory import OfflineError, unused  # noqa: PLC0415
-    from pykvd.offline.snapshot_file import RestoreError, snapshot_hash  # noqa: PLC0415
+    from pykvd.offline.snapshot_file import snapshot_hash  # noqa: PLC0415
 
-    try:
-        with unused(Path(args[0])) as file:
-            answer = snapshot_hash(file, rev)
-    except (RestoreError, OfflineError) as error:
-        raise CommandError(str(error)) from None
+    with snapshot_input(session, args[0], max_unpacked_bytes) as file:
+        answer = snapshot_hash(file, rev)
     printer.snapshot_hash(answer)
 
 

@@ -1,6 +1,9 @@
 """snapshot: copy the store of a member to a file."""
 
 import os
+import shutil
+import stat
+import tempfile
 import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
@@ -51,12 +54,12 @@ SECTOR_BYTES = 512
     "save",
     usage="save <filename>",
     short_help="Stores an etcd node backend snapshot to a given file",
-    help="The file ends with the SHA-256 of what precedes it.",
+    help="The file ends with the SHA-256 of what precedes it. `-` is standard output.",
 )
 @flag("--format", type=STRING, default="", help="pykvd or etcd; default is the server's own")
 @click.pass_obj
 def save(session: Session, /, args: list[str], format: str) -> None:  # noqa: A002  # the flag
-    """Download to FILE.part, sync it, and rename it to FILE."""
+    """Write a snapshot to a file, a FIFO, a device or standard output."""
     if len(args) != 1:
         raise BadArgumentsError("snapshot save expects one argument <filename>")
     if format not in {"", "pykvd", "etcd"}:
@@ -68,7 +71,24 @@ def save(session: Session, /, args: list[str], format: str) -> None:  # noqa: A0
             f"snapshot must be requested to one selected node, not multiple [{texts}]",
             ExitCode.INTERRUPTED,
         )
-    path, part = args[0], f"{args[0]}.part"
+    name = args[0]
+    if is_stream(session, name):
+        with stream_output(session, name) as out:
+            version = _save_stream(session, out, format)
+    else:
+        version = _save_file(
+            session, os.path.realpath(name) if os.path.islink(name) else name, format
+        )
+    _log(session, "saved", path=name)
+    if not _is_stdout(session, name):
+        session.streams.line(f"Snapshot saved at {name}")
+        if version:
+            session.streams.line(f"Server version {version}")
+
+
+def _save_file(session: Session, path: str, wanted: str) -> str:
+    """Download to PATH.part, sync it, and rename it to PATH; returns what `fetch` does."""
+    part = f"{path}.part"
     with _worded(lambda why: f"could not open {part} (open {part}: {why})"):
         descriptor = os.open(part, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600)
     with _removed_on_failure(part):
@@ -77,16 +97,56 @@ def save(session: Session, /, args: list[str], format: str) -> None:  # noqa: A0
             version = fetch(session, session.client, file)
             file.flush()
             os.fsync(descriptor)
-        if format:
-            _convert(session, part, format)
+        if wanted:
+            _convert(session, part, wanted)
         with _worded(
             lambda why: f"could not rename {part} to {path} (rename {part} {path}: {why})"
         ):
             os.replace(part, path)
-    _log(session, "saved", path=path)
-    session.streams.line(f"Snapshot saved at {path}")
-    if version:
-        session.streams.line(f"Server version {version}")
+    return version
+
+
+def _save_stream(session: Session, out: BinaryIO, wanted: str) -> str:
+    if not wanted:
+        return fetch(session, session.client, out)
+    with tempfile.TemporaryDirectory() as scratch:
+        path = os.path.join(scratch, "snapshot")
+        version = _save_file(session, path, wanted)
+        with open(path, "rb") as file:
+            shutil.copyfileobj(file, out)
+    return version
+
+
+def is_stream(session: Session, name: str) -> bool:
+    """Whether an output is written in place, because a rename would replace it with a file."""
+    try:
+        mode = os.stat(name).st_mode
+    except OSError:
+        mode = stat.S_IFREG
+    return _is_stdout(session, name) or not (stat.S_ISREG(mode) or stat.S_ISDIR(mode))
+
+
+def _is_stdout(session: Session, name: str) -> bool:
+    try:
+        return name == "-" or os.path.samestat(
+            os.stat(name), os.fstat(session.streams.stdout.fileno())
+        )
+    except OSError:
+        return False
+
+
+@contextmanager
+def stream_output(session: Session, name: str) -> Iterator[BinaryIO]:
+    """Open an output for which `is_stream` holds; errors end the command."""
+    with interruptible(), _worded(lambda why: f"write {name}: {why}"):
+        if not _is_stdout(session, name):
+            with open(name, "wb") as file:
+                yield file
+        elif session.streams.stdout.isatty():
+            raise BadArgumentsError("standard output is a terminal: redirect it, or name a file")
+        else:
+            yield session.streams.stdout
+            session.streams.stdout.flush()
 
 
 @contextmanager

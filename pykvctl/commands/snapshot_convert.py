@@ -1,10 +1,13 @@
 """snapshot convert: converts snapshots between pykvd's and etcd's format."""
 
+import shutil
+import tempfile
 from pathlib import Path
 
 import click
 
-from pykvctl.commands.snapshot_reading import held
+from pykvctl.commands.snapshot import is_stream, stream_output
+from pykvctl.commands.snapshot_input import snapshot_input, unpack_limit
 from pykvctl.errors import BadArgumentsError
 from pykvctl.options.command import command
 from pykvctl.session import Session
@@ -18,14 +21,26 @@ from pykvctl.terminal.fancy import progress_of_bytes
     help="Revisions, versions, leases, users, roles and alarms stay what they are.\n"
     "`etcdutl snapshot restore` of etcd 3.5 and newer takes the file.",
 )
+@unpack_limit
 @click.pass_obj
-def convert(session: Session, args: list[str]) -> None:
+def convert(session: Session, args: list[str], max_unpacked_bytes: int) -> None:
     """Write FILE in the other format."""
     if len(args) != 2:
         raise BadArgumentsError("snapshot convert expects two arguments <filename> <new filename>")
     from pykvd.offline.convert import convert_snapshot  # noqa: PLC0415
 
-    source, target = map(Path, args)
-    with progress_of_bytes(session, "converting snapshot") as progress, held(source) as file:
-        kind = convert_snapshot(file, target, progress)
-    session.streams.line(f"Snapshot of {kind} saved at {target}")
+    def write(target: Path) -> str:
+        with (
+            snapshot_input(session, args[0], max_unpacked_bytes, near=target.parent) as file,
+            progress_of_bytes(session, "converting snapshot") as progress,
+        ):
+            return convert_snapshot(file, target, progress)
+
+    if not is_stream(session, args[1]):
+        session.streams.line(f"Snapshot of {write(Path(args[1]))} saved at {args[1]}")
+        return
+    with stream_output(session, args[1]) as out, tempfile.TemporaryDirectory() as scratch:
+        converted = Path(scratch) / "snapshot"
+        write(converted)
+        with converted.open("rb") as file:
+            shutil.copyfileobj(file, out)

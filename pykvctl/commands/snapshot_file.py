@@ -8,7 +8,8 @@ from typing import Any
 
 import click
 
-from pykvctl.errors import BadArgumentsError, CommandError
+from pykvctl.commands.snapshot_input import snapshot_input, unpack_limit
+from pykvctl.errors import BadArgumentsError
 from pykvctl.options.command import command, flag
 from pykvctl.options.new_member import new_member
 from pykvctl.options.values import BOOL, STRING, UINT
@@ -25,21 +26,18 @@ _CALLER = "pykvctl/commands/snapshot_file.py"
     help="Prints hash, revision, number of live keys and size; refuses a file that was cut short\n"
     "or altered.",
 )
+@unpack_limit
 @click.pass_obj
-def status(session: Session, args: list[str]) -> None:
+def status(session: Session, args: list[str], max_unpacked_bytes: int) -> None:
     """Print the content of a snapshot file."""
     if len(args) != 1:
         raise BadArgumentsError("snapshot status requires exactly one argument")
     printer = session.printer
     # The server's parts take a while to import.
-    from pykvd.offline.directory import OfflineError, unused  # noqa: PLC0415
-    from pykvd.offline.snapshot_file import RestoreError, snapshot_status  # noqa: PLC0415
+    from pykvd.offline.snapshot_file import snapshot_status  # noqa: PLC0415
 
-    try:
-        with unused(Path(args[0])) as file:
-            found = snapshot_status(file)
-    except (RestoreError, OfflineError) as error:
-        raise CommandError(str(error)) from None
+    with snapshot_input(session, args[0], max_unpacked_bytes) as file:
+        found = snapshot_status(file)
     printer.snapshot_status(found)
 
 
@@ -71,6 +69,7 @@ def status(session: Session, args: list[str]) -> None:
 )
 @flag("--skip-v2", type=BOOL, default=False, help="Leave the v2 keys of --from-data-dir behind")
 @flag("--wal-dir", type=STRING, default="", help="Directory of the log (default in --data-dir)")
+@unpack_limit
 @click.pass_obj
 def restore(
     session: Session,
@@ -84,6 +83,7 @@ def restore(
     skip_v2: bool,
     bump_revision: int,
     mark_compacted: bool,
+    max_unpacked_bytes: int,
     initial_memory_map_size: int,  # noqa: ARG001
     **member: str,
 ) -> None:
@@ -93,8 +93,7 @@ def restore(
     if len(args) != (0 if from_data_dir else 1):
         raise BadArgumentsError("snapshot restore requires exactly one argument")
     # The server's parts take a while to import.
-    from pykvd.offline.directory import data_file  # noqa: PLC0415
-    from pykvd.offline.restore import RestoreError, Target, UsageError  # noqa: PLC0415
+    from pykvd.offline.restore import Target, UsageError  # noqa: PLC0415
     from pykvd.offline.restore import restore as make_directory  # noqa: PLC0415
 
     def report(message: str, **fields: Any) -> None:
@@ -102,10 +101,11 @@ def restore(
 
     directory = Path(data_dir or f"{member['name']}.etcd")
     log_directory = Path(wal_dir) if wal_dir else None
-    try:
-        with progress_of_bytes(session, "restoring snapshot") as progress:
+    source = snapshot_input(session, from_data_dir or args[0], max_unpacked_bytes, near=directory)
+    with source as file, progress_of_bytes(session, "restoring snapshot") as progress:
+        try:
             make_directory(
-                data_file(Path(from_data_dir or args[0])),
+                file,
                 Target(data_dir=directory, wal_dir=log_directory, **member),
                 from_wal_dir=Path(from_wal_dir) if from_wal_dir else None,
                 skip_hash_check=skip_hash_check,
@@ -115,7 +115,5 @@ def restore(
                 report=report,
                 progress=progress,
             )
-    except UsageError as error:
-        raise BadArgumentsError(str(error)) from None
-    except RestoreError as error:
-        raise CommandError(str(error)) from None
+        except UsageError as error:
+            raise BadArgumentsError(str(error)) from None

@@ -1,34 +1,19 @@
 """snapshot get and verify: look into a saved file without a server, whether ours or etcd's."""
 
 import os
-from collections.abc import Iterator
-from contextlib import contextmanager
-from pathlib import Path
+from dataclasses import replace
 
 import click
 
 from pykvctl.commands.data_dir import print_verification
 from pykvctl.commands.get import check_range_flags
+from pykvctl.commands.snapshot_input import display_name, snapshot_input, unpack_limit
 from pykvctl.connection.ranges import key_range
-from pykvctl.errors import BadArgumentsError, CommandError
+from pykvctl.errors import BadArgumentsError
 from pykvctl.options.command import command, flag
 from pykvctl.options.values import BOOL, INT
 from pykvctl.session import Session
 from pykvd.pb import rpc_pb2 as rpc
-
-
-@contextmanager
-def held(path: Path) -> Iterator[Path]:
-    """Work on a file without a server; errors end the command."""
-    # The server's parts take a while to import.
-    from pykvd.offline.directory import OfflineError, unused  # noqa: PLC0415
-    from pykvd.offline.snapshot_file import RestoreError  # noqa: PLC0415
-
-    try:
-        with unused(path) as file:
-            yield file
-    except (RestoreError, OfflineError) as error:
-        raise CommandError(str(error)) from None
 
 
 @command(
@@ -46,6 +31,7 @@ def held(path: Path) -> Iterator[Path]:
 @flag("--limit", type=INT, default=0, help="Maximum number of results")
 @flag("--keys-only", type=BOOL, default=False, help="Get only the keys")
 @flag("--print-value-only", type=BOOL, default=False, help="Print only values (simple format)")
+@unpack_limit
 @click.pass_obj
 def get(
     session: Session,
@@ -57,6 +43,7 @@ def get(
     limit: int,
     keys_only: bool,
     print_value_only: bool,
+    max_unpacked_bytes: int,
 ) -> None:
     """Read pairs of a file and print them."""
     if not 1 <= len(args) <= 3:
@@ -74,7 +61,7 @@ def get(
     request = rpc.RangeRequest(
         key=key, range_end=end, revision=rev, limit=limit, keys_only=keys_only
     )
-    with held(Path(args[0])) as file:
+    with snapshot_input(session, args[0], max_unpacked_bytes) as file:
         answer = snapshot_range(file, request)
     printer.get(answer, value_only=print_value_only)
 
@@ -86,14 +73,17 @@ def get(
     help="Reads every record and changes nothing. If it finds damage it prints what to do\n"
     "and exits with status 1.",
 )
+@unpack_limit
 @click.pass_obj
-def verify(session: Session, args: list[str]) -> None:
+def verify(session: Session, args: list[str], max_unpacked_bytes: int) -> None:
     """Check a file and print the findings."""
     if len(args) != 1:
         raise BadArgumentsError("snapshot verify requires exactly one argument")
     printer = session.printer
     from pykvd.offline.verify import verify_snapshot  # noqa: PLC0415
 
-    with held(Path(args[0])) as file:
+    with snapshot_input(session, args[0], max_unpacked_bytes) as file:
         found = verify_snapshot(file)
-    print_verification(printer, args[0], found)
+    name = display_name(args[0])
+    found.findings = [replace(each, file=name) for each in found.findings]
+    print_verification(printer, name, found)
