@@ -1,10 +1,38 @@
-"""Checks addresses to listen on, with the errors of Go's net package."""
+"""Addresses to listen on, with the wildcards and the errors of Go's net package."""
 
+import errno
 import socket
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager, suppress
 
 from pykvd.config.urls import URL
+from pykvd.logs import get_logger
 from pykvd.oserrors import reason
+
+_log = get_logger("server")
+
+
+def other_wildcard(host: str, port: int, beside: Iterable[URL] = ()) -> str:
+    """The wildcard of the other IP family if `host` is a wildcard: as in etcd, either means both.
+
+    Empty for other hosts, and if a URL in `beside` has the same port and may need that family.
+    """
+    for family, other in ((socket.AF_INET, "::"), (socket.AF_INET6, "0.0.0.0")):  # noqa: S104
+        with suppress(OSError, ValueError):
+            if not any(socket.inet_pton(family, host)):
+                shared = port and any(url.port == port and url.host != host for url in beside)
+                return "" if shared else other
+    return ""
+
+
+@contextmanager
+def if_available(host: str, port: int) -> Iterator[None]:
+    """Suppress the error of binding `other_wildcard`: the machine may lack that family."""
+    try:
+        yield
+    except OSError as error:
+        if error.errno == errno.EADDRINUSE:
+            _log.warn("listening on one IP family only", host=host, port=port, error=_reason(error))
 
 
 def check_free(urls: Iterable[URL]) -> None:

@@ -60,6 +60,12 @@ class AllOptions(
         return max(self.bootstrap_expect, 0 if by_records else len(self.join))
 
     @property
+    def listen_urls(self) -> tuple[URL, ...]:
+        """All URLs to listen on."""
+        for_clients = self.listen_client_urls + self.listen_client_http_urls
+        return self.listen_peer_urls + for_clients + self.listen_metrics_urls
+
+    @property
     def needs_no_tls(self) -> bool:
         """Whether no connection can use TLS: no other member, no option or URL of TLS."""
         lone = not (

@@ -19,6 +19,7 @@ class Host(NamedTuple):
 def lookup(service: str, domain: str) -> list[Host]:
     """The servers of a service over TCP, by priority and weight.
 
+    A domain without a final dot is completed from `search` of resolv.conf, as in Go.
     Blocks for some seconds at worst. Raises LookupFailed.
     """
     # Seldom used, and slow to import.
@@ -29,7 +30,7 @@ def lookup(service: str, domain: str) -> list[Host]:
 
     name = f"_{service}._tcp.{domain}"
     try:
-        answer = dns.resolver.resolve(name, dns.rdatatype.SRV)
+        answer = dns.resolver.resolve(name, dns.rdatatype.SRV, search=True)
     except (dns.resolver.NXDOMAIN, dns.resolver.NoAnswer):
         raise LookupFailed(f"lookup {name}: no such host") from None
     except (dns.exception.DNSException, UnicodeError) as error:

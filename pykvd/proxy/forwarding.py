@@ -8,6 +8,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, cast
 
 from pykvd.config.values import format_duration
+from pykvd.listening import if_available, other_wildcard
 from pykvd.logs import get_logger
 
 if TYPE_CHECKING:
@@ -64,7 +65,11 @@ class Forwarder:
         loop = asyncio.get_running_loop()
         server = await loop.create_server(lambda: _End(self), host or None, port)
         self._servers.append(server)
-        return int(server.sockets[0].getsockname()[1])
+        port = int(server.sockets[0].getsockname()[1])
+        if other := other_wildcard(host, port):
+            with if_available(other, port):
+                self._servers.append(await loop.create_server(lambda: _End(self), other, port))
+        return port
 
     async def close(self) -> None:
         """Stop listening and cut all connections."""

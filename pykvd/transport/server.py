@@ -15,6 +15,7 @@ import stat
 import time
 from typing import TYPE_CHECKING, Any, cast
 
+from pykvd.listening import if_available, other_wildcard
 from pykvd.transport.budget import MemoryBudget
 from pykvd.transport.connection import ServerConnection
 from pykvd.transport.deadlines import DeadlineWheel
@@ -24,8 +25,9 @@ from pykvd.transport.limits import Limits
 from pykvd.transport.statistics import Counters, Statistics
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Mapping
+    from collections.abc import Callable, Iterable, Mapping
 
+    from pykvd.config.urls import URL
     from pykvd.tls import Acceptor, Handshakes, TlsServer
     from pykvd.transport.request import RequestHead
     from pykvd.transport.service import Http, StreamHandler, UnaryHandler
@@ -98,31 +100,39 @@ class Server:
         reuse_address: bool = False,
         tls: TlsServer | None = None,
         plain: bool = False,
+        beside: Iterable[URL] = (),
     ) -> tuple[str, int]:
         """Accept connections on a TCP address; returns the bound address (port 0: a free one).
 
-        With `tls` all connections must use TLS, unless `plain` allows both.
+        With `tls` all connections must use TLS, unless `plain` allows both. A wildcard stands for
+        both IP families, unless one of the process's other URLs, `beside`, has the same port.
 
         Raises:
             OSError: the address cannot be bound.
 
         """
         self._start()
-        # As bytes, because uvloop encodes text with the codec `idna`, whose tables take
-        # milliseconds to load.
-        hosts = cast("list[str]", [host.encode()])
-        listener = await self._loop.create_server(
-            self._factory(tls, plain),
-            hosts,
-            port,
-            reuse_port=reuse_port or None,
-            # Unset means on (as in Go): a restart must not wait for old connections to time out.
-            reuse_address=reuse_address or None,
-            backlog=BACKLOG,
-        )
-        self._listeners.append(listener)
-        address = cast("Any", listener.sockets)[0].getsockname()
-        return address[0], address[1]
+
+        async def bind(host: str, port: int) -> tuple[str, int]:
+            listener = await self._loop.create_server(
+                self._factory(tls, plain),
+                # As bytes, because uvloop encodes text with the codec `idna`, whose tables take
+                # milliseconds to load.
+                cast("list[str]", [host.encode()]),
+                port,
+                reuse_port=reuse_port or None,
+                # Unset means on (as in Go): a restart must not wait for old connections to end.
+                reuse_address=reuse_address or None,
+                backlog=BACKLOG,
+            )
+            self._listeners.append(listener)
+            return cast("Any", listener.sockets)[0].getsockname()[:2]  # type: ignore[no-any-return]
+
+        address = await bind(host, port)
+        if other := other_wildcard(host, port, beside):
+            with if_available(other, address[1]):
+                await bind(other, address[1])
+        return address
 
     async def listen_socket(
         self, listening: socket.socket, *, tls: TlsServer | None = None, plain: bool = False

@@ -12,7 +12,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, NamedTuple
 
-from pykvd.listening import check_free, listen_error
+from pykvd.listening import check_free, if_available, listen_error, other_wildcard
 from pykvd.logs import get_logger
 from pykvd.transport.statistics import Counters
 from pykvd.version import VERSION
@@ -84,6 +84,7 @@ class Workers:
             check_free([url])
         secure = any(each.is_secure for each in urls)
         plain = not all(each.is_secure for each in urls)
+        other = other_wildcard(url.host, url.port or 0, self._config.listen_urls)
         found: list[tuple[str, int]] = []
         for sockets in self._sockets:
             try:
@@ -91,6 +92,9 @@ class Workers:
             except OSError as error:
                 raise listen_error(url, error) from None
             found += [one.getsockname()[:2] for one in bound]
+            if other:
+                with if_available(other, found[0][1]):
+                    bound += _bind(other, found[0][1])
             sockets += [(one, Address(one.fileno(), secure, plain)) for one in bound]
         return found[0]
 
