@@ -139,7 +139,8 @@ class Channel(asyncio.Protocol):
     def flush(self) -> None:
         """Write pending output now instead of at the end of the loop's turn."""
         out = self._connection.take_output()
-        if out and not self.lost.done():
+        # uvloop raises for a write to a closed transport, and reports the loss only a turn later.
+        if out and not (self.lost.done() or self._transport.is_closing()):
             self._transport.write(b"".join(out))
         if self._connection.closed:
             self._transport.close()

@@ -36,7 +36,7 @@ async def fetch_members(
             async with asyncio.timeout(share):
                 return await _ask(url, share, limits or PeerLimits(), tls)
         except (RpcError, OSError, ValueError) as error:
-            reasons.append(f"{url}: {error or 'no answer'}")
+            reasons.append(f"{url}: {str(error) or 'no answer'}")
     raise RpcError(Code.UNAVAILABLE, "no peer has answered with the members: " + "; ".join(reasons))
 
 

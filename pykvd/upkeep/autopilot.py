@@ -232,6 +232,6 @@ class Autopilot:
             except RpcError as error:
                 reason = f"{url}: {error.message}"
             except (OSError, ValueError, KeyError, TypeError) as error:
-                reason = f"{url}: {error or 'no answer'}"
+                reason = f"{url}: {str(error) or 'no answer'}"
         text = f"pykvd: cannot reach the new member {newcomer.name}: {reason}"
         raise RpcError(Code.FAILED_PRECONDITION, text)
