@@ -82,6 +82,13 @@ groups:
           summary: "{{ $labels.instance }} fails {{ $value }} proposals a second."
           description: There is no leader, or it cannot reach a majority in time.
 
+      - alert: PykvdDiskHangs
+        expr: pykvd_disk_outstanding_write_seconds > 5
+        labels: { severity: critical }
+        annotations:
+          summary: "A write to the {{ $labels.file }} of {{ $labels.instance }} has waited {{ $value }} s."
+          description: The disk does not answer. The member hands leadership over, and fails /livez after 20 s. Its log has the path.
+
       - alert: PykvdSlowSync
         expr: histogram_quantile(0.99, rate(etcd_disk_wal_fsync_duration_seconds_bucket[5m])) > 0.5
         for: 10m

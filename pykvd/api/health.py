@@ -1,7 +1,7 @@
 """grpc.health.v1.Health: the server as a whole under the empty name, and each of its services.
 
 The server as a whole answers as long as it runs, as etcd's does. A service that cannot do its work
-without a leader is not serving while this member knows none.
+without a leader is not serving while this member knows none, or its disk does not answer.
 """
 
 import asyncio
@@ -71,6 +71,6 @@ class HealthService:
     def _status(self, name: str) -> _Status:
         if name not in self._names:
             return health.HealthCheckResponse.SERVICE_UNKNOWN
-        if name in LEADERLESS or self._node.leader:
+        if name in LEADERLESS or (self._node.leader and not self._node.leadership.disks.unready()):
             return health.HealthCheckResponse.SERVING
         return health.HealthCheckResponse.NOT_SERVING

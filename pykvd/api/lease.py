@@ -105,7 +105,7 @@ class LeaseService:
         if leads:
             answer = await self._answer_time_to_live(payload)
         else:
-            answer = await self._node.ask_leader(TIME_TO_LIVE, payload)
+            answer = await self._node.ask_leader(TIME_TO_LIVE, payload, repeatable=True)
         # Check again: keys may have been attached since the permissions were checked.
         keys = rpc.LeaseTimeToLiveResponse.FromString(answer).keys
         self._access.permit(call, "lease_time_to_live", self._permissions.check_reads, keys)
@@ -134,6 +134,7 @@ class LeaseService:
         self._check_leads()
         lease_id = decode(rpc.LeaseKeepAliveRequest, payload).ID
         await self.look_again(lease_id)
+        self._check_leads()  # only the leader's clocks count
         responder = FutureResponder()
         renew(self._node, lease_id, responder)
         return await responder.future
@@ -305,9 +306,7 @@ class _KeepAlive:
             if self._node.is_leader:
                 await self._service.look_again(lease_id)
                 self._permit(lease_id)
-                renewal.reply(await self._node.answers[KEEP_ALIVE](message))
-            else:
-                renewal.reply(await self._node.ask_leader(KEEP_ALIVE, message))
+            renewal.reply(await self._node.ask_leader(KEEP_ALIVE, message, repeatable=True))
         except RpcError as error:
             renewal.fail(error.code, error.message)
         except Exception:  # noqa: BLE001 - the client must not wait for an answer for ever

@@ -133,6 +133,8 @@ def _joining(config: AllOptions) -> None:
         raise ConfigError("--stabilization-time must be >=0")
     if config.remove_dead_after < 0:
         raise ConfigError("--remove-dead-after must be >=0")
+    if config.leader_priority < 0:
+        raise ConfigError(f"--leader-priority must be >=0 (set to {config.leader_priority})")
     if config.min_members < 1:
         raise ConfigError(f"--min-members must be >=1 (set to {config.min_members})")
     if not config.join:

@@ -76,6 +76,11 @@ class ClusterOptions(Options):
         "Remove members that were not seen for this long, one at a time; 0 means never.",
     )
     min_members: int = option(3, INT, "Dead members are not removed below this number of members.")
+    leader_priority: int = option(
+        1,
+        INT,
+        "A healthy member with a higher number is given the lead; 0 leads only when no other can.",
+    )
     strict_reconfig_check: bool = option(
         True, BOOL, "Refuse changes of membership that would lose the quorum."
     )

@@ -6,14 +6,16 @@ connection, because many embedded servers never get one and start sooner without
 
 from __future__ import annotations
 
+import asyncio
+from contextlib import suppress
 from typing import TYPE_CHECKING
 
 from pykvd.listening import by_address
 from pykvd.logs import get_logger
+from pykvd.transport import Limits
 from pykvd.transport import Server as Listener
 
 if TYPE_CHECKING:
-    import asyncio
     from collections.abc import Awaitable, Callable
 
     from pykvd.api.services import Services
@@ -26,6 +28,12 @@ if TYPE_CHECKING:
     from pykvd.transport.budget import MemoryBudget
     from pykvd.transport.request import RequestHead
     from pykvd.v2.store import V2Store
+
+    Listen = Callable[[Listener, list[URL]], Awaitable[object]]
+
+#: Election timeouts after which a member that has not started answers probes on its client ports.
+#: Not at once: scripts take an open port for a member that serves.
+START_PATIENCE = 3
 
 _log = get_logger("http")
 
@@ -49,6 +57,8 @@ class Endpoints:
         self._servers: HttpServers | None = None
         self._listeners: list[Listener] = []
         self._closed = False
+        self._serving = False
+        self._standing_in: asyncio.Task[None] | None = None
         self._v2 = _v2_store(node, services) if config.enable_v2 else None
         self.clients = LateHttp(lambda: self._made().clients)
         self._metrics = LateHttp(lambda: self._made().metrics)
@@ -58,29 +68,59 @@ class Endpoints:
         if self._servers is None:
             from pykvd.endpoints.servers import HttpServers  # noqa: PLC0415 - heavy
 
-            self._servers = HttpServers(*self._parts, self._v2)
+            self._servers = HttpServers(*self._parts, self._v2, lambda: self._serving)
             if self._closed:
                 self._servers.refuse()
         return self._servers
 
-    def start(self) -> None:
-        """Begin the work that needs a running node."""
+    async def listen_early(self, listen: Listen) -> None:
+        """Serve probes and metrics before the node starts, which takes a majority."""
+        _, _, config, _, _ = self._parts
+        await self._listen(listen, config.listen_metrics_urls, self._metrics)
+        self._standing_in = asyncio.create_task(self._stand_in(listen))
+
+    async def _stand_in(self, listen: Listen) -> None:
+        """Serve them on the client ports too, until it is cancelled."""
+        node, _, config, _, budget = self._parts
+        await asyncio.sleep(START_PATIENCE * node.config.election_timeout)
+        http = self._made().starting
+        # Without HTTP/2, so that gRPC clients keep to the members that serve.
+        limits = Limits(http2=False)
+        listener = Listener(unary={}, streams={}, limits=limits, http=http, budget=budget)
+        try:
+            for group in by_address(config.listen_client_http_urls or config.listen_client_urls):
+                with suppress(OSError):  # the start reports it when it needs the port
+                    await listen(listener, group)
+            await asyncio.Event().wait()
+        finally:
+            await listener.close()
+            await http.close()
+
+    async def _stop_standing_in(self) -> None:
+        task, self._standing_in = self._standing_in, None
+        if task:
+            task.cancel()
+            await asyncio.wait([task])
+
+    async def start(self) -> None:
+        """Release the client ports, and begin the work that needs a running node."""
+        await self._stop_standing_in()
+        self._serving = True
         if self._v2:
             self._v2.start()
 
-    async def listen(self, listen: Callable[[Listener, list[URL]], Awaitable[object]]) -> None:
-        """Open the ports for HTTP without gRPC."""
-        _, _, config, _, budget = self._parts
-        for urls, http in (
-            (config.listen_client_http_urls, self.clients),
-            (config.listen_metrics_urls, self._metrics),
-        ):
-            listener = Listener(unary={}, streams={}, http=http, budget=budget)
-            self._listeners.append(listener)
-            for group in by_address(urls):
-                await listen(listener, group)
-                for url in group:
-                    _log.info("serving HTTP only", address=url)
+    async def listen(self, listen: Listen) -> None:
+        """Open the clients' ports for HTTP without gRPC."""
+        _, _, config, _, _ = self._parts
+        await self._listen(listen, config.listen_client_http_urls, self.clients)
+
+    async def _listen(self, listen: Listen, urls: tuple[URL, ...], http: LateHttp) -> None:
+        listener = Listener(unary={}, streams={}, http=http, budget=self._parts[-1])
+        self._listeners.append(listener)
+        for group in by_address(urls):
+            await listen(listener, group)
+            for url in group:
+                _log.info("serving HTTP only", address=url)
 
     async def drain(self, timeout: float) -> None:  # noqa: ASYNC109 - the contract's name
         """Refuse new requests, and cut the others after `timeout` seconds."""
@@ -92,6 +132,7 @@ class Endpoints:
     async def close(self) -> None:
         """Cut all remaining connections."""
         self._closed = True
+        await self._stop_standing_in()
         if self._v2:
             self._v2.stop()
         for listener in self._listeners:

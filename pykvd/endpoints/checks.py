@@ -17,6 +17,8 @@ if TYPE_CHECKING:
 _ONE_KEY: Final = rpc.RangeRequest(key=b"\x00", limit=1, keys_only=True)
 _NAMES: Final = {number: name for name, number in rpc.AlarmType.items()}
 
+#: The check of outstanding writes. etcd has none, so it is listed only if it fails or is asked for.
+DISK: Final = "disk"
 #: Advice to the operator about each alarm.
 ADVICE: Final = {
     "NOSPACE": (
@@ -40,17 +42,24 @@ class CheckError(Exception):
 class HealthChecks:
     """The checks of one member. A check returns, or raises CheckError."""
 
-    def __init__(self, node: Node, backups: ArchiveState | None = None) -> None:
+    def __init__(
+        self, node: Node, backups: ArchiveState | None, serving: Callable[[], bool]
+    ) -> None:
+        """`serving` says whether the member has started and accepts clients."""
         self._node = node
+        self._serving = serving
+        self._disks = node.leadership.disks
         self._backups = backups
         self.live: dict[str, Callable[[], Awaitable[None]]] = {
-            "serializable_read": self.read_locally
+            "serializable_read": self.read_locally,
+            DISK: self.disk_is_alive,
         }
         self.ready: dict[str, Callable[[], Awaitable[None]]] = {
             "serializable_read": self.read_locally,
             "linearizable_read": self.read_through_the_leader,
             "non_learner": self.votes,
             "data_corruption": self.is_not_corrupt,
+            DISK: self.disk_keeps_up,
         }
 
     def alarms(self, exclude: Collection[str] = ()) -> list[tuple[int, str]]:
@@ -93,11 +102,26 @@ class HealthChecks:
 
     async def read_through_the_leader(self) -> None:
         """Read at most one key, linearizably."""
+        # In these two states the read would only end with its timeout, later than most probes.
+        if not self._serving():
+            raise CheckError("; ".join(filter(None, ("the member is starting", self.leaderless()))))
+        if trouble := self._disks.log.trouble(self._node.config.election_timeout):
+            raise CheckError(trouble)
         try:
             await self._node.read_barrier()
         except RpcError as error:
             raise CheckError("; ".join(filter(None, (error.message, self.leaderless())))) from None
         await self.read_locally()
+
+    async def disk_keeps_up(self) -> None:
+        """Fail while a write is outstanding for so long that clients should use another member."""
+        if trouble := self._disks.unready():
+            raise CheckError(trouble)
+
+    async def disk_is_alive(self) -> None:
+        """Fail while a write is outstanding for so long that it may never finish."""
+        if trouble := self._disks.dead():
+            raise CheckError(trouble)
 
     async def votes(self) -> None:
         """Fail on a learner, which is not ready for clients."""

@@ -6,7 +6,7 @@ import json
 from functools import partial
 from typing import TYPE_CHECKING
 
-from pykvd.endpoints.checks import ADVICE, CheckError, HealthChecks, run_checks
+from pykvd.endpoints.checks import ADVICE, DISK, CheckError, HealthChecks, run_checks
 from pykvd.http import Exchange, Handler, Head, Response
 from pykvd.http.message import TEXT, method_not_allowed, not_found, text_response
 from pykvd.http.tasks import async_handler
@@ -85,6 +85,7 @@ async def _probe(root: str, group: _Checks, counts: HealthCounts, exchange: Exch
     lines = [
         f"[-]{name} failed: {failure}" if failure else f"[+]{name} ok"
         for name, failure in outcomes.items()
+        if failure or name != DISK or head.path.endswith(DISK)
     ]
     if any(outcomes.values()):
         return text_response(503, "\n".join(lines) + "\n\n")

@@ -14,12 +14,14 @@ from pykvd.endpoints.peers import peer_routes
 from pykvd.endpoints.pprof import pprof_routes
 from pykvd.gateway import Gateway
 from pykvd.gateway.errors import error_response
-from pykvd.http import Application, Handler, Head, HttpLimits, HttpServer, Response
+from pykvd.http import Application, Exchange, Handler, Head, HttpLimits, HttpServer, Response
 from pykvd.status import Code
 from pykvd.transport.statistics import Counters
 from pykvd.v2.routes import v2_routes, without_v2
 
 if TYPE_CHECKING:
+    from collections.abc import Callable
+
     from pykvd.api.services import Services
     from pykvd.config import Config
     from pykvd.metrics import Metrics
@@ -31,7 +33,10 @@ _CODES: Final = {413: Code.RESOURCE_EXHAUSTED, 500: Code.INTERNAL, 503: Code.UNA
 
 
 class HttpServers:
-    """One server for clients, one for metrics-only ports, one for the peer port."""
+    """One server for clients, one for metrics-only ports, one for the peer port.
+
+    `starting` stands in for the first while the member waits for its cluster.
+    """
 
     def __init__(
         self,
@@ -40,10 +45,12 @@ class HttpServers:
         config: Config,
         metrics: Metrics,
         budget: MemoryBudget,
-        v2: V2Store | None = None,
+        v2: V2Store | None,
+        serving: Callable[[], bool],
     ) -> None:
         self._gateway: Gateway | None = None
-        watching = self._watching_routes(node, metrics)
+        watching = health_routes(HealthChecks(node, metrics.backups, serving), metrics.health)
+        watching["/metrics"] = about.metrics(metrics.render)
         routes = watching | {
             "/version": about.get_only(about.version),
             "/debug/vars": about.get_only(about.variables(node)),
@@ -70,6 +77,8 @@ class HttpServers:
         limits = HttpLimits(max_body_bytes=json_bytes(config.max_request_bytes))
         self.clients = HttpServer(clients, _refusal, limits, budget)
         self.metrics = HttpServer(Application(watching), _refusal, None, budget)
+        starting = Application(watching | {"/": _starting}, hosts=config.host_whitelist)
+        self.starting = HttpServer(starting, _refusal, None, budget)
         self.peers = HttpServer(
             Application(peer_routes(node) | {"/version": about.get_only(about.version)}),
             _refusal,
@@ -77,19 +86,14 @@ class HttpServers:
             budget,
         )
 
-    def _watching_routes(self, node: Node, metrics: Metrics) -> dict[str, Handler]:
-        """The paths for monitoring."""
-        routes = health_routes(HealthChecks(node, metrics.backups), metrics.health)
-        return {**routes, "/metrics": about.metrics(metrics.render)}
-
     def refuse(self) -> None:
         """Close connections after their current request: the member stops."""
-        for server in (self.clients, self.metrics, self.peers):
+        for server in (self.clients, self.metrics, self.starting, self.peers):
             server.draining = True
 
     async def close(self) -> None:
         """Refuse new connections and cut the remaining ones."""
-        for server in (self.clients, self.metrics, self.peers):
+        for server in (self.clients, self.metrics, self.starting, self.peers):
             await server.close()
         if self._gateway is not None:
             self._gateway.close()
@@ -105,6 +109,10 @@ def _console(config: Config) -> dict[str, Handler]:
         return {}
     names = (*config.host_whitelist, *(url.host for url in config.advertise_client_urls))
     return console_routes(Hosts(names, local=asked is None))
+
+
+def _starting(exchange: Exchange) -> None:
+    exchange.respond(_refusal(503, "pykvd: the member is starting", exchange.head))
 
 
 def _refusal(status: int, message: str, head: Head | None) -> Response:

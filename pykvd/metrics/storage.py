@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from pykvd.metrics.calls import stream_count
-from pykvd.metrics.exposition import Family, counter, gauge, histogram
+from pykvd.metrics.exposition import Family, counter, counters, gauge, gauges, histogram, labels
 from pykvd.wal import WalWriter
 
 if TYPE_CHECKING:
@@ -20,6 +20,7 @@ WATCH = "/etcdserverpb.Watch/Watch"
 def families(node: Node, clients: Sequence[Counters]) -> Iterator[Family]:
     """The samples of one member."""
     yield from _disk(node)
+    yield from _stalls(node)
     yield from _keys(node)
     yield from _compactions(node)
     yield from _watches(node, clients)
@@ -87,6 +88,21 @@ def _disk(node: Node) -> Iterator[Family]:
         "pykvd_backend_uncommitted_bytes",
         "Changes that are not in the store's file yet.",
         backend.uncommitted_bytes,
+    )
+
+
+def _stalls(node: Node) -> Iterator[Family]:
+    disks = node.leadership.disks
+    files = [(labels(file=each.name), each) for each in (disks.log, disks.store)]
+    yield gauges(
+        "pykvd_disk_outstanding_write_seconds",
+        "How long the oldest unfinished write to the log or the store has been waiting.",
+        ((label, each.wait) for label, each in files),
+    )
+    yield counters(
+        "pykvd_disk_stalls_total",
+        "Writes that took an election timeout or longer.",
+        ((label, each.stalls) for label, each in files),
     )
 
 

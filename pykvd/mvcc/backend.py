@@ -98,6 +98,8 @@ class Backend:
         self._recent: dict[int, bytes] = {}
         self._pending = Batch()
         self._committing: Batch | None = None
+        self._commits = 0
+        self._commit_job: Callable[[], None] | None = None
         self._installing = False
         #: The records of each committed batch that are still in `_recent`, and their cost in bytes.
         self._committed: deque[tuple[list[int], int]] = deque()
@@ -249,7 +251,14 @@ class Backend:
         batch.size = self.uncommitted_bytes
         self.statistics.record_bytes += batch.size
         self._committing = batch
-        self._jobs.put(lambda: self._write(batch, done))
+        self._commits += 1
+        self._commit_job = job = lambda: self._write(batch, done)
+        self._jobs.put(job)
+
+    def writing(self) -> int:
+        """The number of the commit that is being written; 0 if there is none, or it is queued."""
+        job = self._commit_job
+        return self._commits if job is not None and job is self._jobs.running else 0
 
     def _write(self, batch: Batch, done: Callable[[], None] | None) -> None:
         """Write a batch to the file, on the writer's thread."""
@@ -269,6 +278,7 @@ class Backend:
 
     def _committed_batch(self, batch: Batch, done: Callable[[], None] | None) -> None:
         self._committing = None
+        self._commit_job = None
         self.uncommitted_bytes -= batch.size
         batch.removed.clear()
         batch.dropped.clear()

@@ -9,6 +9,9 @@ from typing import Protocol
 class Jobs(Protocol):
     """What runs a backend's jobs; the simulation has one without a thread."""
 
+    running: Callable[[], None] | None
+    """The job in progress."""
+
     def put(self, job: Callable[[], None]) -> None:
         """Run a job after all earlier ones."""
 
@@ -20,6 +23,7 @@ class JobThread:
     """`on_failure` is called once, on the thread, when a job fails; no job runs after that."""
 
     def __init__(self, on_failure: Callable[[BaseException], None]) -> None:
+        self.running: Callable[[], None] | None = None
         self._on_failure = on_failure
         self._jobs: SimpleQueue[Callable[[], None] | None] = SimpleQueue()
         self._thread = threading.Thread(target=self._run, name="pykvd-backend", daemon=True)
@@ -39,8 +43,10 @@ class JobThread:
         while (job := self._jobs.get()) is not None:
             if failed:
                 continue
+            self.running = job
             try:
                 job()
             except Exception as error:  # noqa: BLE001  # any failure stops the store
                 failed = True
                 self._on_failure(error)
+            self.running = None

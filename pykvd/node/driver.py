@@ -12,6 +12,7 @@ from typing import Protocol
 
 from pykvd import wal as records
 from pykvd.errors import Failure
+from pykvd.histogram import Histogram
 from pykvd.raft import (
     Entry,
     Message,
@@ -34,6 +35,8 @@ SMALL_BYTES = 1024
 
 class LogWriter(Protocol):
     """What the driver needs of `WalWriter`."""
+
+    sync_seconds: Histogram
 
     def submit(self, records: Sequence[records.Record], done: Callable[[], None]) -> None:
         """Make the records durable in order, then call `done`, on any thread."""
@@ -101,6 +104,10 @@ class RaftDriver:
     def installing(self) -> bool:
         """Whether a snapshot is being installed."""
         return self._installing is not None
+
+    def writing(self) -> int:
+        """The number of the oldest Ready that waits for the log's disk; 0 if there is none."""
+        return self._unconfirmed[0].number if self._unconfirmed else 0
 
     async def settled(self) -> None:
         """Wait until no snapshot is being installed. Raises RpcError when the member stops."""

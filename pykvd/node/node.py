@@ -35,6 +35,8 @@ from pykvd.node.admission import Admission
 from pykvd.node.clock import ClusterClock
 from pykvd.node.config import NodeConfig
 from pykvd.node.driver import LogWriter
+from pykvd.node.leader_calls import LeaderCalls
+from pykvd.node.leadership import Leadership
 from pykvd.node.leases import EXPIRY_INTERVAL
 from pykvd.node.machine import THIS_MACHINE, Machine
 from pykvd.node.network import Network
@@ -127,6 +129,9 @@ class Node:
         self.follower = MembershipFollower(
             self.member_id, self.membership, self.story, self.network, leave=self._leave
         )
+        self.leadership = Leadership(self, storage)
+        self.leader_calls = LeaderCalls(self)
+        self.ask_leader = self.leader_calls.ask
 
     def _name_parts(self, parts: Parts) -> None:
         """Give parts and methods of parts a direct name: requests use them all the time."""
@@ -188,7 +193,7 @@ class Node:
         It does nothing in the first election timeout of a term: it would end that term's election.
         """
         electing = self._loop.time() < self._term_began + self.config.election_timeout
-        if not (self.leader or electing or self._stopping):
+        if not (self.leader or electing or self._stopping or self.leadership.reluctant):
             self.raft.campaign()
             self._driver.process()
 
@@ -248,31 +253,20 @@ class Node:
 
     async def hand_over(self) -> None:
         """If this member leads, record the leases and transfer leadership to another voter."""
+        self.leadership.stopping = True
         if self._stopping or self.follower.removed or self._deserted or not self.is_leader:
             return
         try:
             async with asyncio.timeout(None if self._alone else HAND_OVER_S):
                 # Once this is applied, so is everything that was proposed before it.
                 await self.execute(Command.LEASE_CHECKPOINT, self.parts.keeper.last_checkpoint())
-                target = self._best_successor()
+                target = self.leadership.best_successor()
                 if target:
                     await self.move_leader(target)
         except (RpcError, TimeoutError) as error:
             self._deserted = True
             reason = error.message if isinstance(error, RpcError) else "no majority answers"
             _log.warn("stopping without a clean hand-over", error=reason)
-
-    def _best_successor(self) -> int:
-        """The active other voter that has most of the log; 0 if there is none."""
-        status = self.raft.status()
-        voters = [
-            (progress.match, node)
-            for node, progress in status.progress.items()
-            if node != self.member_id
-            and node in status.conf_state.voters
-            and progress.recent_active
-        ]
-        return max(voters, default=(0, 0))[1]
 
     def close(self) -> None:
         """Stop the threads and close the files. Changes not yet in the store are in the log."""
@@ -299,6 +293,7 @@ class Node:
         self._driver.stop()
         for timer in self._timers:
             timer.cancel()
+        self.leadership.stop()
         self.committer.halt()
         self.sweeper.stop()
         self.parts.shipper.stop()
@@ -456,25 +451,6 @@ class Node:
             self.lessor.demote()
         self._proposals.snapshot_installed()
 
-    async def ask_leader(self, kind: str, payload: bytes) -> bytes:
-        """Call the leader, and wait for one first if there is none. Raises RpcError."""
-        deadline = self._deadline()
-        while not self.leader:
-            if self._loop.time() > deadline:
-                raise Failure.NO_LEADER.error()
-            await asyncio.sleep(self.config.heartbeat_interval)
-        if not self.network:
-            raise Failure.NO_LEADER.error()
-        left = deadline - self._loop.time()
-        try:
-            return await self.network.call(self.leader, kind, payload, left)
-        except RpcError as error:
-            if error.code == Code.DEADLINE_EXCEEDED:
-                # Our own limit expired, not the client's, and the leader may still carry the call
-                # out.
-                raise Failure.TIMEOUT.error() from None
-            raise
-
     # What Raft decides (Owner)
 
     def _tick(self) -> None:
@@ -482,6 +458,7 @@ class Node:
         late = now - self._ticked > 2 * self.config.heartbeat_interval
         self.late_ticks += late and self.is_leader
         self._ticked = now
+        self.leadership.tick(now)
         self.raft.tick()
         if self._first_campaigns:
             self._first_campaigns -= 1
@@ -510,6 +487,7 @@ class Node:
             self.story.leader_changed(before, self.leader, term)
             self.recent.leader_changed(self.leader, term)
             self._proposals.leader_changed()
+            self.leader_calls.leader_changed()
         self.follower.role_changed(before, state.role)
         if state.role is Role.LEADER and not self.lessor.primary:
             self._leads_from = self.raft.status().last_index

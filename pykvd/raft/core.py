@@ -76,6 +76,7 @@ class Raft:
         self.read_states: list[ReadState] = []
         self.election_elapsed = 0
         self.randomized_election_timeout = 0
+        self.campaign_delay = 0
         self.role: RoleState = Follower(self)
         self._reset_election_timer()
 
@@ -159,7 +160,8 @@ class Raft:
     def tick_election(self) -> None:
         """A tick of a member that is not leader (5.2)."""
         self.election_elapsed += 1
-        if self.promotable and self.election_elapsed >= self.randomized_election_timeout:
+        timeout = self.randomized_election_timeout + self.campaign_delay
+        if self.promotable and self.election_elapsed >= timeout:
             self.campaign()
 
     def campaign(self, *, transfer: bool = False) -> None:

@@ -89,6 +89,10 @@ class RawNode:
         """Try to become leader now; the only voter succeeds as soon as its vote is persisted."""
         self._raft.campaign()
 
+    def delay_campaigns(self, timeouts: int) -> None:
+        """Wait this many election timeouts longer without a leader, so that others win first."""
+        self._raft.campaign_delay = timeouts * self._raft.config.election_ticks
+
     def propose(self, data: bytes) -> None:
         """Append `data` to the replicated log, through the leader.
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Self
 
@@ -228,6 +229,8 @@ class Server:
         self._listener = self._make_listener(self._services)
         self.metrics.clients.append(self._listener.counters)
         await self._listen_to_peers()
+        if self._endpoints:
+            await self._endpoints.listen_early(partial(self._listen, tls=clients_tls))
         if len(storage.conf_state.members()) > 1:
             await confirm_new(storage, self._tls.dialler if self._tls else None)
         await self._upkeep.prepare()
@@ -236,7 +239,7 @@ class Server:
             await self._network.caught_up()
         self._upkeep.start()
         if self._endpoints:
-            self._endpoints.start()
+            await self._endpoints.start()
         if self.workers_type:
             self._workers = self._make_workers(self.workers_type, clients_tls)
         for urls in by_address(config.listen_client_urls):
@@ -250,9 +253,7 @@ class Server:
         if self._workers:
             await self._workers.start()
         if self._endpoints:
-            await self._endpoints.listen(
-                lambda listener, urls: self._listen(listener, urls, clients_tls)
-            )
+            await self._endpoints.listen(partial(self._listen, tls=clients_tls))
         self.in_process = InProcessServices(
             self._services, max_message_bytes=message_bytes(config.max_request_bytes)
         )
@@ -408,6 +409,7 @@ class Server:
                 reuse_address=self.config.socket_reuse_address,
                 tls=tls,
                 plain=plain,
+                beside=self.config.listen_urls,
             )
         except OSError as error:
             raise listen_error(url, error) from None
@@ -560,6 +562,7 @@ def _node_config(config: Config, names: Mapping[str, str]) -> NodeConfig:
         strict_reconfig=config.strict_reconfig_check,
         compaction_batch=config.compaction_batch_limit,
         compaction_pause=config.compaction_sleep_interval,
+        leader_priority=config.leader_priority,
         slow_apply=config.warning_apply_duration,
         slow_request=config.warning_unary_request_duration,
         expected_names={

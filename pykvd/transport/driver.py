@@ -264,6 +264,9 @@ class Http2Protocol(asyncio.Protocol):
             acceptor = self._acceptor if data.startswith(_TLS_MARK) else None
             self._server.hand_over(self._transport, data, self._connection.peer, acceptor)
             return b""
+        if not self._server.limits.http2:
+            self.cut()
+            return b""
         self._speaking = True
         return data
 

@@ -94,6 +94,8 @@ class Limits(NamedTuple):
     # Server.
     max_connections: int = 20_000
     """Open connections of one server; more are closed at once."""
+    http2: bool = True
+    """Whether HTTP/2 is served. If not, its clients are cut off before they count as connected."""
 
     @property
     def streams_allowed(self) -> int:

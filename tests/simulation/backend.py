@@ -18,15 +18,24 @@ if TYPE_CHECKING:
 
     from pykvd.mvcc.environment import Environment
 
+HUNG_LOOK_SECONDS = 0.25
+"""Between two looks whether a disk still hangs."""
+
 
 class VirtualJobs:
-    """One job at a time, `seconds()` each."""
+    """One job at a time, `seconds()` each; none finishes while `hung()`."""
 
-    def __init__(self, loop: asyncio.AbstractEventLoop, seconds: Callable[[], float]) -> None:
+    def __init__(
+        self,
+        loop: asyncio.AbstractEventLoop,
+        seconds: Callable[[], float],
+        hung: Callable[[], bool],
+    ) -> None:
+        self._hung = hung
         self._loop = loop
         self._seconds = seconds
         self._queue: deque[Callable[[], None]] = deque()
-        self._busy = False
+        self.running: Callable[[], None] | None = None
 
     def put(self, job: Callable[[], None]) -> None:
         """Run a job after all earlier ones."""
@@ -34,13 +43,15 @@ class VirtualJobs:
         self._next()
 
     def _next(self) -> None:
-        if self._queue and not self._busy:
-            self._busy = True
+        if self._queue and not self.running:
+            self.running = self._queue[0]
             self._loop.call_later(self._seconds(), self._run)
 
     def _run(self) -> None:
-        if self._queue:
-            self._busy = False
+        if self._hung():
+            self._loop.call_later(HUNG_LOOK_SECONDS, self._run)
+        elif self._queue:
+            self.running = None
             self._queue.popleft()()
             self._next()
 
@@ -58,6 +69,7 @@ def simulated_backend(
     loop: asyncio.AbstractEventLoop,
     seconds: Callable[[], float],
     recent_bytes: int,
+    hung: Callable[[], bool] = lambda: False,
     **_others: object,
 ) -> Backend:
     """A backend whose jobs take `seconds()` of the loop's time."""
@@ -67,7 +79,7 @@ def simulated_backend(
         post=lambda work: work(),
         on_failure=_raise,
         recent_bytes=recent_bytes,
-        jobs=lambda _: VirtualJobs(loop, seconds),
+        jobs=lambda _: VirtualJobs(loop, seconds, hung),
     )
 
 

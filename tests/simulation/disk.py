@@ -9,8 +9,9 @@ from functools import partial
 from typing import TYPE_CHECKING, Protocol, cast
 
 from pykvd.datadir.storage import APPLIED, APPLIED_KEY, Storage, open_storage
+from pykvd.histogram import Histogram
 from pykvd.mvcc.environment import Environment
-from tests.simulation.backend import simulated_backend
+from tests.simulation.backend import HUNG_LOOK_SECONDS, simulated_backend
 from tests.simulation.files import LossyFiles
 
 if TYPE_CHECKING:
@@ -53,6 +54,8 @@ class Disk:
     log_files: LossyFiles = field(default_factory=LossyFiles)
     storage: Storage | None = None
     """While a process uses it."""
+    hung: set[str] = field(default_factory=set)
+    """The files, "log" and "store", whose writes do not finish."""
     _number: int = 0
 
     def open(self, loop: ProcessLoop) -> Storage:
@@ -67,7 +70,11 @@ class Disk:
             log_files=self.log_files,
             segment_bytes=SEGMENT_BYTES,
             make_backend=partial(
-                simulated_backend, loop=loop, seconds=self.commit_seconds, recent_bytes=RECENT_BYTES
+                simulated_backend,
+                loop=loop,
+                seconds=self.commit_seconds,
+                recent_bytes=RECENT_BYTES,
+                hung=lambda: "store" in self.hung,
             ),
         )
         self.founding = None
@@ -152,6 +159,7 @@ class SimulatedWalWriter:
         self._queue: deque[tuple[Sequence[Record], Callable[[], None]]] = deque()
         self._release_before = 0
         self._busy = False
+        self.sync_seconds = Histogram()
 
     def submit(self, records: Sequence[Record], done: Callable[[], None]) -> None:
         """Make the records durable, in the order of the calls, then call `done`."""
@@ -162,14 +170,20 @@ class SimulatedWalWriter:
 
     def commit_now(self, records: Sequence[Record]) -> bool:
         """Make the records durable while the process stands still; or leave it to `submit`."""
-        if self._busy or self._disk.rng.random() >= self._disk.speed.at_once:
+        if (
+            self._busy
+            or "log" in self._disk.hung
+            or self._disk.rng.random() >= self._disk.speed.at_once
+        ):
             return False
         self._observer.submitted(records)
         self._wal.append(records)
         if self.honest:
             self._wal.sync()
         self._observer.reported(records)
-        self._loop.pause(self._disk.sync_seconds())
+        seconds = self._disk.sync_seconds()
+        self.sync_seconds.observe(seconds)
+        self._loop.pause(seconds)
         return True
 
     def release(self, index: int) -> None:
@@ -190,9 +204,14 @@ class SimulatedWalWriter:
         if not self.honest:
             self._report(batch)
             batch = []
-        self._loop.call_later(self._disk.sync_seconds(), self._end, batch)
+        seconds = self._disk.sync_seconds()
+        self._loop.call_later(seconds, self.sync_seconds.observe, seconds)
+        self._loop.call_later(seconds, self._end, batch)
 
     def _end(self, batch: list[tuple[Sequence[Record], Callable[[], None]]]) -> None:
+        if self._busy and "log" in self._disk.hung:
+            self._loop.call_later(HUNG_LOOK_SECONDS, self._end, batch)
+            return
         self._busy = False
         self._wal.sync()
         self._report(batch)

@@ -84,6 +84,7 @@ class Faults:
             if process.running and process.stopping:
                 process.crash()
             process.disk.speed = world.plan.disk
+            process.disk.hung.clear()
             process.steps_to_error = 0
             process.clock_error = 0.0
             if process.running:

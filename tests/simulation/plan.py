@@ -68,6 +68,8 @@ class Plan:
     checkpoint_seconds: float = 1.0
     """Between records of how long leases have left; so short that they happen within a run."""
     pre_vote: bool = True
+    priorities: tuple[int, ...] = ()
+    """--leader-priority of the first hosts; the others have the default."""
     clients: int = 3
     think_seconds: float = 0.3
     beat_seconds: float = 0.0

@@ -63,9 +63,10 @@ def test_rights_of_an_old_revision(monkeypatch: pytest.MonkeyPatch) -> None:
         self._save("auth", b"revision", b"%d" % self.revision)
 
     monkeypatch.setattr(AuthStore, "_changed", change)
-    # Whichever comes first: a command that is judged wrongly, or a read.
+    # Whichever comes first: a command that is judged wrongly or differently, or a read.
     failure = first_failure((), **USERS, readers=0)
-    assert any(words in failure for words in ("expected=", "was refused, though its user may"))
+    signs = ("expected=", "others found", "was refused, though its user may")
+    assert any(words in failure for words in signs)
 
 
 def test_users_that_a_restart_forgets(monkeypatch: pytest.MonkeyPatch) -> None:

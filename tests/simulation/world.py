@@ -125,6 +125,7 @@ class World:
             compaction_batch=plan.sweep_keys,
             compaction_pause=plan.sweep_pause,
             checkpoint_interval=plan.checkpoint_seconds,
+            leader_priority=dict(enumerate(plan.priorities, 1)).get(host.id, 1),
         )
         process = self.members[member] = host.process = Process(host, member, disk, config)
         process.rate = 1 + self.rng.uniform(-plan.clock_skew, plan.clock_skew)

@@ -7,7 +7,7 @@ import json
 import re
 import time
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 import grpc.aio
 import pytest
@@ -157,6 +157,17 @@ async def use_everything(cluster: Together, scrapes: Scrapes) -> None:
     watch.cancel()
 
 
+async def hang_the_log(node: Any, scrapes: Scrapes) -> None:
+    async def waits() -> bool:
+        return node.leadership.disks.log.wait > 0
+
+    with node.parts.log._owner:
+        write = asyncio.ensure_future(node.execute(Command.ALARM, rpc.AlarmRequest()))
+        await eventually(waits, "a write to wait")
+        scrapes.take()
+    await write
+
+
 async def break_everything(cluster: Together, leader: str, scrapes: Scrapes) -> None:
     """A late loop and a read that waits for it, an odd member, an alarm, a lost leader."""
     reads = cluster.node(leader).parts.reads
@@ -184,6 +195,7 @@ async def break_everything(cluster: Together, leader: str, scrapes: Scrapes) -> 
     cluster.servers = rest
     await cluster.leader()
     scrapes.take()
+    await hang_the_log(cluster.node(next(iter(rest))), scrapes)
     # Without a majority nothing is decided any more.
     first, second = rest
     await cluster.servers[first].kill()

@@ -59,6 +59,7 @@ def test_our_own_flags() -> None:
         "discovery-service",
         "enable-ui",
         "join",
+        "leader-priority",
         "leave-on-stop",
         "min-members",
         "on-damage",

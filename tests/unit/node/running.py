@@ -10,6 +10,7 @@ from pykvd.apply.commands import REQUEST_TYPES
 from pykvd.cluster.membership import Member
 from pykvd.datadir.storage import Founding, Identity, open_storage
 from pykvd.errors import RpcError
+from pykvd.histogram import Histogram
 from pykvd.node.config import NodeConfig
 from pykvd.node.driver import LogWriter
 from pykvd.node.machine import THIS_MACHINE, Machine
@@ -41,6 +42,7 @@ class HeldLog:
 
     def __init__(self, wal: Wal, _on_failure: Callable[[BaseException], None]) -> None:
         self.wal = wal
+        self.sync_seconds = Histogram()
         self.last: Sequence[Record] = ()
         self.held: list[Callable[[], None]] | None = None
 

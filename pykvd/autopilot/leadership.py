@@ -1,0 +1,130 @@
+"""Decides when a leader hands over, and to which voter: for its disk, or by --leader-priority.
+
+Raft keeps a leader for as long as it sends heartbeats, which needs no disk. But a leader applies
+only what its own log has, and leases are renewed and expired by what it has applied.
+"""
+
+from __future__ import annotations
+
+from enum import Enum
+from typing import TYPE_CHECKING, NamedTuple
+
+from pykvd.autopilot.changes import majority
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+
+DEFAULT_PRIORITY = 1
+#: Election timeouts for which a slow disk or a higher priority must last before a move.
+PAUSE = 10
+#: A log is much slower than another one if its syncs take this many times as long,
+SLOWER = 5
+#: and at least this part of an election timeout.
+SLOW_SHARE = 0.02
+
+
+class Report(NamedTuple):
+    """What a member says of itself; times in seconds. The defaults stand for releases up to 0.2."""
+
+    priority: int = DEFAULT_PRIORITY
+    log_wait: float = 0.0
+    """How long the oldest unfinished write of the log has been waiting."""
+    store_wait: float = 0.0
+    """The same for the store."""
+    slowest: float = 0.0
+    """The longest recent wait for either file."""
+    sync: float | None = None
+    """The median of recent syncs of the log; None if there were too few."""
+    reaches: Sequence[int] | None = None
+    """The members that it is connected to; None if that is unknown."""
+    stopping: bool = False
+
+
+class Voter(NamedTuple):
+    """Another voter that has answered the leader."""
+
+    id: int
+    report: Report
+    caught_up: bool = True
+
+
+class Reason(Enum):
+    """Why a leader hands over, as the log says it."""
+
+    STALLED = "a write to its disk does not finish"
+    SLOW = "its disk is much slower"
+    PRIORITY = "the other member has a higher --leader-priority"
+
+
+class Move(NamedTuple):
+    """A transfer of leadership to begin."""
+
+    to: int
+    reason: Reason
+
+
+class Succession:
+    """The decisions of one leader in one term. `timeout` is the election timeout in seconds."""
+
+    def __init__(self, member_id: int, timeout: float) -> None:
+        self._id = member_id
+        self._timeout = timeout
+        #: Since when each move has been advisable without a break.
+        self._since: dict[Move, float] = {}
+        self._tried = -float("inf")
+
+    def next_move(
+        self, own: Report, others: Sequence[Voter], voters: int, now: float
+    ) -> Move | None:
+        """The transfer to begin now, if any; `voters` counts all. Call it regularly."""
+        candidates = sorted(self._electable(own, others, voters), key=_preference, reverse=True)
+        moves = [Move(each.id, why) for each in candidates if (why := self._reason(own, each))]
+        self._since = {move: self._since.get(move, now) for move in moves}
+        for move in moves:
+            if self._is_due(own, move, now):
+                self._tried = now
+                return move
+        return None
+
+    def _is_due(self, own: Report, move: Move, now: float) -> bool:
+        # Writes wait during a transfer, so one that failed is not repeated at once.
+        if move.reason is Reason.STALLED:
+            return now - self._tried >= self._timeout
+        begun = max(self._since[move], self._tried) if own.priority else self._tried
+        return now - begun >= PAUSE * self._timeout
+
+    def _electable(self, own: Report, others: Sequence[Voter], voters: int) -> list[Voter]:
+        """The voters that would win an election. A vote has to be synced before it counts."""
+        reports = {self._id: own} | {each.id: each.report for each in others}
+        voting = {each for each, report in reports.items() if report.log_wait < self._timeout}
+
+        def votes(candidate: Voter) -> int:
+            reaches = candidate.report.reaches
+            return len(voting if reaches is None else voting & {candidate.id, *reaches})
+
+        ready = (each for each in others if each.caught_up and not each.report.stopping)
+        return [each for each in ready if each.id in voting and votes(each) >= majority(voters)]
+
+    def _reason(self, own: Report, candidate: Voter) -> Reason | None:
+        other, wait = candidate.report, max(own.log_wait, own.store_wait)
+        if wait >= self._timeout:
+            return Reason.STALLED if other.slowest <= wait / 2 else None
+        if not other.priority or other.slowest > max(self._timeout / 2, own.slowest):
+            return None
+        if self._is_slower(own, other, 1.0):
+            return Reason.SLOW
+        # Half the limit, so that a disk near it does not send the lead back and forth.
+        if other.priority > own.priority and not (
+            own.priority and self._is_slower(other, own, 0.5)
+        ):
+            return Reason.PRIORITY
+        return None
+
+    def _is_slower(self, one: Report, other: Report, share: float) -> bool:
+        if one.sync is None or other.sync is None:
+            return False
+        return one.sync >= share * max(SLOWER * other.sync, SLOW_SHARE * self._timeout)
+
+
+def _preference(voter: Voter) -> tuple[int, float, int]:
+    return voter.report.priority, -(voter.report.sync or 0.0), -voter.id
