@@ -2,13 +2,16 @@
 
 A change that older versions would misread raises the number: a new kind of record, command or
 table, or a new meaning of an old one. Files without one are of version 0.1.0, whose format is 1.
+
+These are the newest formats that this release reads. Log, store and snapshots are written in the
+format that has the number of the cluster's feature level (`pykvd.levels`).
 """
 
-LOG = 1
+LOG = 2
 """In the head of every segment."""
-STORE = 1
+STORE = 2
 """In the store's table `meta`."""
-SNAPSHOT = 1
+SNAPSHOT = 2
 """Also there, because a snapshot file is a copy of the store with a digest behind it."""
 BACKUP = 1
 """In the name and the head of every object of an archive."""

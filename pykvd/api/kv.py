@@ -17,11 +17,13 @@ from pykvd.apply.validate import (
     check_put,
     check_range,
     check_txn,
+    compares_store_revision,
     is_read_only,
     is_serializable,
     puts_of,
 )
 from pykvd.errors import Failure, RpcError
+from pykvd.levels import Level
 from pykvd.node.node import Node
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.transport import AsyncStream, Call, StreamHandler, UnaryHandler, async_stream
@@ -29,6 +31,7 @@ from pykvd.transport import AsyncStream, Call, StreamHandler, UnaryHandler, asyn
 #: Looking up a member of an enumeration is slow in Python 3.11.
 _PUT: Final = Command.PUT
 _TXN: Final = Command.TXN
+_V0_3: Final = Level.V0_3
 #: RangeRequest.serializable = true, behind the key.
 _SERIALIZABLE: Final = b"\x38\x01"
 #: etcd's bookkeeping cost of a key-value pair against the quota, in bytes.
@@ -164,6 +167,8 @@ class KVService:
             check_txn(request, self._max_txn_ops)
             if is_read_only(request):
                 return self._run_reads(call, request)
+            if self._node.level < _V0_3 and compares_store_revision(request):
+                self._node.require_level(_V0_3)
         caller = self._access.permit(call, "txn") if self._auth.enabled else None
         self._admission.check_size(payload, caller)
         self._proposals.propose(_TXN, payload, request, call, caller=caller)

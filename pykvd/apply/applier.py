@@ -9,6 +9,7 @@ from functools import partial
 
 from pykvd.apply import guarded, txn
 from pykvd.apply.auth_commands import AuthCommands
+from pykvd.apply.cluster_state import NO_MEMBER, ClusterState
 from pykvd.apply.commands import Command, Request
 from pykvd.apply.guarded import GuardedWrite
 from pykvd.apply.header import HeaderEncoder
@@ -55,6 +56,7 @@ class Applier:
         self.lessor = Lessor()
         self.alarms: set[tuple[int, int]] = set()
         self.membership = Membership(max_learners)
+        self.cluster = ClusterState(store.backend.set)
         self.auth = AuthStore(store.backend.set)
         self.tokens: Tokens = tokens or SimpleTokens(DEFAULT_TTL, clock)
         self.permissions = permissions = Permissions(self.auth, self.lessor)
@@ -80,6 +82,7 @@ class Applier:
             Command.ALARM: self._alarm,
             Command.PUBLISH: self._publish,
             Command.DOWNGRADE: self._downgrade,
+            Command.LEVEL: self.cluster.raise_level,
         }
         self._run_auth: dict[Command, Handler] = {
             command: partial(self.auth_commands.apply, command)
@@ -108,7 +111,8 @@ class Applier:
         for key, _ in backend.table("alarm"):
             self.alarms.add(ALARM.unpack(key))
         self._alarms_changed()
-        self.downgrade_target = dict(backend.table("meta")).get(_DOWNGRADE_KEY, b"").decode()
+        meta = dict(backend.table("meta"))
+        self.downgrade_target = meta.get(_DOWNGRADE_KEY, b"").decode()
         self.auth.load(backend.table)
         # A snapshot does not say which passwords changed, so drop every token.
         self.tokens.forget_all()
@@ -119,6 +123,7 @@ class Applier:
         self.membership.removed = {
             int.from_bytes(key, "big") for key, _ in backend.table("removed")
         }
+        self.cluster.load(meta)
 
     def wrap(self, wrapper: Callable[[Command, Handler], Handler]) -> None:
         """Replace the handler of every command with what `wrapper` returns for it."""
@@ -139,7 +144,7 @@ class Applier:
 
     def _check_alarms(self, command: Command, request: Request) -> None:
         """Raise if an alarm forbids the command; this is checked before permissions."""
-        if self._corrupt and command not in (Command.ALARM, Command.PUBLISH):
+        if self._corrupt and command not in (Command.ALARM, Command.PUBLISH, Command.LEVEL):
             raise Failure.CORRUPT.error()
         if not self._space_exceeded:
             return
@@ -315,7 +320,10 @@ class Applier:
 
     def _publish(self, request: rpc.Member) -> bytes:
         member = self.membership.members.get(request.ID)
-        if member is not None:
+        if request.ID == NO_MEMBER:
+            is_new = not any(each.started for each in self.membership.members.values())
+            self.cluster.offer_identity(request, is_new=is_new)
+        elif member is not None:
             member = member.published(request.name, request.clientURLs)
             self.membership.members[member.id] = member
             self._save_member(member)

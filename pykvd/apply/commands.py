@@ -24,6 +24,7 @@ from pykvd.apply.guarded import GuardedWrite, recognise
 from pykvd.apply.single_key import PlainPut, plain_put
 from pykvd.auth.identity import Identity
 from pykvd.formats import NewerFormatError
+from pykvd.pb import pykvd_pb2 as pb
 from pykvd.pb import rpc_pb2 as rpc
 
 _BATCH: Final = Struct("<QQQ")
@@ -59,6 +60,8 @@ class Command(IntEnum):
     ROLE_GRANT_PERMISSION = 20
     ROLE_REVOKE_PERMISSION = 21
     DOWNGRADE = 22
+    # From feature level 2 on; LEVEL is the first of them in every log.
+    LEVEL = 23
 
 
 #: Added to the kind of a command that has the caller's identity.
@@ -88,6 +91,7 @@ REQUEST_TYPES: dict[Command, type[Message]] = {
     Command.ROLE_GRANT_PERMISSION: rpc.AuthRoleGrantPermissionRequest,
     Command.ROLE_REVOKE_PERMISSION: rpc.AuthRoleRevokePermissionRequest,
     Command.DOWNGRADE: rpc.DowngradeRequest,
+    Command.LEVEL: pb.LevelRequest,
 }
 
 

@@ -4,6 +4,7 @@ from collections.abc import Iterable, Iterator
 
 from pykvd.apply.overlaps import check_overlaps
 from pykvd.errors import Code, Failure, RpcError
+from pykvd.methods import STORE_REVISION
 from pykvd.nesting import MAX_NESTED_TRANSACTIONS, NESTING_TEXT
 from pykvd.pb.rpc_pb2 import PutRequest, RangeRequest, RequestOp, TxnRequest
 
@@ -72,6 +73,14 @@ def _check_fields(request: TxnRequest, max_ops: int, levels: int, left: int) -> 
                 case _:
                     raise Failure.KEY_NOT_FOUND.error()
     return left
+
+
+def compares_store_revision(request: TxnRequest) -> bool:
+    """Whether a checked transaction, or one in it, has the comparison that 0.1.0 takes as true."""
+    ops = (*request.success, *request.failure)
+    return any(compare.target == STORE_REVISION for compare in request.compare) or any(
+        compares_store_revision(op.request_txn) for op in ops if op.HasField("request_txn")
+    )
 
 
 def is_read_only(request: TxnRequest) -> bool:

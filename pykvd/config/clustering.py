@@ -86,6 +86,11 @@ class ClusterOptions(Options):
     )
     pre_vote: bool = option(True, BOOL, "Check for a majority before starting an election.")
     max_learners: int = option(1, INT, "Learners that the cluster may have at one time.")
+    hold_level: bool = option(
+        False,
+        BOOL,
+        "Keep the cluster's feature level where it is, so that an upgrade can be taken back.",
+    )
     force_new_cluster: bool = option(
         False, BOOL, "Restart as a cluster of one out of the local data. For one start only."
     )

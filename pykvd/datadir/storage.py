@@ -12,17 +12,17 @@ from typing import NamedTuple
 import lmdb
 from google.protobuf.message import DecodeError
 
-from pykvd import formats
 from pykvd.cluster.membership import Member
 from pykvd.damage import DamagedError
 from pykvd.datadir.agreement import MismatchError, StoreFacts, check_together
 from pykvd.datadir.directory import Directory, State
 from pykvd.mvcc.backend import Backend
 from pykvd.mvcc.digest import Recount
-from pykvd.mvcc.environment import FORMAT_KEY, SNAPSHOT_KEY, Environment, fsync_directory, latest
+from pykvd.mvcc.environment import Environment, fsync_directory, latest
 from pykvd.mvcc.errors import StoreDamagedError
 from pykvd.mvcc.pages import check_tables
 from pykvd.mvcc.store import COMPACT_KEY, Store
+from pykvd.mvcc.tables import FORMAT_KEY, IDENTITY_KEY, SNAPSHOT_KEY
 from pykvd.raft import ConfState, HardState
 from pykvd.wal import SEGMENT_BYTES, DataDirLock, Replay, ReplayError, Snapshot, Wal, WalNotFound
 from pykvd.wal import HardState as HardStateRecord
@@ -159,9 +159,9 @@ def open_storage(
         identity = Identity.decode(replay.metadata)
         if CLUSTER_KEY not in meta:
             backend.set("meta", CLUSTER_KEY, CLUSTER.pack(identity.cluster_id))
-            backend.set("meta", FORMAT_KEY, b"%d" % formats.STORE)
-        if meta.get(SNAPSHOT_KEY) != b"%d" % formats.SNAPSHOT:
-            backend.set("meta", SNAPSHOT_KEY, b"%d" % formats.SNAPSHOT)
+        for key in (FORMAT_KEY, SNAPSHOT_KEY):
+            if key not in meta:
+                backend.set("meta", key, b"1")
         applied = APPLIED.unpack(meta[APPLIED_KEY])
         follow_store(wal, replay, applied)
         state = replay.hard_state
@@ -300,13 +300,16 @@ def refound(directory: Directory, founding: Founding, *, sync: bool) -> None:
 
 def _write_store(environment: Environment, founding: Founding) -> None:
     voters = () if founding.joining else sorted(member.id for member in founding.members)
+    # Restored data keep their feature level: they may use what it has brought.
+    number = dict(environment.table("meta")).get(FORMAT_KEY, b"1")
     meta: dict[tuple[str, bytes], bytes | None] = {
         ("meta", APPLIED_KEY): APPLIED.pack(*_start(founding)),
         ("meta", CONF_STATE_KEY): ConfState(voters=tuple(voters)).encode(),
         ("meta", CLUSTER_KEY): CLUSTER.pack(founding.identity.cluster_id),
         ("meta", INSTALLED_KEY): None,
-        ("meta", FORMAT_KEY): b"%d" % formats.STORE,
-        ("meta", SNAPSHOT_KEY): b"%d" % formats.SNAPSHOT,
+        ("meta", IDENTITY_KEY): None,
+        ("meta", FORMAT_KEY): number,
+        ("meta", SNAPSHOT_KEY): number,
     }
     for table in ("member", "removed"):
         meta |= {(table, key): None for key, _ in environment.table(table)}

@@ -26,11 +26,9 @@ from pykvd.mvcc.errors import StoreDamagedError
 from pykvd.mvcc.export import Export, measure
 from pykvd.mvcc.pages import read_records
 from pykvd.mvcc.record import ID_BYTES
+from pykvd.mvcc.tables import FORMAT_KEY
 
 TABLES = ("kv", "meta", "lease", "alarm", "member", "removed", "time", "auth", "user", "role")
-#: The numbers of the formats, in decimal, in table `meta`: of the store, and of its copies.
-FORMAT_KEY = b"format"
-SNAPSHOT_KEY = b"snapshot_format"
 #: py-lmdb 3 can write two formats; older versions read only the first.
 _ENGINE: dict[str, Any] = {"lib_version": 0} if hasattr(lmdb.Environment, "lib_version") else {}
 #: putmulti keeps the interpreter lock, about a quarter of a millisecond per slice.
@@ -147,7 +145,7 @@ class Environment:
         if "meta" in names:
             meta = self._env.open_db(b"meta", create=False)
             with self._env.begin(meta) as txn:
-                number = txn.get(FORMAT_KEY) or b"%d" % formats.STORE
+                number = txn.get(FORMAT_KEY) or b"1"
             if not number.isdigit():
                 raise StoreDamagedError(self.path, -1, f"its format number is {number!r}")
             if int(number) > formats.STORE:

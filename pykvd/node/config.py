@@ -21,6 +21,8 @@ class NodeConfig(NamedTuple):
     compaction_pause: float
     max_learners: int
     strict_reconfig: bool
+    #: Keep the cluster's feature level where it is.
+    hold_level: bool = False
     #: Names by peer URL, for the log, of members that have not published their name yet.
     expected_names: Mapping[str, str] = {}
     #: Slower operations are logged: applying a command, and a request from arrival to answer.

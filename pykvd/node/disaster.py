@@ -2,9 +2,11 @@
 
 It appends the removal of every other member to the log as if a majority had agreed. Everything else
 in the log stays, including entries not known to be committed: the lost members may have
-acknowledged them.
+acknowledged them. The cluster gets a new identity: those members may go on with the old one.
 """
 
+from pykvd.apply.cluster_state import identity_request
+from pykvd.apply.commands import BatchId, Command, encode_batch
 from pykvd.cluster.membership import Action, Member, MemberChange
 from pykvd.datadir.storage import Storage
 from pykvd.node.reconfigurer import as_conf_change
@@ -17,8 +19,8 @@ class RemovedMemberError(Exception):
     """According to its log this member was removed from the cluster."""
 
 
-def expel_others(storage: Storage) -> None:
-    """Remove all other members, if there are any.
+def expel_others(storage: Storage, identity: str) -> None:
+    """Remove all other members, if there are any, and give the cluster the new `identity`.
 
     Call it before a node starts on the storage. The ids of the other members can never join again.
     After a power failure only part of the records may be on disk; they take effect only when all
@@ -39,9 +41,14 @@ def expel_others(storage: Storage) -> None:
     term = max(state.term, replay.entries[-1].term if replay.entries else replay.snapshot.term)
     # Make it a voter first: the remaining member may be a learner.
     changes = [_change(Action.PROMOTE, own), *(_change(Action.REMOVE, each) for each in others)]
+    contents = [(EntryKind.CONF_CHANGE, as_conf_change(change).encode()) for change in changes]
+    request = identity_request(identity, replaces=True).SerializeToString()
+    contents.append(
+        (EntryKind.NORMAL, encode_batch(BatchId(0, 0), 0, [(Command.PUBLISH, request)]))
+    )
     entries = [
-        Entry(term, index, EntryKind.CONF_CHANGE, as_conf_change(change).encode())
-        for index, change in enumerate(changes, replay.last_index + 1)
+        Entry(term, index, *content)
+        for index, content in enumerate(contents, replay.last_index + 1)
     ]
     mark = HardStateRecord(term, 0 if term > state.term else state.vote, entries[-1].index)
     records: list[Entry | HardStateRecord] = [*entries, mark]

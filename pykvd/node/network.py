@@ -3,6 +3,7 @@
 from collections.abc import Sequence
 from typing import Protocol
 
+from pykvd.cluster.announcement import Announcement
 from pykvd.mvcc.export import Export
 from pykvd.raft import Message
 
@@ -33,6 +34,12 @@ class Network(Protocol):
 
     async def call(self, peer_id: int, kind: str, payload: bytes, timeout: float) -> bytes:  # noqa: ASYNC109
         """Call another member and return its answer; raises RpcError."""
+
+    def announce(self) -> None:
+        """Send this member's changed announcement to the peers, and check theirs again."""
+
+    def announced(self, peer_id: int) -> Announcement | None:
+        """What a member announces; None if it is not connected."""
 
     def failure(self, peer_id: int) -> str:
         """Why the last attempt to reach the member failed, or an empty text."""

@@ -22,19 +22,23 @@ from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from pathlib import Path
 
+from pykvd.apply.cluster_state import identity_request
 from pykvd.apply.commands import Command, origin_of
 from pykvd.auth.tokens import Tokens
+from pykvd.cluster.announcement import Announcement
 from pykvd.cluster.membership import Action, Member
 from pykvd.datadir.disk_errors import explained
 from pykvd.datadir.storage import CONF_STATE_KEY, Storage
 from pykvd.errors import Code, Failure, RpcError
 from pykvd.formats import NewerFormatError
+from pykvd.levels import HIGHEST, Level
 from pykvd.logs import get_logger
 from pykvd.logs.repeats import Repeats
 from pykvd.node.admission import Admission
 from pykvd.node.clock import ClusterClock
 from pykvd.node.config import NodeConfig
 from pykvd.node.driver import LogWriter
+from pykvd.node.feature_level import random_identity
 from pykvd.node.leader_calls import LeaderCalls
 from pykvd.node.leadership import Leadership
 from pykvd.node.leases import EXPIRY_INTERVAL
@@ -126,6 +130,7 @@ class Node:
         self._name_parts(self.parts)
         self._configured(storage.conf_state)
         self.network = make_network(self) if make_network else None
+        self.parts.feature_level.network = self.network
         self.follower = MembershipFollower(
             self.member_id, self.membership, self.story, self.network, leave=self._leave
         )
@@ -177,7 +182,9 @@ class Node:
         elif self._is_first_founder():
             self._first_campaigns = round(self.config.election_timeout / heartbeat)
         self._driver.process()
-        await self._publish()
+        if not self.identity or self.level < HIGHEST:
+            await self._offer_identity()
+        await self._publish_name()
 
     def _is_first_founder(self) -> bool:
         """Whether this member calls the first election of a new cluster.
@@ -197,30 +204,45 @@ class Node:
             self.raft.campaign()
             self._driver.process()
 
-    async def _publish(self) -> None:
-        """Publish our name and client URLs through the log; retries until it is applied."""
+    async def _offer_identity(self) -> None:
+        """Give a new cluster its identity. Meanwhile a leader raises the level if it can."""
+        await self._publish(identity_request(random_identity(self.machine.rng)))
+        if not self.parts.feature_level.started:
+            # Peers refuse a member that has published its name and lacks the identity.
+            await self.committer.flush()
+
+    async def _publish_name(self) -> None:
+        """Publish our name and client URLs."""
         self._warn_of_new_name()
-        member = rpc.Member(
-            ID=self.member_id, name=self.config.name, clientURLs=self.config.client_urls
+        await self._publish(
+            rpc.Member(ID=self.member_id, name=self.config.name, clientURLs=self.config.client_urls)
         )
+        if not self.identity:
+            await self.committer.flush()
+        self.parts.feature_level.published()
+        _log.info(
+            "published local member to cluster through raft",
+            local_member_id=f"{self.member_id:x}",
+            cluster_id=f"{self.cluster_id:x}",
+            cluster_identity=self.identity,
+            feature_level=int(self.level),
+            publish_timeout=f"{self.config.request_timeout:g}s",
+        )
+
+    async def _publish(self, member: rpc.Member) -> None:
+        """Replicate a PUBLISH; retries until it is applied."""
         repeats = Repeats()
         while True:
             deadline = self._deadline()
             try:
                 await self.execute(Command.PUBLISH, member)
-                break
+                return
             except RpcError as error:
                 if self._stopping:
                     raise
                 # An earlier failure only means that a snapshot or a new leader dropped it: retry.
                 if self._loop.time() >= deadline and repeats.wants(error.message):
                     _log.warn("failed to publish local member to cluster", error=error.message)
-        _log.info(
-            "published local member to cluster through raft",
-            local_member_id=f"{self.member_id:x}",
-            cluster_id=f"{self.cluster_id:x}",
-            publish_timeout=f"{self.config.request_timeout:g}s",
-        )
 
     def _warn_of_new_name(self) -> None:
         """Warn if the cluster knows this member by another name, which will be replaced."""
@@ -300,6 +322,31 @@ class Node:
         self._reads.fail_all(Failure.STOPPED)
         self._proposals.stop()
         self.parts.reconfigurer.stop()
+
+    # Feature level and identity
+
+    @property
+    def level(self) -> Level:
+        """The feature level that the members have agreed on."""
+        return self.applier.cluster.level
+
+    @property
+    def identity(self) -> str:
+        """The cluster's random identity; a cluster of 0.2.0 has none until its level rises."""
+        return self.applier.cluster.identity
+
+    def level_refusal(self, level: Level) -> str | None:
+        """Why a request that needs `level` is refused; None if the cluster has that level."""
+        return self.parts.feature_level.refusal(level)
+
+    def require_level(self, level: Level) -> None:
+        """Raise RpcError, with the members that hold it back, unless the cluster has `level`."""
+        if text := self.level_refusal(level):
+            raise RpcError(Code.FAILED_PRECONDITION, text)
+
+    def announcement(self, to: int) -> Announcement:
+        """What this member tells another about level and identity (PeerHandler)."""
+        return self.parts.feature_level.announcement(to)
 
     # Reads
 
@@ -505,6 +552,8 @@ class Node:
         self.hub.flush()
         self._reads.answer(self.committer.index)
         self._proposals.arm()
+        if self.leader == self.member_id:
+            self.parts.feature_level.check()
 
     def apply(self, entries: Sequence[Entry]) -> None:
         """Apply committed entries. If one cannot be applied this member stops before the next.

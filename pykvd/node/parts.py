@@ -17,6 +17,7 @@ from pykvd.node.audit import Audit
 from pykvd.node.batches import Batches
 from pykvd.node.config import NodeConfig
 from pykvd.node.driver import LogWriter, Owner, RaftDriver
+from pykvd.node.feature_level import FeatureLevel
 from pykvd.node.leases import LeaseKeeper
 from pykvd.node.machine import Machine
 from pykvd.node.meter import Meter
@@ -67,6 +68,7 @@ class Parts:
     proposals: Proposals
     batches: Batches
     reconfigurer: Reconfigurer
+    feature_level: FeatureLevel
     keeper: LeaseKeeper
     shipper: SnapshotShipper
 
@@ -127,6 +129,9 @@ def build_parts(
             sequence=machine.time_ns(),
             timeout=config.request_timeout,
             retry=config.heartbeat_interval,
+        ),
+        feature_level=FeatureLevel(
+            member_id, applier, driver, storage.wal, story, holds=config.hold_level, rng=machine.rng
         ),
         keeper=LeaseKeeper(
             applier.lessor,

@@ -20,13 +20,14 @@ from pykvd.bolt.pages import BoltError
 from pykvd.datadir.storage import APPLIED_KEY
 from pykvd.etcdfiles.database import EtcdDatabase, is_etcd
 from pykvd.formats import NewerFormatError
-from pykvd.mvcc.environment import SNAPSHOT_KEY, Environment, data_file
+from pykvd.mvcc.environment import Environment, data_file
 from pykvd.mvcc.errors import StoreDamagedError
 from pykvd.mvcc.hash import hash_all, hash_kv
 from pykvd.mvcc.pages import check_pages
 from pykvd.mvcc.reading import StoreFile
 from pykvd.mvcc.record import MAIN_SHIFT, TOMBSTONE, key_of
 from pykvd.mvcc.store import COMPACT_KEY
+from pykvd.mvcc.tables import SNAPSHOT_KEY
 from pykvd.oserrors import reason
 from pykvd.version import STORAGE_VERSION
 

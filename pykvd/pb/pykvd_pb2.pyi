@@ -150,16 +150,24 @@ class MembersResponse(_message.Message):
     def __init__(self, header: _Optional[_Union[_rpc_pb2.ResponseHeader, _Mapping]] = ..., members: _Optional[_Iterable[_Union[MemberStatus, _Mapping]]] = ...) -> None: ...
 
 class MemberStatus(_message.Message):
-    __slots__ = ("member", "status", "version", "error")
+    __slots__ = ("member", "status", "version", "error", "build", "level", "highest_level", "holds_level")
     MEMBER_FIELD_NUMBER: _ClassVar[int]
     STATUS_FIELD_NUMBER: _ClassVar[int]
     VERSION_FIELD_NUMBER: _ClassVar[int]
     ERROR_FIELD_NUMBER: _ClassVar[int]
+    BUILD_FIELD_NUMBER: _ClassVar[int]
+    LEVEL_FIELD_NUMBER: _ClassVar[int]
+    HIGHEST_LEVEL_FIELD_NUMBER: _ClassVar[int]
+    HOLDS_LEVEL_FIELD_NUMBER: _ClassVar[int]
     member: _rpc_pb2.Member
     status: _rpc_pb2.StatusResponse
     version: str
     error: str
-    def __init__(self, member: _Optional[_Union[_rpc_pb2.Member, _Mapping]] = ..., status: _Optional[_Union[_rpc_pb2.StatusResponse, _Mapping]] = ..., version: _Optional[str] = ..., error: _Optional[str] = ...) -> None: ...
+    build: str
+    level: int
+    highest_level: int
+    holds_level: bool
+    def __init__(self, member: _Optional[_Union[_rpc_pb2.Member, _Mapping]] = ..., status: _Optional[_Union[_rpc_pb2.StatusResponse, _Mapping]] = ..., version: _Optional[str] = ..., error: _Optional[str] = ..., build: _Optional[str] = ..., level: _Optional[int] = ..., highest_level: _Optional[int] = ..., holds_level: _Optional[bool] = ...) -> None: ...
 
 class RecentRequest(_message.Message):
     __slots__ = ()
@@ -238,3 +246,11 @@ class LogLine(_message.Message):
     name: str
     text: str
     def __init__(self, time_ns: _Optional[int] = ..., member: _Optional[int] = ..., name: _Optional[str] = ..., text: _Optional[str] = ...) -> None: ...
+
+class LevelRequest(_message.Message):
+    __slots__ = ("level", "identity")
+    LEVEL_FIELD_NUMBER: _ClassVar[int]
+    IDENTITY_FIELD_NUMBER: _ClassVar[int]
+    level: int
+    identity: str
+    def __init__(self, level: _Optional[int] = ..., identity: _Optional[str] = ...) -> None: ...

@@ -8,6 +8,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
     from pathlib import Path
 
+    from pykvd.cluster.announcement import Announcement
     from pykvd.raft import Message
 
 
@@ -47,6 +48,10 @@ class PeerHandler(Protocol):
 
     def name_of(self, member_id: int) -> str:
         """The name of a member for the log; empty for unknown ones."""
+        ...
+
+    def announcement(self, to: int) -> Announcement:
+        """What this member tells the member `to`; by it senders are accepted or refused."""
         ...
 
     def members(self) -> Sequence[bytes]:

@@ -6,6 +6,7 @@ import asyncio
 from collections import Counter
 from typing import TYPE_CHECKING
 
+from pykvd.cluster.announcement import is_foreign, refusal
 from pykvd.errors import Code, RpcError
 from pykvd.logs import get_logger
 from pykvd.peer import wire
@@ -15,6 +16,7 @@ from pykvd.raft import MessageKind
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
 
+    from pykvd.cluster.announcement import Announcement
     from pykvd.peer.handler import PeerHandler
     from pykvd.peer.limits import PeerLimits
     from pykvd.transport import Call, Stream
@@ -34,9 +36,9 @@ class Doorkeeper:
         member_id: int,
         cluster_id: int,
         removed: set[int],
-        name_of: Callable[[int], str],
+        handler: PeerHandler,
     ) -> None:
-        self._name_of = name_of
+        self._handler = handler
         self._member_id = member_id
         self._cluster_id = cluster_id
         self._removed = removed
@@ -54,11 +56,6 @@ class Doorkeeper:
         return greeting
 
     def _check(self, greeting: wire.Greeting) -> None:
-        if greeting.version != wire.VERSION:
-            raise RpcError(
-                Code.FAILED_PRECONDITION,
-                f"etcdserver: peer protocol version {greeting.version} is not {wire.VERSION}",
-            )
         if greeting.cluster_id != self._cluster_id:
             raise RpcError(Code.FAILED_PRECONDITION, "etcdserver: cluster ID mismatch")
         if greeting.to != self._member_id:
@@ -66,7 +63,16 @@ class Doorkeeper:
                 Code.FAILED_PRECONDITION,
                 f"etcdserver: member ID mismatch: this is {self._member_id:x}, not {greeting.to:x}",
             )
-        self.check_member(greeting.sender)
+        own = self._handler.announcement(greeting.sender)
+        # In another cluster the same id is another member, which was not removed.
+        if not is_foreign(own, greeting.announcement):
+            self.check_member(greeting.sender)
+        self.check_announcement(greeting.sender, greeting.announcement)
+
+    def check_announcement(self, sender: int, announcement: Announcement) -> None:
+        """Refuse a member that is too old, too new, or of another cluster with the same id."""
+        if text := refusal(self._handler.announcement(sender), announcement):
+            raise RpcError(Code.FAILED_PRECONDITION, text)
 
     def check_member(self, sender: int) -> None:
         """Refuse a removed member."""
@@ -80,7 +86,7 @@ class Doorkeeper:
         while len(self._refused) >= 256:
             del self._refused[next(iter(self._refused))]
         self._refused[greeting.sender] = error.message
-        fields = peer_fields(self._name_of, greeting.sender)
+        fields = peer_fields(self._handler.name_of, greeting.sender)
         _log.warn("refused a peer", **fields, urls=greeting.urls, reason=error.message)
 
 
@@ -111,7 +117,7 @@ class Inbox:
         """A `StreamHandler`."""
         greeting = self._door.check(stream.metadata)
         self._welcome(greeting)
-        receiver = MessageReceiver(self, stream, greeting.sender)
+        receiver = MessageReceiver(self, stream, greeting)
         self._streams[receiver] = None
         stream.send_headers()  # the sender waits for the headers
         return receiver
@@ -139,6 +145,20 @@ class Inbox:
         self.messages += len(messages)
         self._handler.receive(messages)
 
+    def announced(self, sender: int) -> Announcement | None:
+        """The announcement of a sender's newest stream; None if it has none."""
+        found = (each.announcement for each in reversed(self._streams) if each.sender == sender)
+        return next(found, None)
+
+    def check_again(self) -> None:
+        """End the streams that would not be accepted now."""
+        for receiver in list(self._streams):
+            try:
+                self._door.check_announcement(receiver.sender, receiver.announcement)
+            except RpcError as error:
+                # Not as a refusal: the sender may have changed too, and shall greet again soon.
+                receiver.finish(Code.UNAVAILABLE, error.message)
+
     def expel(self, member_id: int) -> None:
         """End the open streams of a removed member with that error."""
         for receiver in [each for each in self._streams if each.sender == member_id]:
@@ -153,10 +173,11 @@ class Inbox:
 class MessageReceiver:
     """One stream of raft messages."""
 
-    def __init__(self, inbox: Inbox, stream: Stream, sender: int) -> None:
+    def __init__(self, inbox: Inbox, stream: Stream, greeting: wire.Greeting) -> None:
         self._inbox = inbox
         self._stream = stream
-        self.sender = sender
+        self.sender = greeting.sender
+        self.announcement = greeting.announcement
 
     def message_received(self, message: bytes) -> None:
         """A batch."""
@@ -202,6 +223,7 @@ class CallDesk:
 
     def serve_newcomer(self, call: Call, request: bytes) -> None:
         """A `UnaryHandler` for `Join`, whose callers are not members yet."""
+        self._door.check_announcement(0, wire.parse_announcement(call.metadata))
         self._start(call, JOIN, request)
 
     def _start(self, call: Call, kind: str, payload: bytes) -> None:

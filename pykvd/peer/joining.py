@@ -5,7 +5,9 @@ from __future__ import annotations
 import asyncio
 from typing import TYPE_CHECKING
 
+from pykvd.cluster.announcement import Announcement
 from pykvd.errors import Code, RpcError
+from pykvd.levels import HIGHEST
 from pykvd.peer import wire
 from pykvd.peer.channel import Channel
 from pykvd.peer.limits import PeerLimits
@@ -63,7 +65,7 @@ async def ask(
     """
     channel = await Channel.connect(url, limits or PeerLimits(), tls, server_name)
     try:
-        metadata = [("pykvd-peer-version", wire.VERSION)]
+        metadata = wire.announcement_headers(Announcement(highest=HIGHEST))
         return await channel.unary(path, metadata, payload, limit)
     finally:
         await channel.wait_closed()

@@ -26,6 +26,7 @@ from pykvd.transport import async_stream
 if TYPE_CHECKING:
     from collections.abc import Coroutine, Mapping, Sequence
 
+    from pykvd.cluster.announcement import Announcement
     from pykvd.peer.content import Content
     from pykvd.peer.handler import PeerHandler
     from pykvd.peer.state import PeerStatistics
@@ -93,7 +94,7 @@ class PeerNetwork:
             name_of=handler.name_of,
             tls=tls,
         )
-        self._door = Doorkeeper(member_id, cluster_id, self.removed, handler.name_of)
+        self._door = Doorkeeper(member_id, cluster_id, self.removed, handler)
         self._inbox = Inbox(self._door, handler, self._welcome, self._left)
         self._desk = CallDesk(self._door, handler, self.limits)
         self._receiver = SnapshotReceiver(scratch, self._door, handler, self.limits)
@@ -174,7 +175,20 @@ class PeerNetwork:
             self.remove_peer(sender)
 
     def _greeting(self, to: int) -> wire.Greeting:
-        return wire.Greeting(self.cluster_id, self.member_id, to, self._own_urls)
+        announcement = self._handler.announcement(to)
+        return wire.Greeting(self.cluster_id, self.member_id, to, self._own_urls, announcement)
+
+    def announce(self) -> None:
+        """The handler's announcement has changed: tell the peers, and check theirs again."""
+        for peer in self._peers.values():
+            peer.greet_again()
+        self._inbox.check_again()
+
+    def announced(self, peer_id: int) -> Announcement | None:
+        """What a member announces; None unless messages pass in both directions."""
+        if self.connected_since(peer_id) is None:
+            return None
+        return self._inbox.announced(peer_id)
 
     # Messages.
 

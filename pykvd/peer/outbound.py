@@ -17,6 +17,7 @@ from pykvd.peer.handler import peer_fields
 from pykvd.peer.send_queue import SendQueue
 from pykvd.peer.state import PeerContext, PeerStatistics
 from pykvd.raft import MessageKind
+from pykvd.transport.client_call import no_listener
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -144,6 +145,23 @@ class Peer:
         if self._stream is None:
             self._retry.set()
 
+    def greet_again(self) -> None:
+        """Continue on a stream with the present greeting; no message is lost if it is accepted."""
+        channel, old = self._channel, self._stream
+        if channel is None or old is None:
+            return
+        try:
+            stream = channel.open(wire.STREAM, self._context.greeting(self.member_id).metadata())
+        except RpcError:
+            return  # the connection is ending, and the next one has the new greeting
+        self._use(channel, stream)
+        old.changed = no_listener
+        channel.send(old, wire.encode_batch(()), last=True)
+
+    def _use(self, channel: Channel, stream: Call) -> None:
+        stream.changed = partial(self._stream_changed, channel, stream)
+        self._stream = stream
+
     async def close(self) -> None:
         """Send queued messages if that is possible at once, and disconnect."""
         self.closed = True
@@ -207,8 +225,8 @@ class Peer:
 
     async def _open_stream(self, channel: Channel) -> None:
         """Greet the peer and wait for its answer."""
-        metadata = self._context.greeting(self.member_id).metadata()
-        stream = channel.open(wire.STREAM, metadata)
+        greeting = self._context.greeting(self.member_id)
+        stream = channel.open(wire.STREAM, greeting.metadata())
         answered = asyncio.Event()
         stream.changed = answered.set
         async with asyncio.timeout(self._context.limits.connect_timeout):
@@ -220,8 +238,9 @@ class Peer:
             if stream.code == Code.UNIMPLEMENTED:
                 text = "it has no data yet, and is about to join"
             raise RpcError(stream.code or Code.UNAVAILABLE, text)
-        stream.changed = partial(self._stream_changed, channel, stream)
-        self._stream = stream
+        self._use(channel, stream)
+        if greeting != self._context.greeting(self.member_id):
+            self.greet_again()
 
     def _connected(self, url: str) -> None:
         self.totals.connected_since = self._loop.time()

@@ -25,14 +25,12 @@ from typing import TYPE_CHECKING, Final
 
 from google_crc32c import value as crc32c
 
+from pykvd.cluster.announcement import Announcement
 from pykvd.errors import Code, RpcError
 from pykvd.raft import Message, MessageDecodeError, decode_message, encode_message
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping, Sequence
-
-VERSION: Final = "1"
-"""The version of this protocol. Members of different versions refuse each other."""
 
 STREAM: Final = "/pykvd.peer.Peer/Stream"
 SNAPSHOT: Final = "/pykvd.peer.Peer/Snapshot"
@@ -51,7 +49,8 @@ _UINT64 = struct.Struct(">Q")
 _OFFER = struct.Struct(f">c{SNAPSHOT_ID_BYTES}sQ")
 _CHUNK = struct.Struct(">cQI")
 _OFFSET = struct.Struct(">cQ")
-CHUNK_OVERHEAD: Final = _CHUNK.size
+
+_STATES: Final = ("holds", "started", "peer-started")
 
 _OFFER_TAG: Final = b"O"
 _CHUNK_TAG: Final = b"C"
@@ -144,6 +143,33 @@ def decode_admission(data: bytes) -> tuple[int, int, list[bytes]]:
 
 # Who is speaking.
 
+_SILENT: Final = Announcement()
+
+
+def announcement_headers(announcement: Announcement) -> list[tuple[str, str]]:
+    """As request headers. 0.1.0 and 0.2.0 read only the first, and refuse any level but 1."""
+    flags = (announcement.holds, announcement.started, announcement.peer_started)
+    states = [name for name, is_set in zip(_STATES, flags, strict=True) if is_set]
+    return [
+        ("pykvd-peer-version", f"{announcement.level:d}"),
+        ("pykvd-highest-level", f"{announcement.highest:d}"),
+        ("pykvd-identity", announcement.identity),
+        ("pykvd-state", ",".join(states)),
+    ]
+
+
+def parse_announcement(metadata: Mapping[str, str | bytes]) -> Announcement:
+    """Decode request headers. Raises RpcError INVALID_ARGUMENT."""
+    states = str(metadata.get("pykvd-state", "")).split(",")
+    holds, started, peer_started = (name in states for name in _STATES)
+    try:
+        level = int(metadata["pykvd-peer-version"])
+        highest = int(metadata.get("pykvd-highest-level", level))
+    except (KeyError, ValueError):
+        raise RpcError(Code.INVALID_ARGUMENT, "peer: malformed greeting") from None
+    identity = str(metadata.get("pykvd-identity", ""))
+    return Announcement(level, highest, holds, identity, started, peer_started)
+
 
 @dataclass(frozen=True, slots=True)
 class Greeting:
@@ -156,12 +182,12 @@ class Greeting:
     sender: int
     to: int
     urls: tuple[str, ...] = ()
-    version: str = VERSION
+    announcement: Announcement = _SILENT
 
     def metadata(self) -> list[tuple[str, str]]:
         """As request headers; ids in lower-case hex, as logs print them."""
         return [
-            ("pykvd-peer-version", self.version),
+            *announcement_headers(self.announcement),
             ("pykvd-cluster", f"{self.cluster_id:x}"),
             ("pykvd-from", f"{self.sender:x}"),
             ("pykvd-to", f"{self.to:x}"),
@@ -177,7 +203,7 @@ class Greeting:
                 sender=int(str(metadata["pykvd-from"]), 16),
                 to=int(str(metadata["pykvd-to"]), 16),
                 urls=tuple(filter(None, str(metadata.get("pykvd-urls", "")).split(","))),
-                version=str(metadata["pykvd-peer-version"]),
+                announcement=parse_announcement(metadata),
             )
         except (KeyError, ValueError):
             raise RpcError(Code.INVALID_ARGUMENT, "peer: malformed greeting") from None

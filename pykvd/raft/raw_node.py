@@ -276,4 +276,5 @@ class RawNode:
             progress={node: p.status() for node, p in leader.peers.progress.items()}
             if leader
             else {},
+            changing=leader is not None and leader.pending_conf_index > log.applied,
         )

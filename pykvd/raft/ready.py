@@ -76,3 +76,5 @@ class Status(NamedTuple):
     pending_reads: int
     progress: Mapping[int, ProgressStatus]
     """By member, on the leader only."""
+    changing: bool = False
+    """On the leader: whether its log may hold a membership change that is not applied yet."""

@@ -19,6 +19,8 @@ from pykvd.listening import by_address, check_free, listen_error
 from pykvd.logs import get_logger
 from pykvd.node.config import NodeConfig
 from pykvd.node.disaster import RemovedMemberError, expel_others
+from pykvd.node.feature_level import random_identity
+from pykvd.node.machine import THIS_MACHINE
 from pykvd.node.node import Node
 from pykvd.raft import InvariantError
 from pykvd.server.background import Upkeep, open_archive
@@ -540,7 +542,7 @@ def _call(
 def _force_new_cluster(storage: Storage) -> None:
     _log.warn("forcing restart member", local_member_id=f"{storage.identity.member_id:x}")
     try:
-        expel_others(storage)
+        expel_others(storage, random_identity(THIS_MACHINE.rng))
     except RemovedMemberError as error:
         storage.close()
         raise BootstrapError(str(error)) from None
@@ -560,6 +562,7 @@ def _node_config(config: Config, names: Mapping[str, str]) -> NodeConfig:
         snapshot_catchup=config.snapshot_catchup_entries,
         max_learners=config.max_learners,
         strict_reconfig=config.strict_reconfig_check,
+        hold_level=config.hold_level,
         compaction_batch=config.compaction_batch_limit,
         compaction_pause=config.compaction_sleep_interval,
         leader_priority=config.leader_priority,

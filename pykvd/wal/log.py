@@ -125,6 +125,8 @@ class Wal:
         self._hard_state: HardState | None = None
         self._snapshot: Snapshot | None = None
         self._last_index = 0
+        #: The format of the last segment, and that which the next records need.
+        self._format = self._required_format = 1
         # Invariant: _synced <= _offset <= _extent, all within the last segment.
         self._synced = 0
         self._offset = 0
@@ -224,6 +226,13 @@ class Wal:
             self._files.close(self._fd)
             self._fd = -1
 
+    def require_format(self, number: int) -> None:
+        """Write what follows to segments of this format, which older releases refuse.
+
+        Unlike the other methods, it may be called from any thread.
+        """
+        self._required_format = number
+
     def append(self, records: Sequence[Record]) -> None:
         """Append records; they are durable only after `sync`.
 
@@ -231,8 +240,7 @@ class Wal:
         `open`.
         """
         with self._disk:
-            if self._offset >= self._segment_bytes:
-                self._cut()
+            self._cut_if_due()
             self._write(records)
 
     def commit(self, records: Sequence[Record]) -> None:
@@ -242,8 +250,7 @@ class Wal:
         Raises the same errors.
         """
         with self._disk:
-            if self._offset >= self._segment_bytes:
-                self._cut()
+            self._cut_if_due()
             one_call = self._sync_enabled and self._synced == self._offset
             self._write(records, durable=one_call)
             if one_call:
@@ -286,6 +293,8 @@ class Wal:
             if self._disk.failure is None:
                 self.sync()
                 with self._disk:
+                    if self._format < self._required_format:
+                        self._cut()
                     self._write([Synced()])
                 self.sync()
         finally:
@@ -343,6 +352,10 @@ class Wal:
         if self._sync_enabled:
             self._files.fsync_dir(self.directory)
 
+    def _cut_if_due(self) -> None:
+        if self._offset >= self._segment_bytes or self._format < self._required_format:
+            self._cut()
+
     def _cut(self) -> None:
         """Continue in a new segment."""
         self.sync()
@@ -352,7 +365,8 @@ class Wal:
 
     def _start_segment(self, sequence: int) -> None:
         """Create the next segment with the present state, durably, and make it the last."""
-        head = SegmentHead(sequence, self._last_index + 1, self._salt)
+        self._format = max(self._format, self._required_format)
+        head = SegmentHead(sequence, self._last_index + 1, self._salt, self._format)
         path = self.directory / f"{sequence:016x}-{head.first_index:016x}{SUFFIX}"
         temporary = path.with_suffix(TEMPORARY_SUFFIX)
         before = self._segments[-1].last_index if self._segments else 0
@@ -413,7 +427,7 @@ class Wal:
                 raise WalDamaged(path, 0, "it does not continue the segment before it")
         before = self._segments[-1].last_index if self._segments else 0
         self._segments.append(_Segment(path, head.sequence, before))
-        self._salt = head.salt
+        self._salt, self._format = head.salt, head.format
 
     def _load_end(
         self, path: Path, reader: SegmentReader, replay: Replay, size: int, *, is_last: bool

@@ -78,6 +78,7 @@ class SegmentHead(NamedTuple):
     sequence: int
     first_index: int
     salt: int
+    format: int = 1
 
 
 class Metadata(NamedTuple):
@@ -152,7 +153,7 @@ class FrameEncoder:
     def start(cls, head: SegmentHead, chain: int, out: list[bytes]) -> FrameEncoder:
         """Begin a segment: its head goes to `out`; `chain` is the last checksum before it."""
         encoder = cls(0, chain)
-        fields = (formats.LOG, head.salt, head.sequence, head.first_index)
+        fields = (head.format, head.salt, head.sequence, head.first_index)
         encoder._frame(Kind.HEAD, _HEAD.pack(_HEAD_NAME, *fields), b"", 0, out)
         encoder.seed = encoder.chain
         return encoder
@@ -218,7 +219,7 @@ def decode_head(payload: bytes) -> SegmentHead:
     if len(payload) != _HEAD.size:
         raise FrameError("the segment has no head")
     _, _, salt, sequence, first_index = _HEAD.unpack(payload)
-    return SegmentHead(sequence, first_index, salt)
+    return SegmentHead(sequence, first_index, salt, version)
 
 
 def decode_record(kind: int, payload: bytes) -> Record | Synced:

@@ -121,7 +121,7 @@ class CommandChecks:
         auth = applier.auth
         of_auth = Command.AUTHENTICATE <= command <= Command.ROLE_REVOKE_PERMISSION
         alarms = set() if of_auth else {kind for _, kind in applier.alarms}
-        if rpc.CORRUPT in alarms and command not in (Command.ALARM, Command.PUBLISH):
+        if rpc.CORRUPT in alarms and command not in (Command.ALARM, Command.PUBLISH, Command.LEVEL):
             return "alarm"
         if rpc.NOSPACE in alarms and _grows(command, request):
             return "alarm"

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING
 from pykvd.auth.tokens import SimpleTokens
 from pykvd.errors import RpcError
 from pykvd.node.disaster import expel_others
+from pykvd.node.feature_level import random_identity
 from pykvd.node.machine import Machine
 from pykvd.node.node import Node
 from pykvd.server.founding import confirm_new
@@ -149,7 +150,7 @@ class Process:
         def boot() -> None:
             storage = self.disk.open(loop)
             storage.wal = Unsynced(storage.wal)
-            expel_others(storage)
+            expel_others(storage, random_identity(self.world.rng))
 
         loop.run(boot)
         loop.kill()
@@ -158,7 +159,7 @@ class Process:
     def _boot(self) -> None:
         storage = self.disk.open(self.loop)
         if self.forced:
-            expel_others(storage)
+            expel_others(storage, random_identity(self.world.rng))
         self.world.checks.opened(self, storage)
         self.peers = SimulatedPeers(self)
         self.node = ObservedNode(self, self.config, storage)

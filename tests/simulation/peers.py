@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from typing import TYPE_CHECKING
 
+from pykvd.cluster.announcement import Announcement, is_foreign, refusal
 from pykvd.errors import Failure, RpcError
 from pykvd.raft import MessageKind, decode_message, encode_message
 from tests.simulation.raft_checks import Violation
@@ -45,13 +46,38 @@ class SimulatedPeers:
                 self._greet_one(self._world.members[peer])
 
     def _greet_one(self, target: Process) -> None:
-        own = self._process.id
+        own, announcement = self._process.id, self.announcement(target.id)
 
         def arrive() -> None:
-            if target.running and own in target.peers.removed:
-                target.peers.refuse(own)
+            if target.running:
+                target.peers.accepts(own, announcement)
 
         self._world.network.send(own, target.id, arrive)
+
+    def announcement(self, to: int) -> Announcement:
+        """What the greeting to a member says."""
+        return self._process.node.announcement(to)
+
+    def accepts(self, sender: int, announcement: Announcement) -> bool:
+        """Check a greeting as `pykvd.peer.inbound` does; a removed member is told so."""
+        own = self.announcement(sender)
+        if sender in self.removed and not is_foreign(own, announcement):
+            self.refuse(sender)
+            return False
+        if refusal(own, announcement):
+            self._world.count("peer refused")
+            return False
+        return True
+
+    def announce(self) -> None:
+        """Every message has its own greeting here."""
+
+    def announced(self, peer_id: int) -> Announcement | None:
+        """What a connected member announces."""
+        if self.connected_since(peer_id) is None:
+            return None
+        announcement = self._world.members[peer_id].peers.announcement(self._process.id)
+        return None if refusal(self.announcement(peer_id), announcement) else announcement
 
     def set_peer(self, member_id: int, urls: Sequence[str]) -> None:
         """Reach a member from now on; URLs mean nothing here."""
@@ -73,7 +99,7 @@ class SimulatedPeers:
     def _send(self, message: Message) -> None:
         world, source, loop = self._world, self._process, self._process.loop
         target = world.members[message.to]
-        data = encode_message(message)
+        data, announcement = encode_message(message), self.announcement(target.id)
         if message.to in self._sent and message.kind is MessageKind.APPEND:
             last = source.node.raft.status().last_index
             if message.index + len(message.entries) >= last:
@@ -81,7 +107,7 @@ class SimulatedPeers:
                 del self._sent[message.to]
 
         def arrive() -> None:
-            if target.running:
+            if target.running and target.peers.accepts(source.id, announcement):
                 target.loop.run(lambda: target.peers.receive(data))
 
         def lost() -> None:
@@ -95,11 +121,8 @@ class SimulatedPeers:
         world.network.send(source.id, message.to, arrive, told, once=once)
 
     def receive(self, data: bytes) -> None:
-        """A message of another member arrives; one that was removed is told so instead."""
+        """A message of another member arrives."""
         message = decode_message(data)
-        if message.sender in self.removed:
-            self.refuse(message.sender)
-            return
         self._heard = True
         # Its greeting says how to reach it, should we not have heard of it yet.
         self._peers.add(message.sender)
@@ -128,7 +151,7 @@ class SimulatedPeers:
             source.node.snapshot_sent(message.to, False)
             return
         outcome: asyncio.Future[bool] = loop.create_future()
-        data = encode_message(message)
+        data, announcement = encode_message(message), self.announcement(target.id)
         content = export.open().read(export.size)
         world.note(
             "m%d sends a snapshot at %d to m%d", source.id, message.snapshot.index, target.id
@@ -147,7 +170,7 @@ class SimulatedPeers:
             world.network.send(target.id, source.id, lambda: answer(True))
 
         def arrive() -> None:
-            if target.running:
+            if target.running and target.peers.accepts(source.id, announcement):
                 target.loop.run(lambda: target.loop.create_task(take()))
 
         world.network.send(source.id, target.id, arrive, transfer=world.plan.snapshot_seconds)
@@ -195,8 +218,10 @@ class SimulatedPeers:
             else:
                 reply(result)
 
+        announcement = self.announcement(peer_id)
+
         def arrive() -> None:
-            if target.running:
+            if target.running and not refusal(target.peers.announcement(source.id), announcement):
                 target.loop.run(lambda: target.loop.create_task(serve()))
 
         world.network.send(source.id, peer_id, arrive, once=True)

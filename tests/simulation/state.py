@@ -25,6 +25,8 @@ class State(NamedTuple):
     """Whether it is on, and its revision."""
     users: tuple[bytes, ...]
     roles: tuple[bytes, ...]
+    level: int
+    identity: str
 
     @classmethod
     def of(cls, applier: Applier) -> State:
@@ -45,6 +47,8 @@ class State(NamedTuple):
             (auth.enabled, auth.revision),
             tuple(auth.users[name].SerializeToString() for name in sorted(auth.users)),
             tuple(auth.roles[name].SerializeToString() for name in sorted(auth.roles)),
+            applier.cluster.level,
+            applier.cluster.identity,
         )
 
     @property

@@ -65,14 +65,14 @@ class Left:
 
         def begin(storage: Storage) -> None:
             storage.wal = Unsynced(storage.wal)
-            expel_others(storage)
+            expel_others(storage, "f" * 32)
 
         self._with_storage(begin)
         self.disk.crash()
 
     def expel(self) -> None:
         """Do what the flag asks for."""
-        self._with_storage(expel_others)
+        self._with_storage(lambda storage: expel_others(storage, "f" * 32))
         self.disk.crash()
 
     def read(self) -> Storage:
@@ -148,10 +148,10 @@ def test_without_the_mark_of_the_commit_nobody_leads(monkeypatch: pytest.MonkeyP
     """The rule that the tests above rest on, broken on purpose."""
     expel = disaster.expel_others
 
-    def forget_mark(storage: Storage) -> None:
+    def forget_mark(storage: Storage, identity: str) -> None:
         wal, state = storage.wal, storage.hard_state
         storage.wal = SimpleNamespace(commit=lambda records: wal.commit(records[:-1]))
-        expel(storage)
+        expel(storage, identity)
         storage.wal, storage.hard_state = wal, state
 
     monkeypatch.setattr("tests.simulation.member.expel_others", forget_mark)

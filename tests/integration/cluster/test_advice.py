@@ -67,7 +67,7 @@ def damage_page(member: Path) -> None:
 
 
 def zero_log(member: Path) -> None:
-    (segment,) = (member / "wal").glob("*.wal")
+    segment = max((member / "wal").glob("*.wal"))
     content = segment.read_bytes().rstrip(b"\0")
     segment.write_bytes(content[:300] + bytes(1 << 20))
 

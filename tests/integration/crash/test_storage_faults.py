@@ -58,8 +58,8 @@ def fill(server: CrashServer, count: int) -> None:
 
 
 def segment(server: CrashServer) -> tuple[Path, SegmentReader, list[tuple[int, Record]]]:
-    """The log's only file, its reader at the end, and its records with their offsets."""
-    (path,) = (server.data / "member" / "wal").glob("*.wal")
+    """The log's last file, its reader at the end, and its records with their offsets."""
+    path = max((server.data / "member" / "wal").glob("*.wal"))
     reader = SegmentReader(path.read_bytes())
     reader.read_head()
     return path, reader, list(reader.records())

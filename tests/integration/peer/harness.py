@@ -6,6 +6,7 @@ import asyncio
 import random
 from typing import TYPE_CHECKING, Protocol
 
+from pykvd.cluster.announcement import Announcement
 from pykvd.peer import PeerLimits, PeerNetwork
 from pykvd.raft import ConfState, Entry, EntryKind, Message, MessageKind, Snapshot
 from pykvd.transport import RpcError, Server
@@ -40,6 +41,7 @@ class Recorder:
         self.cancelled: list[str] = []
         self.on_receive: Callable[[Sequence[Message]], None] | None = None
         self.install_gate: asyncio.Event | None = None
+        self.announces = Announcement()
 
     @property
     def messages(self) -> list[Message]:
@@ -66,6 +68,9 @@ class Recorder:
 
     def name_of(self, member_id: int) -> str:
         return f"m{member_id}"
+
+    def announcement(self, to: int) -> Announcement:
+        return self.announces
 
     async def forwarded(self, kind: str, payload: bytes) -> bytes:
         if kind == "wait":

@@ -248,9 +248,8 @@ def store_of(data: Path) -> Path:
 
 
 def segment_of(data: Path) -> Path:
-    """The only segment of the log."""
-    (segment,) = (data / "member" / "wal").glob("*.wal")
-    return segment
+    """The last segment of the log; the first one ends where the feature level rose."""
+    return max((data / "member" / "wal").glob("*.wal"))
 
 
 def snapshot_of(data: Path) -> dict[Path, bytes]:
@@ -267,7 +266,7 @@ def test_a_sound_directory(data: Path) -> None:
     out, err, status = utl("verify", "--data-dir", data)
     assert (err, status) == ("", 0)
     log, store, verdict = out.splitlines()
-    assert re.fullmatch(r"log: 1 segment, entries \d+ to \d+, term 2", log)
+    assert re.fullmatch(r"log: 2 segments, entries \d+ to \d+, term 2", log)
     assert re.fullmatch(
         r"store: revision 7, never compacted, 2 keys, 6 records, 1 lease, 1 member, "
         r"at entry \d+",
@@ -320,7 +319,8 @@ def test_a_torn_tail_is_a_note(data: Path) -> None:
 
 
 def test_a_missing_segment(data: Path) -> None:
-    segment_of(data).unlink()
+    for segment in (data / "member" / "wal").glob("*.wal"):
+        segment.unlink()
     out, _, status = utl("verify", "--data-dir", data)
     assert status == 1
     assert f"damage: {data}/member/wal: {data}/member/wal holds no log" in out
@@ -385,7 +385,7 @@ def test_what_is_wrong_with_the_store_is_told(data: Path, change: Change, text: 
 
 def test_what_a_newer_version_left_is_not_called_damaged(data: Path) -> None:
     opened = Environment(store_of(data))
-    opened.write([], [], {("meta", b"format"): b"2"})
+    opened.write([], [], {("meta", b"format"): b"3"})
     opened.close()
     out, _, status = utl("verify", "--data-dir", data)
     assert status == 1

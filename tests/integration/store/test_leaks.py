@@ -45,7 +45,7 @@ async def test_starting_and_stopping_leaks_nothing(tmp_path: Path) -> None:
 
 async def test_starts_that_fail_leak_nothing(tmp_path: Path) -> None:
     await start_and_stop(tmp_path)
-    (segment,) = (tmp_path / "member" / "wal").glob("*.wal")
+    segment = max((tmp_path / "member" / "wal").glob("*.wal"))
     damaged = bytearray(segment.read_bytes())
     damaged[70] ^= 1
     segment.write_bytes(damaged)

@@ -142,7 +142,7 @@ async def test_a_start_that_fails_leaves_the_directory_to_the_next(tmp_path: Pat
     """In the same process too: a program that embeds a server may fix the cause and retry."""
     async with serving(tmp_path) as client:
         await client.put(b"k")
-    (segment,) = (tmp_path / "member" / "wal").glob("*.wal")
+    segment = max((tmp_path / "member" / "wal").glob("*.wal"))
     sound = segment.read_bytes()
     damaged = bytearray(sound)
     damaged[70] ^= 1

@@ -58,6 +58,7 @@ def test_our_own_flags() -> None:
         "connection-memory-bytes",
         "discovery-service",
         "enable-ui",
+        "hold-level",
         "join",
         "leader-priority",
         "leave-on-stop",

@@ -24,7 +24,7 @@ from tests.unit.datadir.test_directory import closed, contents, opened
 if TYPE_CHECKING:
     from pathlib import Path
 
-WORDS = r"was written by a newer pykvd, version 2"
+WORDS = r"was written by a newer pykvd, version 3"
 
 
 def written(encoder: FrameEncoder, kind: int, payload: bytes) -> bytes:
@@ -50,7 +50,7 @@ def with_head(data: Path) -> None:
     out: list[bytes] = []
     FrameEncoder.start(SegmentHead(1, 2, 0), 0, out)
     head = b"".join(out)[HEADER_BYTES:]
-    changed = head[:8] + struct.pack("<I", 2) + head[12:] + b"more"
+    changed = head[:8] + struct.pack("<I", 3) + head[12:] + b"more"
     name = f"{1:016x}-{2:016x}.wal"
     segment.with_name(name).write_bytes(written(FrameEncoder(0, 0), Kind.HEAD, changed))
 
@@ -58,7 +58,7 @@ def with_head(data: Path) -> None:
 def with_number(data: Path) -> None:
     """Give the store the next number."""
     environment = Environment(data / "member" / "db" / "1", sync=False)
-    environment.write([], [], {("meta", b"format"): b"2"})
+    environment.write([], [], {("meta", b"format"): b"3"})
     environment.close()
 
 
@@ -110,7 +110,7 @@ def test_a_snapshot_of_a_newer_version_is_no_damage(tmp_path: Path) -> None:
     closed(opened(tmp_path / "data"))
     store = tmp_path / "data" / "member" / "db" / "1"
     environment = Environment(store, sync=False)
-    environment.write([], [], {("meta", b"snapshot_format"): b"2"})
+    environment.write([], [], {("meta", b"snapshot_format"): b"3"})
     environment.close()
     with pytest.raises(RestoreError, match=WORDS):
         snapshot_status(store / "data.mdb")
@@ -126,5 +126,5 @@ def test_a_backup_of_a_newer_version_is_told_as_such(tmp_path: Path) -> None:
     history = tmp_path / f"2-{1:016x}-{2:08x}"
     history.mkdir()
     (history / "of a form that nobody knows").touch()
-    with pytest.raises(ArchiveError, match=WORDS):
+    with pytest.raises(ArchiveError, match="was written by a newer pykvd, version 2"):
         backup.list(str(tmp_path))

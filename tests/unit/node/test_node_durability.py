@@ -65,5 +65,5 @@ async def test_an_entry_of_a_newer_version_stops_the_member(tmp_path: Path) -> N
     before = node.committer.index
     data = encode_batch(BatchId(1, 1), 0, [(99, b"")])
     node.apply([RaftEntry(2, before + 1, EntryKind.NORMAL, data)])
-    assert "written by a newer pykvd, version 2" in str(failures[0])
+    assert "written by a newer pykvd, version 3" in str(failures[0])
     assert node.committer.index == before

@@ -98,15 +98,15 @@ def test_unknown_records_are_refused(kind: int, payload: bytes) -> None:
     with pytest.raises(NewerRecordError) as caught:
         decode_record(kind, payload)
     assert (caught.value.version, caught.value.what) == (
-        2,
+        3,
         f"record kind {int(kind)} of {len(payload)} bytes",
     )
 
 
 def test_a_head_of_another_version_is_refused() -> None:
     with pytest.raises(NewerRecordError) as caught:
-        decode_head(struct.pack("<8sI", b"pykvdwal", 2))
-    assert caught.value.version == 2
+        decode_head(struct.pack("<8sI", b"pykvdwal", 3))
+    assert caught.value.version == 3
     with pytest.raises(FrameError, match="no head"):
         decode_head(b"")
 

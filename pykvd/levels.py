@@ -1,0 +1,19 @@
+"""Feature levels: what all members of a cluster can apply (docs/upgrading.md).
+
+A new command, comparison, table or file format is used only from the level that brings it.
+"""
+
+from enum import IntEnum
+
+
+class Level(IntEnum):
+    """A feature level; its number is also that of the formats of log, store and snapshots."""
+
+    BASE = 1
+    """What 0.1.0 and 0.2.0 both apply. They publish no level."""
+    V0_3 = 2
+    """What 0.3.0 adds."""
+
+
+#: The highest level that this release can apply.
+HIGHEST = max(Level)
