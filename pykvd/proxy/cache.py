@@ -25,11 +25,11 @@ class _Entry(NamedTuple):
 
 
 class Cache:
-    """Answers by caller and request; `hits` and `misses` count the look-ups."""
+    """Answers by request; `hits` and `misses` count the look-ups, `writes` the invalidations."""
 
     def __init__(self) -> None:
         self._entries: OrderedDict[object, _Entry] = OrderedDict()
-        self.hits = self.misses = 0
+        self.hits = self.misses = self.writes = 0
 
     def __len__(self) -> int:
         return len(self._entries)
@@ -52,12 +52,14 @@ class Cache:
 
     def forget(self, key: bytes, end: bytes = b"") -> None:
         """Drop the answers that a write to a key or a range makes outdated."""
+        self.writes += 1
         old = [each for each, entry in self._entries.items() if _overlap(entry, key, end)]
         for question in old:
             del self._entries[question]
 
     def clear(self) -> None:
         """Drop all answers."""
+        self.writes += 1
         self._entries.clear()
 
 

@@ -37,6 +37,7 @@ _log = get_logger("proxy")
 #: Seconds before a lost registration is repeated.
 RETRY_AFTER = 1.0
 _SYNC_TIMEOUT = 5.0
+_NEED_CERTIFICATE = ("key_file", "trusted_ca_file", "client_crl_file")
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -203,6 +204,10 @@ def _server_tls(options: FrontOptions) -> TlsServer | None:
         )
         cert, key = pair.certificate, pair.key
     if not cert:
+        given = [name for name in _NEED_CERTIFICATE if getattr(options, name)]
+        if given:
+            flag = given[0].replace("_", "-")
+            raise TlsError(f"--{flag} needs --cert-file or --auto-tls: clients would not use TLS")
         return None
     settings = TlsSettings(
         cert_file=cert,

@@ -6,18 +6,21 @@ import asyncio
 import json
 import socket
 import time
-from typing import TYPE_CHECKING, Self
+from typing import TYPE_CHECKING, Final, Self
 
 from pykvd import methods
+from pykvd.api.decode import decode
 from pykvd.api.late import HEALTH, HEALTH_WATCH
 from pykvd.api.layers import add_layers
+from pykvd.api.reflection import ReflectionService
 from pykvd.api.tasks import CallTasks
-from pykvd.errors import RpcError
-from pykvd.methods import Method
+from pykvd.errors import Code, Failure, RpcError
+from pykvd.pb import pykvd_pb2
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.proxy.cache import Cache
-from pykvd.proxy.leases import KeepAlives
-from pykvd.proxy.namespace import Namespace
+from pykvd.proxy.history import History
+from pykvd.proxy.leases import Leases
+from pykvd.proxy.namespace import WITHOUT_KEYS, Namespace, outside
 from pykvd.proxy.upstream import metadata_of
 from pykvd.proxy.watches import Watches
 from pykvd.transport import Server as Listener
@@ -28,14 +31,21 @@ if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
 
     from pykvd.client.transport import Metadata
-    from pykvd.proxy.upstream import Upstream
+    from pykvd.proxy.upstream import Answer, Upstream
     from pykvd.tls import TlsServer
     from pykvd.transport import AsyncStream, Call, StreamHandler, UnaryHandler
     from pykvd.transport.limits import Limits
     from pykvd.transport.service import Http
 
-#: Methods that answer with several messages to one.
-_ANSWERS = (methods.RANGE_STREAM.path, methods.SNAPSHOT.path, HEALTH_WATCH)
+#: The methods of etcd and of pykvd by path, and whether they answer with a stream.
+_METHODS: Final = {
+    f"/{service.full_name}/{method.name}": method.server_streaming
+    for module in (rpc, pykvd_pb2)
+    for service in module.DESCRIPTOR.services_by_name.values()
+    for method in service.methods
+} | {**dict.fromkeys(HEALTH, False), HEALTH_WATCH: True}
+#: Metadata with credentials. A member checks those for every read, so its answer is not cached.
+_CREDENTIALS: Final = frozenset({"token", "authorization"})
 
 
 class GrpcProxy:
@@ -61,41 +71,49 @@ class GrpcProxy:
         self.cache = Cache()
         self.namespace = Namespace(namespace)
         self.watches = Watches(upstream, self.namespace)
-        self._keep_alives = KeepAlives(upstream)
+        self._leases = Leases(upstream, self.namespace)
         self._advertised = advertised
         self._registry = registry
         self._in_order = in_order
         #: The newest revision in an answer to a client, with `in_order`.
         self._newest = 0
         self._tasks = CallTasks()
-        unary: dict[str, UnaryHandler] = {
-            each.path: self._forward(each.path)
-            for each in vars(methods).values()
-            if isinstance(each, Method)
-        }
-        unary |= {path: self._forward(path) for path in HEALTH}
-        own = {
+        unary, streams = self._handlers()
+        timeout = Failure.TIMEOUT.code, Failure.TIMEOUT.text
+        self.listener = Listener(
+            unary=unary,
+            streams=streams,
+            limits=limits,
+            http=http,
+            budget=MemoryBudget(),
+            overdue=dict.fromkeys(unary.keys() - methods.REPEATABLE, timeout),
+        )
+
+    def _handlers(self) -> tuple[dict[str, UnaryHandler], dict[str, StreamHandler]]:
+        answers = {path: self._forward(path) for path, streams in _METHODS.items() if not streams}
+        answers |= History(self.upstream, self.namespace).unary() | {
             methods.RANGE.path: self._range,
             methods.PUT.path: self._put,
             methods.DELETE_RANGE.path: self._delete_range,
             methods.TXN.path: self._txn,
-            methods.LEASE_REVOKE.path: self._revoke,
-            methods.LEASE_TIME_TO_LIVE.path: self._time_to_live,
+            # History is cluster-wide, and programs such as Kubernetes have to compact it.
+            methods.COMPACT.path: self._clearing(self._pass(methods.COMPACT.path)),
+            methods.LEASE_REVOKE.path: self._clearing(self._leases.revoke),
+            methods.LEASE_TIME_TO_LIVE.path: self._leases.time_to_live,
+            methods.LEASE_LEASES.path: self._leases.leases,
             methods.MEMBER_LIST.path: self._members,
+            methods.ALARM.path: self._alarm,
+            methods.AUTH_ENABLE.path: self._clearing(answers[methods.AUTH_ENABLE.path]),
         }
-        unary |= {path: self._answering(answer) for path, answer in own.items()}
+        unary = {path: self._answering(answer) for path, answer in answers.items()}
         streams: dict[str, StreamHandler] = {
-            path: async_stream(self._relay(path)) for path in _ANSWERS
+            path: async_stream(self._relay(path)) for path, streams in _METHODS.items() if streams
         }
         streams[methods.WATCH.path] = self.watches.open
-        streams[methods.LEASE_KEEP_ALIVE.path] = async_stream(self._keep_alives.serve)
-        for path in streams:
-            unary.pop(path, None)
+        streams[methods.LEASE_KEEP_ALIVE.path] = async_stream(self._leases.keep_alive)
         # Locks and elections consist of keys, which may need the namespace's prefix.
         add_layers(unary, streams)
-        self.listener = Listener(
-            unary=unary, streams=streams, limits=limits, http=http, budget=MemoryBudget()
-        )
+        return unary, streams | ReflectionService((*unary, *streams)).streams()
 
     async def __aenter__(self) -> Self:
         return self
@@ -111,20 +129,37 @@ class GrpcProxy:
         """End all connections, on both sides."""
         await self.listener.close()
         self.watches.close()
-        self._keep_alives.close()
+        self._leases.close()
         await self.upstream.close()
 
     # Calls as they are
 
-    def _forward(self, path: str) -> UnaryHandler:
+    def _check_passes(self, path: str) -> None:
+        if self.namespace.prefix and path not in WITHOUT_KEYS:
+            raise outside(path.rpartition("/")[2])
+
+    def _pass(self, path: str) -> Answer:
+        return lambda *call: self.upstream.unary(path, *call)
+
+    def _forward(self, path: str) -> Answer:
         async def answer(payload: bytes, deadline: float | None, metadata: Metadata) -> bytes:
+            self._check_passes(path)
             return await self.upstream.unary(path, payload, deadline, metadata)
 
-        return self._answering(answer)
+        return answer
 
-    def _answering(
-        self, answer: Callable[[bytes, float | None, Metadata], Awaitable[bytes]]
-    ) -> UnaryHandler:
+    def _clearing(self, inner: Answer) -> Answer:
+        """Wrap a method that may change the answer to any read."""
+
+        async def answer(payload: bytes, deadline: float | None, metadata: Metadata) -> bytes:
+            try:
+                return await inner(payload, deadline, metadata)
+            finally:
+                self.cache.clear()
+
+        return answer
+
+    def _answering(self, answer: Answer) -> UnaryHandler:
         def handle(call: Call, payload: bytes) -> None:
             async def reply() -> None:
                 call.reply(await answer(payload, call.deadline, metadata_of(call.metadata)))
@@ -135,11 +170,13 @@ class GrpcProxy:
 
     def _relay(self, path: str) -> Callable[[AsyncStream], Awaitable[None]]:
         async def relay(client: AsyncStream) -> None:
+            request = await client.recv() or b""
+            if path == methods.RANGE_STREAM.path:
+                request = self._entered(request)
+            else:
+                self._check_passes(path)
             member = await self.upstream.stream(path, metadata_of(client.metadata))
             try:
-                request = await client.recv() or b""
-                if path == methods.RANGE_STREAM.path:
-                    request = self._entered(request)
                 member.send(request, last=True)
                 while (message := await member.receive()) is not None:
                     if path == methods.RANGE_STREAM.path and self.namespace.prefix:
@@ -153,18 +190,19 @@ class GrpcProxy:
         return relay
 
     def _entered(self, payload: bytes) -> bytes:
-        request = rpc.RangeRequest.FromString(payload)
+        request = decode(rpc.RangeRequest, payload)
         self.namespace.enter_range(request)
         return request.SerializeToString()
 
     # Keys
 
     async def _range(self, payload: bytes, deadline: float | None, metadata: Metadata) -> bytes:
-        request = rpc.RangeRequest.FromString(payload)
+        request = decode(rpc.RangeRequest, payload)
         self.namespace.enter_range(request)
         local, request.serializable = request.serializable, True
         question = request.SerializeToString(deterministic=True), metadata
-        known = self.cache.get(question, time.monotonic()) if local else None
+        cached, writes = not any(name in _CREDENTIALS for name, _ in metadata), self.cache.writes
+        known = self.cache.get(question, time.monotonic()) if local and cached else None
         if known and self._note_order(known):
             return known
         request.serializable = local
@@ -182,7 +220,9 @@ class GrpcProxy:
             response = rpc.RangeResponse.FromString(answer)
             self.namespace.leave(response.kvs)
             answer = response.SerializeToString()
-        self.cache.put(question, request, answer, time.monotonic())
+        # A write that ended during the read may have outdated the answer.
+        if cached and writes == self.cache.writes:
+            self.cache.put(question, request, answer, time.monotonic())
         return answer
 
     def _note_order(self, answer: bytes) -> bool:
@@ -195,7 +235,7 @@ class GrpcProxy:
         return revision >= known
 
     async def _put(self, payload: bytes, deadline: float | None, metadata: Metadata) -> bytes:
-        request = rpc.PutRequest.FromString(payload)
+        request = decode(rpc.PutRequest, payload)
         self.namespace.enter_put(request)
         try:
             answer = await self.upstream.unary(
@@ -212,7 +252,7 @@ class GrpcProxy:
     async def _delete_range(
         self, payload: bytes, deadline: float | None, metadata: Metadata
     ) -> bytes:
-        request = rpc.DeleteRangeRequest.FromString(payload)
+        request = decode(rpc.DeleteRangeRequest, payload)
         self.namespace.enter_range(request)
         try:
             answer = await self.upstream.unary(
@@ -226,7 +266,7 @@ class GrpcProxy:
         return response.SerializeToString()
 
     async def _txn(self, payload: bytes, deadline: float | None, metadata: Metadata) -> bytes:
-        request = rpc.TxnRequest.FromString(payload)
+        request = decode(rpc.TxnRequest, payload)
         self.namespace.enter_txn(request)
         try:
             answer = await self.upstream.unary(
@@ -251,32 +291,16 @@ class GrpcProxy:
                     self._forget(operation.request_txn)
 
     def _wrote(self, header: rpc.ResponseHeader) -> None:
-        """Remember the newest revision written here: a watch that begins now starts after it."""
+        """Remember the newest revision written here."""
         self.watches.revision = max(self.watches.revision, header.revision)
         self._newest = max(self._newest, header.revision)
 
-    # Leases and members
+    # The cluster
 
-    async def _revoke(self, payload: bytes, deadline: float | None, metadata: Metadata) -> bytes:
-        try:
-            return await self.upstream.unary(methods.LEASE_REVOKE.path, payload, deadline, metadata)
-        finally:
-            self.cache.clear()
-
-    async def _time_to_live(
-        self, payload: bytes, deadline: float | None, metadata: Metadata
-    ) -> bytes:
-        answer = await self.upstream.unary(
-            methods.LEASE_TIME_TO_LIVE.path, payload, deadline, metadata
-        )
-        if not self.namespace.prefix:
-            return answer
-        response = rpc.LeaseTimeToLiveResponse.FromString(answer)
-        prefix = self.namespace.prefix
-        own = [key.removeprefix(prefix) for key in response.keys if key.startswith(prefix)]
-        response.ClearField("keys")
-        response.keys.extend(own)
-        return response.SerializeToString()
+    async def _alarm(self, payload: bytes, deadline: float | None, metadata: Metadata) -> bytes:
+        if decode(rpc.AlarmRequest, payload).action != rpc.AlarmRequest.GET:
+            self._check_passes(methods.ALARM.path)
+        return await self.upstream.unary(methods.ALARM.path, payload, deadline, metadata)
 
     async def _members(self, payload: bytes, deadline: float | None, metadata: Metadata) -> bytes:
         """List the proxies instead of the members, so that clients do not bypass them."""
@@ -294,9 +318,14 @@ class GrpcProxy:
     async def _registered(self, deadline: float | None, metadata: Metadata) -> list[rpc.Member]:
         prefix = self._registry.encode() + b"/"
         request = rpc.RangeRequest(key=prefix, range_end=prefix[:-1] + b"0")
-        answer = await self.upstream.unary(
-            methods.RANGE.path, request.SerializeToString(), deadline, metadata
-        )
+        try:
+            answer = await self.upstream.unary(
+                methods.RANGE.path, request.SerializeToString(), deadline, metadata
+            )
+        except RpcError as error:
+            if error.code == Code.PERMISSION_DENIED:
+                return []  # every user may list the members, but not all may read these keys
+            raise
         found = []
         for pair in rpc.RangeResponse.FromString(answer).kvs:
             try:
@@ -316,5 +345,7 @@ class GrpcProxy:
         except TimeoutError:
             return "GET ERROR:context deadline exceeded"
         except RpcError as error:
-            return "" if "permission denied" in error.message else f"GET ERROR:{error.message}"
+            # A member checks permissions after the quorum has confirmed the read.
+            refused = error.message in {Failure.USER_EMPTY.text, Failure.PERMISSION_DENIED.text}
+            return "" if refused else f"GET ERROR:{error.message}"
         return ""

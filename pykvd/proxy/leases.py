@@ -1,39 +1,120 @@
-"""Renews leases for many clients over one stream."""
+"""The Lease service of a proxy: renewals of many clients share a stream.
+
+Inside a namespace a lease that has a key outside is not listed, renewed or revoked.
+"""
 
 from __future__ import annotations
 
 import asyncio
-from typing import TYPE_CHECKING
+from collections import Counter
+from itertools import compress
+from typing import TYPE_CHECKING, Final
 
-from pykvd.errors import RpcError
-from pykvd.methods import LEASE_KEEP_ALIVE
+from pykvd.api.decode import decode
+from pykvd.errors import Code, RpcError
+from pykvd.methods import LEASE_KEEP_ALIVE, LEASE_LEASES, LEASE_REVOKE, LEASE_TIME_TO_LIVE
 from pykvd.pb import rpc_pb2 as rpc
+from pykvd.proxy.namespace import outside
 from pykvd.proxy.upstream import metadata_of, unreachable
 from pykvd.shield import shield
 
 if TYPE_CHECKING:
     from pykvd.client.transport import AsyncStream as Sending
     from pykvd.client.transport import Metadata
+    from pykvd.proxy.namespace import Namespace
     from pykvd.proxy.upstream import Upstream
     from pykvd.transport import AsyncStream
 
+#: Leases whose keys are looked up at a time for a list inside a namespace.
+LOOKUPS_AT_ONCE: Final = 64
 
-class KeepAlives:
-    """Combines renewals: requests for a lease that is being renewed share the answer."""
 
-    def __init__(self, upstream: Upstream) -> None:
+class Leases:
+    """LeaseKeepAlive, LeaseRevoke, LeaseTimeToLive, LeaseLeases."""
+
+    def __init__(self, upstream: Upstream, namespace: Namespace) -> None:
         self._upstream = upstream
+        self._prefix = namespace.prefix
         self._renewers: dict[Metadata, _Renewer] = {}
+        self._streams: Counter[Metadata] = Counter()
 
-    async def serve(self, stream: AsyncStream) -> None:
+    async def keep_alive(self, stream: AsyncStream) -> None:
         """Answer the requests of one client's stream."""
         metadata = metadata_of(stream.metadata)
-        async for message in stream:
-            lease = rpc.LeaseKeepAliveRequest.FromString(message).ID
-            renewer = self._renewers.get(metadata)
-            if renewer is None or renewer.ended:
-                renewer = self._renewers[metadata] = _Renewer(self._upstream, metadata)
-            await stream.send(await renewer.renew(lease))
+        checked: set[int] = set()
+        self._streams[metadata] += 1
+        try:
+            async for message in stream:
+                lease = decode(rpc.LeaseKeepAliveRequest, message).ID
+                if self._prefix and lease not in checked:
+                    await self._require_inside(lease, None, metadata)
+                    checked.add(lease)
+                await stream.send(await self._renew(lease, metadata))
+        finally:
+            self._streams[metadata] -= 1
+            if not self._streams[metadata]:
+                del self._streams[metadata]
+                if renewer := self._renewers.pop(metadata, None):
+                    renewer.close()
+
+    async def _renew(self, lease: int, metadata: Metadata) -> bytes:
+        renewer = self._renewers.get(metadata)
+        if renewer is None or renewer.ended:
+            renewer = self._renewers[metadata] = _Renewer(self._upstream, metadata)
+        try:
+            return await renewer.renew(lease)
+        except RpcError as error:
+            if error.code != Code.PERMISSION_DENIED:
+                raise
+        # The refusal ended the shared stream, and may have been about another client's lease.
+        alone = _Renewer(self._upstream, metadata)
+        try:
+            return await alone.renew(lease)
+        finally:
+            alone.close()
+
+    async def revoke(self, payload: bytes, deadline: float | None, metadata: Metadata) -> bytes:
+        """End a lease."""
+        if self._prefix:
+            lease = decode(rpc.LeaseRevokeRequest, payload).ID
+            await self._require_inside(lease, deadline, metadata)
+        return await self._upstream.unary(LEASE_REVOKE.path, payload, deadline, metadata)
+
+    async def time_to_live(
+        self, payload: bytes, deadline: float | None, metadata: Metadata
+    ) -> bytes:
+        """Return the remaining time of a lease, and its keys inside the namespace."""
+        answer = await self._upstream.unary(LEASE_TIME_TO_LIVE.path, payload, deadline, metadata)
+        if not (prefix := self._prefix):
+            return answer
+        response = rpc.LeaseTimeToLiveResponse.FromString(answer)
+        response.keys[:] = [key[len(prefix) :] for key in response.keys if key.startswith(prefix)]
+        return response.SerializeToString()
+
+    async def leases(self, payload: bytes, deadline: float | None, metadata: Metadata) -> bytes:
+        """List the leases."""
+        answer = await self._upstream.unary(LEASE_LEASES.path, payload, deadline, metadata)
+        if not self._prefix:
+            return answer
+        listed = rpc.LeaseLeasesResponse.FromString(answer)
+        response = rpc.LeaseLeasesResponse(header=listed.header)
+        for start in range(0, len(listed.leases), LOOKUPS_AT_ONCE):
+            some = listed.leases[start : start + LOOKUPS_AT_ONCE]
+            inside = await asyncio.gather(
+                *(self._is_inside(each.ID, deadline, metadata) for each in some)
+            )
+            response.leases.extend(compress(some, inside))
+        return response.SerializeToString()
+
+    async def _is_inside(self, lease: int, deadline: float | None, metadata: Metadata) -> bool:
+        request = rpc.LeaseTimeToLiveRequest(ID=lease, keys=True).SerializeToString()
+        answer = await self._upstream.unary(LEASE_TIME_TO_LIVE.path, request, deadline, metadata)
+        keys = rpc.LeaseTimeToLiveResponse.FromString(answer).keys
+        return all(key.startswith(self._prefix) for key in keys)
+
+    async def _require_inside(self, lease: int, deadline: float | None, metadata: Metadata) -> None:
+        if not await self._is_inside(lease, deadline, metadata):
+            raise outside(f"lease {lease:x}")
 
     def close(self) -> None:
         """End the streams."""

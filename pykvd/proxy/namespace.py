@@ -2,17 +2,51 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
+from pykvd import methods
+from pykvd.api.late import HEALTH, HEALTH_WATCH
+from pykvd.errors import Code, RpcError
 from pykvd.keyrange import FROM_KEY, prefix_end
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
     from pykvd.pb import kv_pb2 as kvpb
+    from pykvd.pb import pykvd_pb2 as pb
     from pykvd.pb import rpc_pb2 as rpc
 
-    Ranged = rpc.RangeRequest | rpc.DeleteRangeRequest | rpc.Compare | rpc.WatchCreateRequest
+    Ranged = (
+        rpc.RangeRequest
+        | rpc.DeleteRangeRequest
+        | rpc.Compare
+        | rpc.WatchCreateRequest
+        | pb.DeletedRequest
+    )
+
+#: Methods that neither show nor change keys, and so pass a namespace unchanged. A method that is
+#: not here, and that the proxy does not translate, is refused.
+WITHOUT_KEYS: Final = frozenset(
+    {
+        methods.LEASE_GRANT.path,
+        methods.STATUS.path,
+        methods.AUTHENTICATE.path,
+        methods.AUTH_STATUS.path,
+        "/pykvdpb.Timeline/RevisionAt",
+        "/pykvdpb.Timeline/Times",
+        "/pykvdpb.Overview/Members",
+        "/pykvdpb.Overview/Recent",
+        "/pykvdpb.Overview/Log",
+        *HEALTH,
+        HEALTH_WATCH,
+    }
+)
+
+
+def outside(what: str) -> RpcError:
+    """The refusal of a request that would reach beyond the namespace."""
+    text = f"grpc-proxy: {what} reaches outside the namespace; send it to a member"
+    return RpcError(Code.PERMISSION_DENIED, text)
 
 
 class Namespace:
@@ -21,20 +55,25 @@ class Namespace:
     def __init__(self, prefix: bytes) -> None:
         self.prefix = prefix
 
+    def enter(self, key: bytes) -> bytes:
+        """Add the prefix to a key. An empty key stays empty, so that the member refuses it."""
+        return key and self.prefix + key
+
     def enter_range(self, request: Ranged) -> None:
-        """Add the prefix to a range. One without a key is not changed, so that it is refused."""
-        if not self.prefix or not (request.key or request.range_end):
+        """Add the prefix to a range."""
+        if not self.prefix:
             return
-        request.key = self.prefix + request.key
-        if request.range_end == FROM_KEY:
+        request.key = self.enter(request.key)
+        if not request.key:
+            request.range_end = b""
+        elif request.range_end == FROM_KEY:
             request.range_end = prefix_end(self.prefix)
-        elif request.range_end:
-            request.range_end = self.prefix + request.range_end
+        else:
+            request.range_end = self.enter(request.range_end)
 
     def enter_put(self, request: rpc.PutRequest) -> None:
         """Add the prefix to the key of a Put."""
-        if request.key:
-            request.key = self.prefix + request.key
+        request.key = self.enter(request.key)
 
     def enter_txn(self, request: rpc.TxnRequest) -> None:
         """Add the prefix to all keys of a transaction."""
@@ -51,10 +90,15 @@ class Namespace:
                 case "request_txn":
                     self.enter_txn(operation.request_txn)
 
-    def leave(self, pairs: Iterable[kvpb.KeyValue]) -> None:
+    def leave(self, pairs: Iterable[kvpb.KeyValue | pb.DeletedKey]) -> None:
         """Remove the prefix."""
         for pair in pairs:
             pair.key = pair.key.removeprefix(self.prefix)
+
+    def leave_events(self, events: Iterable[kvpb.Event]) -> None:
+        """Remove the prefix in events."""
+        for event in events if self.prefix else ():
+            self.leave([event.kv, event.prev_kv] if event.HasField("prev_kv") else [event.kv])
 
     def leave_txn(self, response: rpc.TxnResponse) -> None:
         """Remove the prefix in all answers of a transaction."""

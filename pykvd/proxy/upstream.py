@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import time
+from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING, Final
 
+from pykvd.api.access import GATEWAY
 from pykvd.client.pool import Pool
 from pykvd.client.settings import locate
-from pykvd.client.transport import CallError
+from pykvd.client.transport import CallError, Metadata
 from pykvd.client.wire.asynchronous import AsyncioTransport
 from pykvd.logs import get_logger
 from pykvd.methods import REPEATABLE
@@ -17,7 +19,7 @@ from pykvd.transport.client_connection import DEFAULT_LIMITS
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping
 
-    from pykvd.client.transport import AsyncStream, Metadata
+    from pykvd.client.transport import AsyncStream
     from pykvd.client.wire.limits import Times
     from pykvd.client.wire.tls import TLS
     from pykvd.transport.limits import ClientLimits
@@ -25,7 +27,13 @@ if TYPE_CHECKING:
 #: The time limit, in seconds, of calls without a deadline.
 LONGEST_CALL: Final = 3600.0
 #: Metadata of a connection, which are not forwarded.
-_OWN: Final = frozenset({"te", "content-type", "user-agent", "host"})
+_OWN: Final = frozenset({"te", "content-type", "user-agent", "host", GATEWAY})
+
+#: The texts of the API's errors begin with this; those of connections do not.
+_FROM_MEMBER: Final = "etcdserver: "
+
+#: Answers a unary call, given its request, deadline and metadata. Raises RpcError.
+Answer = Callable[[bytes, float | None, Metadata], Awaitable[bytes]]
 
 _log = get_logger("proxy")
 
@@ -71,7 +79,7 @@ class Upstream:
         Raises RpcError.
         """
         until = deadline if deadline is not None else time.monotonic() + LONGEST_CALL
-        failure = ""
+        failure, refusal = "", None
         for _ in range(len(self._pool)):
             endpoint = self._pool.pick(time.monotonic())
             try:
@@ -82,10 +90,11 @@ class Upstream:
                     raise
                 self._pool.failed(endpoint, time.monotonic())
                 failure = error.message
+                refusal = error if failure.startswith(_FROM_MEMBER) else refusal
             else:
                 self._pool.answered(endpoint)
                 return reply
-        raise unreachable(failure)
+        raise refusal or unreachable(failure)
 
     async def stream(self, path: str, metadata: Metadata = ()) -> AsyncStream:
         """Open a stream to a member that can be reached. Raises RpcError."""
@@ -113,9 +122,14 @@ def unreachable(reason: str) -> RpcError:
 
 
 def metadata_of(metadata: Mapping[str, str | bytes]) -> Metadata:
-    """Return the client's metadata to forward."""
-    return tuple(
+    """Return the client's metadata to forward.
+
+    They mark the call as forwarded, so that a member never takes the user name from the proxy's
+    certificate.
+    """
+    forwarded = (
         (name, value)
         for name, value in metadata.items()
         if isinstance(value, str) and name not in _OWN and not name.startswith((":", "grpc-"))
     )
+    return (*forwarded, (GATEWAY, "application/grpc"))

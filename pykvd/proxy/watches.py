@@ -1,4 +1,4 @@
-"""Combines equal watches of many clients into one at the members."""
+"""The Watch service of a proxy: the clients' streams, whose events come from `feeds`."""
 
 from __future__ import annotations
 
@@ -6,390 +6,254 @@ import asyncio
 from collections import deque
 from typing import TYPE_CHECKING, Final
 
-from pykvd.errors import RpcError
-from pykvd.methods import RANGE, WATCH
-from pykvd.pb import kv_pb2 as kvpb
+from pykvd.api.decode import decode
+from pykvd.api.watch import DUPLICATE_ID
+from pykvd.keyrange import FROM_KEY
 from pykvd.pb import rpc_pb2 as rpc
+from pykvd.proxy.feeds import Batch, Feed, Feeds, not_resumed
 from pykvd.proxy.upstream import metadata_of
-from pykvd.shield import shield
-from pykvd.status import Code
-from pykvd.transport.grpc import frame_message
 
 if TYPE_CHECKING:
-    from collections.abc import Coroutine
-
-    from pykvd.client.transport import AsyncStream, Metadata
+    from pykvd.errors import RpcError
     from pykvd.proxy.namespace import Namespace
     from pykvd.proxy.upstream import Upstream
     from pykvd.transport import Stream, StreamReceiver
 
-#: Events that a shared watch keeps for clients that start slightly in the past.
-HISTORY: Final = 1000
-#: Seconds before a lost watch is resumed.
-RETRY_AFTER: Final = 0.5
-_LOST: Final = frozenset({Code.UNAVAILABLE, Code.CANCELLED, Code.INTERNAL, Code.UNKNOWN})
+#: Requests that wait behind a create request before the stream's reading pauses.
+WAITING_REQUESTS: Final = 100
+#: Rounds of asking the members for one progress request; a round fails if events overtake it.
+PROGRESS_ROUNDS: Final = 10
+#: Seconds after which a newer progress request replaces a round that a member has ignored.
+PROGRESS_TIMEOUT: Final = 1.0
+_NO_WATCH: Final = -1
 
-Selector = tuple[bytes, "Metadata"]
 
-
-class Watches:
-    """All shared watches of a proxy. `revision` is the newest that its clients have written."""
+class Watches(Feeds):
+    """All watches of a proxy; `clients` counts those of its clients."""
 
     def __init__(self, upstream: Upstream, namespace: Namespace) -> None:
-        self.upstream = upstream
-        self.namespace = namespace
-        self.revision = 0
-        #: Counts: watches of clients, those that share another one's, and events sent again.
-        self.clients = self.joined = self.coalesced = 0
-        self._shared: dict[Selector, list[SharedWatch]] = {}
-        self._tasks: set[asyncio.Task[None]] = set()
+        super().__init__(upstream, namespace)
+        self.clients = 0
 
     @property
     def upstream_watches(self) -> int:
         """The number of watches at the members."""
-        return sum(map(len, self._shared.values()))
+        return len(self.running)
 
     def open(self, stream: Stream) -> StreamReceiver:
         """Serve the stream of a client."""
         stream.send_headers()
-        return _Client(self, stream)
-
-    def run(self, work: Coroutine[object, object, None]) -> None:
-        """Run a task that the proxy cancels when it ends."""
-        task = asyncio.get_running_loop().create_task(work)
-        self._tasks.add(task)
-        task.add_done_callback(self._tasks.discard)
-
-    def find(self, selector: Selector, start: int) -> SharedWatch:
-        """Return a shared watch that has all events from `start` on; 0 means from now on."""
-        group = self._shared.setdefault(selector, [])
-        for shared in group:
-            if shared.covers(start):
-                self.joined += 1
-                return shared
-        shared = SharedWatch(self, selector, start)
-        group.append(shared)
-        return shared
-
-    def forget(self, shared: SharedWatch) -> None:
-        """A shared watch has ended."""
-        group = self._shared.get(shared.selector, [])
-        if shared in group:
-            group.remove(shared)
-        if not group:
-            self._shared.pop(shared.selector, None)
-
-    def close(self) -> None:
-        """End everything."""
-        for group in list(self._shared.values()):
-            for shared in list(group):
-                shared.close()
-        for task in self._tasks:
-            task.cancel()
+        return _WatchStream(self, stream)
 
 
-class SharedWatch:
-    """One watch at a member; if that is lost, it is resumed at another one."""
+class _Watch:
+    """One watch of one client; implements `feeds.Subscriber`.
 
-    def __init__(self, owner: Watches, selector: Selector, start: int) -> None:
-        self.selector = selector
-        self.receivers: dict[Receiver, None] = {}
-        self._owner = owner
-        self._joining = 0
-        #: The history has all events from this revision on.
-        self._first = start
-        self._next = start
-        self._header = rpc.ResponseHeader()
-        self._history: deque[kvpb.Event] = deque()
-        self._stream: AsyncStream | None = None
-        self._opened: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-        self._progress: list[asyncio.Future[int]] = []
-        self._task = asyncio.get_running_loop().create_task(self._run())
+    It has no feed while its client reads too slowly (it is then in `paused` of its stream), and
+    after the member has ended it.
+    """
 
-    def covers(self, start: int) -> bool:
-        """Whether this watch has all events for a client that starts at a revision."""
-        return not self._task.done() and (
-            not start or (self._opened.done() and self._first <= start)
-        )
-
-    async def join(self, receiver: Receiver) -> None:
-        """Send a client the confirmation, the events since its start, and then all new ones."""
-        self._joining += 1
-        try:
-            await shield(self._opened)
-        finally:
-            self._joining -= 1
-        if not receiver.next:
-            receiver.next = max(self._next, self._owner.revision + 1)
-        receiver.confirm(self._header)
-        missed = [event for event in self._history if event.kv.mod_revision >= receiver.next]
-        if missed:
-            receiver.take(_Batch(rpc.WatchResponse(header=self._header, events=missed)))
-        self.receivers[receiver] = None
-
-    def leave(self, receiver: Receiver) -> None:
-        """Forget a client; the last one ends the watch."""
-        self.receivers.pop(receiver, None)
-        if not self.receivers and not self._joining:
-            self.close()
-
-    def close(self) -> None:
-        """End the watch at the member."""
-        self._owner.forget(self)
-        self._task.cancel()
-
-    async def progress(self) -> int:
-        """Return a revision up to which all events have been sent."""
-        answer: asyncio.Future[int] = asyncio.get_running_loop().create_future()
-        self._progress.append(answer)
-        if self._stream:
-            request = rpc.WatchRequest(progress_request=rpc.WatchProgressRequest())
-            self._stream.send(request.SerializeToString())
-        return await answer
-
-    async def _run(self) -> None:
-        try:
-            lost = True
-            while lost:
-                lost = await self._follow()
-                await asyncio.sleep(RETRY_AFTER if lost else 0)
-        finally:
-            self._owner.forget(self)
-            self._opened.cancel()
-            for answer in self._progress:
-                answer.cancel()
-
-    async def _follow(self) -> bool:
-        """Run the watch; returns True if the stream was lost, False if the watch has ended."""
-        create = rpc.WatchCreateRequest.FromString(self.selector[0])
-        create.start_revision = self._next
-        try:
-            self._stream = await self._owner.upstream.stream(WATCH.path, self.selector[1])
-            request = rpc.WatchRequest(create_request=create)
-            self._stream.send(request.SerializeToString())
-            while (message := await self._stream.receive()) is not None:
-                if self._take(rpc.WatchResponse.FromString(message)):
-                    return False
-        except RpcError as error:
-            if error.code not in _LOST:
-                self._end(rpc.WatchResponse(canceled=True, cancel_reason=error.message))
-                return False
-        finally:
-            if self._stream:
-                self._stream.close()
-        return True
-
-    def _take(self, response: rpc.WatchResponse) -> bool:
-        """Forward a response; returns whether it was the last."""
-        revision = response.header.revision
-        if response.watch_id < 0 and not response.created:
-            for answer in self._progress:
-                if not answer.done():
-                    answer.set_result(revision)
-            self._progress.clear()
-            return False
-        if response.canceled:
-            self._end(response)
-            return True
-        self._header = response.header
-        if response.created:
-            self._next = self._next or revision + 1
-            self._first = self._first or self._next
-            if not self._opened.done():
-                self._opened.set_result(None)
-            return False
-        self._owner.namespace.leave(event.kv for event in response.events)
-        self._owner.namespace.leave(
-            event.prev_kv for event in response.events if event.HasField("prev_kv")
-        )
-        self._history.extend(response.events)
-        while len(self._history) > HISTORY:
-            self._first = self._history.popleft().kv.mod_revision + 1
-        if response.events and not response.fragment:
-            self._next = response.events[-1].kv.mod_revision + 1
-        self._owner.coalesced += max(0, len(self.receivers) - 1) * len(response.events)
-        batch = _Batch(response)
-        for receiver in list(self.receivers):
-            receiver.take(batch)
-        return False
-
-    def _end(self, response: rpc.WatchResponse) -> None:
-        """Forward that the member has ended or refused the watch."""
-        self._header = response.header
-        if not self._opened.done():
-            self._opened.set_exception(_CancelledError(response))
-            self._opened.exception()
-        for receiver in list(self.receivers):
-            receiver.cancelled(response)
-
-
-class _CancelledError(Exception):
-    """A member has refused a watch; the argument is its response."""
-
-    def __init__(self, response: rpc.WatchResponse) -> None:
-        super().__init__(response.cancel_reason)
-        self.response = response
-
-
-class _Batch:
-    """A response, encoded once for all watches that have the same id."""
-
-    def __init__(self, response: rpc.WatchResponse) -> None:
-        self.response = response
-        self.first = response.events[0].kv.mod_revision if response.events else 0
-        self._framed: dict[int, bytes] = {}
-
-    def framed(self, watch_id: int) -> bytes:
-        """Return the message for a watch."""
-        if watch_id not in self._framed:
-            self.response.watch_id = watch_id
-            self._framed[watch_id] = frame_message(self.response.SerializeToString())
-        return self._framed[watch_id]
-
-
-class Receiver:
-    """One watch of one client; `next` is the first revision not sent yet, 0 for now."""
-
-    def __init__(self, stream: Stream, watch_id: int, selector: Selector, start: int) -> None:
-        self.id = watch_id
-        self.selector = selector
-        self.next = start
-        self.shared: SharedWatch | None = None
-        #: Whether events were held back because the client reads slowly.
-        self.lags = False
-        self._confirmed = False
-        self._stream = stream
-
-    def confirm(self, header: rpc.ResponseHeader) -> None:
-        """Confirm the watch to the client."""
-        if not self._confirmed:
-            self._confirmed = True
-            response = rpc.WatchResponse(header=header, watch_id=self.id, created=True)
-            self._stream.send(response.SerializeToString())
-
-    def take(self, batch: _Batch) -> None:
-        """Send events, unless the client has them or reads too slowly."""
-        if self.lags or self._stream.congested:
-            self.lags = True
-            return
-        if batch.first and batch.first < self.next:
-            events = [e for e in batch.response.events if e.kv.mod_revision >= self.next]
-            if not events:
-                return
-            batch = _Batch(rpc.WatchResponse(header=batch.response.header, events=events))
-        self._stream.send_shared(batch.framed(self.id))
-        if batch.first and not batch.response.fragment:
-            self.next = batch.response.events[-1].kv.mod_revision + 1
-
-    def cancelled(self, response: rpc.WatchResponse) -> None:
-        """Send the client the end of the watch."""
-        answer = rpc.WatchResponse()
-        answer.CopyFrom(response)
-        answer.watch_id = self.id
-        self._stream.send(answer.SerializeToString())
-
-
-class _Client:
-    """The watches of one stream; implements StreamReceiver."""
-
-    def __init__(self, owner: Watches, stream: Stream) -> None:
-        self._owner = owner
-        self._stream = stream
-        self._metadata = metadata_of(stream.metadata)
-        self._receivers: dict[int, Receiver] = {}
-        self._next_id = 0
-
-    def message_received(self, message: bytes) -> None:
-        """Create, cancel or report progress."""
-        request = rpc.WatchRequest.FromString(message)
-        match request.WhichOneof("request_union"):
-            case "create_request":
-                self._create(request.create_request)
-            case "cancel_request":
-                self._cancel(request.cancel_request.watch_id)
-            case "progress_request":
-                self._owner.run(self._report())
-
-    def _create(self, request: rpc.WatchCreateRequest) -> None:
-        watch_id, start = request.watch_id, request.start_revision
-        if watch_id in self._receivers and watch_id:
-            reason = "mvcc: duplicate watch ID provided on the WatchStream"
-            refusal = rpc.WatchResponse(
-                watch_id=-1, created=True, canceled=True, cancel_reason=reason
-            )
-            self._stream.send(refusal.SerializeToString())
-            return
-        while not watch_id and self._next_id in self._receivers:
-            self._next_id += 1
-        watch_id = watch_id or self._next_id
+    def __init__(self, owner: _WatchStream, request: rpc.WatchCreateRequest) -> None:
+        self.id = request.watch_id
+        self.start = self.next = request.start_revision
         request.ClearField("watch_id")
         request.ClearField("start_revision")
-        if not (request.key or request.range_end):
-            request.key = b"\0"
-        self._owner.namespace.enter_range(request)
-        selector = request.SerializeToString(deterministic=True), self._metadata
-        receiver = self._receivers[watch_id] = Receiver(self._stream, watch_id, selector, start)
-        self._owner.clients += 1
-        self._owner.run(self._join(receiver))
+        self.selector = request.SerializeToString(deterministic=True)
+        self.metadata = owner.metadata
+        self.revision = 0
+        self.feed: Feed | None = None
+        self._owner = owner
 
-    async def _join(self, receiver: Receiver) -> None:
-        """Begin or continue to send events."""
-        shared = receiver.shared = self._owner.find(receiver.selector, receiver.next)
-        try:
-            await shared.join(receiver)
-        except _CancelledError as error:
-            self._receivers.pop(receiver.id, None)
-            response = rpc.WatchResponse()
-            response.CopyFrom(error.response)
-            response.watch_id, response.created = -1, True
-            self._stream.send(response.SerializeToString())
-        except asyncio.CancelledError:
-            return  # the proxy stops
-        if self._receivers.get(receiver.id) is not receiver:
-            shared.leave(receiver)
+    @property
+    def position(self) -> int:
+        """The client has all events of this watch before this revision."""
+        return max(self.next, self.feed.next) if self.feed else self.next
+
+    def leave(self) -> None:
+        """Stop getting events."""
+        if self.feed:
+            self.feed.leave(self)
+
+    def created(self, response: rpc.WatchResponse) -> None:
+        """As `Subscriber.created`."""
+        if not self.revision:
+            self.revision = response.header.revision
+            self._owner.confirm(self, response)
+        elif response.canceled:
+            self.fail(not_resumed(response.cancel_reason))
+
+    def deliver(self, batch: Batch) -> None:
+        """As `Subscriber.deliver`."""
+        owner, position = self._owner, self.position
+        if owner.stream.congested:
+            self.leave()
+            owner.paused[self] = None
+        elif batch.events and batch.last >= position:
+            owner.send_batch(self.id, batch.since(position))
+        elif not batch.events and batch.revision >= max(position - 1, self.start):
+            owner.send_batch(self.id, batch)
+
+    def canceled(self, response: rpc.WatchResponse) -> None:
+        """As `Subscriber.canceled`; the id stays in use until the client cancels the watch."""
+        response.watch_id = self.id
+        self._owner.send(response)
+
+    def fail(self, error: RpcError) -> None:
+        """As `Subscriber.fail`."""
+        self._owner.stream.finish(error.code, error.message)
+        self._owner.closed()
+
+
+class _WatchStream:
+    """The watches of one stream; implements StreamReceiver.
+
+    Requests are handled one at a time, so that they are answered in order.
+    """
+
+    def __init__(self, feeds: Watches, stream: Stream) -> None:
+        self.stream = stream
+        self.metadata = metadata_of(stream.metadata)
+        self.paused: dict[_Watch, None] = {}
+        self._feeds = feeds
+        self._watches: dict[int, _Watch] = {}
+        self._next_id = 0
+        self._requests: deque[rpc.WatchRequest] = deque()
+        self._creating: _Watch | None = None
+        #: The last confirmation's header, for answers that the proxy gives itself.
+        self._header = rpc.ResponseHeader()
+        #: Progress below this revision would be behind what the client has got.
+        self._sent = 0
+        self._rounds = 0
+        self._reporting: asyncio.Task[None] | None = None
+
+    def send(self, response: rpc.WatchResponse) -> None:
+        """Send one response."""
+        self.stream.send(response.SerializeToString())
+
+    def send_batch(self, watch_id: int, batch: Batch) -> None:
+        """Send events, or a progress notification, of one watch."""
+        self._sent = max(self._sent, batch.last)
+        for message in batch.framed(watch_id):
+            self.stream.send_shared(message)
+
+    # Requests
+
+    def message_received(self, message: bytes) -> None:
+        """Create, cancel or report progress; a request with nothing set is ignored."""
+        self._requests.append(decode(rpc.WatchRequest, message))
+        if len(self._requests) > WAITING_REQUESTS:
+            self.stream.pause_reading()
+        self._handle_requests()
+
+    def _handle_requests(self) -> None:
+        while self._requests and not self._creating:
+            request = self._requests.popleft()
+            match request.WhichOneof("request_union"):
+                case "create_request":
+                    self._create(request.create_request)
+                case "cancel_request":
+                    self._cancel(request.cancel_request.watch_id)
+                case "progress_request":
+                    self._ask_progress()
+        if not self._requests:
+            self.stream.resume_reading()
+
+    def _create(self, request: rpc.WatchCreateRequest) -> None:
+        request.key = request.key or FROM_KEY
+        self._feeds.namespace.enter_range(request)
+        self._creating = _Watch(self, request)
+        Feed(self._feeds, self._creating)
+
+    def confirm(self, watch: _Watch, response: rpc.WatchResponse) -> None:
+        """Forward the member's answer to a create request, with this stream's watch id."""
+        if not response.canceled and watch.id and watch.id in self._watches:
+            response.canceled, response.cancel_reason = True, DUPLICATE_ID
+        if response.canceled:
+            watch.leave()
+            response.watch_id = _NO_WATCH
+        else:
+            response.watch_id = watch.id = watch.id or self._free_id()
+            self._watches[watch.id] = watch
+            self._feeds.clients += 1
+            self._sent = max(self._sent, response.header.revision)
+        self._header.CopyFrom(response.header)
+        self.send(response)
+        self._creating = None
+        # In a later iteration: the feed is still handling the confirmation.
+        asyncio.get_running_loop().call_soon(self._handle_requests)
+
+    def _free_id(self) -> int:
+        while self._next_id in self._watches:
+            self._next_id += 1
+        self._next_id += 1
+        return self._next_id - 1
 
     def _cancel(self, watch_id: int) -> None:
-        receiver = self._receivers.pop(watch_id, None)
-        if receiver is None:
+        watch = self._watches.pop(watch_id, None)
+        if watch is None:
             return
-        self._owner.clients -= 1
-        if receiver.shared:
-            receiver.shared.leave(receiver)
-        response = rpc.WatchResponse(watch_id=watch_id, canceled=True)
-        self._stream.send(response.SerializeToString())
+        watch.leave()
+        self.paused.pop(watch, None)
+        self._feeds.clients -= 1
+        self._header.revision = max(self._feeds.revision, watch.revision)
+        self.send(rpc.WatchResponse(header=self._header, watch_id=watch_id, canceled=True))
 
-    async def _report(self) -> None:
-        """Answer with a revision up to which the client has got all events."""
-        shared = {receiver.shared for receiver in self._receivers.values() if receiver.shared}
-        try:
-            if shared:
-                revision = min(await asyncio.gather(*(each.progress() for each in shared)))
-            else:
-                request = rpc.RangeRequest(key=b"\0", limit=1, keys_only=True)
-                reply = await self._owner.upstream.unary(
-                    RANGE.path, request.SerializeToString(), metadata=self._metadata
-                )
-                revision = rpc.RangeResponse.FromString(reply).header.revision
-        except (RpcError, asyncio.CancelledError):
-            return  # the client asks again
-        response = rpc.WatchResponse(header=rpc.ResponseHeader(revision=revision), watch_id=-1)
-        self._stream.send(response.SerializeToString())
+    # Progress
+
+    def _ask_progress(self) -> None:
+        self._rounds = PROGRESS_ROUNDS
+        if self._reporting is None or self._reporting.done():
+            self._reporting = self._feeds.run(self._report_progress())
+
+    async def _report_progress(self) -> None:
+        """Ask the members of all watches, and answer with a revision that all have reached."""
+        while self._rounds:
+            self._rounds = left = self._rounds - 1
+            watches = self._watches.values()
+            feeds = {watch.feed for watch in watches if watch.feed}
+            if not watches or not all(watch.feed for watch in watches):
+                return  # as a member, which answers only if all watches are up to date
+            answers = pending = {feed.ask_progress() for feed in feeds}
+            while pending and self._rounds == left:
+                _, pending = await asyncio.wait(pending, timeout=PROGRESS_TIMEOUT)
+            headers = [header for each in answers - pending if (header := each.result())]
+            answered = len(headers) == len(answers) and self._send_progress(headers)
+            if answered and self._rounds == left:
+                return
+
+    def _send_progress(self, headers: list[rpc.ResponseHeader]) -> bool:
+        """Send the answer, if there is one; False if events have overtaken it."""
+        response = rpc.WatchResponse(watch_id=_NO_WATCH, header=headers[0])
+        newest = max(header.revision for header in headers)
+        watches = self._watches.values()
+        if not watches or any(watch.start > newest for watch in watches):
+            return True
+        revision = min(newest, *(watch.position - 1 for watch in watches))
+        if revision < max(self._sent, *(watch.next - 1 for watch in watches)):
+            return False
+        response.header.revision = self._sent = revision
+        self.send(response)
+        return True
+
+    # The connection
 
     def writable(self) -> None:
-        """The client reads again: send the events that were held back."""
-        for receiver in self._receivers.values():
-            if receiver.lags and receiver.shared:
-                receiver.lags = False
-                receiver.shared.leave(receiver)
-                self._owner.run(self._join(receiver))
+        """The client reads again: resume the watches that were paused."""
+        paused, self.paused = self.paused, {}
+        for watch in paused:
+            Feed(self._feeds, watch)
 
     def half_closed(self) -> None:
         """Nothing to do: the watches continue after the client's last request."""
 
     def closed(self) -> None:
-        """The client is gone."""
-        self._owner.clients -= len(self._receivers)
-        receivers, self._receivers = self._receivers, {}
-        for receiver in receivers.values():
-            if receiver.shared:
-                receiver.shared.leave(receiver)
+        """The stream has ended."""
+        if self._creating:
+            self._creating.leave()
+        for watch in self._watches.values():
+            watch.leave()
+        self._feeds.clients -= len(self._watches)
+        self._watches.clear()
+        self._requests.clear()
+        if self._reporting:
+            self._reporting.cancel()

@@ -5,6 +5,7 @@ import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
+from functools import reduce
 
 from tests.conformance.compare import difference
 from tests.conformance.play import Answer, Player
@@ -39,7 +40,10 @@ class Duel:
         subject: Client,
         same_release: bool = False,
         patience: float = PATIENCE,
+        rules: Sequence[Callable[[Answer, Answer], tuple[Answer, Answer]]] = (),
     ) -> None:
+        """`rules` adjust both answers where the subject is allowed to differ."""
+        self.rules = rules
         self.players = (Player(reference, patience), Player(subject, patience, streams=True))
         self.same_release = same_release
 
@@ -47,7 +51,8 @@ class Duel:
         """The first mismatch of the list. After one the two servers are no longer comparable."""
         for start in range(0, len(steps), BATCH):
             batch = steps[start : start + BATCH]
-            for index, (one, other) in enumerate(zip(*self._both(batch), strict=True)):
+            for index, answers in enumerate(zip(*self._both(batch), strict=True)):
+                one, other = reduce(lambda both, rule: rule(*both), self.rules, answers)
                 if (text := difference(one, other, self.same_release)) is not None:
                     return Mismatch(start + index, text)
         return None

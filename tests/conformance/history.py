@@ -52,6 +52,8 @@ class Writer:
         self.state: dict[bytes, kv_pb2.KeyValue] = {}
         self.history: dict[int, list[Event]] = {}
         self.revision = client.call(methods.RANGE, rpc_pb2.RangeRequest(key=b"a")).header.revision
+        #: The history is known after this revision.
+        self.first = self.revision
         self.compacted = 0
 
     def write(self) -> None:

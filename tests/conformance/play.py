@@ -112,6 +112,9 @@ class Player:
     ) -> Message | Failure:
         """The reply, or a failure that shows how RangeStream answers."""
         streamed = self.client.range_stream(request, metadata)
+        if request.serializable and isinstance(reply, Message) and isinstance(streamed, Message):
+            # A proxy may have answered the Range from its cache, with the header of that time.
+            streamed.header.revision = min(streamed.header.revision, reply.header.revision)
         if streamed == reply or (isinstance(streamed, Failure) and streamed.code == UNSUPPORTED):
             return reply
         return Failure(STREAM_DIFFERS, f"{reply}\nas a stream:\n{streamed}")

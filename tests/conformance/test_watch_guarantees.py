@@ -1,20 +1,23 @@
 """What a watch promises: ordered, unique, atomic, reliable, resumable, with the right `prev_kv`.
 
 One writer that knows its whole history, hundreds of watches, compactions close behind, readers that
-stop reading, streams that break. `PYKVD_WATCH_SEED` replays a run.
+stop reading, streams that break; on every way in. `PYKVD_WATCH_SEED` replays a run.
 """
 
 import os
 import random
-from contextlib import ExitStack
+from collections.abc import Iterator
+from contextlib import ExitStack, closing, nullcontext
 from itertools import pairwise
 
 import pytest
 
 from pykvd.pb import kv_pb2, rpc_pb2
 from tests.conformance.history import EVERYTHING, NODELETE, NOPUT, Watched, Writer, without_previous
-from tests.harness import Client, Kind, WatchStream, running
+from tests.harness import PYKVD, Client, Kind, WatchStream, methods
+from tests.harness.json_channel import WATCH, replies
 from tests.harness.watching import is_progress
+from tests.harness.ways import Entrance, Way, entrance
 
 SEED = int(os.environ.get("PYKVD_WATCH_SEED", "1"))
 KEYS = [f"k/{number:02}".encode() for number in range(24)]
@@ -23,6 +26,38 @@ WATCHES = 120
 WRITES = 300
 COMPACT_EVERY = 25
 COMPACT_BEHIND = 10
+#: A proxy has watches of its own making; the other ways carry the member's.
+WAYS = [
+    pytest.param(way, marks=() if way in {Way.MEMBER, Way.PROXY} else pytest.mark.long)
+    for way in Way
+]
+
+
+@pytest.fixture(scope="module", params=WAYS)
+def way(request: pytest.FixtureRequest, subject_kind: Kind) -> Way:
+    if subject_kind != PYKVD and request.param is not Way.MEMBER:
+        pytest.skip("only pykvd is tested on other ways")
+    return request.param
+
+
+@pytest.fixture(scope="module")
+def shared(subject_kind: Kind, way: Way) -> Iterator[Entrance]:
+    with entrance(subject_kind, way) as shared:
+        yield shared
+
+
+@pytest.fixture
+def client(shared: Entrance) -> Iterator[Client]:
+    with shared.connect() as client:
+        yield client
+
+
+@pytest.fixture
+def way_in(shared: Entrance, client: Client) -> Entrance:
+    """The shared server, without keys."""
+    everything = rpc_pb2.DeleteRangeRequest(key=EVERYTHING, range_end=EVERYTHING)
+    client.call(methods.DELETE, everything)
+    return shared
 
 
 def random_watch(rng: random.Random, start: int) -> Watched:
@@ -122,12 +157,11 @@ def check_compacted(
 
 
 @pytest.mark.parametrize("compacting", [False, True], ids=["keeping", "compacting"])
-def test_hundreds_of_watches(subject_kind: Kind, compacting: bool) -> None:
+def test_hundreds_of_watches(way_in: Entrance, compacting: bool) -> None:
     """None starves (etcd-io/etcd#17529), no event comes twice (#17247)."""
     rng = random.Random(SEED)
     with ExitStack() as stack:
-        server = stack.enter_context(running(subject_kind))
-        clients = [stack.enter_context(Client(server.endpoint)) for _ in range(3)]
+        clients = [stack.enter_context(way_in.connect()) for _ in range(3)]
         writer = Writer(clients[0], KEYS, rng)
         streams = [
             Watching(stack.enter_context(WatchStream(clients[1 + number % 2])))
@@ -136,7 +170,7 @@ def test_hundreds_of_watches(subject_kind: Kind, compacting: bool) -> None:
         for number in range(WRITES):
             if number % 2 == 0 and number // 2 < WATCHES:
                 past = rng.choice((0, rng.randrange(20)))
-                start = max(writer.compacted, writer.revision - past) + 1
+                start = max(writer.compacted, writer.first, writer.revision - past) + 1
                 streams[rng.randrange(STREAMS)].add(random_watch(rng, start))
             writer.write()
             if compacting and number % COMPACT_EVERY == 0:
@@ -157,11 +191,10 @@ def finish(writer: Writer, streams: list[Watching]) -> None:
         watching.wait_for(writer)
 
 
-def test_readers_that_stop_hold_nobody_up(subject_kind: Kind) -> None:
+def test_readers_that_stop_hold_nobody_up(way_in: Entrance) -> None:
     rng = random.Random(SEED)
     with ExitStack() as stack:
-        server = stack.enter_context(running(subject_kind))
-        clients = [stack.enter_context(Client(server.endpoint)) for _ in range(3)]
+        clients = [stack.enter_context(way_in.connect()) for _ in range(3)]
         writer = Writer(clients[0], KEYS, rng)
         slow, quick = (Watching(stack.enter_context(WatchStream(client))) for client in clients[1:])
         for watching in (slow, quick):
@@ -178,17 +211,16 @@ def test_readers_that_stop_hold_nobody_up(subject_kind: Kind) -> None:
         assert not check(slow, writer)
 
 
-def test_a_broken_stream_resumes_where_it_was(subject_kind: Kind) -> None:
+def test_a_broken_stream_resumes_where_it_was(way_in: Entrance) -> None:
     rng = random.Random(SEED)
     with ExitStack() as stack:
-        server = stack.enter_context(running(subject_kind))
-        client = stack.enter_context(Client(server.endpoint))
+        client = stack.enter_context(way_in.connect())
         writer = Writer(client, KEYS, rng)
         got: list[kv_pb2.Event] = []
         whole = Watched(EVERYTHING, EVERYTHING, writer.revision + 1, prev_kv=True)
         for _ in range(12):
             start = got[-1].kv.mod_revision + 1 if got else whole.start
-            with Client(server.endpoint) as other, WatchStream(other) as stream:
+            with way_in.connect() as other, WatchStream(other) as stream:
                 watched = Watched(EVERYTHING, EVERYTHING, start, prev_kv=True)
                 watch_id = stream.create(watched.request()).watch_id
                 for _ in range(rng.randrange(1, 30)):
@@ -198,17 +230,18 @@ def test_a_broken_stream_resumes_where_it_was(subject_kind: Kind) -> None:
         check_events(got, writer.owed(whole, got[-1].kv.mod_revision), writer, whole=True)
 
 
-def test_progress_is_never_ahead_of_events(subject_kind: Kind) -> None:
+def test_progress_is_never_ahead_of_events(way_in: Entrance) -> None:
     """etcd-io/etcd#15220."""
+    if way_in.way is Way.JSON:
+        pytest.skip("all requests of a JSON stream are in its body: see the next test")
     rng = random.Random(SEED)
     with ExitStack() as stack:
-        server = stack.enter_context(running(subject_kind))
-        clients = [stack.enter_context(Client(server.endpoint)) for _ in range(2)]
+        clients = [stack.enter_context(way_in.connect()) for _ in range(2)]
         writer = Writer(clients[0], KEYS, rng)
         watching = Watching(stack.enter_context(WatchStream(clients[1])))
         for number in range(300):
             if number % 3 == 0:
-                start = max(2, writer.revision - rng.randrange(10))
+                start = max(writer.first + 1, writer.revision - rng.randrange(10))
                 watching.add(random_watch(rng, start))
             writer.write()
             watching.stream.ask_progress()
@@ -234,10 +267,51 @@ def test_progress_is_never_ahead_of_events(subject_kind: Kind) -> None:
         check(watching, writer)
 
 
+def test_requests_sent_together_are_answered_in_order(way_in: Entrance, client: Client) -> None:
+    """Clients match confirmations by their order, also where an equal watch is open already."""
+    writer = Writer(client, KEYS, random.Random(SEED))
+    for _ in range(20):
+        writer.write()
+    watches = [
+        Watched(key, b"", start) for key in KEYS[:5] for start in (writer.first + 1, 0, 10**9)
+    ]
+    requests = [rpc_pb2.WatchRequest(create_request=each.request()) for each in watches]
+    for number, request in enumerate(requests):
+        request.create_request.watch_id = 100 + number
+    future = range(2, len(watches), 3)
+    requests += [rpc_pb2.WatchRequest(cancel_request={"watch_id": 100 + each}) for each in future]
+    requests += [rpc_pb2.WatchRequest(progress_request={})] * 5
+    with WatchStream(client) as other, all_at_once(way_in, client, requests) as responses:
+        other.create(watches[1].request())
+        heard = [next(responses)]
+        writer.commit([writer.put_op(key) for key in KEYS[:5]])
+        while sum(e.kv.mod_revision == writer.revision for r in heard for e in r.events) < 5:
+            heard.append(next(responses))
+            if is_progress(heard[-1]):
+                promised = heard[-1].header.revision
+                for number in range(0, len(watches), 3):
+                    got = [e for r in heard if r.watch_id == 100 + number for e in r.events]
+                    assert len(got) >= len(writer.owed(watches[number], promised))
+        while sum(response.canceled for response in heard) < 5:
+            heard.append(next(responses))
+    answered = [each.watch_id - 100 for each in heard if each.created or each.canceled]
+    assert answered == [*range(len(watches)), *future]
+
+
+def all_at_once(way_in: Entrance, client: Client, requests: list[rpc_pb2.WatchRequest]):
+    """The responses of a stream that sends all its requests without waiting, to use in `with`."""
+    if way_in.way is Way.JSON:
+        return closing(replies(WATCH, client.channel.post(WATCH, requests)))
+    call = client.channel.stream_stream(
+        WATCH, rpc_pb2.WatchRequest.SerializeToString, rpc_pb2.WatchResponse.FromString
+    )
+    return nullcontext(call(iter(requests), timeout=60))
+
+
 @pytest.mark.parametrize("ahead", [1, 3])
-def test_nothing_before_a_future_start(subject_kind: Kind, ahead: int) -> None:
+def test_nothing_before_a_future_start(way_in: Entrance, ahead: int) -> None:
     rng = random.Random(SEED)
-    with running(subject_kind) as server, Client(server.endpoint) as client:
+    with way_in.connect() as client:
         writer = Writer(client, KEYS, rng)
         with WatchStream(client) as stream:
             watching = Watching(stream)

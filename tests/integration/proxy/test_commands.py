@@ -104,6 +104,7 @@ async def test_a_gateway_passes_tls_through_and_by_dead_members(tmp_path: Path) 
         ("grpc-proxy start --resolver-ttl=5", 'invalid resolver-prefix ""'),
         ("grpc-proxy start --endpoints=,", "endpoints: at least one is needed"),
         ("grpc-proxy start --cert-file=none.pem", "none.pem"),
+        ("grpc-proxy start --trusted-ca-file=ca.pem", "--trusted-ca-file needs --cert-file"),
     ],
 )
 def test_what_is_refused(words: str, text: str, capfd: pytest.CaptureFixture[str]) -> None:

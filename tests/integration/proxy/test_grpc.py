@@ -62,7 +62,7 @@ async def test_many_watchers_cost_the_member_one(
             await stack.enter_async_context(client.watch("job", start_revision=revision + 1))
             for _ in range(count)
         ]
-        assert watchers(server) == 1
+        await eventually(lambda: _is(watchers(server) == 1), "the watches to be merged")
         await client.put("job", "1")
         events = [await watch.get() for watch in watches]
         assert {event.value for event in events} == {b"1"}
@@ -82,7 +82,7 @@ async def test_watches_begin_now_or_in_the_past(client: AsyncClient, server: Ser
         assert [(await past.get(timeout=30)).value for _ in range(2)] == [b"1", b"2"]
         async with client.watch("a", start_revision=first) as another:
             assert [(await another.get(timeout=30)).value for _ in range(2)] == [b"1", b"2"]
-            assert watchers(server) == 2
+            await eventually(lambda: _is(watchers(server) == 1), "the watches to be merged")
     await client.compact((await client.put("a", "3")).revision)
     with pytest.raises(Compacted):
         async with client.watch("a", start_revision=first) as late:

@@ -1,0 +1,309 @@
+"""The watches that a proxy has at the members, and how equal ones are merged.
+
+Every watch of a client begins as a feed of its own, with that client's credentials: the member
+authorises it, confirms it and sends its history. A feed is *level* once it has all events up to
+that confirmation. It then hands its subscribers over to an equal level feed at the same member,
+provided that this feed has not passed them. A feed that loses its member is split up again.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from typing import TYPE_CHECKING, Final, Protocol
+
+from pykvd.api.guard import REQUIRE_LEADER
+from pykvd.errors import Code, Failure, RpcError
+from pykvd.methods import RANGE, WATCH
+from pykvd.pb import rpc_pb2 as rpc
+from pykvd.transport.grpc import frame_message
+
+if TYPE_CHECKING:
+    from collections.abc import Coroutine, Iterable
+
+    from pykvd.client.transport import AsyncStream, Metadata
+    from pykvd.proxy.namespace import Namespace
+    from pykvd.proxy.upstream import Upstream
+
+#: Seconds before a lost watch is resumed.
+RETRY_AFTER: Final = 0.5
+_LOST: Final = frozenset({Code.UNAVAILABLE, Code.CANCELLED, Code.INTERNAL, Code.UNKNOWN})
+_ASK_PROGRESS: Final = rpc.WatchRequest(progress_request={}).SerializeToString()
+
+
+class Subscriber(Protocol):
+    """One watch of one client."""
+
+    #: The create request without id and start revision.
+    selector: bytes
+    metadata: Metadata
+    #: The start revision as requested; 0 means from now on.
+    start: int
+    #: Lower bound of the revisions still to send; while it has a feed, that may be further.
+    next: int
+    #: The newest revision of the store that a member has shown to it; 0 before the confirmation.
+    revision: int
+    feed: Feed | None
+
+    def created(self, response: rpc.WatchResponse) -> None:
+        """A member has confirmed or refused the watch, or its continuation."""
+
+    def deliver(self, batch: Batch) -> None:
+        """Send events or a progress notification."""
+
+    def canceled(self, response: rpc.WatchResponse) -> None:
+        """The member has ended the watch."""
+
+    def fail(self, error: RpcError) -> None:
+        """End the client's stream."""
+
+
+class Batch:
+    """Whole revisions: one response, or all its fragments. Encoded once for each watch id."""
+
+    def __init__(self, responses: list[rpc.WatchResponse]) -> None:
+        self._responses = responses
+        self._framed: dict[int, list[bytes]] = {}
+        self.revision = responses[-1].header.revision
+        self.events = sum(len(each.events) for each in responses)
+        #: The revisions of the first and the last event; both are `revision` without events.
+        self.first = responses[0].events[0].kv.mod_revision if self.events else self.revision
+        self.last = responses[-1].events[-1].kv.mod_revision if self.events else self.revision
+
+    def since(self, revision: int) -> Batch:
+        """Return the events from a revision on, which must not be beyond `last`."""
+        if revision <= self.first:
+            return self
+        parts = (
+            rpc.WatchResponse(
+                header=each.header,
+                fragment=each.fragment,
+                events=[event for event in each.events if event.kv.mod_revision >= revision],
+            )
+            for each in self._responses
+        )
+        return Batch([part for part in parts if part.events])
+
+    def framed(self, watch_id: int) -> list[bytes]:
+        """Return the messages for a watch."""
+        if watch_id not in self._framed:
+            for response in self._responses:
+                response.watch_id = watch_id
+            self._framed[watch_id] = [
+                frame_message(response.SerializeToString()) for response in self._responses
+            ]
+        return self._framed[watch_id]
+
+
+class Feeds:
+    """All feeds of a proxy."""
+
+    def __init__(self, upstream: Upstream, namespace: Namespace) -> None:
+        self.upstream = upstream
+        self.namespace = namespace
+        #: The newest revision of the store that the proxy has seen.
+        self.revision = 0
+        #: Events sent to further subscribers of a feed.
+        self.coalesced = 0
+        self.running: set[Feed] = set()
+        #: The level feeds that take over subscribers, by request and member.
+        self.shared: dict[object, Feed] = {}
+        self._tasks: set[asyncio.Task[None]] = set()
+
+    def run(self, work: Coroutine[object, object, None]) -> asyncio.Task[None]:
+        """Run a task that `close` cancels."""
+        task = asyncio.get_running_loop().create_task(work)
+        self._tasks.add(task)
+        task.add_done_callback(self._tasks.discard)
+        return task
+
+    def close(self) -> None:
+        """End all watches at the members."""
+        for task in self._tasks:
+            task.cancel()
+
+
+class Feed:
+    """One watch at a member. Its subscribers have all their events before revision `next`."""
+
+    def __init__(self, feeds: Feeds, subscriber: Subscriber) -> None:
+        self.next = subscriber.next
+        self._feeds = feeds
+        self._subscribers: dict[Subscriber, None] = {}
+        #: The member's confirmation, and the start revision that it was asked for.
+        self._created = rpc.ResponseHeader()
+        self._start = 0
+        self._revision = 0
+        self._key: object = None
+        self._overlap = 1
+        self._stream: AsyncStream | None = None
+        self._fragments: list[rpc.WatchResponse] = []
+        self._progress: asyncio.Future[rpc.ResponseHeader | None] | None = None
+        self._adopt([subscriber])
+        feeds.running.add(self)
+        self._task = feeds.run(self._run())
+
+    def _adopt(self, subscribers: Iterable[Subscriber]) -> None:
+        for subscriber in subscribers:
+            self._subscribers[subscriber] = None
+            subscriber.feed = self
+
+    def leave(self, subscriber: Subscriber) -> None:
+        """Remove a subscriber and record its position; the last one ends the feed."""
+        del self._subscribers[subscriber]
+        subscriber.feed = None
+        subscriber.next = max(subscriber.next, self.next)
+        subscriber.revision = max(subscriber.revision, self._revision)
+        if not self._subscribers:
+            self._disconnect()
+            self._feeds.running.discard(self)
+            self._task.cancel()
+
+    def ask_progress(self) -> asyncio.Future[rpc.ResponseHeader | None]:
+        """Return a future for the member's next progress answer; None if the feed ends first.
+
+        A member ignores the request while the watch is catching up or waits for its start.
+        """
+        if self._progress is None:
+            self._progress = asyncio.get_running_loop().create_future()
+        if self._stream:
+            self._stream.send(_ASK_PROGRESS)
+        return self._progress
+
+    def _answer_progress(self, header: rpc.ResponseHeader | None) -> None:
+        if self._progress:
+            self._progress.set_result(header)
+            self._progress = None
+
+    def _disconnect(self) -> None:
+        if self._feeds.shared.get(self._key) is self:
+            del self._feeds.shared[self._key]
+        if self._stream:
+            self._stream.close()
+        self._stream = None
+        self._fragments = []
+        self._answer_progress(None)
+
+    async def _run(self) -> None:
+        while self._subscribers:
+            subscriber = next(iter(self._subscribers))
+            try:
+                await self._follow(subscriber)
+            except RpcError as error:
+                if _is_final(error, subscriber):
+                    self._fail(error)
+            finally:
+                self._disconnect()
+            await asyncio.sleep(RETRY_AFTER)
+
+    def _fail(self, error: RpcError) -> None:
+        while self._subscribers:
+            next(iter(self._subscribers)).fail(error)
+
+    async def _follow(self, subscriber: Subscriber) -> None:
+        """Watch with the credentials of one subscriber until the stream ends. Raises RpcError."""
+        stream = self._stream = await self._feeds.upstream.stream(WATCH.path, subscriber.metadata)
+        # Only now that a member can be reached: during an outage one feed retries for all.
+        for other in [each for each in self._subscribers if each is not subscriber]:
+            self.leave(other)
+            Feed(self._feeds, other)
+        self.next = max(self.next, subscriber.next)
+        create = rpc.WatchCreateRequest.FromString(subscriber.selector)
+        # Resume one revision early: a member reports no progress before the start revision exists.
+        early = self._overlap if subscriber.revision and self.next > subscriber.start else 0
+        create.start_revision = self._start = self.next - early
+        stream.send(rpc.WatchRequest(create_request=create).SerializeToString())
+        while self._subscribers and (message := await stream.receive()) is not None:
+            response = rpc.WatchResponse.FromString(message)
+            if response.created:
+                await self._check_history(subscriber, response, create.key)
+                self._confirm(subscriber, response)
+            elif early and response.compact_revision == self.next:
+                self._overlap = 0
+                return
+            else:
+                self._take(response)
+            if self._subscribers:
+                self._merge()
+
+    async def _check_history(
+        self, subscriber: Subscriber, response: rpc.WatchResponse, key: bytes
+    ) -> None:
+        """End the stream if the cluster was restored to a revision before one that it has shown."""
+        seen = max(subscriber.revision, self._revision)
+        if response.canceled or response.header.revision >= seen:
+            return
+        # The member may only lag behind: a linearizable read tells.
+        request = rpc.RangeRequest(key=key, count_only=True).SerializeToString()
+        answer = await self._feeds.upstream.unary(RANGE.path, request, None, subscriber.metadata)
+        now = rpc.RangeResponse.FromString(answer).header.revision
+        if now < seen:
+            self._fail(not_resumed(f"the cluster went back from revision {seen} to {now}"))
+
+    def _confirm(self, subscriber: Subscriber, response: rpc.WatchResponse) -> None:
+        if subscriber.feed is not self:
+            return
+        header = self._created = response.header
+        self._feeds.revision = header.revision
+        self.next = self.next or header.revision + 1
+        self._key = subscriber.selector, _wants_leader(subscriber), header.member_id
+        subscriber.created(response)
+        self._revision = max(self._revision, header.revision)
+
+    def _take(self, response: rpc.WatchResponse) -> None:
+        revision = response.header.revision
+        self._revision = max(self._revision, revision)
+        self._feeds.revision = max(self._feeds.revision, revision)
+        if response.canceled:
+            self._end(response)
+        elif response.watch_id < 0:
+            self.next = max(self.next, revision + 1)
+            self._answer_progress(response.header)
+        else:
+            self._feeds.namespace.leave_events(response.events)
+            self._fragments.append(response)
+            if not response.fragment:
+                batch, self._fragments = Batch(self._fragments), []
+                self._deliver(batch)
+
+    def _deliver(self, batch: Batch) -> None:
+        self._feeds.coalesced += (len(self._subscribers) - 1) * batch.events
+        for subscriber in list(self._subscribers):
+            subscriber.deliver(batch)
+        self.next = max(self.next, batch.last + 1)
+
+    def _end(self, response: rpc.WatchResponse) -> None:
+        for subscriber in list(self._subscribers):
+            self.leave(subscriber)
+            if 0 < response.compact_revision <= subscriber.next:
+                Feed(self._feeds, subscriber)  # it does not need the compacted revisions
+            else:
+                subscriber.canceled(response)
+
+    def _merge(self) -> None:
+        """If level, hand the subscribers over to the shared feed, or become the shared feed."""
+        if not self._created.revision < self.next <= self._revision + 1 or self._fragments:
+            return
+        shared = self._feeds.shared.setdefault(self._key, self)
+        # A feed that waits for its start revision gets no progress answers.
+        has_started = shared._start <= max(self._revision, self._start)
+        if shared is not self and shared.next <= self.next and has_started:
+            subscribers = list(self._subscribers)
+            for subscriber in subscribers:
+                self.leave(subscriber)
+            shared._adopt(subscribers)
+
+
+def not_resumed(reason: str) -> RpcError:
+    """The end of a stream whose watches cannot continue; clients log in again and reconnect."""
+    return RpcError(Code.UNAVAILABLE, f"grpc-proxy: the watch cannot be resumed: {reason}")
+
+
+def _wants_leader(subscriber: Subscriber) -> bool:
+    return (REQUIRE_LEADER, "true") in subscriber.metadata
+
+
+def _is_final(error: RpcError, subscriber: Subscriber) -> bool:
+    """Whether the client gets the error of a member's stream, instead of another attempt."""
+    return error.code not in _LOST or (
+        error.message == Failure.NO_LEADER.text and _wants_leader(subscriber)
+    )

@@ -1,0 +1,55 @@
+"""The methods of Tree and Timeline that name keys, inside a namespace."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+from pykvd.api.decode import decode
+from pykvd.pb import pykvd_pb2 as pb
+
+if TYPE_CHECKING:
+    from pykvd.client.transport import Metadata
+    from pykvd.proxy.namespace import Namespace
+    from pykvd.proxy.upstream import Answer, Upstream
+
+NAMES: Final = "/pykvdpb.Tree/Names"
+HISTORY: Final = "/pykvdpb.Timeline/History"
+DELETED: Final = "/pykvdpb.Timeline/Deleted"
+
+
+class History:
+    """Names, History, Deleted."""
+
+    def __init__(self, upstream: Upstream, namespace: Namespace) -> None:
+        self._upstream = upstream
+        self._namespace = namespace
+
+    def unary(self) -> dict[str, Answer]:
+        """The methods by path."""
+        return {NAMES: self._names, HISTORY: self._history, DELETED: self._deleted}
+
+    async def _names(self, payload: bytes, deadline: float | None, metadata: Metadata) -> bytes:
+        request, prefix = decode(pb.NamesRequest, payload), self._namespace.prefix
+        request.prefix = prefix + request.prefix
+        request.start = self._namespace.enter(request.start)
+        answer = await self._upstream.unary(NAMES, request.SerializeToString(), deadline, metadata)
+        response = pb.NamesResponse.FromString(answer)
+        for name in response.names:
+            name.path = name.path.removeprefix(prefix)
+        response.next = response.next.removeprefix(prefix)
+        return response.SerializeToString()
+
+    async def _history(self, payload: bytes, deadline: float | None, metadata: Metadata) -> bytes:
+        request = decode(pb.HistoryRequest, payload)
+        request.key = self._namespace.enter(request.key)
+        return await self._upstream.unary(HISTORY, request.SerializeToString(), deadline, metadata)
+
+    async def _deleted(self, payload: bytes, deadline: float | None, metadata: Metadata) -> bytes:
+        request = decode(pb.DeletedRequest, payload)
+        self._namespace.enter_range(request)
+        payload = request.SerializeToString()
+        answer = await self._upstream.unary(DELETED, payload, deadline, metadata)
+        response = pb.DeletedResponse.FromString(answer)
+        self._namespace.leave(response.keys)
+        response.next = response.next.removeprefix(self._namespace.prefix)
+        return response.SerializeToString()

@@ -1,0 +1,149 @@
+"""What a proxy's clients must not reach: the proxy's own user, and keys outside a namespace."""
+
+from collections.abc import AsyncIterator
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+
+from pykvd import AsyncClient, Config, Server, methods
+from pykvd.client import TLS
+from pykvd.errors import Failure
+from pykvd.pb import pykvd_pb2 as pb
+from pykvd.pb import rpc_pb2 as rpc
+from pykvd.proxy.grpc import GrpcProxy
+from pykvd.proxy.upstream import Upstream
+from pykvd.status import Code, RpcError
+from pykvd.transport import Server as Listener
+from tests.harness.certificates import Authority
+from tests.integration.proxy.test_commands import secure_config
+
+
+class Caller:
+    """Calls methods at an endpoint; returns replies, or the texts of errors."""
+
+    def __init__(self, endpoint: str) -> None:
+        self.upstream = Upstream([endpoint])
+
+    async def call(self, path: str, request, reply, metadata=()):
+        try:
+            answer = await self.upstream.unary(path, request.SerializeToString(), None, metadata)
+        except RpcError as error:
+            return error.message
+        return reply.FromString(answer)
+
+    async def __call__(self, method: methods.Method, metadata=(), **fields):
+        return await self.call(method.path, method.request(**fields), method.response, metadata)
+
+
+async def enable_auth(client: AsyncClient) -> None:
+    await client.auth.add_user("root", "pw")
+    await client.auth.grant_role("root", "root")
+    await client.auth.enable()
+
+
+async def test_clients_are_not_the_user_of_the_certificate(tmp_path: Path) -> None:
+    ca = Authority(tmp_path)
+    root = ca.issue("root")
+    config = secure_config(tmp_path, root)
+    config = replace(config, client_cert_auth=True, trusted_ca_file=str(ca.file), bcrypt_cost=4)
+    url, tls = str(config.listen_client_urls[0]), TLS(ca=ca.file, cert=root.cert, key=root.key)
+    async with (
+        Server(config),
+        AsyncClient(url, tls=tls) as direct,
+        GrpcProxy(Upstream([url], tls)) as proxy,
+    ):
+        call = Caller(f"127.0.0.1:{await proxy.listen('127.0.0.1', 0)}")
+        await enable_auth(direct)
+        await direct.put("a", "as root, by the certificate")
+        assert await call(methods.USER_LIST) == "etcdserver: user name is empty"
+        assert await call(methods.RANGE, key=b"a") == "etcdserver: user name is empty"
+        token = (await call(methods.AUTHENTICATE, name="root", password="pw")).token
+        assert (await call(methods.USER_LIST, (("token", token),))).users == ["root"]
+        await call.upstream.close()
+
+
+async def test_health_with_auth_and_without_a_member() -> None:
+    async with (
+        Server(Config(bcrypt_cost=4)) as server,
+        server.client() as direct,
+        GrpcProxy(Upstream([server.endpoint])) as proxy,
+    ):
+        await enable_auth(direct)
+        assert await proxy.probe(60) == ""
+        await server.stop()
+        assert "no member of the cluster can be reached" in await proxy.probe(60)
+
+
+@pytest.fixture
+async def both() -> AsyncIterator[tuple[Caller, Caller]]:
+    """Callers of a member and of its namespace `app/`. Lease 1 is inside, 2 outside, 3 in both."""
+    async with (
+        Server() as server,
+        GrpcProxy(Upstream([server.endpoint]), namespace=b"app/") as proxy,
+    ):
+        member = Caller(server.endpoint)
+        inside = Caller(f"127.0.0.1:{await proxy.listen('127.0.0.1', 0)}")
+        for lease, keys in enumerate(([b"app/a/1"], [b"app"], [b"app/b", b"app0"]), 1):
+            await member(methods.LEASE_GRANT, ID=lease, TTL=600)
+            for key in keys:
+                await member(methods.PUT, key=key, lease=lease)
+        yield member, inside
+        await member.upstream.close()
+        await inside.upstream.close()
+
+
+async def test_leases_with_keys_outside(both: tuple[Caller, Caller]) -> None:
+    member, inside = both
+    assert [each.ID for each in (await inside(methods.LEASE_LEASES)).leases] == [1]
+    assert (await inside(methods.LEASE_TIME_TO_LIVE, ID=3, keys=True)).keys == [b"b"]
+    for lease in (2, 3):
+        assert "outside the namespace" in await inside(methods.LEASE_REVOKE, ID=lease)
+        stream = await inside.upstream.stream(methods.LEASE_KEEP_ALIVE.path)
+        stream.send(rpc.LeaseKeepAliveRequest(ID=lease).SerializeToString())
+        with pytest.raises(RpcError, match="outside the namespace"):
+            await stream.receive()
+    await inside(methods.LEASE_REVOKE, ID=1)
+    left = await member(methods.RANGE, key=b"\0", range_end=b"\0")
+    assert [pair.key for pair in left.kvs] == [b"app", b"app/b", b"app0"]
+
+
+async def test_names_and_history_are_those_of_the_namespace(both: tuple[Caller, Caller]) -> None:
+    member, inside = both
+
+    async def names(**fields) -> tuple[list[bytes], bytes]:
+        request = pb.NamesRequest(separator=b"/", **fields)
+        found = await inside.call("/pykvdpb.Tree/Names", request, pb.NamesResponse)
+        return [name.path for name in found.names], found.next
+
+    assert await names() == ([b"a/", b"b"], b"")
+    assert await names(limit=1) == ([b"a/"], b"b")
+    assert await names(start=b"b") == ([b"b"], b"")
+    assert await names(prefix=b"a/") == ([b"a/1"], b"")
+    await member(methods.DELETE_RANGE, key=b"\0", range_end=b"\0")
+    for key, changes in ((b"b", 2), (b"app", 0)):
+        request = pb.HistoryRequest(key=key)
+        found = await inside.call("/pykvdpb.Timeline/History", request, pb.HistoryResponse)
+        assert len(found.changes) == changes
+    request = pb.DeletedRequest(key=b"\0", range_end=b"\0")
+    found = await inside.call("/pykvdpb.Timeline/Deleted", request, pb.DeletedResponse)
+    assert [each.key for each in found.keys] == [b"a/1", b"b"]
+
+
+async def test_errors_are_the_members(both: tuple[Caller, Caller]) -> None:
+    for caller in both:
+        with pytest.raises(RpcError, match="error unmarshalling request") as caught:
+            await caller.upstream.unary(methods.PUT.path, b"\xff")
+        assert caught.value.code == Code.INTERNAL
+        assert await caller(methods.RANGE, range_end=b"\0") == "etcdserver: key is not provided"
+
+
+async def test_a_member_without_a_leader_is_not_called_unreachable() -> None:
+    def refuse(_call: object, _payload: bytes) -> None:
+        raise Failure.NO_LEADER.error()
+
+    member = Listener(unary={methods.RANGE.path: refuse}, streams={})
+    _, port = await member.listen_tcp("127.0.0.1", 0)
+    async with GrpcProxy(Upstream([f"127.0.0.1:{port}"])) as proxy:
+        assert await proxy.probe(60) == "GET ERROR:etcdserver: no leader"
+    await member.close()
