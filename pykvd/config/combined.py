@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import warnings
 from dataclasses import fields
 
 from pykvd.config.backup import BackupOptions
@@ -82,6 +83,12 @@ class AllOptions(
             and not any(url.is_secure for url in urls)
             and all(getattr(self, each.name) == each.default for each in options)
         )
+
+    @property
+    def is_plain(self) -> bool:
+        """Deprecated: the name of `needs_no_tls` in 0.1.0."""
+        warnings.warn("is_plain is deprecated: use needs_no_tls", DeprecationWarning, stacklevel=2)
+        return self.needs_no_tls
 
     @property
     def initial_members(self) -> dict[str, tuple[URL, ...]]:

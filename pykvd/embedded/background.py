@@ -6,6 +6,7 @@ import asyncio
 import contextlib
 import os
 import threading
+import warnings
 from functools import partial
 from typing import TYPE_CHECKING, Self, TypeAlias
 
@@ -84,6 +85,12 @@ class BackgroundServer:
     def in_process(self) -> InProcessServices | None:
         """As `Server.in_process`."""
         return self._server.in_process
+
+    @property
+    def door(self) -> InProcessServices | None:
+        """Deprecated: the name of `in_process` in 0.1.0."""
+        warnings.warn("door is deprecated: use in_process", DeprecationWarning, stacklevel=2)
+        return self.in_process
 
     @property
     def closed(self) -> bool:

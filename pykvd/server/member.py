@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import warnings
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Self
@@ -141,6 +142,12 @@ class Server:
         if not self.addresses:
             raise RuntimeError("the server has no port: it is not running or was given none")
         return self.addresses[0]
+
+    @property
+    def door(self) -> InProcessServices | None:
+        """Deprecated: the name of `in_process` in 0.1.0."""
+        warnings.warn("door is deprecated: use in_process", DeprecationWarning, stacklevel=2)
+        return self.in_process
 
     @property
     def closed(self) -> bool:

@@ -1,0 +1,29 @@
+"""The released commits of this repository, as servers beside today's."""
+
+import io
+import subprocess
+import sys
+import tarfile
+from pathlib import Path
+
+import pytest
+
+from tests.harness.server import PYKVD, Kind
+
+REPOSITORY = Path(__file__).parents[2]
+RELEASES = {"0.1.0": "511c4d4", "0.2.0": "9d2c7df"}
+
+
+def released(version: str, directory: Path) -> Kind:
+    """Unpack a release into `directory`; skips the test where git does not have it."""
+    commit = RELEASES[version]
+    try:
+        command = ["git", "-C", str(REPOSITORY), "archive", commit, "pykvd"]
+        archive = subprocess.run(command, capture_output=True, check=True).stdout
+    except (OSError, subprocess.CalledProcessError):
+        pytest.skip(f"needs git and commit {commit} ({version}): `git fetch --unshallow`")
+    with tarfile.open(fileobj=io.BytesIO(archive)) as files:
+        files.extraction_filter = lambda member, _: member
+        files.extractall(directory)
+    start = f"import sys; sys.path.insert(0, {str(directory)!r}); import pykvd.__main__"
+    return Kind(f"pykvd {version}", (sys.executable, "-c", start), (), PYKVD.ready)

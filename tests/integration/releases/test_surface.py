@@ -1,0 +1,33 @@
+"""What a release offered is still there (docs/compatibility.md)."""
+
+import subprocess
+import sys
+
+import pytest
+
+import pykvd
+from tests.harness.releases import RELEASES, REPOSITORY
+
+
+@pytest.fixture(scope="module")
+def today():
+    command = [sys.executable, str(REPOSITORY / "scripts" / "surface.py")]
+    done = subprocess.run(command, capture_output=True, text=True, check=False)
+    assert done.returncode == 0, done.stderr
+    return set(done.stdout.splitlines())
+
+
+@pytest.mark.parametrize("release", RELEASES)
+def test_no_name_signature_default_flag_or_route_is_missing(today, release):
+    recorded = (REPOSITORY / "tests" / "data" / "surface" / f"{release}.txt").read_text()
+    assert {"name", "parameter", "default", "flag", "route"} <= {
+        line.split()[0] for line in recorded.splitlines()
+    }
+    assert [line for line in recorded.splitlines() if line not in today] == []
+
+
+def test_the_names_of_the_first_release_work_and_warn():
+    with pytest.deprecated_call(match="use needs_no_tls"):
+        assert pykvd.Config(listen_peer_urls=()).is_plain
+    with pykvd.serve(port=None) as server, pytest.deprecated_call(match="use in_process"):
+        assert server.door is server.in_process is not None
