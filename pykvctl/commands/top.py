@@ -12,7 +12,7 @@ import click
 from pykvctl.connection.cluster import addressed_endpoints
 from pykvctl.connection.dialing import reason_of
 from pykvctl.connection.endpoints import Endpoint
-from pykvctl.connection.metrics import read_metrics
+from pykvctl.connection.metrics import fetch_metrics, label_of, parse_metrics
 from pykvctl.errors import BadArgumentsError, RequestError
 from pykvctl.options.command import command, flag
 from pykvctl.options.values import BOOL, DURATION, INT
@@ -40,10 +40,12 @@ TITLES = (
     "db size",
     "in use",
     "note",
+    "release",
+    "level",
 )
 NOTE = TITLES.index("note")
 #: Columns that are left out on a narrow terminal, in this order.
-EXPENDABLE = ("term", "in use", "index", "id", "db size", "requests/s", "lag")
+EXPENDABLE = ("term", "in use", "index", "id", "db size", "requests/s", "level", "release", "lag")
 #: Characters beside the text of a cell.
 MARGIN = 2
 #: Counts every call that was answered, by etcd's name.
@@ -51,6 +53,47 @@ REQUESTS = "grpc_server_handled_total"
 #: What each look adds to that count: the question for the status.
 OWN_REQUESTS = 1
 PARALLEL = 16
+
+
+@dataclass(frozen=True)
+class Release:
+    """The pykvd that a member runs; 0.1.0 and 0.2.0 tell no build, and have level 1."""
+
+    version: str
+    build: str
+    level: int
+    highest_level: int
+    holds_level: bool
+
+    @classmethod
+    def of(cls, metrics: str, sums: dict[str, float]) -> "Release | None":
+        """Read it from the text of /metrics and its sums; None for another server."""
+        version = label_of(metrics, "pykvd_version", "version")
+        if not version:
+            return None
+        return cls(
+            version,
+            label_of(metrics, "pykvd_build_info", "build"),
+            int(sums.get("pykvd_feature_level", 1)),
+            int(sums.get("pykvd_feature_level_highest", 1)),
+            bool(sums.get("pykvd_feature_level_held")),
+        )
+
+    def cells(self) -> list[str]:
+        """The release, and the agreed level with the higher one that the member could apply."""
+        highest = f" of {self.highest_level}" if self.highest_level > self.level else ""
+        held = ", held" if self.holds_level else ""
+        return [visible(f"{self.version} {self.build}".strip()), f"{self.level}{highest}{held}"]
+
+    def value(self) -> dict[str, object]:
+        """For programs."""
+        return {
+            "release": self.version,
+            "build": self.build,
+            "level": self.level,
+            "highestLevel": self.highest_level,
+            "holdsLevel": self.holds_level,
+        }
 
 
 @dataclass(frozen=True)
@@ -65,6 +108,7 @@ class Reading:
     status: rpc.StatusResponse | None
     requests: float | None
     error: str
+    release: Release | None = None
 
 
 @dataclass(frozen=True)
@@ -76,12 +120,13 @@ class Row:
     lag: int | None
     requests_per_s: float | None
     note: str
+    release: Release | None = None
 
     def cells(self) -> list[str]:
         """As texts, in the order of `TITLES`."""
         status = self.status
         if status is None:
-            return [visible(self.endpoint), *["-"] * (len(TITLES) - 2), visible(self.note)]
+            return [visible(self.endpoint), *["-"] * (NOTE - 1), visible(self.note), "-", "-"]
         rate = self.requests_per_s
         return [
             visible(self.endpoint),
@@ -94,6 +139,7 @@ class Row:
             human_bytes(status.dbSize),
             human_bytes(status.dbSizeInUse),
             visible(self.note) or "-",
+            *(self.release.cells() if self.release else ("-", "-")),
         ]
 
     def value(self) -> object:
@@ -112,6 +158,7 @@ class Row:
             "dbSize": status.dbSize,
             "dbSizeInUse": status.dbSizeInUse,
             "errors": list(status.errors),
+            **(self.release.value() if self.release else {}),
         }
 
 
@@ -132,7 +179,8 @@ def _row(now: Reading, before: Reading | None, newest: int) -> Row:
         answered = max(0.0, now.requests - before.requests - OWN_REQUESTS)
         rate = answered / max(now.at - before.at, 1e-9)
     note = " ".join([*(["learner"] if now.status.isLearner else []), *now.status.errors]).strip()
-    return Row(now.endpoint, now.status, newest - now.status.raftAppliedIndex, rate, note)
+    lag = newest - now.status.raftAppliedIndex
+    return Row(now.endpoint, now.status, lag, rate, note, now.release)
 
 
 @command(
@@ -140,8 +188,8 @@ def _row(now: Reading, before: Reading | None, newest: int) -> Row:
     usage="top [options]",
     short_help="Shows how the members are doing",
     help="On a terminal it refreshes in place until Ctrl-C; elsewhere it prints once. Lag is how\n"
-    "many entries of the log a member has not applied that another knows of. Requests/s come\n"
-    "from /metrics of the client port.",
+    "many entries of the log a member has not applied that another knows of. Requests/s, the\n"
+    "release and the feature level come from /metrics of the client port.",
 )
 @flag("--cluster", type=BOOL, default=True, help="All members, not only those of --endpoints")
 @flag("--interval", type=DURATION, default=SECOND, help="Time between two looks")
@@ -186,8 +234,10 @@ def _read_one(session: Session, endpoint: Endpoint) -> Reading:
         status = client.unary(STATUS, rpc.StatusRequest(), timeout_s, quiet=True)
     except RequestError as error:
         return Reading(endpoint.text, time.monotonic(), None, None, reason_of(error.details))
-    requests = read_metrics(endpoint, session.flags, timeout_s).get(REQUESTS)
-    return Reading(endpoint.text, time.monotonic(), status, requests, "")
+    metrics = fetch_metrics(endpoint, session.flags, timeout_s)
+    sums = parse_metrics(metrics)
+    release = Release.of(metrics, sums)
+    return Reading(endpoint.text, time.monotonic(), status, sums.get(REQUESTS), "", release)
 
 
 def _refresh(session: Session, looks: Iterator[list[Row]], count: int) -> None:
@@ -214,7 +264,7 @@ def _table(rows: list[Row], width: int) -> "Table":
     shown = fitting(cells, width)
     table = Table(box=None, header_style="bold", caption="Ctrl-C ends", caption_justify="left")
     for at in shown:
-        left = TITLES[at] in {"endpoint", "id", "note"}
+        left = TITLES[at] in {"endpoint", "id", "note", "release", "level"}
         table.add_column(
             TITLES[at].upper(), justify="left" if left else "right", no_wrap=TITLES[at] != "note"
         )
@@ -228,8 +278,9 @@ def _table(rows: list[Row], width: int) -> "Table":
 def fitting(rows: list[list[str]], width: int) -> list[int]:
     """The positions of the columns that fit a line of this width, in order.
 
-    Whole columns are left out, so that the others stay readable: the notes if there are none, then
-    those in `EXPENDABLE`. Existing notes may be wrapped.
+    Whole columns are left out, so that the others stay readable: the notes if there are none,
+    release and level unless a rollout is under way, then those in `EXPENDABLE`. Existing notes may
+    be wrapped.
     """
 
     def taken(at: int) -> int:
@@ -238,7 +289,10 @@ def fitting(rows: list[list[str]], width: int) -> list[int]:
 
     shown = list(range(len(TITLES)))
     empty = [NOTE] if all(cells[NOTE] == "-" for cells in rows) else []
-    for at in [*empty, *map(TITLES.index, EXPENDABLE)]:
+    releases = {tuple(cells[NOTE + 1 :]) for cells in rows} - {("-", "-")}
+    rolls_out = len(releases) > 1 or any(not level.isdigit() for _, level in releases)
+    settled = [] if rolls_out else [TITLES.index("level"), TITLES.index("release")]
+    for at in dict.fromkeys([*empty, *settled, *map(TITLES.index, EXPENDABLE)]):
         if sum(map(taken, shown)) <= width:
             break
         shown.remove(at)

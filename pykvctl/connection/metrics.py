@@ -12,6 +12,12 @@ from pykvd.client.wire.tls import verifying_context
 _SAMPLE = re.compile(r"^([A-Za-z_:][A-Za-z0-9_:]*)(?:\{.*\})? (\S+)", re.MULTILINE)
 
 
+def label_of(text: str, metric: str, label: str) -> str:
+    """The value of a label in the first sample of a metric; empty if there is none."""
+    found = re.search(rf'^{metric}\{{(?:.*,)?{label}="([^"]*)"', text, re.MULTILINE)
+    return found[1] if found else ""
+
+
 def parse_metrics(text: str) -> dict[str, float]:
     """The sum of each metric over its labels, from the Prometheus text format."""
     sums: dict[str, float] = {}
@@ -24,6 +30,11 @@ def parse_metrics(text: str) -> dict[str, float]:
 
 
 def read_metrics(endpoint: Endpoint, flags: GlobalFlags, timeout_s: float) -> dict[str, float]:
+    """The sum of each metric of an endpoint; empty if they cannot be read."""
+    return parse_metrics(fetch_metrics(endpoint, flags, timeout_s))
+
+
+def fetch_metrics(endpoint: Endpoint, flags: GlobalFlags, timeout_s: float) -> str:
     """Read /metrics from the client port; empty if that is not possible."""
     try:
         connection = _connect(endpoint, flags, timeout_s)
@@ -34,8 +45,8 @@ def read_metrics(endpoint: Endpoint, flags: GlobalFlags, timeout_s: float) -> di
         finally:
             connection.close()
     except (OSError, ValueError, HTTPException):
-        return {}
-    return parse_metrics(text)
+        return ""
+    return text
 
 
 def _connect(endpoint: Endpoint, flags: GlobalFlags, timeout_s: float) -> HTTPConnection:

@@ -9,13 +9,14 @@ from pykvd.api.cluster import message_of
 from pykvd.api.decode import decode
 from pykvd.api.tasks import CallTasks
 from pykvd.cluster.membership import Member
-from pykvd.errors import RpcError
+from pykvd.errors import Code, RpcError
+from pykvd.levels import HIGHEST, Level
 from pykvd.node.node import Node
 from pykvd.node.recent import STEP_S, Load
 from pykvd.pb import pykvd_pb2 as pb
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.transport import Call, UnaryHandler
-from pykvd.version import VERSION
+from pykvd.version import VERSION, build
 
 #: The kind of call by which a member asks another for its status.
 STATUS: Final = "status"
@@ -54,8 +55,14 @@ class OverviewService:
         }
 
     async def _answer(self, _payload: bytes) -> bytes:
-        status = rpc.StatusResponse.FromString(self._status())
-        return pb.MemberStatus(status=status, version=VERSION).SerializeToString()
+        return pb.MemberStatus(
+            status=rpc.StatusResponse.FromString(self._status()),
+            version=VERSION,
+            build=build(),
+            level=self._node.level,
+            highest_level=HIGHEST,
+            holds_level=self._node.config.hold_level,
+        ).SerializeToString()
 
     def members(self, call: Call, _payload: bytes) -> None:
         """Return the status of each member, which this one asks for it."""
@@ -75,6 +82,10 @@ class OverviewService:
         except RpcError as error:
             network = self._node.network
             found.error = (network.failure(member.id) if network else "") or error.message
+            if error.code == Code.UNIMPLEMENTED:
+                found.version, found.error = "0.1.0", "pykvd 0.1.0 does not report its status"
+        if found.version and not found.level:
+            found.level = found.highest_level = Level.BASE
         found.member.CopyFrom(message_of(member))
         return found
 

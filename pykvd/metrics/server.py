@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING
 
 from pykvd.config.gates import GATES
 from pykvd.histogram import DISK_BOUNDS, REQUEST_BOUNDS, Histogram
+from pykvd.levels import HIGHEST
 from pykvd.metrics.exposition import (
     Family,
     counter,
@@ -16,7 +17,7 @@ from pykvd.metrics.exposition import (
     labels,
 )
 from pykvd.pb import rpc_pb2 as rpc
-from pykvd.version import API_VERSION, VERSION
+from pykvd.version import API_VERSION, VERSION, build
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -30,6 +31,7 @@ _ALARM_NAMES = {number: name for name, number in rpc.AlarmType.items()}
 def families(node: Node, config: Config) -> Iterator[Family]:
     """The samples of one member."""
     yield from _identity(node, config)
+    yield from _release(node)
     yield from _raft(node)
     yield from _proposals(node)
     yield from _applies(node)
@@ -64,6 +66,15 @@ def _identity(node: Node, config: Config) -> Iterator[Family]:
             for name, gate in GATES.items()
         ),
     )
+
+
+def _release(node: Node) -> Iterator[Family]:
+    release = labels(version=VERSION, build=build())
+    yield gauges("pykvd_build_info", "Release and build of pykvd.", [(release, 1)])
+    yield gauge("pykvd_feature_level", "The level that the members agreed on.", int(node.level))
+    yield gauge("pykvd_feature_level_highest", "The level that it can apply.", int(HIGHEST))
+    held = int(node.config.hold_level)
+    yield gauge("pykvd_feature_level_held", "Whether it runs with --hold-level.", held)
 
 
 def _raft(node: Node) -> Iterator[Family]:

@@ -180,7 +180,12 @@ export function mount(root) {
   };
 }
 
-function card({ member, status, version, error }, { here, leader, furthest, admin, whole, again }) {
+/** The agreed feature level, and the one that the member could apply if that is higher. */
+function featureLevel({ level, highest_level: highest, holds_level: holds }) {
+  return `${level}${highest > level ? ` of ${highest}` : ""}${holds ? ", held" : ""}`;
+}
+
+function card({ member, status, version, build, error, ...levels }, { here, leader, furthest, admin, whole, again }) {
   const leads = member.ID === leader;
   const role = leads ? "leader" : member.isLearner ? "learner, without a vote" : "follower";
   // Followers of a real etcd do not forward this request to the leader.
@@ -198,7 +203,8 @@ function card({ member, status, version, error }, { here, leader, furthest, admi
     status
       ? [
           h("dl", { class: "facts" }, [
-            ["Version", version ? `pykvd ${version}` : status.version],
+            ["Version", version ? `pykvd ${version}${build ? `, ${build}` : ""}` : status.version],
+            ...(levels.level ? [["Feature level", featureLevel(levels)]] : []),
             ["Behind", behind > 0 ? counted(behind, "change") : "nothing"],
             ["Store", quota ? `${size(used)} of ${size(quota)}` : size(used)],
             ["Unused in it", size(Math.max(0, used - Number(status.dbSizeInUse ?? 0)))],

@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
+from pykvd.version import VERSION, build
 from tests.integration.console.browser import console
 
 if TYPE_CHECKING:
@@ -95,6 +96,8 @@ def test_the_cluster_says_how_it_is(tab: Console) -> None:
     page = tab.open("#/cluster")
     member = page.get_by_role("region", name="default")
     member.get_by_text("leader").wait_for()
+    member.get_by_text(f"pykvd {VERSION}, {build()}").wait_for()
+    member.locator("dt:text-is('Feature level') + dd:text-is('2')").wait_for()
     page.get_by_role("listitem").filter(has_text="elected leader default (").wait_for()
     page.get_by_role("button", name="Defragment").click()
     page.get_by_role("dialog").get_by_role("button", name="Defragment").click()

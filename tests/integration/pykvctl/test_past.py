@@ -15,6 +15,7 @@ from pykvctl.commands.undo import last_change, write_back
 from pykvctl.errors import CommandError
 from pykvctl.session import Session
 from pykvctl.terminal.streams import Streams
+from pykvd.version import VERSION, build
 from tests.harness import ETCD, PYKVD, Kind, Server, running, wait_until
 from tests.integration.pykvctl.conftest import environment, installed_kinds
 from tests.integration.pykvctl.runner import run_cli
@@ -332,6 +333,8 @@ def test_top_prints_once_into_a_pipe(kind: Kind) -> None:
         title, line = cli("top", "--interval=100ms").splitlines()
         cells = dict(zip(title.split("\t"), line.split("\t"), strict=True))
         assert (cells["leader"], cells["lag"]) == ("true", "0")
+        release = (f"{VERSION} {build()}", "2") if kind.name == "pykvd" else ("-", "-")
+        assert (cells["release"], cells["level"]) == release
         found = json.loads(cli("top", "--interval=100ms", "-w", "json"))
         status = json.loads(cli("endpoint", "status", "-w", "json"))[0]["Status"]
         assert found[0]["id"] == status["header"]["member_id"]

@@ -132,7 +132,7 @@ def test_lag_and_rates() -> None:
 @pytest.mark.parametrize(
     ("width", "note", "left_out"),
     [
-        (120, "-", set()),
+        (130, "-", set()),
         (100, "-", {"note"}),
         (80, "-", {"note", "term", "in use", "index"}),
         (88, "learner", {"term", "in use"}),
@@ -142,6 +142,14 @@ def test_lag_and_rates() -> None:
 )
 def test_a_narrow_terminal_gets_fewer_columns(width: int, note: str, left_out: set[str]) -> None:
     cells = ["http://10.0.0.1:2379", "5b87eb416de7fc4f", "false", "2", "8035"]
-    cells += ["0", "412", "74 MB", "37 MB", note]
+    cells += ["0", "412", "74 MB", "37 MB", note, "0.3.0 pure", "2"]
     shown = [TITLES[at] for at in fitting([cells], width)]
+    left_out = left_out | ({"release", "level"} if width < 130 else set())
     assert shown == [title for title in TITLES if title not in left_out]
+
+
+def test_a_narrow_terminal_shows_a_rollout() -> None:
+    cells = ["http://10.0.0.1:2379", "5b87eb416de7fc4f", "false", "2", "8035"]
+    cells += ["0", "412", "74 MB", "37 MB", "-"]
+    rows = [[*cells, "0.3.0 pure", "1 of 2"], [*cells, "0.2.0", "1"]]
+    assert [TITLES[at] for at in fitting(rows, 80)][-2:] == ["release", "level"]
