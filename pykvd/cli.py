@@ -6,6 +6,7 @@ import gc
 import os
 import signal
 import sys
+from dataclasses import replace
 from typing import TYPE_CHECKING, NoReturn
 
 from pykvd.config import (
@@ -28,8 +29,6 @@ if TYPE_CHECKING:
 #: all in the middle of a request.
 GC_THRESHOLDS = (50_000, 20, 1000)
 
-#: The flags that `pykvd discovery` sets.
-DISCOVERY = ("--enable-v2", "--discovery-service")
 PROXIES = ("gateway", "grpc-proxy")
 
 _log = get_logger()
@@ -44,11 +43,8 @@ def main(argv: Sequence[str] | None = None) -> int:
     for number in (signal.SIGTERM, signal.SIGINT):
         signal.signal(number, _end)
     arguments = list(sys.argv[1:] if argv is None else argv)
-    environ = dict(os.environ)
-    if arguments[:1] == ["discovery"]:
-        arguments[:1] = DISCOVERY
-        for flag in DISCOVERY:  # a variable beside its flag is an error
-            environ.pop("ETCD_" + flag[2:].replace("-", "_").upper(), None)
+    if discovery := arguments[:1] == ["discovery"]:
+        del arguments[0]
     elif arguments and arguments[0] in PROXIES:
         from pykvd.proxy.commands import run  # noqa: PLC0415 - servers start without
 
@@ -57,7 +53,7 @@ def main(argv: Sequence[str] | None = None) -> int:
         if parse_arguments(arguments).get("version"):
             return _print(version_text())
         with open_log():
-            config = Config.from_args(arguments, environ)
+            config = Config.from_args(arguments)
     except HelpRequested:
         from pykvd.config.usage import usage  # noqa: PLC0415 - a start does without
 
@@ -65,7 +61,7 @@ def main(argv: Sequence[str] | None = None) -> int:
     except ConfigError as error:
         _report(error)
         return 1
-    return _run(config)
+    return _run(replace(config, discovery_service=True, enable_v2=False) if discovery else config)
 
 
 def _end(number: int, _: FrameType | None) -> NoReturn:

@@ -159,8 +159,6 @@ def _joining(config: AllOptions) -> None:
 def _discovery(config: AllOptions) -> None:
     if config.discovery and not config.discovery.startswith(("http://", "https://")):
         raise ConfigError(f"--discovery {quote(config.discovery)} must be an http or https URL")
-    if config.discovery_service and not config.enable_v2:
-        raise ConfigError("--discovery-service needs --enable-v2")
     if config.discovery_proxy and any(getattr(config, name) for name in _V3_DISCOVERY):
         flags = ", ".join(name.replace("_", "-") for name in _V3_DISCOVERY)
         raise ConfigError(

@@ -64,6 +64,11 @@ class Config(AllOptions):
         )
         return config
 
+    @property
+    def discovery_only(self) -> bool:
+        """Whether clients are served the discovery protocol and no other API."""
+        return self.discovery_service and not self.enable_v2
+
     def validate(self) -> None:
         """Raise ConfigError for the first option that is wrong or not supported yet.
 

@@ -59,7 +59,9 @@ class Endpoints:
         self._closed = False
         self._serving = False
         self._standing_in: asyncio.Task[None] | None = None
-        self._v2 = _v2_store(node, services) if config.enable_v2 else None
+        self._v2 = (
+            _v2_store(node, services) if config.enable_v2 or config.discovery_service else None
+        )
         self.clients = LateHttp(lambda: self._made().clients)
         self._metrics = LateHttp(lambda: self._made().metrics)
         self.peers = LateHttp(lambda: self._made().peers)
@@ -108,6 +110,17 @@ class Endpoints:
         self._serving = True
         if self._v2:
             self._v2.start()
+            self._warn_of_v2(self._v2)
+
+    def _warn_of_v2(self, store: V2Store) -> None:
+        _, _, config, _, _ = self._parts
+        if config.enable_v2:
+            store.log_warning()
+        if config.enable_v2 and config.discovery_service:
+            _log.warn(
+                "with --enable-v2 clients of the v2 and v3 APIs can list and change the discovery "
+                "tokens unless auth stops them; `pykvd discovery` serves only discovery"
+            )
 
     async def listen(self, listen: Listen) -> None:
         """Open the clients' ports for HTTP without gRPC."""

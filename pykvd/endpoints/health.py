@@ -21,9 +21,11 @@ NO_LEADER = "RAFT NO LEADER"
 _Checks = dict[str, "Callable[[], Awaitable[None]]"]
 
 
-def health_routes(checks: HealthChecks, counts: HealthCounts) -> dict[str, Handler]:
-    """The health endpoints by path; `counts` counts their answers."""
-    routes = {"/health": async_handler(partial(_health, checks, counts))}
+def health_routes(
+    checks: HealthChecks, counts: HealthCounts, warning: Callable[[], str] = str
+) -> dict[str, Handler]:
+    """The health endpoints by path; `counts` counts their answers, `/health` shows `warning`."""
+    routes = {"/health": async_handler(partial(_health, checks, counts, warning))}
     for root, group in (("livez", checks.live), ("readyz", checks.ready)):
         probe = async_handler(partial(_probe, root, group, counts))
         routes[f"/{root}"] = probe
@@ -31,7 +33,9 @@ def health_routes(checks: HealthChecks, counts: HealthCounts) -> dict[str, Handl
     return routes
 
 
-async def _health(checks: HealthChecks, counts: HealthCounts, exchange: Exchange) -> Response:
+async def _health(
+    checks: HealthChecks, counts: HealthCounts, warning: Callable[[], str], exchange: Exchange
+) -> Response:
     """The older endpoint: answers JSON, whatever the content type says, with 503 for a problem.
 
     `verbose` adds advice about active alarms, and the state of backups.
@@ -44,6 +48,8 @@ async def _health(checks: HealthChecks, counts: HealthCounts, exchange: Exchange
     answer: dict[str, object] = {"health": "false" if reason else "true", "reason": reason}
     if reason == NO_LEADER:
         answer["detail"] = checks.leaderless()
+    if text := warning():
+        answer["warning"] = text
     if "verbose" in head.parameters:
         answer["advice"] = [
             ADVICE[name].format(member=member) for member, name in checks.alarms() if name in ADVICE

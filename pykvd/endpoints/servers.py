@@ -18,6 +18,7 @@ from pykvd.http import Application, Exchange, Handler, Head, HttpLimits, HttpSer
 from pykvd.status import Code
 from pykvd.transport.statistics import Counters
 from pykvd.v2.routes import v2_routes, without_v2
+from pykvd.v2.tokens import Tokens
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -49,13 +50,17 @@ class HttpServers:
         serving: Callable[[], bool],
     ) -> None:
         self._gateway: Gateway | None = None
-        watching = health_routes(HealthChecks(node, metrics.backups, serving), metrics.health)
+        checks = HealthChecks(node, metrics.backups, serving)
+        warning = v2.warning if v2 and config.enable_v2 else str
+        watching = health_routes(checks, metrics.health, warning)
         watching["/metrics"] = about.metrics(metrics.render)
-        routes = watching | {
-            "/version": about.get_only(about.version),
-            "/debug/vars": about.get_only(about.variables(node)),
-        }
-        if config.enable_grpc_gateway:
+        routes = watching | {"/version": about.get_only(about.version)}
+        if not config.discovery_only:
+            routes["/debug/vars"] = about.get_only(about.variables(node))
+            routes |= v2_routes(v2, services) if v2 else without_v2()
+        if v2 and config.discovery_service:
+            routes |= Tokens(v2).routes()
+        if config.enable_grpc_gateway and not config.discovery_only:
             counters = Counters()
             metrics.clients.append(counters)
             self._gateway = Gateway(
@@ -68,9 +73,6 @@ class HttpServers:
             routes |= self._gateway.routes()
             routes["/openapi.json"] = about.get_only(about.openapi)
             routes |= _console(config)
-        routes |= (
-            v2_routes(v2, services, discovery=config.discovery_service) if v2 else without_v2()
-        )
         if config.enable_pprof or config.log_level == "debug":
             routes |= pprof_routes()
         clients = Application(routes, cors=config.cors, hosts=config.host_whitelist)

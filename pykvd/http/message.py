@@ -57,7 +57,13 @@ def body_too_large(limit: int) -> str:
 
 
 def decode_path(target: str) -> tuple[str, str]:
-    """The path, decoded, and the query of a request's target.
+    """The path, decoded, and the query of a request's target."""
+    path, query = split_target(target)
+    return unquote(path), query
+
+
+def split_target(target: str) -> tuple[str, str]:
+    """The path and the query of a request's target, as they were sent.
 
     Proxies are sent targets that begin with `http://host` (RFC 9112 3.2.2).
     """
@@ -66,7 +72,7 @@ def decode_path(target: str) -> tuple[str, str]:
         slash = rest.find("/")
         target = rest[slash:] if slash >= 0 else "/"
     path, _, query = target.partition("?")
-    return unquote(path), query
+    return path, query
 
 
 def _tokens(value: str) -> list[str]:

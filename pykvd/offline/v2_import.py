@@ -18,7 +18,7 @@ from pykvd.offline.v2_replay import AUTH, KEYS, V2Replay
 from pykvd.pb.etcd_files_pb2 import V2Request
 from pykvd.v2 import records
 from pykvd.v2.changes import Event
-from pykvd.v2.nodes import Expiry, Fields, Node
+from pykvd.v2.nodes import Expiry, Fields, Node, to_bytes
 
 
 class V2ImportError(Exception):
@@ -73,7 +73,7 @@ def _write(directory: Path, nodes: list[Node], others: dict[bytes, bytes], now: 
                 ttl = max(1, math.ceil(node.expiry.deadline - now))
                 node.lease, node.expiry = _lease_for(node), Expiry(now + ttl, node.expiry.stamp)
                 store.backend.set("lease", LEASE_ID.pack(node.lease), LEASE.pack(ttl, 0))
-                store.put(records.lease_key(node.lease), node.path.encode(), node.lease)
+                store.put(records.lease_key(node.lease), to_bytes(node.path), node.lease)
             store.put(records.node_key(node.path), records.encode_node(node, now), 0)
         for key, value in others.items():
             store.put(key, value, 0)

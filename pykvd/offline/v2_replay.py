@@ -16,7 +16,7 @@ from typing import Any
 from pykvd.pb.etcd_files_pb2 import ConfChange, V2Request
 from pykvd.v2.changes import Event, KeyRequest, Planner
 from pykvd.v2.errors import V2Error
-from pykvd.v2.nodes import Expiry, Node, Tree, clean
+from pykvd.v2.nodes import Expiry, Node, Tree, clean, to_text
 from pykvd.v2.watches import CAPACITY
 
 CLUSTER, KEYS, AUTH = "/0", "/1", "/2"
@@ -93,8 +93,7 @@ class V2Replay:
         for node in change.puts:
             self.tree.put(node)
         if change.removed:
-            for node in list(self.tree.find(change.removed).below()):
-                self.tree.remove(node.path)
+            self.tree.remove(change.removed)
         self.tree.index = change.event.index
         self.history.append(change.event)
 
@@ -158,13 +157,13 @@ def _key_request(request: V2Request) -> KeyRequest:
         action = "update" if request.prev_exist else "set"
     return KeyRequest(
         action,
-        clean(request.path.decode(errors="replace")),
-        request.value.decode(errors="replace"),
+        clean(to_text(request.path)),
+        to_text(request.value),
         is_dir=request.dir,
         recursive=request.recursive,
         in_order=request.method == b"POST",
         refresh=request.refresh and action != "create",
-        previous_value=request.prev_value.decode(errors="replace"),
+        previous_value=to_text(request.prev_value),
         previous_index=request.prev_index,
     )
 

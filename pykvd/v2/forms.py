@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import re
 from typing import TYPE_CHECKING, Final, NamedTuple
-from urllib.parse import parse_qs
+from urllib.parse import parse_qsl, unquote_to_bytes
 
+from pykvd.http.message import split_target
 from pykvd.v2.changes import KeyRequest
 from pykvd.v2.errors import (
     INDEX_NOT_A_NUMBER,
@@ -17,12 +18,16 @@ from pykvd.v2.errors import (
     TTL_NOT_A_NUMBER,
     V2Error,
 )
-from pykvd.v2.nodes import clean
+from pykvd.v2.nodes import clean, to_text
 
 if TYPE_CHECKING:
-    from pykvd.http import Exchange
+    from pykvd.http import Exchange, Head
 
 KEYS: Final = "/v2/keys"
+#: Limits of a new key: its levels, and its levels times its length. Each directory above it is
+#: stored with its whole path.
+MAX_DEPTH: Final = 256
+MAX_DEPTH_TIMES_LENGTH: Final = 1 << 20
 
 _FORM: Final = "application/x-www-form-urlencoded"
 _BROKEN_ESCAPE: Final = re.compile(r"%(?![0-9a-fA-F]{2}).{0,2}")
@@ -40,13 +45,14 @@ class Form:
         texts = [head.query]
         kind = head.headers.get("content-type", "").partition(";")[0].strip().lower()
         if head.method in {"PUT", "POST"} and kind == _FORM:
-            texts.insert(0, exchange.body.decode(errors="replace"))
+            texts.insert(0, exchange.body.decode("latin-1"))
         self._values: dict[str, str] = {}
         for text in texts:
             if broken := _BROKEN_ESCAPE.search(text):
                 raise V2Error(INVALID_FORM, f'invalid URL escape "{broken.group()}"')
-            for name, values in parse_qs(text, keep_blank_values=True).items():
-                self._values.setdefault(name, values[0])
+            # Latin-1 keeps the bytes, whether they are escaped or not.
+            for name, value in parse_qsl(text, keep_blank_values=True, encoding="latin-1"):
+                self._values.setdefault(name, to_text(value.encode("latin-1")))
 
     def __contains__(self, name: str) -> bool:
         return name in self._values
@@ -83,8 +89,13 @@ class Question(NamedTuple):
     """Whether the answer to a change has no nodes."""
 
 
-def read_question(exchange: Exchange) -> Question:
-    """Read a request. Raises V2Error; the checks and their order are those of etcd."""
+def path_of(head: Head) -> str:
+    """The path of a request; unlike `head.path` it keeps bytes that are not UTF-8."""
+    return to_text(unquote_to_bytes(split_target(head.target)[0].encode("latin-1")))
+
+
+def read_question(exchange: Exchange, path: str) -> Question:
+    """Read a request for a key. Raises V2Error; the checks and their order are those of etcd."""
     form, method = Form(exchange), exchange.head.method
     previous_index, wait_index = form.number("prevIndex"), form.number("waitIndex")
     recursive, in_order, wait, is_dir, quorum, stream = map(
@@ -106,7 +117,7 @@ def read_question(exchange: Exchange) -> Question:
     conditional = bool(previous_index or previous_value)
     request = KeyRequest(
         action=_action(method, exists if "prevExist" in form else None, conditional=conditional),
-        path=clean(exchange.head.path.removeprefix(KEYS)),
+        path=clean(path),
         value=form.text("value"),
         is_dir=is_dir,
         recursive=recursive,
@@ -116,7 +127,16 @@ def read_question(exchange: Exchange) -> Question:
         previous_value=previous_value,
         previous_index=previous_index,
     )
+    if request.action in {"create", "set"}:
+        _check_depth(request)
     return Question(request, wait, wait_index, stream, quorum, in_order, silent)
+
+
+def _check_depth(request: KeyRequest) -> None:
+    depth, length = request.path.count("/") + request.in_order, len(request.path)
+    most = min(MAX_DEPTH, MAX_DEPTH_TIMES_LENGTH // length)
+    if depth > most:
+        raise V2Error(INVALID_FIELD, f"the key has {depth} levels; the limit is {most}")
 
 
 def _action(method: str, exists: bool | None, *, conditional: bool) -> str:

@@ -4,17 +4,17 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
+from pykvd.http import Response
 from pykvd.http.message import JSON
 from pykvd.http.tasks import async_handler
-from pykvd.v2.answers import cluster_header, encode, json_response, wrong_method
+from pykvd.v2.answers import cluster_header, encode, encode_listing, json_response, wrong_method
 from pykvd.v2.changes import ENDINGS
 from pykvd.v2.errors import V2Error
-from pykvd.v2.forms import read_question
-from pykvd.v2.nodes import listing
+from pykvd.v2.forms import KEYS, path_of, read_question
 from pykvd.v2.watches import Watcher
 
 if TYPE_CHECKING:
-    from pykvd.http import Exchange, Handler, Response
+    from pykvd.http import Exchange, Handler
     from pykvd.http.message import Headers
     from pykvd.v2.changes import Event
     from pykvd.v2.forms import Question
@@ -27,9 +27,11 @@ _METHODS: Final = ("HEAD", "GET", "PUT", "POST", "DELETE")
 class Keys:
     """Answers requests for keys."""
 
-    def __init__(self, store: V2Store, users: Users) -> None:
+    def __init__(self, store: V2Store, users: Users | None, directory: str = "") -> None:
+        """Without `users` no permission is checked; with `directory` a request's path is in it."""
         self._store = store
         self._users = users
+        self._directory = directory
         self._cluster = cluster_header(store.node)
         self._answer: Handler = async_handler(self._respond)
 
@@ -42,9 +44,11 @@ class Keys:
 
     async def _respond(self, exchange: Exchange) -> Response | None:
         try:
-            question = read_question(exchange)
+            path = self._directory + path_of(exchange.head).removeprefix(KEYS)
+            question = read_question(exchange, path)
             request = question.request
-            await self._users.permit(exchange, request.path, recursive=request.recursive)
+            if self._users:
+                await self._users.permit(exchange, request.path, recursive=request.recursive)
             if request.action != "get":
                 return await self._change(question)
             if question.wait and not question.quorum:
@@ -77,10 +81,11 @@ class Keys:
             state.counts["failed get"] += 1
             raise
         state.counts["get"] += 1
-        shown = listing(
+        shown = encode_listing(
             node, self._store.now, recursive=request.recursive, in_order=question.in_order
         )
-        return json_response({"action": "get", "node": shown}, 200, self._headers())
+        body = b'{"action":"get","node":%b}\n' % shown
+        return Response(200, (("Content-Type", JSON), *self._headers()), body)
 
     def _headers(self, index: int = 0) -> Headers:
         node = self._store.node

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import json
-from typing import TYPE_CHECKING, Final, NamedTuple, TypeVar
+from typing import TYPE_CHECKING, Final, TypeVar
 
 from google.protobuf.message import Message
 
@@ -15,7 +15,7 @@ from pykvd.http.message import TEXT, text_response
 from pykvd.http.tasks import async_handler
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.v2.answers import PageError, cluster_header, json_response, refusal, wrong_method
-from pykvd.v2.users import REFUSED
+from pykvd.v2.users import REFUSED, V3Caller
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -31,15 +31,6 @@ R = TypeVar("R", bound=Message)
 PATH: Final = "/v2/members"
 _METHODS: Final = ("GET", "POST", "DELETE", "PUT")
 _CLUSTER: Final = "/etcdserverpb.Cluster/Member"
-
-
-class _Caller(NamedTuple):
-    """The caller of a change: it has no v3 login, so that v3's authentication applies."""
-
-    peer: str
-    metadata: Mapping[str, str | bytes] = {}
-    deadline: float | None = None
-    common_name: str = ""
 
 
 class Members:
@@ -133,7 +124,7 @@ class Members:
         """Call the v3 service in the client's name. Raises PageError."""
         handler = self._unary[_CLUSTER + method]
         try:
-            return await call_handler(handler, _Caller(exchange.peer), request, reply)
+            return await call_handler(handler, V3Caller(exchange.peer), request, reply)
         except RpcError as error:
             if error.message == Failure.PEER_URL_EXISTS.text:
                 raise PageError(409, "membership: peerURL exists") from None

@@ -43,15 +43,27 @@ class Node:
         return self.children is not None
 
     def below(self) -> Iterator[Node]:
-        """Yield all nodes in this directory, at any depth, and then the node itself."""
-        for child in (self.children or {}).values():
-            yield from child.below()
-        yield self
+        """All nodes in this directory, at any depth, each after its children; then itself."""
+        found, waiting = [], [self]
+        while waiting:
+            found.append(waiting.pop())
+            waiting += (found[-1].children or {}).values()
+        return reversed(found)
 
 
 def clean(key: str) -> str:
     """The path of a key: one slash in front, none at the end, no empty or dot segments."""
     return posixpath.normpath("/" + key.lstrip("/"))
+
+
+def to_text(data: bytes) -> str:
+    """Decode a key or value; each byte that is not UTF-8 becomes a surrogate (PEP 383)."""
+    return data.decode(errors="surrogateescape")
+
+
+def to_bytes(text: str) -> bytes:
+    """The reverse of `to_text`. Raises UnicodeError for other surrogates."""
+    return text.encode(errors="surrogateescape")
 
 
 def is_hidden(name: str) -> bool:
@@ -67,14 +79,11 @@ class Tree:
         self.index = 0
         #: Nodes with a TTL by their lease.
         self.leased: dict[int, Node] = {}
+        self._nodes = {ROOT: self.root}
 
     def get(self, path: str) -> Node | None:
         """Return the node of a clean path, or None."""
-        node: Node | None = self.root
-        for name in path.split("/")[1:]:
-            if name:
-                node = (node.children or {}).get(name) if node else None
-        return node
+        return self._nodes.get(path)
 
     def find(self, path: str) -> Node:
         """Return the node of a clean path. Raises V2Error: missing, or below a file."""
@@ -92,36 +101,42 @@ class Tree:
         """Add a node or replace its content; a directory keeps its children."""
         if node.path == ROOT:
             return
-        parent = self._directory(posixpath.dirname(node.path))
-        assert parent.children is not None
-        name = posixpath.basename(node.path)
-        old = parent.children.get(name)
-        if old is not None:
+        old = self.get(node.path)
+        if old is not None and old.is_dir and node.is_dir:
             self.leased.pop(old.lease, None)
-            if node.children is not None and old.children is not None:
-                node.children = old.children
-        parent.children[name] = node
+            node.children = old.children
+        elif old is not None:
+            self._forget(old)
         if node.lease:
             self.leased[node.lease] = node
-
-    def _directory(self, path: str) -> Node:
-        """Return a directory; make it if the record of a child came first."""
-        node = self.get(path)
-        if node is None:
-            node = Node(path, "", 0, 0, {})
-            self.put(node)
-        elif node.children is None:
-            node.children = {}
-        return node
+        while True:
+            self._nodes[node.path] = node
+            directory, name = posixpath.split(node.path)
+            known = self.get(directory)
+            # Directories are missing if the record of a child came first.
+            parent = known or Node(directory, "", 0, 0)
+            if parent.children is None:
+                parent.children = {}
+            parent.children[name] = node
+            if known:
+                return
+            node = parent
 
     def remove(self, path: str) -> None:
-        """Remove a node, if it is there."""
-        node, parent = self.get(path), self.get(posixpath.dirname(path))
-        if node is None or parent is None or path == ROOT:
+        """Remove a node and all below it, if it is there."""
+        node = self.get(path)
+        if node is None or path == ROOT:
             return
-        assert parent.children is not None
-        del parent.children[posixpath.basename(path)]
-        self.leased.pop(node.lease, None)
+        directory, name = posixpath.split(path)
+        siblings = self._nodes[directory].children
+        assert siblings is not None
+        del siblings[name]
+        self._forget(node)
+
+    def _forget(self, node: Node) -> None:
+        for each in node.below():
+            del self._nodes[each.path]
+            self.leased.pop(each.lease, None)
 
 
 def describe(node: Node, now: float) -> Fields:
@@ -146,26 +161,3 @@ def describe_expiry(expiry: Expiry | None, now: float) -> Fields:
 def describe_indexes(modified: int, created: int) -> Fields:
     """The two indexes; the root has none."""
     return {"modifiedIndex": modified, "createdIndex": created} if modified else {}
-
-
-def listing(node: Node, now: float, *, recursive: bool, in_order: bool) -> Fields:
-    """A node with its visible children, and theirs if `recursive`."""
-    fields = describe(node, now)
-    if node.children is None:
-        return fields
-    names = sorted(node.children) if in_order else list(node.children)
-    shown = (node.children[name] for name in names if not is_hidden(name))
-    nodes = [
-        listing(child, now, recursive=True, in_order=in_order)
-        if recursive
-        else describe(child, now)
-        for child in shown
-    ]
-    if not nodes:
-        return fields
-    indexes = describe_indexes(node.modified, node.created)
-    return (
-        {key: value for key, value in fields.items() if key not in indexes}
-        | {"nodes": nodes}
-        | indexes
-    )

@@ -6,6 +6,8 @@ leases/694d...  a key with the lease of a node that has a TTL; its deletion mean
                 expired
 auth/...        users, roles, and whether authentication is on
 
+In keys and in JSON a byte that is not UTF-8 is stored as the surrogate of `nodes.to_text`.
+
 A writer compares the revision of the first event's key before writing it. Another member would
 write the same key, so that each change has an index of its own.
 """
@@ -16,7 +18,7 @@ import json
 from typing import TYPE_CHECKING, Final
 
 from pykvd.v2.changes import Event
-from pykvd.v2.nodes import ROOT, Fields, Node, describe
+from pykvd.v2.nodes import ROOT, Fields, Node, clean, describe, to_bytes, to_text
 from pykvd.v2.watches import CAPACITY
 
 if TYPE_CHECKING:
@@ -34,6 +36,15 @@ def node_key(path: str) -> bytes:
     return NODES + path.encode(errors="surrogatepass")
 
 
+def node_path(key: bytes) -> str:
+    """The path of a node's v3 key; empty for a key that `node_key` cannot have made."""
+    try:
+        path = key[len(NODES) :].decode(errors="surrogatepass")
+        return path if clean(to_text(to_bytes(path))) == path else ""
+    except UnicodeError:
+        return ""
+
+
 def event_key(index: int) -> bytes:
     """The v3 key of an event."""
     return EVENTS + b"%03d" % (index % CAPACITY)
@@ -46,7 +57,8 @@ def lease_key(lease: int) -> bytes:
 
 def encode(fields: object) -> bytes:
     """Encode JSON for the store."""
-    return json.dumps(fields, separators=(",", ":"), ensure_ascii=False).encode(errors="replace")
+    text = json.dumps(fields, separators=(",", ":"), ensure_ascii=False)
+    return text.encode(errors="backslashreplace")  # which is JSON's escape of a surrogate
 
 
 def encode_node(node: Node, now: float) -> bytes:

@@ -9,7 +9,6 @@ from pykvd.v2.forms import KEYS
 from pykvd.v2.keys import Keys
 from pykvd.v2.members import Members
 from pykvd.v2.stats import Statistics
-from pykvd.v2.tokens import Tokens
 from pykvd.v2.users import Users
 
 if TYPE_CHECKING:
@@ -24,9 +23,9 @@ OFF: Final = (
 )
 
 
-def v2_routes(store: V2Store, services: Services, *, discovery: bool) -> dict[str, Handler]:
-    """Return the handlers of a member that serves the v2 API, and `discovery` to new clusters."""
-    users = Users(store, services.passwords)
+def v2_routes(store: V2Store, services: Services) -> dict[str, Handler]:
+    """Return the handlers of a member that serves the v2 API."""
+    users = Users(store, services)
     keys = Keys(store, users)
     return {
         KEYS: keys,
@@ -34,7 +33,6 @@ def v2_routes(store: V2Store, services: Services, *, discovery: bool) -> dict[st
         **Members(store.node, services.unary, users).routes(),
         **Statistics(store).routes(),
         **users.routes(),
-        **(Tokens(store, keys).routes() if discovery else {}),
     }
 
 

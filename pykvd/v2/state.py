@@ -48,6 +48,11 @@ class State:
         #: Changes by action.
         self.counts: Counter[str] = Counter()
 
+    @property
+    def auth_enabled(self) -> bool:
+        """Whether v2 requests need v2 permissions."""
+        return self.auth.get("enabled") is True
+
     def expiry_in(self, seconds: float) -> Expiry:
         """When a node expires that has so many seconds left."""
         return Expiry(self._clock() + seconds, self._stamp(seconds))
@@ -124,8 +129,7 @@ class State:
         key, value = record.key, record.value
         if key.startswith(records.AUTH):
             self._take_auth(record)
-        elif key.startswith(records.NODES + b"/"):
-            path = key[len(records.NODES) :].decode(errors="surrogatepass")
+        elif key.startswith(records.NODES) and (path := records.node_path(key)):
             if value is None:
                 self.tree.remove(path)
                 return path

@@ -34,6 +34,11 @@ if TYPE_CHECKING:
 #: wait after a failure.
 EXPIRY_TURN: Final = 1.0
 
+OPEN: Final = (
+    "v3 auth is on and v2 auth is off: any client can read and write the v2 keys; "
+    "enable v2 auth, or start without --enable-v2"
+)
+
 _log = get_logger("v2")
 
 
@@ -57,6 +62,22 @@ class V2Store:
         self._watcher: Watcher | None = None
         self._tasks: set[asyncio.Task[None]] = set()
         self._writer = Writer(self)
+        self._warned = False
+
+    @property
+    def is_open(self) -> bool:
+        """Whether v2 requests need no login although v3 requests do."""
+        return self.node.auth.enabled and not self.state.auth_enabled
+
+    def warning(self) -> str:
+        """What an operator should know about the v2 API's permissions; usually empty."""
+        return OPEN if self.is_open else ""
+
+    def log_warning(self) -> None:
+        """Log the warning, once."""
+        if self.is_open and not self._warned:
+            self._warned = True
+            _log.warn(OPEN)
 
     def stamp(self, seconds: float = 0.0) -> str:
         """Return the time of day in so many seconds, in Go's format."""

@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import re
 import secrets
-from dataclasses import replace
 from typing import TYPE_CHECKING, Final
 
 from pykvd.http import Response
@@ -16,7 +15,7 @@ from pykvd.http.tasks import async_handler
 from pykvd.v2.answers import wrong_method
 from pykvd.v2.changes import KeyRequest
 from pykvd.v2.errors import V2Error
-from pykvd.v2.forms import KEYS
+from pykvd.v2.keys import Keys
 
 if TYPE_CHECKING:
     from pykvd.http import Exchange, Handler
@@ -25,15 +24,16 @@ if TYPE_CHECKING:
 FOLDER: Final = "/_etcd/registry"
 DEFAULT_SIZE: Final = 3
 MAX_SIZE: Final = 1000
-_TOKEN: Final = re.compile(r"/([0-9a-f]{32})(/.*)?")
+#: A token, and below it a member's name or the token's own keys.
+_PATH: Final = re.compile(r"/([0-9a-f]{32})(?:/([^_/][^/]*)|/_[^/]*(?:/[^/]+)?)?/?")
 
 
 class Tokens:
-    """Answers the discovery requests of members; `keys` is the handler of `/v2/keys`."""
+    """Answers the discovery requests of members, for whom the token is the only credential."""
 
-    def __init__(self, store: V2Store, keys: Handler) -> None:
+    def __init__(self, store: V2Store) -> None:
         self._store = store
-        self._keys = keys
+        self._keys = Keys(store, None, FOLDER)
 
     def routes(self) -> dict[str, Handler]:
         """Return the handlers by path."""
@@ -61,14 +61,12 @@ class Tokens:
     def _token(self, exchange: Exchange) -> None:
         """Forward a request to the directory of an existing token."""
         head = exchange.head
-        found = _TOKEN.fullmatch(head.path)
+        found = _PATH.fullmatch(head.path)
         if not found or not self._store.state.tree.get(f"{FOLDER}/{found[1]}/_config/size"):
             exchange.respond(not_found())
             return
-        rest = found[2] or ""
-        allowed = ("GET",) if rest.startswith("/_") else ("GET", "PUT", "DELETE")
-        if head.method not in allowed or (head.method == "DELETE" and not rest.strip("/")):
+        allowed = ("GET", "PUT", "DELETE") if found[2] else ("GET",)
+        if head.method in allowed:
+            self._keys(exchange)
+        else:
             exchange.respond(wrong_method(*allowed))
-            return
-        exchange.head = replace(head, path=f"{KEYS}{FOLDER}/{found[1]}{rest}")
-        self._keys(exchange)

@@ -4,11 +4,14 @@ from __future__ import annotations
 
 import base64
 import json
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, NamedTuple
 
+from pykvd.api.local import call_handler
 from pykvd.errors import RpcError
 from pykvd.http import Response
 from pykvd.http.tasks import async_handler
+from pykvd.methods import AUTHENTICATE, ROLE_LIST
+from pykvd.pb import rpc_pb2 as rpc
 from pykvd.v2 import roles
 from pykvd.v2.answers import PageError, cluster_header, json_response, refusal, wrong_method
 from pykvd.v2.errors import UNAUTHORIZED, V2Error
@@ -27,9 +30,9 @@ from pykvd.v2.roles import (
 )
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable
+    from collections.abc import Awaitable, Callable, Mapping
 
-    from pykvd.api.passwords import Passwords
+    from pykvd.api.services import Services
     from pykvd.http import Exchange, Handler
     from pykvd.v2.store import V2Store
 
@@ -38,14 +41,27 @@ if TYPE_CHECKING:
 
 _READS = frozenset({"GET", "HEAD"})
 REFUSED = PageError(401, "Insufficient credentials")
+NOT_V3_ROOT = PageError(
+    401, "Insufficient credentials: v3 auth is on; log in as a v3 user with the root role"
+)
+
+
+class V3Caller(NamedTuple):
+    """A v2 client as the caller of a v3 service, whose checks apply to it."""
+
+    peer: str
+    metadata: Mapping[str, str | bytes] = {}
+    deadline: float | None = None
+    common_name: str = ""
 
 
 class Users:
     """Checks requests by HTTP basic authentication, and answers `/v2/auth/...`."""
 
-    def __init__(self, store: V2Store, passwords: Passwords) -> None:
+    def __init__(self, store: V2Store, services: Services) -> None:
         self._store = store
-        self._passwords = passwords
+        self._passwords = services.passwords
+        self._unary = services.unary
 
     def routes(self) -> dict[str, Handler]:
         """Return the handlers by path."""
@@ -61,7 +77,7 @@ class Users:
 
     @property
     def _enabled(self) -> bool:
-        return self._store.state.auth.get("enabled") is True
+        return self._store.state.auth_enabled
 
     def _role(self, name: str) -> Fields | None:
         role = ROOT_ROLE if name == ROOT else self._store.state.auth.get(f"roles/{name}")
@@ -74,6 +90,7 @@ class Users:
     async def permit(self, exchange: Exchange, path: str, *, recursive: bool) -> None:
         """Raise V2Error unless the caller may read, or change, a key."""
         if not self._enabled:
+            self._store.log_warning()
             return
         if exchange.head.headers.get("authorization"):
             names = await self._roles_of(exchange)
@@ -88,15 +105,25 @@ class Users:
         """Whether the caller has the root role, or needs none."""
         return not self._enabled or ROOT in await self._roles_of(exchange)
 
+    async def _is_v3_root(self, exchange: Exchange) -> bool:
+        """Whether the caller logs in as a v3 user with the root role."""
+        if not (credentials := _credentials(exchange)):
+            return False
+        login = rpc.AuthenticateRequest(name=credentials[0], password=credentials[1])
+        try:
+            handler, caller = self._unary[AUTHENTICATE.path], V3Caller(exchange.peer)
+            token = (await call_handler(handler, caller, login, rpc.AuthenticateResponse)).token
+            handler, caller = self._unary[ROLE_LIST.path], V3Caller(exchange.peer, {"token": token})
+            await call_handler(handler, caller, rpc.AuthRoleListRequest(), ROLE_LIST.response)
+        except RpcError:
+            return False
+        return True
+
     async def _roles_of(self, exchange: Exchange) -> list[str]:
         """Return the caller's roles if the password is right, else none."""
-        kind, _, text = exchange.head.headers.get("authorization", "").partition(" ")
-        try:
-            name, colon, password = base64.b64decode(text, validate=True).decode().partition(":")
-        except ValueError:
+        if not (credentials := _credentials(exchange)):
             return []
-        if kind.lower() != "basic" or not colon:
-            return []
+        name, password = credentials
         user = self._user(name)
         stored = user["password"].encode() if user else None
         revision = self._store.state.revisions.get(AUTH + f"users/{name}".encode(), 0)
@@ -117,6 +144,9 @@ class Users:
             open_to_all = page == self._enable and head.method == "GET"
             if not (open_to_all or await self.is_root(exchange)):
                 return refusal(REFUSED)
+            # Otherwise any client could become v2's root in a cluster that has users.
+            if not open_to_all and self._store.is_open and not await self._is_v3_root(exchange):
+                return refusal(NOT_V3_ROOT)
             if "/" in name:
                 return refusal(PageError(400, "Invalid path"), cluster)
             try:
@@ -245,6 +275,16 @@ class Users:
             new = changed_role(role, request)
         await self._save(f"roles/{name}", new)
         return 200 if changes else 201, new
+
+
+def _credentials(exchange: Exchange) -> tuple[str, str] | None:
+    """Return name and password of basic authentication, if the request has them."""
+    kind, _, text = exchange.head.headers.get("authorization", "").partition(" ")
+    try:
+        name, colon, password = base64.b64decode(text, validate=True).decode().partition(":")
+    except ValueError:
+        return None
+    return (name, password) if kind.lower() == "basic" and colon else None
 
 
 def _body(exchange: Exchange, field: str, name: str) -> Fields:

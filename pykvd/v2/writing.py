@@ -11,14 +11,16 @@ from pykvd.auth.identity import ITSELF
 from pykvd.errors import Failure, RpcError
 from pykvd.keyrange import prefix_end
 from pykvd.lease.lessor import MAX_TTL
+from pykvd.levels import Level
 from pykvd.node.responder import IGNORED
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.v2 import records
 from pykvd.v2.changes import Change, Event, KeyRequest, Planner
 from pykvd.v2.errors import RAFT_INTERNAL, V2Error
+from pykvd.v2.nodes import to_bytes
 
 if TYPE_CHECKING:
-    from collections.abc import Coroutine
+    from collections.abc import Coroutine, Iterator
 
     from pykvd.node.node import Node
     from pykvd.v2.state import State
@@ -108,21 +110,22 @@ class Writer:
             refusal = None
             try:
                 change = self._planner(asked, len(chosen)).plan(asked.request)
-                paths = [node.path for node in change.puts] or [change.removed]
+                # The topmost node that changes; the others are below it.
+                path = change.puts[0].path if change.puts else change.removed
             except V2Error as error:
-                refusal, paths = error, [asked.request.path]
-            if any(_is_related(path, other) for path in paths for other in touched):
+                refusal, path = error, asked.request.path
+            if any(_is_related(path, other) for other in touched):
                 continue
             if refusal:
                 if asked.settled:
                     self._refuse(asked, refusal)
                 has_doubts |= not asked.settled
                 continue
-            size += len(asked.request.value)
+            size += len(asked.request.value) + sum(len(node.path) for node in change.puts)
             if chosen and (size > BYTES_AT_ONCE or len(chosen) == CHANGES_AT_ONCE):
                 break
             chosen.append((asked, change))
-            touched += paths
+            touched.append(path)
         return chosen, has_doubts
 
     def _planner(self, asked: _Asked, ahead: int) -> Planner:
@@ -173,12 +176,27 @@ class Writer:
             put(records.node_key(node.path), records.encode_node(node, now)) for node in change.puts
         ]
         if lease:
-            found.append(put(records.lease_key(lease), change.event.key.encode(), lease))
+            found.append(put(records.lease_key(lease), to_bytes(change.event.key), lease))
         if change.removed:
             key = records.node_key(change.removed)
+            if self._node.level < Level.V0_3:
+                found += self._delete_leased(change)
             found += [delete(key), delete(key + b"/", prefix_end(key + b"/"))]
         event = records.encode_event(change.event)
         return [*found, put(records.event_key(change.event.index), event)]
+
+    def _delete_leased(self, change: Change) -> Iterator[rpc.RequestOp]:
+        """Delete nodes with a TTL before their directory, as far as they fit in the transaction.
+
+        A member of release 0.2.0 otherwise keeps them, and writes their expiry endlessly.
+        """
+        size = 0
+        for lease in change.released:
+            key = records.node_key(self._state.tree.leased[lease].path)
+            size += len(key)
+            if size > BYTES_AT_ONCE:
+                return
+            yield delete(key)
 
     def _finish(self, asked: _Asked, change: Change) -> None:
         """Answer with the event as this member has received it."""

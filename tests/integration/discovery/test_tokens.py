@@ -123,7 +123,7 @@ def get(service: Server, path: str, method: str = "GET") -> tuple[int, str]:
 
 
 def test_what_the_service_takes() -> None:
-    with running(PYKVD, ["--enable-v2", "--discovery-service"]) as service:
+    with running(SERVICE, ["--enable-v2"]) as service:
         for size in ("0", "x", "1001", "-1"):
             assert get(service, f"/new?size={size}")[0] == 400
         status, url = get(service, "/new?size=1")
@@ -133,6 +133,13 @@ def test_what_the_service_takes() -> None:
         assert get(service, f"{path}/_config/size", "DELETE")[0] == 405
         assert get(service, path, "DELETE")[0] == 405
         assert get(service, "/" + "0" * 32)[0] == 404
+        assert get(service, f"{path}?dir=true&ttl=1&prevExist=true", "PUT")[0] == 405
+        assert get(service, f"{path}/member?value=a", "PUT")[0] == 201
+        assert get(service, f"{path}/member/../_config/size?value=2", "PUT")[0] == 307
+        assert get(service, f"{path}/member", "DELETE")[0] == 200
+        for other in ("/v2/keys/_etcd/registry", "/v2/members", "/v3/kv/range", "/debug/vars"):
+            assert {get(service, other, method)[0] for method in ("GET", "POST")} == {404}
+        assert get(service, "/health")[0] == 200
 
 
 @pytest.mark.long

@@ -42,11 +42,18 @@ def ask(
         connection.close()
 
 
-def comparable(answer: Answer) -> Answer:
+def wait_for_expiry(server: Server) -> None:
+    """Let a key of one second expire, which takes two indexes: time for unwanted writes."""
+    index = ask(server, "PUT", "/v2/keys/brief?ttl=1").index
+    with Watch(server, f"/v2/keys/brief?wait=true&waitIndex={int(index) + 1}") as watch:
+        assert '"expire"' in watch.line()
+
+
+def comparable(answer: Answer, *, in_order: bool = False) -> Answer:
     """Without times of day; nodes that were not sorted come in any order."""
     text = STAMP.sub("T", answer.text)
     if text.startswith("{"):
-        text = json.dumps(_ordered(json.loads(text)))
+        text = json.dumps(json.loads(text) if in_order else _ordered(json.loads(text)))
     return answer._replace(text=text)
 
 

@@ -102,7 +102,6 @@ CLIENT = "--advertise-client-urls=http://a:1"
             ),
         ),
         (["--discovery=d:1/x"], '--discovery "d:1/x" must be an http or https URL'),
-        (["--discovery-service"], "--discovery-service needs --enable-v2"),
         (
             ["--discovery-token=x"],
             "both --discovery-token and --discovery-endpoints must be set",
