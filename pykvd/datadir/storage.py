@@ -21,6 +21,7 @@ from pykvd.mvcc.digest import Recount
 from pykvd.mvcc.environment import Environment, fsync_directory, latest
 from pykvd.mvcc.errors import StoreDamagedError
 from pykvd.mvcc.pages import check_tables
+from pykvd.mvcc.seal import SEAL_KEY
 from pykvd.mvcc.store import COMPACT_KEY, Store
 from pykvd.mvcc.tables import FORMAT_KEY, IDENTITY_KEY, SNAPSHOT_KEY
 from pykvd.raft import ConfState, HardState
@@ -308,6 +309,7 @@ def _write_store(environment: Environment, founding: Founding) -> None:
         ("meta", CLUSTER_KEY): CLUSTER.pack(founding.identity.cluster_id),
         ("meta", INSTALLED_KEY): None,
         ("meta", IDENTITY_KEY): None,
+        ("meta", SEAL_KEY): None,
         ("meta", FORMAT_KEY): number,
         ("meta", SNAPSHOT_KEY): number,
     }

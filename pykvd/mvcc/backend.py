@@ -25,9 +25,10 @@ from typing import TypeVar
 from pykvd.histogram import timing
 from pykvd.mvcc.digest import Digest
 from pykvd.mvcc.environment import Environment
-from pykvd.mvcc.export import Export, exporting
+from pykvd.mvcc.export import Export, ExportEndedError, exporting
 from pykvd.mvcc.hash import hash_all, hash_kv
 from pykvd.mvcc.jobs import Jobs, JobThread
+from pykvd.mvcc.seal import SEAL_KEY, Seal, sums
 from pykvd.mvcc.statistics import BackendStatistics
 
 T = TypeVar("T")
@@ -114,6 +115,9 @@ class Backend:
         self._exports: set[Export] = set()
         self.digest = _load_digest(environment)
         """The checksum of all records of the file, including removed ones; replaced with it."""
+        #: How the file's records differ from what was written, once that is known.
+        self.altered = ""
+        self._seal: Seal | None = None
         self._jobs = jobs(self._job_failed)
 
     @property
@@ -271,10 +275,28 @@ class Backend:
         records = list(zip(ids, written, strict=True))
         if dropped:
             records = [item for item in records if item[0] not in dropped]
+        self._reseal(records, batch)
         self.environment.write(records, batch.deleted, batch.meta)
         self.size, self.size_in_use = self.environment.sizes()
         self.statistics.commit_seconds.observe(perf_counter() - started)
         self._post(lambda: self._committed_batch(batch, done))
+
+    def _reseal(self, records: list[tuple[int, bytes]], batch: Batch) -> None:
+        """Add the seal that the file will have to the batch, if it changes."""
+        environment, seal = self.environment, self._seal
+        if seal is not None and not (records or batch.deleted):
+            return
+        if seal is None:
+            seal = _stored_seal(dict(environment.table("meta")), environment.count())
+        if seal is None:
+            seal = deque(sums(environment.scan(0, 1 << 95)), maxlen=1)[0]
+        seal = seal.changed([each[0] for each in records], [each[1] for each in records])
+        if batch.deleted:
+            stored = dict(zip(batch.deleted, environment.get_many(batch.deleted), strict=True))
+            ids = [each for each, value in stored.items() if value]
+            seal = seal.changed(ids, [value for value in stored.values() if value], -1)
+        self._seal = seal
+        batch.meta["meta", SEAL_KEY] = seal.encode(self.digest.encode())
 
     def _committed_batch(self, batch: Batch, done: Callable[[], None] | None) -> None:
         self._committing = None
@@ -334,6 +356,7 @@ class Backend:
             self._committed_bytes = self.uncommitted_bytes = 0
             self._pending = Batch()
             self.digest = _load_digest(self.environment)
+            self.altered, self._seal = "", None
             reload()
 
         self._installing = True
@@ -373,10 +396,20 @@ class Backend:
         """The committed state as a stream of bytes (`Export`).
 
         If it takes so long that the store's file grows too much, the block is cancelled and raises
-        ExportEndedError.
+        ExportEndedError. So does its start if the records are not what was written.
         """
         opening = self.read(self._open_export)
-        return exporting(opening, self._close_export, self.statistics.copy_seconds)
+        return exporting(opening, self._check, self._close_export, self.statistics.copy_seconds)
+
+    async def _check(self, export: Export) -> None:
+        """Raise ExportEndedError for corrupt records, which must not spread to other places."""
+        written = _stored_seal(export.table("meta"), export.count())
+        if written and not self.altered and await _sum(export) != written:
+            self.altered = "stored records differ from their checksum"
+        if self.altered:
+            raise ExportEndedError(
+                f"the store in {self.environment.path} is corrupt: {self.altered}"
+            )
 
     def _open_export(self, environment: Environment) -> Export:
         export = environment.export()
@@ -492,3 +525,16 @@ class Backend:
 def _load_digest(environment: Environment) -> Digest:
     found = dict(environment.table("meta")).get(DIGEST_KEY)
     return Digest.decode(found) if found else Digest()
+
+
+def _stored_seal(meta: Mapping[bytes, bytes], records: int) -> Seal | None:
+    return Seal.decode(meta.get(SEAL_KEY, b""), records, meta.get(DIGEST_KEY) or Digest().encode())
+
+
+async def _sum(export: Export) -> Seal:
+    """Sum an export's records, with other work in between."""
+    seal = Seal()
+    for each in sums(export.records()):
+        seal = each
+        await asyncio.sleep(0)
+    return seal

@@ -254,6 +254,11 @@ class Environment:
         with self._env.begin(self._kv) as txn, txn.cursor() as cursor:
             return int.from_bytes(cursor.key(), "big") if cursor.last() else 0
 
+    def count(self) -> int:
+        """The number of records."""
+        with self._env.begin() as txn:
+            return txn.stat(self._kv)["entries"]
+
     def table(self, name: str) -> list[tuple[bytes, bytes]]:
         """All entries of one of the small tables, in key order."""
         if name not in self._tables:

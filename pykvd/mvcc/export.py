@@ -8,7 +8,15 @@ import asyncio
 import fcntl
 import os
 import shutil
-from collections.abc import AsyncIterator, Callable, Coroutine, Iterable, Mapping
+from collections.abc import (
+    AsyncIterator,
+    Awaitable,
+    Callable,
+    Coroutine,
+    Iterable,
+    Iterator,
+    Mapping,
+)
 from contextlib import asynccontextmanager, suppress
 from pathlib import Path
 from threading import Thread
@@ -28,7 +36,7 @@ GROWTH_BYTES = 256 << 20
 
 
 class ExportEndedError(OSError):
-    """The export was ended to protect the store; the text says why."""
+    """The export was ended to protect the store or the receiver; the text says why."""
 
 
 def measure(
@@ -82,6 +90,15 @@ class Export:
         """The highest record id; 0 if there is no record."""
         with self._transaction.cursor(self._tables["kv"]) as cursor:
             return int.from_bytes(cursor.key(), "big") if cursor.last() else 0
+
+    def count(self) -> int:
+        """The number of records."""
+        return self._transaction.stat(self._tables["kv"])["entries"]
+
+    def records(self) -> Iterator[tuple[int, bytes]]:
+        """All records with their ids; not while a reader is open."""
+        for key, value in self._transaction.cursor(self._tables["kv"]):
+            yield int.from_bytes(key, "big"), value
 
     def open(self) -> BinaryIO:
         """A file with `size` bytes; it ends early if the store cannot be read."""
@@ -147,6 +164,7 @@ class Export:
 @asynccontextmanager
 async def exporting(
     open_export: Coroutine[object, object, Export],
+    check: Callable[[Export], Awaitable[None]],
     close_export: Callable[[Export], None],
     seconds: Histogram,
 ) -> AsyncIterator[Export]:
@@ -165,6 +183,7 @@ async def exporting(
             raise
         try:
             async with export.limited():
+                await check(export)
                 yield export
         finally:
             close_export(export)
