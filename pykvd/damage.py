@@ -6,6 +6,8 @@ ANY_WAY_OUT = (
     "`--initial-cluster-state=existing`; if there are no others: move them aside too, and "
     "`pykvctl snapshot restore` a backup"
 )
+#: Why a member cannot be reached whose address answers, but with an empty directory.
+NO_DATA = "it has no data, and waits to join"
 
 
 class DamagedError(Exception):

@@ -49,7 +49,8 @@ class ClusterOptions(Options):
         (),
         LIST,
         "Where other members may be: peer or client addresses, a name with several addresses, or "
-        "that of SRV records (_service._tcp.domain). Ignored once there is data.",
+        "that of SRV records (_service._tcp.domain). With data it serves to find members that have "
+        "moved.",
     )
     bootstrap_expect: int = option(
         0,

@@ -16,6 +16,12 @@ class Network(Protocol):
     def set_peer(self, member_id: int, urls: Sequence[str]) -> None:
         """Reach a member at these URLs from now on."""
 
+    def advertise(self, urls: Sequence[str]) -> None:
+        """Tell peers that this member is also at these URLs, whatever the membership has."""
+
+    def hint(self, member_id: int, urls: Sequence[str]) -> None:
+        """Try these URLs too, where a member does not answer at its recorded ones."""
+
     def remove_peer(self, member_id: int) -> None:
         """Stop talking to a member."""
 

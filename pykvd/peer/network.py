@@ -8,6 +8,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from pykvd.cluster.membership import Member
 from pykvd.errors import Code, RpcError
 from pykvd.histogram import Histogram, exponential, timing
 from pykvd.logs import get_logger
@@ -80,6 +81,7 @@ class PeerNetwork:
         """How long sending a snapshot took, installing it included."""
         self._handler = handler
         self._own_urls: tuple[str, ...] = ()
+        self._advertised: tuple[str, ...] = ()
         self._peers: dict[int, Peer] = {}
         self._strangers: set[int] = set()
         self._told_removed = False
@@ -118,8 +120,19 @@ class PeerNetwork:
         return {wire.STREAM: self._inbox.open, wire.SNAPSHOT: async_stream(self._receiver.serve)}
 
     def _list_members(self, call: Call, request: bytes) -> bytes:
-        del call, request
-        return wire.encode_members(self.cluster_id, self._handler.members())
+        del call
+        members = self._handler.members()
+        if request == wire.PRESENT_URLS:
+            members = [self._as_reached(Member.decode(data)).encode() for data in members]
+        return wire.encode_members(self.cluster_id, members)
+
+    def _as_reached(self, member: Member) -> Member:
+        """A member with the URLs at which it is now, as far as this one knows."""
+        if member.id == self.member_id:
+            return member._replace(peer_urls=self._advertised or member.peer_urls)
+        if self.connected_since(member.id) is None:
+            return member
+        return member._replace(peer_urls=(self._peers[member.id].url,))
 
     # Members.
 
@@ -138,6 +151,17 @@ class PeerNetwork:
             self._peers[member_id] = Peer(self._context, member_id, urls)
         else:
             peer.set_urls(urls)
+
+    def advertise(self, urls: Sequence[str]) -> None:
+        """Tell peers that this member is also at these URLs, whatever the membership has."""
+        self._advertised = tuple(urls)
+
+    def hint(self, member_id: int, urls: Sequence[str]) -> None:
+        """Try these URLs too, where a member does not answer at its recorded ones."""
+        peer = self._peers.get(member_id)
+        if peer is not None and peer.hinted_urls != tuple(urls):
+            peer.hinted_urls = tuple(urls)
+            peer.retry_now()
 
     def remove_peer(self, member_id: int) -> None:
         """Send queued messages to a member and disconnect; notify it if it is in `removed`."""
@@ -167,6 +191,7 @@ class PeerNetwork:
         else:
             if greeting.sender in self._strangers:
                 peer.set_urls(greeting.urls)
+            peer.greeted_urls = greeting.urls
             peer.retry_now()
 
     def _left(self, sender: int) -> None:
@@ -176,7 +201,8 @@ class PeerNetwork:
 
     def _greeting(self, to: int) -> wire.Greeting:
         announcement = self._handler.announcement(to)
-        return wire.Greeting(self.cluster_id, self.member_id, to, self._own_urls, announcement)
+        urls = tuple(dict.fromkeys((*self._own_urls, *self._advertised)))
+        return wire.Greeting(self.cluster_id, self.member_id, to, urls, announcement)
 
     def announce(self) -> None:
         """The handler's announcement has changed: tell the peers, and check theirs again."""

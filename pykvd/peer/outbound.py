@@ -7,6 +7,7 @@ from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING
 
+from pykvd.damage import NO_DATA
 from pykvd.errors import Code, RpcError
 from pykvd.logs import get_logger
 from pykvd.logs.repeats import Repeats
@@ -42,6 +43,11 @@ class Peer:
         self._context = context
         self.member_id = member_id
         self.urls = tuple(urls)
+        #: Where it may have moved: as its greeting says, and as other members say.
+        self.greeted_urls: tuple[str, ...] = ()
+        self.hinted_urls: tuple[str, ...] = ()
+        #: The URL of the last connection.
+        self.url = ""
         self.closed = False
         self.totals = PeerStatistics()
         limits = context.limits
@@ -140,6 +146,11 @@ class Peer:
         self.urls = tuple(urls)
         self.retry_now()
 
+    @property
+    def all_urls(self) -> list[str]:
+        """The URLs to try. The recorded ones come first: a copy of a member cannot displace it."""
+        return list(dict.fromkeys((*self.urls, *self.greeted_urls, *self.hinted_urls)))
+
     def retry_now(self) -> None:
         """The peer seems to be alive: connect now instead of after the pause."""
         if self._stream is None:
@@ -202,7 +213,7 @@ class Peer:
 
     async def _connect(self) -> bool:
         """Try the URLs in turn; whether one of them accepted our stream."""
-        for url in self.urls:
+        for url in self.all_urls:
             try:
                 context = self._context
                 self._channel = await Channel.connect(url, context.limits, context.tls)
@@ -236,7 +247,7 @@ class Peer:
         if stream.code is not None:
             text = stream.text or "peer ended the stream"
             if stream.code == Code.UNIMPLEMENTED:
-                text = "it has no data yet, and is about to join"
+                text = NO_DATA
             raise RpcError(stream.code or Code.UNAVAILABLE, text)
         self._use(channel, stream)
         if greeting != self._context.greeting(self.member_id):
@@ -244,6 +255,7 @@ class Peer:
 
     def _connected(self, url: str) -> None:
         self.totals.connected_since = self._loop.time()
+        self.url = url
         self.totals.connections += 1
         self.totals.rejected = self.totals.error = ""
         self._repeats = Repeats()

@@ -11,6 +11,7 @@ from pykvd.config import Config, ConfigError
 from pykvd.logs import get_logger
 from pykvd.metrics import Metrics
 from pykvd.node.node import Node
+from pykvd.server.addresses import Addresses
 from pykvd.upkeep.autocompaction import AutoCompactor
 from pykvd.upkeep.autopilot import Autopilot
 from pykvd.upkeep.consistency import ConsistencyMonitor
@@ -63,6 +64,7 @@ class Upkeep:
             ),
         )
         self.autopilot = Autopilot(node, config, tls)
+        self._addresses = Addresses(node, config, tls)
         self.archiver = _make_archiver(node, config, archive) if archive else None
         state = self.archiver.state if self.archiver else None
         self.metrics = Metrics(node, config, self._prober, self._monitor, state)
@@ -81,6 +83,7 @@ class Upkeep:
         if self._config.feature_gates.enabled("InitialCorruptCheck"):
             self._node.follower.reach_members()
             await self._monitor.check_at_start()
+        self._addresses.find_others()
 
     async def _defragment_if_worth_it(self) -> None:
         """Defragment when that frees `--bootstrap-defrag-threshold-megabytes` or more."""
@@ -100,6 +103,7 @@ class Upkeep:
         self._prober.start()
         self._monitor.start()
         self.autopilot.start()
+        self._addresses.record_own()
         if self.archiver:
             self.archiver.start()
         self.metrics.start()
@@ -111,6 +115,7 @@ class Upkeep:
         self._prober.stop()
         self._monitor.stop()
         self.autopilot.stop()
+        self._addresses.stop()
         self.metrics.stop()
 
     async def finish(self) -> None:
