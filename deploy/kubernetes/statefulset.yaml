@@ -6,7 +6,8 @@ metadata:
     app.kubernetes.io/name: pykvd
 spec:
   serviceName: pykvd-peers
-  # Scale at any time, to an odd number. From fewer than three: set --bootstrap-expect=1 before the first start.
+  # Scale to an odd number; down only after `pykvctl member leave` in the pods that go.
+  # From fewer than three: set --bootstrap-expect=1 before the first start.
   replicas: 3
   # The first members wait for each other, so none may wait for the one before it to be ready.
   podManagementPolicy: Parallel
@@ -57,7 +58,7 @@ spec:
             - --listen-metrics-urls=http://0.0.0.0:2381
             # Pods that are added in pairs get their votes together.
             - --max-learners=2
-            # Members of pods that scaling down has ended leave the cluster after this time.
+            # Members whose pods are gone are removed after this time.
             - --remove-dead-after=10m
             - --min-members=3
             - --auto-compaction-retention=1h

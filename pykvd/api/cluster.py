@@ -9,8 +9,10 @@ from pykvd.api.decode import decode
 from pykvd.api.tasks import CallTasks
 from pykvd.cluster.membership import Action, Member, member_id
 from pykvd.config.urls import parse_urls
-from pykvd.errors import Failure
+from pykvd.datadir.directory import record_leaving
+from pykvd.errors import Code, Failure, RpcError
 from pykvd.node.node import Node
+from pykvd.oserrors import opening
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.transport import Call, UnaryHandler
 
@@ -44,14 +46,14 @@ class ClusterService:
         }
 
     def member_add(self, call: Call, payload: bytes) -> None:
-        """Add a voter or a learner; refuse a voter that would endanger the majority."""
+        """Add a voter or a learner; refuse it if too few voters have started or are connected."""
         request = decode(rpc.MemberAddRequest, payload)
         urls = _checked_urls(request.peerURLs)
         self._access.require_admin(call, "member_add")
         identity = member_id(urls, str(time.time_ns()))
         member = Member(identity, "", urls, is_learner=request.isLearner)
-        if self._strict and not request.isLearner:
-            if not self._membership.can_add_voter():
+        if self._strict:
+            if not (request.isLearner or self._membership.can_add_voter()):
                 raise Failure.NOT_ENOUGH_STARTED.error()
             if not self._enough_connected():
                 raise Failure.UNHEALTHY.error()
@@ -70,7 +72,8 @@ class ClusterService:
         return self._connected(voters) >= (len(voters) + 1) // 2 + 1
 
     def _connected(self, members: Iterable[Member]) -> int:
-        return sum(self._is_connected(member.id, CONNECTED_FOR) for member in members)
+        working = (each for each in members if not self._node.leadership.is_stalled(each.id))
+        return sum(self._is_connected(member.id, CONNECTED_FOR) for member in working)
 
     def _is_connected(self, identity: int, seconds: float) -> bool:
         if identity == self._node.member_id:
@@ -88,11 +91,21 @@ class ClusterService:
         member = Member(identity, "", ())
 
         async def remove() -> None:
+            if identity == self._node.member_id:
+                await self._record_leaving()
             await self._node.change_member(Action.REMOVE, member)
             response = rpc.MemberRemoveResponse(members=self._messages())
             call.reply(self._node.header(0) + response.SerializeToString())
 
         self._tasks.run_while_wanted(call, remove())
+
+    async def _record_leaving(self) -> None:
+        """Keep this member out after a restart; first, as it ends once it is removed."""
+        try:
+            await asyncio.to_thread(record_leaving, self._node.directory)
+        except OSError as error:
+            text = f"pykvd: {opening(error)}: remove this member through another one"
+            raise RpcError(Code.FAILED_PRECONDITION, text) from None
 
     def _check_removal(self, identity: int) -> None:
         member = self._membership.members.get(identity)

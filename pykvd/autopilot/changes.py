@@ -19,6 +19,9 @@ CLOSE = 1000
 #: How many stabilization times a learner waits at most to be promoted with another one.
 PATIENCE = 6
 
+#: Least seconds that a learner must be gone to lose its place: a new one may still be starting.
+LEARNER_GRACE = 5.0
+
 
 class Seen(NamedTuple):
     """One member as the leader sees it now."""
@@ -33,6 +36,13 @@ class Seen(NamedTuple):
     """Whether it was started with --join and asks to become a voter."""
     behind: int = 0
     """Entries of the leader's log that it has not confirmed."""
+    stalled: bool = False
+    """Whether its log has stopped syncing."""
+
+    @property
+    def working(self) -> bool:
+        """Whether it can acknowledge entries."""
+        return self.connected and not self.stalled
 
 
 class Policy(NamedTuple):
@@ -43,6 +53,7 @@ class Policy(NamedTuple):
     min_members: int = 3
     target: int = 0
     """The intended number of members, if it is known."""
+    max_learners: int = 1
 
 
 class Kind(Enum):
@@ -68,7 +79,7 @@ def may_remove(members: Iterable[Seen], gone: int) -> bool:
     """Whether the cluster keeps its majority, now and afterwards, without the member `gone`."""
     voters = [member for member in members if member.voter]
     left = [member for member in voters if member.id != gone]
-    alive = sum(member.connected for member in left)
+    alive = sum(member.working for member in left)
     if len(left) == len(voters):
         return alive >= majority(len(voters))
     return bool(left) and alive >= max(majority(len(left)), majority(len(voters)))
@@ -98,7 +109,7 @@ class Steward:
         learners = [each for each in members if not each.voter and each.wants_vote]
         ready = [each for each in learners if self._is_stable(each, now)]
         voters = [member for member in members if member.voter]
-        if not ready or sum(each.connected for each in voters) + 1 < majority(len(voters) + 1):
+        if not ready or sum(each.working for each in voters) + 1 < majority(len(voters) + 1):
             return None
         arriving = any(each.connected for each in learners if each not in ready)
         more = arriving or len(voters) + 1 < self._policy.target
@@ -117,13 +128,37 @@ class Steward:
 
     def _removal(self, members: Sequence[Seen], now: float) -> Change | None:
         patience = self._policy.remove_dead_after
-        if not patience or len(members) <= self._policy.min_members:
-            return None
-        dead = [(since, each) for each, since in self._gone_since.items() if now - since > patience]
-        for _, member in sorted(dead):
-            if may_remove(members, member):
-                return Change(Kind.REMOVE, member)
+        spare_voters = sum(member.voter for member in members) > self._policy.min_members
+        for member in self._gone_for(patience, members, now) if patience else ():
+            if (spare_voters or not member.voter) and may_remove(members, member.id):
+                return Change(Kind.REMOVE, member.id)
         return None
+
+    def _gone_for(self, seconds: float, members: Sequence[Seen], now: float) -> list[Seen]:
+        """The members that have not answered for more than `seconds`, the longest first."""
+        gone = [
+            (self._gone_since.get(each.id, now), each) for each in members if not each.connected
+        ]
+        return [each for since, each in sorted(gone) if now - since > seconds]
+
+    def make_room(self, members: Sequence[Seen], newcomer: Founder, now: float) -> list[int]:
+        """The members to remove, in order, before a new one without data is added as a learner.
+
+        These are dead learners in its way, then those that it replaces. Raises Refused unless
+        every step is possible, the addition included.
+        """
+        replaced = to_replace(members, newcomer)
+        learners = [each for each in members if not each.voter and each.id not in replaced]
+        surplus = max(0, len(learners) + 1 - self._policy.max_learners)
+        grace = max(LEARNER_GRACE, self._policy.stabilization_time)
+        dead = self._gone_for(grace, learners, now)[:surplus]
+        if len(dead) < surplus:
+            names = ", ".join(map(_described, learners)) or "none"
+            limit = self._policy.max_learners
+            raise Refused(f"--max-learners={limit} allows no further learner; there are: {names}")
+        for learner in dead:
+            _check_removal(members, learner)
+        return [*(learner.id for learner in dead), *replaced]
 
 
 def _note(since: dict[int, float], member: int, now: float, *, holds: bool) -> None:
@@ -150,7 +185,15 @@ def to_replace(members: Sequence[Seen], newcomer: Founder) -> list[int]:
     ]
     for member in lost:
         if member.connected:
-            raise Refused(f"member {member.id:x} ({member.name or member.urls[0]}) is running")
-        if not may_remove(members, member.id):
-            raise Refused(f"no majority would be left without member {member.id:x}")
+            raise Refused(f"member {_described(member)} is running")
+        _check_removal(members, member)
     return [member.id for member in lost]
+
+
+def _check_removal(members: Sequence[Seen], member: Seen) -> None:
+    if not may_remove(members, member.id):
+        raise Refused(f"no majority would be left without member {member.id:x}")
+
+
+def _described(member: Seen) -> str:
+    return f"{member.id:x} ({member.name or ', '.join(member.urls)})"

@@ -38,6 +38,8 @@ class Report(NamedTuple):
     reaches: Sequence[int] | None = None
     """The members that it is connected to; None if that is unknown."""
     stopping: bool = False
+    corrupt: bool = False
+    """Whether records of its store have changed, so that it sends no snapshots."""
 
 
 class Voter(NamedTuple):
@@ -47,11 +49,17 @@ class Voter(NamedTuple):
     report: Report
     caught_up: bool = True
 
+    @property
+    def is_fit(self) -> bool:
+        """Whether it could lead, its disk's speed aside."""
+        return self.caught_up and not (self.report.stopping or self.report.corrupt)
+
 
 class Reason(Enum):
     """Why a leader hands over, as the log says it."""
 
     STALLED = "a write to its disk does not finish"
+    CORRUPT = "its store is corrupt"
     SLOW = "its disk is much slower"
     PRIORITY = "the other member has a higher --leader-priority"
 
@@ -90,7 +98,8 @@ class Succession:
         # Writes wait during a transfer, so one that failed is not repeated at once.
         if move.reason is Reason.STALLED:
             return now - self._tried >= self._timeout
-        begun = max(self._since[move], self._tried) if own.priority else self._tried
+        urgent = own.corrupt or not own.priority
+        begun = self._tried if urgent else max(self._since[move], self._tried)
         return now - begun >= PAUSE * self._timeout
 
     def _electable(self, own: Report, others: Sequence[Voter], voters: int) -> list[Voter]:
@@ -102,13 +111,15 @@ class Succession:
             reaches = candidate.report.reaches
             return len(voting if reaches is None else voting & {candidate.id, *reaches})
 
-        ready = (each for each in others if each.caught_up and not each.report.stopping)
+        ready = (each for each in others if each.is_fit)
         return [each for each in ready if each.id in voting and votes(each) >= majority(voters)]
 
     def _reason(self, own: Report, candidate: Voter) -> Reason | None:
         other, wait = candidate.report, max(own.log_wait, own.store_wait)
         if wait >= self._timeout:
             return Reason.STALLED if other.slowest <= wait / 2 else None
+        if own.corrupt:
+            return Reason.CORRUPT
         if not other.priority or other.slowest > max(self._timeout / 2, own.slowest):
             return None
         if self._is_slower(own, other, 1.0):

@@ -30,6 +30,8 @@ from pykvd.wal.filesystem import FileSystem, OsFileSystem
 FOUNDING_NAME = "founding"
 #: What was set aside has this name, with a number.
 ASIDE = "set-aside-"
+#: An empty file in the directory of a member that was asked to remove itself.
+LEFT = "left"
 
 
 class State(Enum):
@@ -118,3 +120,9 @@ class Directory:
         if path.is_dir() and latest(self.db) is None:
             path.rename(self.db / FIRST)
             fsync_directory(self.db)
+
+
+def record_leaving(member: Path) -> None:
+    """Make the file LEFT in a member's directory, durably. Raises OSError."""
+    (member / LEFT).touch(mode=0o600)
+    fsync_directory(member)

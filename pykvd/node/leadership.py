@@ -89,8 +89,8 @@ class Leadership:
         return max(voters)[-1] if voters else 0
 
     def _fitness(self, member_id: int) -> tuple[bool, int]:
-        _, report, caught_up = self._voters.get(member_id) or Voter(member_id, Report())
-        return caught_up and not report.stopping and report.slowest < self._timeout, report.priority
+        voter = self._voters.get(member_id) or Voter(member_id, Report())
+        return voter.is_fit and voter.report.slowest < self._timeout, voter.report.priority
 
     async def _look(self) -> None:
         node = self._node
@@ -147,4 +147,5 @@ class Leadership:
             sync=disks.sync,
             reaches=[each for each in members if network.connected_since(each) is not None],
             stopping=self.stopping,
+            corrupt=bool(node.store.backend.altered),
         )

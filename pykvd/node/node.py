@@ -123,7 +123,10 @@ class Node:
         self._on_failure = on_failure
         self._on_removed = on_removed
         self._storage = storage
+        #: The member's own directory in --data-dir.
+        self.directory = storage.scratch
         storage.backend.on_failure = self.post_failure
+        storage.backend.altered = storage.altered
         self.parts = build_parts(
             self, config, storage, log_writer=log_writer, tokens=tokens, machine=machine
         )
@@ -281,7 +284,9 @@ class Node:
         try:
             async with asyncio.timeout(None if self._alone else HAND_OVER_S):
                 # Once this is applied, so is everything that was proposed before it.
-                await self.execute(Command.LEASE_CHECKPOINT, self.parts.keeper.last_checkpoint())
+                with suppress(RpcError):  # the alarm CORRUPT refuses it
+                    checkpoint = self.parts.keeper.last_checkpoint()
+                    await self.execute(Command.LEASE_CHECKPOINT, checkpoint)
                 target = self.leadership.best_successor()
                 if target:
                     await self.move_leader(target)
@@ -289,6 +294,10 @@ class Node:
             self._deserted = True
             reason = error.message if isinstance(error, RpcError) else "no majority answers"
             _log.warn("stopping without a clean hand-over", error=reason)
+
+    def stay(self) -> None:
+        """Continue after `hand_over`: this member may lead, and hand over, again."""
+        self.leadership.stopping = self._deserted = False
 
     def close(self) -> None:
         """Stop the threads and close the files. Changes not yet in the store are in the log."""
@@ -309,6 +318,12 @@ class Node:
         _log.error("the member has failed and stops", error=str(error))
         self._halt()
         self._on_failure(error)
+
+    @property
+    def corruption(self) -> str:
+        """What is known to be wrong with the data that this member runs on with; else empty."""
+        accused = (self.member_id, rpc.CORRUPT) in self.applier.alarms
+        return self.store.backend.altered or ("the alarm CORRUPT names this member" * accused)
 
     def _halt(self) -> None:
         self._stopping = True

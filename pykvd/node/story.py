@@ -7,6 +7,7 @@ from collections import deque
 from typing import TYPE_CHECKING, NamedTuple
 
 from pykvd.cluster.membership import Action
+from pykvd.damage import NO_DATA
 from pykvd.logs import get_logger
 
 if TYPE_CHECKING:
@@ -23,6 +24,12 @@ SILENCE_MAX = 600.0
 LINES = 100
 #: Entries of the log that a member may lag behind before the log mentions it.
 BEHIND = 1000
+
+MAJORITY_LOST = (
+    "a majority of the voters has lost its data, so the cluster cannot recover by itself; way out: "
+    "bring their disks back, or restart one member that has its data once with --force-new-cluster "
+    "(or with an empty file force-new-cluster in its --data-dir), and the others will join it"
+)
 
 _DONE = {
     Action.ADD: "added member",
@@ -64,7 +71,7 @@ class Story:
         self._known: dict[int, str] = {member_id: ""}
         # By unreachable member: since when, on the clock.
         self._missing: dict[int, float] = {}
-        self._waiting = _Lasting()
+        self._waiting, self._lost = _Lasting(), _Lasting()
         self._catching_up = _Lasting()
         self.lines: deque[Line] = deque(maxlen=LINES)
         #: The highest commit index received from another member.
@@ -94,7 +101,7 @@ class Story:
         """Log the new leader, or that the leader is lost."""
         if leader:
             _log.info(self._kept(f"elected leader {self.name(leader)} at term {term}"))
-            self._waiting = _Lasting()
+            self._waiting, self._lost = _Lasting(), _Lasting()
         else:
             _log.warn(self._kept(f"lost leader {self.name(before)} at term {term}"))
 
@@ -119,7 +126,14 @@ class Story:
             where = self.name_of(member.id) or f"{member.id:x}"
             reason = _failure(member, network)
             texts.append(f"no answer from {where} ({', '.join(member.peer_urls)}): {reason}")
+        if network and self._is_majority_lost(network):
+            texts.append(MAJORITY_LOST)
         return "; ".join(texts)
+
+    def _is_majority_lost(self, network: Network) -> bool:
+        voters = self._membership.voters
+        emptied = sum(each.started and network.failure(each.id) == NO_DATA for each in voters)
+        return 2 * emptied >= len(voters)
 
     def _absent(self, network: Network) -> list[Member]:
         return [
@@ -146,6 +160,8 @@ class Story:
         if not leader and missing and self._waiting.is_due(now):
             texts = (self._missed(member, now, network) for member in missing)
             _log.warn(self._kept(f"waiting for members: {'; '.join(texts)}"))
+        if not leader and self._is_majority_lost(network) and self._lost.is_due(now):
+            _log.error(self._kept(MAJORITY_LOST))
 
     def _missed(self, member: Member, now: float, network: Network) -> str:
         since = time.gmtime(self._time_ns() / 1e9 - (now - self._missing[member.id]))

@@ -101,6 +101,11 @@ async def found_member(
         if config.discovery_endpoints or config.discovery:
             _log.warn(IGNORED, wal_dir=directory_of(config).wal)
         return None
+    if config.force_new_cluster and config.join:
+        raise BootstrapError(
+            f"--force-new-cluster needs the data of a member, and {config.data_dir} has none: use "
+            "it on a member that has data, and start this one without it"
+        )
     if config.join:
         assert answering
         return await _gather(config, tls, answering)

@@ -159,6 +159,12 @@ class Server:
         """The id of the leader that this member knows; 0 if none, or if it is not running."""
         return self._node.leader if self._node else 0
 
+    @property
+    def damage(self) -> DamagedError | None:
+        """Corruption that the running member knows of, and continues with."""
+        text = self._node.corruption if self._node else ""
+        return DamagedError(text) if text else None
+
     def campaign(self) -> None:
         """Start an election now if this member knows no leader and no election is in progress."""
         if self._node:

@@ -8,6 +8,7 @@ import signal
 import sys
 from collections.abc import Callable, Sequence
 from contextlib import suppress
+from dataclasses import replace
 from pathlib import Path
 
 import uvloop
@@ -17,11 +18,13 @@ from pykvd.damage import DamagedError
 from pykvd.errors import RpcError
 from pykvd.formats import NewerFormatError
 from pykvd.logs import get_logger
+from pykvd.logs.repeats import Repeats
+from pykvd.mvcc.environment import fsync_directory
 from pykvd.oserrors import opening
 from pykvd.server.descriptors import raise_limit
 from pykvd.server.founding import BootstrapError, FullClusterError
 from pykvd.server.member import RemovedError, Server
-from pykvd.server.rejoining import may_rejoin, set_aside
+from pykvd.server.rejoining import left_file, may_rejoin, set_aside, stay_out
 from pykvd.server.systemd import READY, STOPPING, notify
 from pykvd.version import API_VERSION, VERSION
 from pykvd.wal import WalError
@@ -35,6 +38,12 @@ KEPT_BYTES = 48 << 20
 
 #: Logged when a member ends because it was removed, which may have been wanted.
 GONE = "this member was removed from its cluster and ends"
+
+#: A file of this name in --data-dir stands for --force-new-cluster at the next start only.
+FORCE_ONCE = "force-new-cluster"
+
+#: Seconds between two checks for damage that the member runs on with.
+DAMAGE_INTERVAL = 1.0
 
 _log = get_logger()
 
@@ -58,19 +67,17 @@ async def _serve(config: Config, on_hangup: Callable[[], None] | None) -> int:
     stop = asyncio.Event()
     for number in (signal.SIGTERM, signal.SIGINT):
         loop.add_signal_handler(number, stop.set)
-    server = Server(config)
-    if config.workers:
-        from pykvd.workers.processes import Workers  # noqa: PLC0415 - few ask for them
-
-        server.workers_type = Workers
     signalled = loop.create_task(stop.wait())
     try:
         while True:
+            server = _make_server(config)
             try:
                 return await _live(server, signalled)
             except (DamagedError, _RemovedBeforeError) as error:
-                if not may_rejoin(config, error):
+                if not may_rejoin(server.config, error):
                     raise
+                if isinstance(error, _RemovedBeforeError) and not await stay_out(config, signalled):
+                    return 0
                 set_aside(config, error)
     except FullClusterError as error:
         if config.discovery_fallback != "proxy":
@@ -93,6 +100,17 @@ async def _serve(config: Config, on_hangup: Callable[[], None] | None) -> int:
         return 1
     finally:
         signalled.cancel()
+
+
+def _make_server(config: Config) -> Server:
+    if os.path.exists(Path(config.data_dir) / FORCE_ONCE):
+        config = replace(config, force_new_cluster=True)
+    server = Server(config)
+    if config.workers:
+        from pykvd.workers.processes import Workers  # noqa: PLC0415 - few ask for them
+
+        server.workers_type = Workers
+    return server
 
 
 async def _forward(config: Config, peer_urls: Sequence[str], signalled: asyncio.Task[bool]) -> int:
@@ -125,49 +143,88 @@ class _RemovedBeforeError(Exception):
 
 
 async def _live(server: Server, signalled: asyncio.Task[bool]) -> int:
-    """Start, serve and stop once; the exit code. Raises what keeps the member from starting."""
+    """Start, serve and stop once; the exit code.
+
+    Raises what keeps the member from starting, and damage after which it may join again.
+    """
     loop = asyncio.get_running_loop()
     failing = loop.create_task(server.wait_failed())
     starting = loop.create_task(server.start())
+    tasks = [starting, failing]
     try:
         await asyncio.wait((starting, signalled, failing), return_when=asyncio.FIRST_COMPLETED)
         # A removed member fails what waits in it, its start too: the removal is the reason.
         started = starting.done() and not (failing.done() and starting.exception())
         if started:
             await starting
-            gc.freeze()
-            _keep_freed_memory()
-            if notify(READY):
-                _log.info("successfully notified init daemon")
+            _started(server.config)
+            if server.config.on_damage == "rejoin":
+                tasks.append(loop.create_task(_leave_when_damaged(server)))
             await asyncio.wait((signalled, failing), return_when=asyncio.FIRST_COMPLETED)
-        if not failing.done():
-            _log.info("received signal; shutting down")
-            notify(STOPPING)
-            if started and server.config.leave_on_stop:
-                await _leave(server)
-            code = 0
-        elif isinstance(failure := failing.result(), RemovedError):
-            if not started:
-                raise _RemovedBeforeError(str(failure))
-            _log.warn(GONE, error=str(failure))
-            code = 0
-        else:
-            _log.fatal("the member has failed", error=str(failure))
-            code = 1
+        if failing.done():
+            return _ended(server, failing.result(), started=started)
+        _log.info("received signal; shutting down")
+        notify(STOPPING)
+        if started and server.config.leave_on_stop:
+            await _leave(server, failing)
+        return 0
     finally:
-        for task in (starting, failing):
+        for task in tasks:
             task.cancel()
         # Also takes its error, which the reason above has caused.
         await asyncio.gather(starting, return_exceptions=True)
         await server.stop()
-    return code
 
 
-async def _leave(server: Server) -> None:
-    try:
-        await server.leave()
-    except RpcError as error:
-        _log.warn("stopping without leaving the cluster", error=error.message)
+def _started(config: Config) -> None:
+    if config.force_new_cluster:
+        (Path(config.data_dir) / FORCE_ONCE).unlink(missing_ok=True)
+        fsync_directory(Path(config.data_dir))
+    left_file(config).unlink(missing_ok=True)  # it is a member still, so that request has failed
+    gc.freeze()
+    _keep_freed_memory()
+    if notify(READY):
+        _log.info("successfully notified init daemon")
+
+
+def _ended(server: Server, failure: BaseException, *, started: bool) -> int:
+    """The exit code after the member has failed or was removed; raises as `_live` does."""
+    if isinstance(failure, RemovedError):
+        if not started:
+            raise _RemovedBeforeError(str(failure))
+        if not (server.damage and may_rejoin(server.config, server.damage)):
+            _log.warn(GONE, error=str(failure))
+            return 0
+        failure = server.damage
+    if isinstance(failure, DamagedError) and may_rejoin(server.config, failure):
+        raise failure
+    _log.fatal("the member has failed", error=str(failure))
+    return 1
+
+
+async def _leave_when_damaged(server: Server) -> None:
+    """Leave once there is damage that the member could run on with, if the others can spare it."""
+    repeats = Repeats()
+    while True:
+        try:
+            if server.damage and may_rejoin(server.config, server.damage):
+                await server.leave()
+        except RpcError as error:
+            if repeats.wants(error.message):
+                _log.warn("cannot leave the cluster to replace damaged data", error=error.message)
+        await asyncio.sleep(DAMAGE_INTERVAL)
+
+
+async def _leave(server: Server, failing: asyncio.Task[BaseException]) -> None:
+    """Leave at a stop. The news of the removal may come before the answer, or instead of it."""
+    leaving = asyncio.ensure_future(server.leave())
+    await asyncio.wait((leaving, failing), return_when=asyncio.FIRST_COMPLETED)
+    leaving.cancel()
+    (outcome,) = await asyncio.gather(leaving, return_exceptions=True)
+    if isinstance(outcome, RpcError):
+        await asyncio.wait([failing], timeout=server.config.election_timeout / 1000)
+        if not (failing.done() and isinstance(failing.result(), RemovedError)):
+            _log.warn("stopping without leaving the cluster", error=outcome.message)
 
 
 def _describe(error: Exception) -> str:

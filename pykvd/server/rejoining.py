@@ -1,16 +1,17 @@
 """Moves unusable data of a member aside, so that it can join as a new one.
 
 Nothing is deleted. If there is such data beside a directory, its cluster exists already: the member
-may only join it, and never found another one.
+may only join it, and never found another one. A member that was told to leave stays out.
 """
 
 from __future__ import annotations
 
+import asyncio
 from pathlib import Path
 from typing import TYPE_CHECKING
 
 from pykvd.damage import DamagedError
-from pykvd.datadir.directory import ASIDE, Directory
+from pykvd.datadir.directory import ASIDE, LEFT, Directory
 from pykvd.logs import get_logger
 from pykvd.wal import DataDirLock
 from pykvd.wal.log import SUFFIX
@@ -18,14 +19,37 @@ from pykvd.wal.log import SUFFIX
 if TYPE_CHECKING:
     from pykvd.config import Config
 
+#: Seconds between two looks of a member that has left for its permission to return.
+LOOK_INTERVAL = 1.0
+
 _log = get_logger("server")
 
 
 def may_rejoin(config: Config, reason: BaseException) -> bool:
     """Whether the options allow to join anew after this end of a start."""
+    if config.force_new_cluster:
+        return False  # these data are the last that the cluster has
     if isinstance(reason, DamagedError):
         return config.on_damage == "rejoin"
     return bool(config.join)
+
+
+def left_file(config: Config) -> Path:
+    """The file that a member has if it was asked to remove itself."""
+    return Directory.of(Path(config.data_dir)).member / LEFT
+
+
+async def stay_out(config: Config, stop: asyncio.Task[bool]) -> bool:
+    """Wait for as long as a member that has left may not return; False if `stop` ends first."""
+    path = left_file(config)
+    if path.exists():
+        _log.warn(
+            "this member has left its cluster and stays out; to let it join, delete the file",
+            file=path,
+        )
+    while path.exists() and not stop.done():
+        await asyncio.wait([stop], timeout=LOOK_INTERVAL)
+    return not stop.done()
 
 
 def set_aside(config: Config, reason: BaseException) -> None:
@@ -43,7 +67,7 @@ def set_aside(config: Config, reason: BaseException) -> None:
         "set the data of this member aside; joining the cluster as a new one",
         path=directory.member,
         kept_as=kept,
-        reason=str(reason),
+        reason=reason.text if isinstance(reason, DamagedError) else str(reason),
     )
 
 

@@ -8,13 +8,17 @@ from __future__ import annotations
 import asyncio
 import json
 import time
+from functools import partial
 from typing import TYPE_CHECKING
 
-from pykvd.autopilot.changes import Kind, Policy, Refused, Seen, Steward, may_remove, to_replace
+from pykvd.apply.commands import Command
+from pykvd.auth.identity import ITSELF
+from pykvd.autopilot.changes import Kind, Policy, Refused, Seen, Steward, may_remove
 from pykvd.autopilot.founders import Founder
 from pykvd.cluster.membership import Action, Member, member_id
 from pykvd.errors import Code, Failure, RpcError
 from pykvd.logs import get_logger
+from pykvd.pb import rpc_pb2 as rpc
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -48,8 +52,10 @@ class Autopilot:
             min_members=config.min_members,
             # If only one learner is allowed, the next cannot join before this one has its vote.
             target=config.expected_members if config.max_learners > 1 else 0,
+            max_learners=node.config.max_learners,
         )
-        self._steward: Steward | None = None
+        self._disarms = config.on_damage == "rejoin"
+        self._steward = Steward(self._policy)
         self._wishes: dict[int, float] = {}
         self._changing = asyncio.Lock()
         self._task: asyncio.Task[None] | None = None
@@ -81,11 +87,13 @@ class Autopilot:
     async def _turn(self) -> None:
         node = self._node
         if not node.is_leader:
-            self._steward = None
+            self._steward = Steward(self._policy)
             if self._wants_vote and node.is_learner and node.leader:
                 await node.ask_leader(VOTE, node.member_id.to_bytes(8, "big"))
             return
-        steward = self._steward = self._steward or Steward(self._policy)
+        if self._disarms:
+            await self._disarm_removed()
+        steward = self._steward
         change = steward.next_change(self._seen(), self._now())
         if change is None or self._changing.locked():
             return
@@ -95,11 +103,20 @@ class Autopilot:
 
         def check() -> None:
             if steward.next_change(self._seen(), self._now()) != change:
-                text = f"pykvd: the state of member {change.member:x} has changed"
-                raise RpcError(Code.FAILED_PRECONDITION, text)
+                raise _changed(change.member)
 
         async with self._changing:
             await self._change(action, change.member, reason, check)
+
+    async def _disarm_removed(self) -> None:
+        """End the CORRUPT alarms of members that have left with their damaged data."""
+        node = self._node
+        for member, alarm in sorted(node.applier.alarms):
+            if alarm == rpc.CORRUPT and member in node.membership.removed:
+                action = rpc.AlarmRequest.DEACTIVATE
+                request = rpc.AlarmRequest(action=action, memberID=member, alarm=rpc.CORRUPT)
+                await node.execute(Command.ALARM, request, ITSELF)
+                _log.info("ended the CORRUPT alarm of a removed member", member_id=f"{member:x}")
 
     async def _change(
         self, action: Action, member: int, reason: str, check: Callable[[], object]
@@ -139,6 +156,7 @@ class Autopilot:
                     connected=own or bool(connected),
                     wants_vote=now - self._wishes.get(member.id, -WISH_S) < WISH_S,
                     behind=status.last_index - progress.match if progress else 0,
+                    stalled=node.leadership.is_stalled(member.id),
                 )
             )
         return seen
@@ -157,8 +175,13 @@ class Autopilot:
             return
         await node.hand_over()
         if node.is_leader:
+            node.stay()
             raise RpcError(Code.FAILED_PRECONDITION, "pykvd: no other member can lead")
-        await node.ask_leader(LEAVE, node.member_id.to_bytes(8, "big"))
+        try:
+            await node.ask_leader(LEAVE, node.member_id.to_bytes(8, "big"))
+        except RpcError:
+            node.stay()
+            raise
 
     async def _let_go(self, payload: bytes) -> bytes:
         """Answer a member that asks to be removed."""
@@ -202,15 +225,19 @@ class Autopilot:
         await self._check_reachable(newcomer, nonce)
         node = self._node
 
-        def find_lost() -> list[int]:
+        def plan() -> list[int]:
             try:
-                return to_replace(self._seen(), newcomer)
+                return self._steward.make_room(self._seen(), newcomer, self._now())
             except Refused as error:
                 raise RpcError(Code.FAILED_PRECONDITION, f"pykvd: {error}") from None
 
-        for member in find_lost():
-            reason = f"{newcomer.name} has lost its data"
-            await self._change(Action.REMOVE, member, reason, find_lost)
+        def check(member: int) -> None:
+            if member not in plan():
+                raise _changed(member)
+
+        for member in plan():
+            reason = f"it is gone, and {newcomer.name} takes its place"
+            await self._change(Action.REMOVE, member, reason, partial(check, member))
         identity = member_id(newcomer.urls, str(time.time_ns()))
         learner = Member(identity, "", newcomer.urls, is_learner=True)
         await node.change_member(Action.ADD, learner)
@@ -235,3 +262,7 @@ class Autopilot:
                 reason = f"{url}: {str(error) or 'no answer'}"
         text = f"pykvd: cannot reach the new member {newcomer.name}: {reason}"
         raise RpcError(Code.FAILED_PRECONDITION, text)
+
+
+def _changed(member: int) -> RpcError:
+    return RpcError(Code.FAILED_PRECONDITION, f"pykvd: the state of member {member:x} has changed")

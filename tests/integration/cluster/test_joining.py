@@ -136,11 +136,20 @@ def test_members_leave_and_join_again(forming: Cluster) -> None:
     wait_voters(forming, ["n1", "n2"])
 
     three.flags = (*three.flags, "--leave-on-stop")
-    three.start()
+    three.spawn()
+    wait_until(lambda: "has left its cluster and stays out" in three.log_text(), "it to stay out")
+    assert sorted(by_name(forming)) == ["n1", "n2"]
+    (three.data / "member" / "left").unlink()
+    three.wait_ready()
     wait_voters(forming, ["n1", "n2", "n3"])
     assert by_name(forming)["n3"].ID not in {first, second}
     assert three.stop() == 0
     assert sorted(by_name(forming)) == ["n1", "n2"]
+    assert "stopping without leaving" not in three.log_text()
+
+    # What left at a stop is meant to come back.
+    three.start()
+    wait_voters(forming, ["n1", "n2", "n3"])
 
 
 def test_racing_starts_found_one_cluster(tmp_path: Path) -> None:

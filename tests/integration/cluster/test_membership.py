@@ -22,6 +22,7 @@ from tests.harness.methods import (
 from tests.integration.cluster.cluster import NAMES, QUICK, Cluster, clustered
 from tests.integration.cluster.load import Load
 from tests.integration.cluster.requests import (
+    UNHEALTHY,
     add,
     get,
     move_leader,
@@ -75,14 +76,14 @@ def test_a_learner_joins_by_snapshot_while_writes_go_on_and_becomes_a_voter() ->
         with Load(cluster, watch=False) as load:
             load.wait_progress(300)
             newcomer = cluster.newcomer("n4")
-            added = add(follower, [newcomer.peer_url], learner=True)
+            added = when_connected(lambda: add(follower, [newcomer.peer_url], learner=True))
             assert isinstance(added, rpc_pb2.Member)
             assert added.isLearner
             assert not added.name
             refusal = Failure("FAILED_PRECONDITION", NOT_IN_SYNC)
             assert promote(leader, added.ID) == promote(other, added.ID) == refusal
             too_many = "etcdserver: too many learner members in cluster"
-            assert add(leader, [free_url()], learner=True) == Failure(
+            assert when_connected(lambda: add(leader, [free_url()], learner=True)) == Failure(
                 "FAILED_PRECONDITION", too_many
             )
             newcomer.start()
@@ -161,7 +162,13 @@ def test_additions_that_are_refused(three: Cluster) -> None:
     for urls in ([], ["127.0.0.1:1"], ["ftp://127.0.0.1:1"], ["http://127.0.0.1"]):
         assert add(follower, urls, learner=True) == invalid
     taken = Failure("FAILED_PRECONDITION", "etcdserver: Peer URLs already exists")
-    assert add(follower, [leader.peer_url], learner=True) == taken
+    assert when_connected(lambda: add(follower, [leader.peer_url], learner=True)) == taken
+
+
+def test_no_learner_is_added_to_an_unhealthy_cluster(three: Cluster) -> None:
+    three.followers()[0].kill()
+    leader = three.leader()
+    wait_until(lambda: add(leader, [leader.peer_url], learner=True) == UNHEALTHY, "the refusal")
 
 
 def test_unknown_members_are_not_found(three: Cluster) -> None:
@@ -221,7 +228,7 @@ def test_leadership_does_not_move_where_it_cannot(three: Cluster) -> None:
     )
     bad = Failure("FAILED_PRECONDITION", "etcdserver: bad leader transferee")
     assert move_leader(leader, 1234) == bad
-    learner = add(leader, [free_url()], learner=True)
+    learner = when_connected(lambda: add(leader, [free_url()], learner=True))
     assert isinstance(learner, rpc_pb2.Member)
     assert move_leader(leader, learner.ID) == bad
     assert remove(follower, learner.ID) is None
@@ -233,7 +240,7 @@ def test_an_address_is_taken_again_at_once(three: Cluster) -> None:
     leader, url = three.leader(), free_url()
     seen = set()
     for _ in range(3):
-        learner = add(leader, [url], learner=True)
+        learner = when_connected(lambda: add(leader, [url], learner=True))
         assert not isinstance(learner, Failure)
         assert remove(leader, learner.ID) is None
         seen.add(learner.ID)

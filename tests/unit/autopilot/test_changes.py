@@ -14,6 +14,7 @@ from pykvd.autopilot.changes import (
     Seen,
     Steward,
     majority,
+    may_remove,
     to_replace,
 )
 from pykvd.autopilot.founders import Founder
@@ -78,6 +79,8 @@ STORIES = {
         "63 1 2 3",
     ],
     "never below the least number": ["0 1 2 3-", "100 1 2 3-"],
+    "a learner does not count towards the least number": ["0 1 2 3- 4?~", "100 1 2 3- 4?~"],
+    "a dead learner goes whatever the number": ["0 1 2 3?-", "100 1 2 3?- > remove 3"],
     "never without a majority": ["0 1 2 3- 4- 5-", "100 1 2 3- 4- 5-"],
     "one that came back stays": ["0 1 2 3 4-", "59 1 2 3 4", "61 1 2 3 4-", "100 1 2 3 4-"],
 }
@@ -128,7 +131,7 @@ def test_no_change_costs_the_majority(states: list[list[str]]) -> None:
             assert voters[change.member].connected
         else:
             assert not next(each for each in seen if each.id == change.member).connected
-            assert len(seen) > POLICY.min_members
+            assert change.member not in voters or len(voters) > POLICY.min_members
             voters.pop(change.member, None)
         assert sum(each.connected for each in voters.values()) >= majority(len(voters))
 
@@ -158,3 +161,45 @@ def test_a_member_without_its_data_replaces_itself() -> None:
 def test_a_member_is_not_replaced_at_the_cost_of_others(text: str, reason: str) -> None:
     with pytest.raises(Refused, match=reason):
         to_replace(members(text), Founder("n3", ("http://n3:1",)))
+
+
+def test_a_member_with_a_hung_log_does_not_count_for_a_majority() -> None:
+    one, two, three = members("1 2 3")
+    assert may_remove([one, two, three], 3)
+    assert not may_remove([one, two._replace(stalled=True), three], 3)
+
+
+def room(text: str, seconds: float, learners: int = 1) -> list[int]:
+    """What is removed for a new n3 when the members have been like this for `seconds`."""
+    steward = Steward(POLICY._replace(max_learners=learners))
+    steward.next_change(members(text), 0.0)
+    return steward.make_room(members(text), Founder("n3", ("http://n3:1",)), seconds)
+
+
+def test_a_dead_learner_makes_room_before_the_old_voter_goes() -> None:
+    assert room("1 2 3- 4?-", 11.0) == [4, 3]
+    assert room("1 2 3- 4?-", 11.0, learners=2) == [3]
+    assert room("1 2 3?-", 0.0) == [3]
+
+
+@pytest.mark.parametrize(("text", "seconds"), [("1 2 3- 4?", 99.0), ("1 2 3- 4?-", 9.0)])
+def test_nothing_is_removed_while_no_learner_can_be_added(text: str, seconds: float) -> None:
+    with pytest.raises(Refused, match=r"--max-learners=1 .* 4 \(n4\)"):
+        room(text, seconds)
+
+
+@model_settings(max_examples=200)
+@given(st.lists(st.sampled_from(["", "-", "?", "?-"]), max_size=6), st.integers(0, 3))
+def test_every_step_of_a_plan_is_possible(marks: list[str], learners: int) -> None:
+    text = "0 " + " ".join(f"{i}{mark}" for i, mark in enumerate(marks, 1))
+    try:
+        plan = room(text, 99.0, learners)
+    except Refused:
+        return
+    seen = members(text)
+    for member in plan:
+        assert may_remove(seen, member)
+        assert not next(each for each in seen if each.id == member).connected
+        seen = [each for each in seen if each.id != member]
+    assert sum(not each.voter for each in seen) < learners
+    assert "n3" not in [each.name for each in seen]

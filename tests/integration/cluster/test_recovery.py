@@ -1,0 +1,187 @@
+"""Members that come back with other data, with none, or without their majority."""
+
+from __future__ import annotations
+
+import shutil
+import socket
+from typing import TYPE_CHECKING
+
+import pytest
+
+from pykvd.pb import rpc_pb2
+from tests.harness import Failure, free_port, wait_until
+from tests.harness.methods import ALARM, PUT
+from tests.integration.cluster.requests import get, put
+from tests.integration.cluster.test_joining import by_name, forming, wait_voters  # noqa: F401
+from tests.integration.http.serving import get as fetch
+
+if TYPE_CHECKING:
+    from tests.integration.cluster.cluster import Cluster, Member
+
+NAMES = ["n1", "n2", "n3"]
+
+
+@pytest.fixture
+def formed(forming: Cluster) -> Cluster:  # noqa: F811
+    """Three running members with --join and --on-damage=rejoin, and a key."""
+    for member in forming:
+        member.expected = 3
+        member.flags = (*member.flags, "--on-damage=rejoin")
+    forming.start()
+    put(forming["n1"], b"key", b"the right value")
+    return forming
+
+
+def wait_replaced(cluster: Cluster, member: Member, old_id: int) -> None:
+    wait_until(lambda: "set the data of this member aside" in member.log_text(), "a new start")
+
+    def replaced() -> bool:
+        status = member.status()
+        return not (
+            isinstance(status, Failure) or status.isLearner or status.header.member_id == old_id
+        )
+
+    wait_until(replaced, "the member to vote again", pause=0.1)
+    wait_voters(cluster, NAMES)
+    assert get(member, b"key") == b"the right value"
+    request = rpc_pb2.PutRequest(key=b"other")
+    wait_until(lambda: not isinstance(member.ask(PUT, request), Failure), "writes to work")
+
+
+def test_a_rolled_back_volume_rejoins(formed: Cluster) -> None:
+    def rolled_back(member: Member) -> bool:
+        """Only a leader that knows of the lost entries notices; another one sends them again."""
+        shutil.copytree(member.data, member.home / "old")
+        member.start()
+        for _ in range(5):
+            put(member, b"later", b"")
+        member.kill()
+        member.wipe()
+        (member.home / "old").rename(member.data)
+        member.start()
+        return "does not fit" in member.log_text()
+
+    for _ in range(5):
+        member = formed.followers()[0]
+        old_id = member.id
+        member.kill()
+        if rolled_back(member):
+            break
+    wait_replaced(formed, member, old_id)
+
+
+@pytest.mark.long
+def test_a_member_with_a_changed_value_rejoins(formed: Cluster) -> None:
+    member = formed["n3"]
+    old_id = member.id
+    formed.wait_equal()
+    assert member.stop() == 0
+    (file,) = member.data.glob("member/db/*/data.mdb")
+    file.write_bytes(file.read_bytes().replace(b"the right value", b"the wrong value"))
+    member.spawn()
+    wait_replaced(formed, member, old_id)
+
+
+@pytest.mark.long
+def test_a_member_that_the_alarm_names_rejoins_and_the_alarm_ends(formed: Cluster) -> None:
+    member = formed.leader()
+    old_id = member.id
+    action = rpc_pb2.AlarmRequest.ACTIVATE
+    member.call(ALARM, rpc_pb2.AlarmRequest(action=action, memberID=old_id, alarm=rpc_pb2.CORRUPT))
+    wait_replaced(formed, member, old_id)
+    assert not member.call(ALARM).alarms
+
+
+def test_a_survivor_says_the_way_out_and_it_works(formed: Cluster) -> None:
+    survivor, *lost = formed
+    for member in formed:
+        member.kill()
+    probes = f"127.0.0.1:{free_port()}"
+    survivor.flags = (*survivor.flags, f"--listen-metrics-urls=http://{probes}")
+    survivor.spawn()
+    wait_until(lambda: "serving HTTP only" in survivor.log_text(), "the port for probes")
+    for member in lost:
+        member.wipe()
+        member.spawn()
+    wait_until(lambda: "--force-new-cluster" in survivor.messages(), "the way out")
+
+    def is_open() -> bool:
+        with socket.socket() as probe:
+            return not probe.connect_ex(("127.0.0.1", survivor.client_port))
+
+    wait_until(is_open, "the client port")
+    for endpoint in (probes, survivor.endpoint):
+        assert fetch(endpoint, "/livez").status == 200
+        ready = fetch(endpoint, "/readyz")
+        assert ready.status == 503
+        assert b"force-new-cluster" in ready.body
+        assert b"\netcd_server_has_leader 0\n" in fetch(endpoint, "/metrics").body
+    assert fetch(survivor.endpoint, "/version").status == 503
+    assert isinstance(survivor.status(), Failure)
+
+    assert survivor.stop() == 0
+    once = survivor.data / "force-new-cluster"
+    once.touch()
+    survivor.start()
+    wait_voters(formed, NAMES)
+    assert not once.exists()
+    assert get(lost[0], b"key") == b"the right value"
+
+
+def test_a_member_without_data_refuses_to_force_a_new_cluster(forming: Cluster) -> None:  # noqa: F811
+    one, two, _ = forming
+    one.start()
+    two.flags = (*two.flags, "--force-new-cluster")
+    two.spawn()
+    assert two.wait_exit() == 1
+    assert "--force-new-cluster needs the data of a member" in two.messages()
+    assert sorted(by_name(forming)) == ["n1"]
+
+
+def wait_recorded(cluster: Cluster) -> None:
+    def recorded() -> bool:
+        found = {name: list(member.peerURLs) for name, member in by_name(cluster).items()}
+        return found == {member.name: [member.peer_url] for member in cluster}
+
+    wait_until(recorded, "the new addresses to be recorded", pause=0.1)
+
+
+@pytest.mark.parametrize(
+    "moved",
+    [
+        "all",
+        pytest.param("one", marks=pytest.mark.long),
+        pytest.param("swapped", marks=pytest.mark.long),
+    ],
+)
+def test_members_that_move_with_their_data_have_their_addresses_updated(
+    formed: Cluster, moved: str
+) -> None:
+    ids = {name: member.ID for name, member in by_name(formed).items()}
+    movers = list(formed)[: 1 if moved == "one" else 3]
+    ports = [member.peer_port for member in movers]
+    for number, member in enumerate(movers):
+        member.kill()
+        member.peer_port = ports[number - 1] if moved == "swapped" else free_port()
+    for member in movers:
+        member.join = ",".join(each.peer_url for each in formed)
+    formed.start()
+    wait_recorded(formed)
+    assert {name: member.ID for name, member in by_name(formed).items()} == ids
+    assert get(movers[0], b"key") == b"the right value"
+
+
+def test_without_join_a_moved_member_serves_and_logs_the_difference(three: Cluster) -> None:
+    member = three.followers()[0]
+    port, old = member.peer_port, member.peer_url
+    member.kill()
+    member.peer_port = free_port()
+    try:
+        member.start()
+        put(member, b"moved", b"")
+        wait_until(lambda: "other peer URLs for this member" in member.log_text(), "the warning")
+        assert f"member update {member.id:x} --peer-urls={member.peer_url}" in member.log_text()
+        assert list(three.member_list(member)[member.id].peerURLs) == [old]
+    finally:
+        member.kill()
+        member.peer_port = port
