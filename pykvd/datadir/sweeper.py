@@ -37,6 +37,10 @@ class Sweeper:
         # Invariant: while `_complete`, the file has no record that the compaction at `_compacted`
         # removes.
         self._compacted, self._complete = -1, False
+        #: The revision of the last pass over all keys.
+        self._removed = -1
+        #: Callers of `swept`, such as a physical compaction.
+        self.waiting = 0
         self._batch = batch
         self._pause = pause
         self._task: asyncio.Task[None] | None = None
@@ -63,7 +67,7 @@ class Sweeper:
     def resume(self) -> None:
         """Continue a sweep that was unfinished in an earlier process, or on another member."""
         self.stop()
-        self._compacted = self._store.compact_revision
+        self._compacted, self._removed = self._store.compact_revision, -1
         self._complete = self._compacted < 0 or not self._store.index.past
         if not self._complete:
             self.start()
@@ -81,14 +85,12 @@ class Sweeper:
             await self._hashes.take(revision, previous)
         while self._store.held_before(revision):
             self._released.clear()
-            await self._released.wait()
-        resumed = time.monotonic()
-        for _ in self._store.sweep(self._batch):
-            self.batch_milliseconds.observe((time.monotonic() - resumed) * 1000)
-            await asyncio.sleep(self._pause)
-            if self._store.backend.uncommitted_bytes > PENDING_BYTES_MAX:
-                await self._committer.flush()
-            resumed = time.monotonic()
+            # The archiver may always be behind the newest compaction: remove what it has passed.
+            if self._store.sweepable > self._removed:
+                await self._remove(self._store.sweepable)
+            else:
+                await self._released.wait()
+        await self._remove(revision)
         self._task = None
         self._complete = True
         self.milliseconds.observe((time.monotonic() - started) * 1000)
@@ -99,8 +101,23 @@ class Sweeper:
             took=f"{time.monotonic() - started:.6f}s",
         )
 
+    async def _remove(self, revision: int) -> None:
+        """Remove the records that only revisions before `revision` need."""
+        resumed = time.monotonic()
+        for _ in self._store.sweep(self._batch, revision):
+            self.batch_milliseconds.observe((time.monotonic() - resumed) * 1000)
+            await asyncio.sleep(self._pause)
+            if self._store.backend.uncommitted_bytes > PENDING_BYTES_MAX:
+                await self._committer.flush()
+            resumed = time.monotonic()
+        self._removed = revision
+
     async def swept(self) -> None:
         """Wait until the sweep in progress has removed its records from the file."""
-        while self._task:
-            await asyncio.wait([self._task])
+        self.waiting += 1
+        try:
+            while self._task:
+                await asyncio.wait([self._task])
+        finally:
+            self.waiting -= 1
         await self._committer.flush()

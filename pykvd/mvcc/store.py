@@ -241,6 +241,11 @@ class Store:
         """Whether a read in progress needs what a sweep for `revision` would remove."""
         return any(held < revision for held in self._held.values())
 
+    @property
+    def sweepable(self) -> int:
+        """The highest revision that a sweep may be for now."""
+        return min([self.compact_revision, *self._held.values()])
+
     def _plain(self, request: RangeRequest) -> RangeResult:
         """Answer a plain Range of the newest state, which reads only the returned records."""
         index, key, end = self.index, request.key, request.range_end
@@ -332,9 +337,14 @@ class Store:
         self.compact_revision = revision
         self.backend.set("meta", COMPACT_KEY, str(revision).encode())
 
-    def sweep(self, batch: int) -> Iterator[None]:
-        """Remove the records of the last compaction; yields after every `batch` keys."""
-        revision = self.swept_revision = self.compact_revision
+    def sweep(self, batch: int, revision: int | None = None) -> Iterator[None]:
+        """Remove the records of the last compaction; yields after every `batch` keys.
+
+        With an earlier `revision` it removes only what a compaction at that one would.
+        """
+        if revision is None:
+            revision = self.compact_revision
+        self.swept_revision = max(self.swept_revision, revision)
         for position, key in enumerate(list(self.index.past), 1):
             removed = self.index.compact_key(key, revision)
             self.compacted_records += len(removed)

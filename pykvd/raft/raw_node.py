@@ -255,6 +255,17 @@ class RawNode:
         """The current term."""
         return self._raft.term
 
+    def term_of(self, index: int) -> int | None:
+        """The term of an entry; None if the log does not have it."""
+        return self._raft.log.term(index)
+
+    def entries(self, after: int, last: int) -> list[Entry] | None:
+        """The entries after one index up to another; None if the log does not have all."""
+        log = self._raft.log
+        if after < log.offset or last > log.last_index:
+            return None
+        return log.slice(after + 1, last + 1)
+
     def status(self) -> Status:
         """A copy of the member's state for reports."""
         raft, log, role = self._raft, self._raft.log, self._raft.role

@@ -49,6 +49,8 @@ class SpaceKeeper:
         self._defragments = defragments and quota.limit > 0
         self._rest_until = 0.0
         self._repeats = Repeats()
+        #: Members with an alarm at the start. After a restore they are those of the old cluster.
+        self._alarmed_before = {member for member, _ in node.applier.alarms}
         self._task: asyncio.Task[None] | None = None
         node.answers[DISARM] = self._disarm
 
@@ -132,8 +134,13 @@ class SpaceKeeper:
             await (self._disarm(own) if node.is_leader else node.ask_leader(DISARM, own))
         if node.is_leader:
             for member, kind in sorted(node.applier.alarms):
-                if kind == rpc.NOSPACE and member in node.membership.removed:
+                if kind == rpc.NOSPACE and self._is_gone(member):
                     await self._disarm(member.to_bytes(8, "big"))
+
+    def _is_gone(self, member: int) -> bool:
+        membership = self._node.membership
+        inherited = member in self._alarmed_before and member not in membership.members
+        return inherited or member in membership.removed
 
     def may_disarm(self) -> bool:
         """Whether this member's alarm is on although there is room.
