@@ -40,6 +40,8 @@ _NO_PAGE: Final = (1 << 64) - 1
 _HEAD: Final = _PAGE.size
 _META_BYTES: Final = _HEAD + _META.size + 2 * _TREE.size + _END.size
 _RECORDS: Final = b"kv"
+#: A leaf may point to 200 MB of values: they are read in parts of this size.
+_PART_BYTES: Final = 4 << 20
 
 #: Ids and values.
 Records = tuple[list[int], list[bytes]]
@@ -80,7 +82,7 @@ def check_tables(file: Path) -> None:
 def read_records(file: Path, together: int, size: int | None = None) -> Iterator[Records]:
     """As `check_pages`, and yield the ids and values of all records, ascending.
 
-    They come as whole pages, as soon as there are `together` of them.
+    They come a page at a time, as soon as there are `together` of them.
     """
     with file.open("rb") as source:
         walk = _Walk(file, source.fileno(), size)
@@ -165,21 +167,32 @@ class _Walk:
         ids: list[int] = []
         values: list[bytes] = []
         for number, page in self._leaves(tree):
-            found = usual(page) or self._any_records(number, page)
-            ids += found[0]
-            values += found[1]
-            if len(ids) >= together:
-                yield ids, values
-                ids, values = [], []
+            whole = usual(page)
+            for found in [whole] if whole else self._any_records(number, page):
+                ids += found[0]
+                values += found[1]
+                if len(ids) >= together:
+                    yield ids, values
+                    ids, values = [], []
         if ids:
             yield ids, values
 
-    def _any_records(self, number: int, page: bytes) -> Records:
-        """The records of a leaf, whatever their size; raises for damaged ones."""
-        entries = [self._entry(number, page, node) for node in self._nodes(number, page)]
-        if any(flags == _TABLE or len(key) != ID_BYTES for flags, key, _ in entries):
-            raise self._damage(number, f"a record of page {number} is damaged")
-        return [int.from_bytes(key) for _, key, _ in entries], [value for _, _, value in entries]
+    def _any_records(self, number: int, page: bytes) -> Iterator[Records]:
+        """The records of a leaf, in parts if their values are large; raises for damaged ones."""
+        ids: list[int] = []
+        values: list[bytes] = []
+        size = 0
+        for node in self._nodes(number, page):
+            flags, key, value = self._entry(number, page, node)
+            if flags == _TABLE or len(key) != ID_BYTES:
+                raise self._damage(number, f"a record of page {number} is damaged")
+            ids.append(int.from_bytes(key))
+            values.append(value)
+            size += len(value)
+            if size >= _PART_BYTES:
+                yield ids, values
+                ids, values, size = [], [], 0
+        yield ids, values
 
     def _check_tree(self, tree: _Tree) -> list[tuple[bytes, _Tree]]:
         """Check a tree; returns those of its entries that are tables."""
