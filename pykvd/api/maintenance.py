@@ -6,6 +6,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from hashlib import sha256
 from pathlib import Path
+from typing import BinaryIO
 
 import lmdb
 
@@ -18,7 +19,6 @@ from pykvd.apply.commands import Command
 from pykvd.datadir.disk_errors import explained
 from pykvd.errors import Code, Failure, RpcError
 from pykvd.logs import get_logger
-from pykvd.mvcc.export import Export
 from pykvd.node.node import Node
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.transport import AsyncStream, Call, StreamHandler, UnaryHandler, async_stream
@@ -42,12 +42,22 @@ _log = get_logger("maintenance")
 class MaintenanceService:
     """Alarm, Status, Defragment, Hash, HashKV, Snapshot, MoveLeader, Downgrade."""
 
-    def __init__(self, node: Node, quota: Quota, access: Access, *, scratch: Path) -> None:
+    def __init__(
+        self,
+        node: Node,
+        quota: Quota,
+        access: Access,
+        *,
+        scratch: Path,
+        snapshot_format: str = "pykvd",
+    ) -> None:
         self._node = node
         self._access = access
         self._backend = node.store.backend
         self._quota = quota
         self._scratch = scratch
+        self._snapshot_format = snapshot_format
+        self._converting = asyncio.Lock()
         self._tasks = CallTasks()
 
     def unary(self) -> dict[str, UnaryHandler]:
@@ -158,8 +168,14 @@ class MaintenanceService:
         self._access.require_admin(stream, "snapshot")
         await self._node.committer.flush()
         with self._telling("snapshot"):
-            async with self._backend.export() as export:
-                await _send_export(stream, export)
+            if self._snapshot_format == "etcd":
+                from pykvd.api.etcd_snapshot import etcd_database  # noqa: PLC0415  # seldom used
+
+                async with etcd_database(self._backend, self._scratch, self._converting) as made:
+                    await _send_file(stream, *made)
+            else:
+                async with self._backend.export() as export:
+                    await _send_file(stream, export.open(), export.size)
 
     @contextmanager
     def _telling(self, purpose: str) -> Iterator[None]:
@@ -222,12 +238,11 @@ class MaintenanceService:
         return self._node.header(self._node.store.revision)
 
 
-async def _send_export(stream: AsyncStream, export: Export) -> None:
+async def _send_file(stream: AsyncStream, file: BinaryIO, size: int) -> None:
     """Send the file. Raises OSError if it ends early or the client reads nothing for too long."""
     loop = asyncio.get_running_loop()
-    file = export.open()
     digest = sha256()
-    remaining = export.size
+    remaining = size
     while remaining:
         block = await loop.run_in_executor(None, file.read, min(SNAPSHOT_READ, remaining))
         if not block:

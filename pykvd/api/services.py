@@ -64,7 +64,9 @@ def make_services(node: Node, config: Config, scratch: Path, quota: Quota) -> Se
     kv = KVService(node, quota, access, max_txn_ops=config.max_txn_ops)
     lease = LeaseService(node, quota, access)
     watch = WatchService(node, access, progress_interval=config.watch_progress_notify_interval)
-    maintenance = MaintenanceService(node, quota, access, scratch=scratch)
+    maintenance = MaintenanceService(
+        node, quota, access, scratch=scratch, snapshot_format=config.snapshot_format
+    )
     auth = AuthService(node, access, passwords)
     unary: dict[str, UnaryHandler] = {}
     cluster, timeline = ClusterService(node, access), TimelineService(node, access)

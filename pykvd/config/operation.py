@@ -48,6 +48,11 @@ class UpkeepOptions(Options):
         was="experimental-compaction-sleep-interval",
         zero_is_default=True,
     )
+    snapshot_format: str = option(
+        "pykvd",
+        choice("pykvd", "etcd"),
+        "Format of the snapshots that clients save: pykvd, or etcd, which etcdutl can read.",
+    )
     feature_gates: FeatureGates = option(
         FeatureGates(), FEATURE_GATES, "Features to turn on or off as Name=true,Other=false."
     )

@@ -65,6 +65,7 @@ def test_our_own_flags() -> None:
         "min-members",
         "on-damage",
         "remove-dead-after",
+        "snapshot-format",
         "stabilization-time",
         "workers",
     }

@@ -1,0 +1,205 @@
+"""Snapshots as people keep them: packed, piped, cut short, or not snapshots at all."""
+
+import bz2
+import gzip
+import io
+import lzma
+import os
+import sys
+import tarfile
+import zipfile
+from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+import pytest
+
+from pykvd.client import Client
+from pykvd.etcdfiles.database import is_etcd
+from tests.harness import PYKVD, Server, running
+from tests.integration.migration.answers import ctl
+from tests.integration.pykvctl.conftest import environment
+from tests.integration.pykvctl.runner import run_cli
+from tests.unit.bolt.invariants import check
+
+
+def zipped(**files: bytes) -> bytes:
+    out = io.BytesIO()
+    with zipfile.ZipFile(out, "w", zipfile.ZIP_DEFLATED) as archive:
+        for name, content in files.items():
+            archive.writestr(f"backup/{name}", content)
+    return out.getvalue()
+
+
+def tarred(**files: bytes) -> bytes:
+    out = io.BytesIO()
+    with tarfile.open(fileobj=out, mode="w") as archive:
+        for name, content in files.items():
+            member = tarfile.TarInfo(f"../{name}")
+            member.size = len(content)
+            archive.addfile(member, io.BytesIO(content))
+    return out.getvalue()
+
+
+def zstd_compressed(content: bytes) -> bytes:
+    zstd = pytest.importorskip(
+        f"{'backports' if sys.version_info < (3, 14) else 'compression'}.zstd"
+    )
+    return zstd.compress(content[:999]) + zstd.compress(content[999:])
+
+
+PACKERS: dict[str, Callable[[bytes], bytes]] = {
+    "gzip": gzip.compress,
+    "zstd": zstd_compressed,
+    "xz": lambda content: lzma.compress(content, preset=0),
+    "bzip2": bz2.compress,
+    "zip": lambda content: zipped(state=b"{}", snapshot=content),
+    "tar": lambda content: tarred(certificate=b"-----", snapshot=content),
+    "tar.gz": lambda content: gzip.compress(tarred(snapshot=content)),
+}
+
+
+@pytest.fixture(scope="module")
+def server() -> Iterator[Server]:
+    with running(PYKVD) as started:
+        with Client(started.endpoint) as client:
+            for number in range(20):
+                client.put(f"key{number}", os.urandom(1000))
+        yield started
+
+
+@pytest.fixture(scope="module", params=["pykvd", "etcd"])
+def plain(
+    request: pytest.FixtureRequest, server: Server, tmp_path_factory: pytest.TempPathFactory
+) -> Path:
+    file = tmp_path_factory.mktemp("plain") / "snapshot.db"
+    ctl("snapshot", "save", file, f"--format={request.param}", server=server)
+    return file
+
+
+@pytest.fixture(autouse=True)
+def _in_an_empty_folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setattr("tempfile.tempdir", str(tmp_path))
+
+
+def errors(content: bytes, *flags: str) -> list[str]:
+    """What each command says about a file that it must refuse; they leave nothing behind."""
+    Path("file").write_bytes(content)
+    said = []
+    for command in (["status"], ["get"], ["hashkv"], ["verify"], ["restore"], ["convert", "new"]):
+        out, err, status = run_cli(["snapshot", command[0], "file", *command[1:], *flags], {})
+        assert status == 1
+        said.append((out + err).decode())
+    assert os.listdir() == ["file"]
+    return said
+
+
+@pytest.mark.parametrize("kind", PACKERS)
+def test_packed_snapshots_are_read(plain: Path, kind: str) -> None:
+    Path("packed").write_bytes(PACKERS[kind](plain.read_bytes()))
+    for command in (["status"], ["hashkv"], ["get", "--hex"]):
+        assert ctl("snapshot", *command, "packed") == ctl("snapshot", *command, plain)
+    ctl("snapshot", "convert", "packed", "converted")
+    ctl("snapshot", "restore", "packed", "--data-dir=new")
+    for file in ("converted", "new/member/snap/db"):
+        assert ctl("hashkv", file) == ctl("hashkv", plain)
+    assert sorted(os.listdir()) == ["converted", "new", "packed"]
+
+
+def test_standard_input_and_pipes_are_read(plain: Path) -> None:
+    out, _, status = run_cli(["snapshot", "status", "-"], {}, gzip.compress(plain.read_bytes()))
+    assert (out.decode(), status) == (ctl("snapshot", "status", plain), 0)
+    os.mkfifo("pipe")
+    with ThreadPoolExecutor() as pool:
+        pool.submit(Path("pipe").write_bytes, plain.read_bytes())
+        assert ctl("snapshot", "verify", "pipe").endswith("\npipe is sound\n")
+
+
+@pytest.mark.parametrize(
+    ("content", "text"),
+    [
+        (b"", "file is empty"),
+        (gzip.compress(b"", mtime=0), "file is empty"),
+        (b'<?xml version="1.0"?>\n<Error><Code>NoSuchKey</Code>', "file is an XML page, perhaps"),
+        (
+            b"\xef\xbb\xbf<Error>\x1b<Code>AccessDenied</Code>",
+            "download: <Error> <Code>AccessDenied",
+        ),
+        (b"\r\n<!DOCTYPE html><title>Sign in</title>", "file is an HTML page"),
+        (b'{ "error": "forbidden"}', "file is a JSON page"),
+        (tarred(a=b"1", b=b"2"), "file is a tar archive without a snapshot"),
+        (tarred(**{"db": b"1", "0-0.wal": b"2"}), "archive of a data directory: unpack it"),
+        (b"\x1f\x8b" + bytes(99), "file has gzip data that cannot be unpacked"),
+    ],
+    ids=range(9),
+)
+def test_other_files_are_named(content: bytes, text: str) -> None:
+    assert all(text in said for said in errors(content))
+
+
+@pytest.mark.parametrize("kind", [*PACKERS, "plain"])
+def test_a_file_that_is_cut_short_is_named(plain: Path, kind: str) -> None:
+    content = PACKERS.get(kind, bytes)(plain.read_bytes())
+    for size in (len(content) // 2, 4096 + 32):
+        for said in errors(content[:size]):
+            assert "cut short" in said
+
+
+def test_a_cut_checksum_is_named(plain: Path) -> None:
+    Path("file").write_bytes(plain.read_bytes()[:-5])
+    said = ctl("snapshot", "restore", "file", fails=True)
+    assert said == "file is cut short: it ends inside its checksum"
+
+
+def test_limits_of_unpacking(plain: Path) -> None:
+    content = plain.read_bytes()
+    for said in errors(gzip.compress(content), f"--max-unpacked-bytes={len(content) - 1}"):
+        assert f"file unpacks to more than {len(content) - 1} bytes" in said
+    ctl("snapshot", "status", "file", f"--max-unpacked-bytes={len(content)}")
+    assert "with 2 snapshots" in errors(zipped(a=content, b=content))[0]
+    for _ in range(5):
+        content = gzip.compress(content)
+    assert "packed more than 4 times" in errors(content)[0]
+
+
+@pytest.mark.parametrize("flags", [[], ["--format=etcd"]])
+def test_saving_to_standard_output_a_fifo_and_a_symlink(server: Server, flags: list[str]) -> None:
+    out, _, status = run_cli(["snapshot", "save", "-", *flags], environment(server))
+    assert (status, os.listdir()) == (0, [])
+    Path("out").write_bytes(out)
+    os.mkfifo("pipe")
+    with ThreadPoolExecutor() as pool:
+        reading = pool.submit(Path("pipe").read_bytes)
+        ctl("snapshot", "save", "pipe", *flags, server=server)
+        Path("piped").write_bytes(reading.result())
+    Path("link").symlink_to("target")
+    ctl("snapshot", "save", "link", *flags, server=server)
+    assert Path("pipe").is_fifo()
+    assert Path("link").is_symlink()
+    for file in ("out", "piped", "target"):
+        assert is_etcd(Path(file)) == bool(flags)
+        assert Path(file).stat().st_size % 512 == 32
+        assert ctl("snapshot", "status", file).split(", ")[1:3] == ["21", "20"]
+
+
+def test_converting_from_and_to_a_pipe(plain: Path) -> None:
+    out, _, status = run_cli(["snapshot", "convert", "-", "-"], {}, plain.read_bytes())
+    assert (status, os.listdir()) == (0, [])
+    ctl("snapshot", "convert", plain, "converted")
+    assert run_cli(["hashkv", "-"], {}, out)[0].decode() == ctl("hashkv", "converted")
+
+
+def test_a_server_can_send_etcds_format() -> None:
+    with running(PYKVD, ["--snapshot-format=etcd"]) as server, Client(server.endpoint) as client:
+        for number in range(30):
+            client.put(f"key{number % 20}", bytes(100_000))
+        # A download that is given up leaves nothing behind either.
+        with client.maintenance.snapshot() as abandoned:
+            next(abandoned)
+        Path("saved").write_bytes(b"".join(client.maintenance.snapshot()))
+        assert not list((server.data / "member").glob("snapshot-*"))
+        expected = client.maintenance.hash_kv().hash
+    check(Path("saved").read_bytes()[:-32])
+    ctl("snapshot", "restore", "saved", "--data-dir=new")
+    assert ctl("hashkv", "new/member/snap/db") == f"{expected}, 31, -1\n"
