@@ -1,6 +1,7 @@
 """migrate-from: copy a cluster to another one while it is in use."""
 
 import asyncio
+import json
 import tempfile
 from contextlib import suppress
 from pathlib import Path
@@ -12,19 +13,25 @@ from pykvctl.commands.make_mirror import other_flags
 from pykvctl.commands.snapshot import fetch
 from pykvctl.connection.client import Client
 from pykvctl.connection.endpoints import parse_endpoints
-from pykvctl.errors import BadArgumentsError, CommandError, RequestError
+from pykvctl.connection.metrics import http_get
+from pykvctl.errors import BadArgumentsError, CommandError
 from pykvctl.options.command import command, flag
+from pykvctl.options.global_flags import GlobalFlags
 from pykvctl.options.new_member import new_member
 from pykvctl.options.values import BOOL, STRING, UINT
 from pykvctl.session import Session
 from pykvctl.terminal.fancy import progress_of_bytes
 from pykvctl.terminal.interrupts import interruptible
+from pykvd.keyrange import prefix_end
 from pykvd.methods import RANGE
+from pykvd.oserrors import opening
 from pykvd.pb import rpc_pb2 as rpc
 
 _CALLER = "pykvctl/commands/migrate_from.py"
-#: Before following is tried again.
-PAUSE_S = 1.0
+#: The v3 keys in which pykvd keeps its v2 data.
+_V2_PREFIX = b"/_etcd/v2/"
+#: gRPC's limit for a message; the destination enforces its own.
+_REQUEST_BYTES = (1 << 31) - 1
 
 
 @command(
@@ -33,12 +40,15 @@ PAUSE_S = 1.0
     short_help="Moves a running cluster here, with its revisions and without a pause",
     help="With --data-dir a snapshot of the source is restored there first; then start the server\n"
     "on it. As soon as --endpoints answers, every change of the source is repeated there at its\n"
-    "own revision, until the command is ended. Move the clients when it prints `level`.",
+    "own revision. When it prints `level`, stop the writers and press Ctrl-C: it compares both\n"
+    "sides and prints the verdict. Without --data-dir it continues after a pause.",
 )
 @flag("--data-dir", type=STRING, default="", help="Directory to restore a snapshot to first")
 @new_member
 @flag("--until-level", type=BOOL, default=False, help="End when the destination has caught up")
-@flag("--max-txn-ops", type=UINT, default=128, help="Operations in one transaction at most")
+@flag("--finish", type=BOOL, default=False, help="As --until-level, then let leases expire again")
+@flag("--skip-v2", type=BOOL, default=False, help="Leave the source's v2 keys behind")
+@flag("--max-txn-ops", type=UINT, default=128, help="The limit of an etcd that is the destination")
 @flag("--source-cert", type=STRING, default="", help="TLS certificate for the source")
 @flag("--source-key", type=STRING, default="", help="TLS key for the source")
 @flag("--source-cacert", type=STRING, default="", help="CA bundle to verify the source with")
@@ -52,72 +62,99 @@ def migrate_from(
     args: list[str],
     data_dir: str,
     until_level: bool,
+    finish: bool,
+    skip_v2: bool,
     max_txn_ops: int,
     **flags: object,
 ) -> None:
     """Restore if asked to, wait for the destination, then follow."""
     if len(args) != 1:
         raise BadArgumentsError("migrate-from takes the endpoints of the source as one argument")
+    source_flags = other_flags(session.flags, flags, "source")
     source = session.connect(
-        parse_endpoints(args[0].split(",")),
-        other_flags(session.flags, flags, "source"),
-        prompt="Source Password: ",
+        parse_endpoints(args[0].split(",")), source_flags, prompt="Source Password: "
     )
-    if data_dir:
-        member = {name: str(value) for name, value in flags.items() if "source" not in name}
-        _restore(session, source, Path(data_dir), member)
-        session.streams.line(f"restored to {data_dir}: start the server on it now")
     with interruptible():
-        _await_destination(session)
-        asyncio.run(_follow(session, source, max_txn_ops, until_level=until_level))
+        if not skip_v2 and _has_v2_keys(session, source, source_flags):
+            raise CommandError(
+                "the source has keys of the v2 API, which neither its snapshots nor its watches "
+                "contain\nway out: move with a pause (`pykvctl snapshot restore --from-data-dir`), "
+                "or leave them behind with --skip-v2"
+            )
+        if data_dir:
+            member = {name: str(value) for name, value in flags.items() if "source" not in name}
+            _restore(session, source, Path(data_dir), member)
+            session.streams.line(f"restored to {data_dir}: start the server on it now")
+        moving = _move(session, source, max_txn_ops, until_level=until_level, finish=finish)
+        if asyncio.run(moving):
+            raise KeyboardInterrupt
 
 
-def _await_destination(session: Session) -> None:
-    """Wait until the destination answers, with whatever: a login would not wait for so long."""
-    anonymous = session.flags._replace(user="", password="")
-    client = session.connect(session.endpoints, anonymous, prompt="")
-    with suppress(RequestError):
-        client.unary(RANGE, rpc.RangeRequest(key=b"\0"), None, quiet=True)
+def _has_v2_keys(session: Session, source: Client, flags: GlobalFlags) -> bool:
+    """Whether the source is an etcd whose v2 API has keys, or asks for a login."""
+    for endpoint in source.endpoints:
+        status, text = http_get(endpoint, flags, session.timeout_s, "/v2/keys/")
+        with suppress(ValueError, KeyError, TypeError):
+            answer = json.loads(text)
+            if answer["errorCode"] if status == 401 else "nodes" in answer["node"]:
+                own = rpc.RangeRequest(key=_V2_PREFIX, range_end=prefix_end(_V2_PREFIX), limit=1)
+                return not source.unary(RANGE, own, session.timeout_s).count
+    return False
 
 
 def _restore(session: Session, source: Client, data_dir: Path, member: dict[str, str]) -> None:
     # The server's parts take a while to import.
-    from pykvd.offline.restore import RestoreError, Target, restore  # noqa: PLC0415
+    from pykvd.offline.copies import restore_copy  # noqa: PLC0415
+    from pykvd.offline.restore import RestoreError, Target  # noqa: PLC0415
 
     def report(message: str, **fields: Any) -> None:
         session.log("info", message, caller=_CALLER, **fields)
 
-    data_dir.parent.mkdir(parents=True, exist_ok=True)
-    with tempfile.TemporaryDirectory(prefix=f".{data_dir.name}-", dir=data_dir.parent) as scratch:
-        snapshot = Path(scratch) / "snapshot.db"
-        with snapshot.open("wb") as file:
-            fetch(session, source.only(source.endpoints[0]), file)
-        try:
+    try:
+        data_dir.parent.mkdir(parents=True, exist_ok=True)
+        with tempfile.TemporaryDirectory(prefix=f".{data_dir.name}-", dir=data_dir.parent) as near:
+            snapshot = Path(near) / "snapshot.db"
+            with snapshot.open("wb") as file:
+                fetch(session, source.only(source.endpoints[0]), file)
             with progress_of_bytes(session, "restoring snapshot") as progress:
                 target = Target(data_dir=data_dir, **member)  # type: ignore[arg-type]  # texts
-                restore(snapshot, target, report=report, progress=progress)
-        except RestoreError as error:
-            raise CommandError(str(error)) from None
+                restore_copy(snapshot, target, report, progress)
+    except RestoreError as error:
+        raise CommandError(str(error)) from None
+    except OSError as error:
+        raise CommandError(opening(error)) from None
 
 
-async def _follow(session: Session, source: Client, ops_max: int, *, until_level: bool) -> None:
-    """Follow until it is ended; over lost connections too, once it has begun."""
-    from pykvctl.tasks.following import Follower  # noqa: PLC0415
+async def _move(
+    session: Session, source: Client, ops_max: int, *, until_level: bool, finish: bool
+) -> bool:
+    """Run the migration; returns whether a signal ended it."""
+    from pykvctl.tasks.clusters import revision_of  # noqa: PLC0415
+    from pykvctl.tasks.migration import Migration, await_destination  # noqa: PLC0415
     from pykvd.client import EtcdError  # noqa: PLC0415
-    from pykvd.client.errors import Unavailable  # noqa: PLC0415
 
-    has_begun = False
-    async with source.asynchronous() as old, session.client.asynchronous() as new:
-        while True:
-            follower = Follower(old, new, ops_max, session.streams.line)
-            try:
-                return await follower.run(until_level=until_level)
-            except Unavailable as error:
-                has_begun = has_begun or follower.applied > 0
-                if not has_begun:
-                    raise CommandError(str(error)) from None
-                session.log("warn", "lost a connection", caller=_CALLER, error=str(error))
-            except EtcdError as error:
-                raise CommandError(str(error)) from None
-            # What of the last changes was made is seen by the revision of the destination.
-            await asyncio.sleep(PAUSE_S)
+    def warn(message: str, error: Exception) -> None:
+        session.log("warn", message, caller=_CALLER, error=str(error))
+
+    # A login would not wait for the destination.
+    anonymous = session.connect(
+        session.endpoints, session.flags._replace(user="", password=""), prompt=""
+    )
+    try:
+        async with source.asynchronous() as old:
+            # A source that cannot be reached is an error now, and later only a pause.
+            await revision_of(old)
+            async with anonymous.asynchronous() as awaited:
+                await await_destination(awaited, session.streams.line)
+            async with session.client.asynchronous(_REQUEST_BYTES) as new:
+                return await Migration(
+                    source=old,
+                    copy=new,
+                    tell=session.streams.line,
+                    warn=warn,
+                    ops_max=ops_max,
+                    until_level=until_level or finish,
+                    finishes=finish,
+                ).run()
+    except EtcdError as error:
+        raise CommandError(str(error)) from None

@@ -18,7 +18,7 @@ from pykvctl.connection.transport import SEND_LIMIT_BYTES, read_tls_files, uses_
 from pykvctl.connection.wire import GrpcTransport
 from pykvctl.errors import CommandError, RequestError
 from pykvctl.options.global_flags import GlobalFlags
-from pykvd.client.arguments import MAX_SECONDS
+from pykvd.client.arguments import MAX_REQUEST_BYTES, MAX_SECONDS
 from pykvd.client.engine import Engine, later_message
 from pykvd.client.errors import EtcdError
 from pykvd.client.pool import Pool
@@ -84,7 +84,7 @@ class Client:
         addresses = {endpoint.address for endpoint in self.endpoints}
         return Waiting(len(addresses), self._flags.dial_timeout / SECOND, self._on_waiting)
 
-    def asynchronous(self) -> "AsyncClient":
+    def asynchronous(self, max_request_bytes: int = MAX_REQUEST_BYTES) -> "AsyncClient":
         """A client of the same endpoints for an event loop: for thousands of calls a second.
 
         Raises CommandError for invalid endpoints.
@@ -94,7 +94,11 @@ class Client:
         user, password = self._credentials or (None, None)
         try:
             return AsyncClient(
-                map(self._url, self.endpoints), tls=self._tls(), user=user, password=password
+                map(self._url, self.endpoints),
+                tls=self._tls(),
+                user=user,
+                password=password,
+                max_request_bytes=max_request_bytes,
             )
         except ValueError as error:
             raise CommandError(str(error)) from None

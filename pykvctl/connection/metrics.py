@@ -1,4 +1,4 @@
-"""Reads a member's /metrics, for values that the gRPC API does not have."""
+"""Reads a member's /metrics and other HTTP pages, for values that the gRPC API does not have."""
 
 import re
 import socket
@@ -36,17 +36,24 @@ def read_metrics(endpoint: Endpoint, flags: GlobalFlags, timeout_s: float) -> di
 
 def fetch_metrics(endpoint: Endpoint, flags: GlobalFlags, timeout_s: float) -> str:
     """Read /metrics from the client port; empty if that is not possible."""
+    status, text = http_get(endpoint, flags, timeout_s, "/metrics")
+    return text if status == 200 else ""
+
+
+def http_get(
+    endpoint: Endpoint, flags: GlobalFlags, timeout_s: float, path: str
+) -> tuple[int, str]:
+    """Status and text of a page of the client port; 0 if there is no answer."""
     try:
         connection = _connect(endpoint, flags, timeout_s)
         try:
-            connection.request("GET", "/metrics")
+            connection.request("GET", path)
             answer = connection.getresponse()
-            text = answer.read().decode("utf-8", "replace") if answer.status == 200 else ""
+            return answer.status, answer.read().decode("utf-8", "replace")
         finally:
             connection.close()
     except (OSError, ValueError, HTTPException):
-        return ""
-    return text
+        return 0, ""
 
 
 def _connect(endpoint: Endpoint, flags: GlobalFlags, timeout_s: float) -> HTTPConnection:

@@ -1,288 +1,219 @@
 """Repeats the changes of one cluster in another at their own revisions.
 
 The destination holds the same history up to some revision, for instance because it was restored
-from a snapshot. Each later revision of the source becomes one transaction there that depends on the
-destination being at the revision before: a change that cannot keep its revision is refused. etcd
-does not know that condition (`methods.STORE_REVISION`), so there one transaction waits for the
-other, and a foreign change is noticed right behind it.
+from a snapshot. A watch brings the later revisions. Leases and compactions have no events, so each
+round asks the source for them, and makes them at the destination once that has caught up.
 """
 
 import asyncio
 import time
-from collections import deque
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from contextlib import suppress
-from itertools import groupby
 from typing import TYPE_CHECKING
 
 from pykvctl.errors import CommandError
-from pykvd.client import AsyncClient, Event, txn
-from pykvd.client.errors import Compacted, LeaseExists, LeaseNotFound
-from pykvd.client.txn import Operation
-from pykvd.methods import STORE_REVISION
-from pykvd.pb import rpc_pb2 as rpc
-from pykvd.shield import shield
+from pykvctl.tasks.clusters import granted_ttls, oldest_revision, revision_of
+from pykvctl.tasks.comparison import compare_auth, compare_keys, some_of
+from pykvctl.tasks.destinations import (
+    PART_BYTES,
+    Batch,
+    FilledDestination,
+    MovedOnError,
+    PlainDestination,
+)
+from pykvd.client import AsyncClient, Event
+from pykvd.client.errors import Compacted
 
 if TYPE_CHECKING:
-    from pykvd.client.aio.lease import Lease
+    from pykvd.client.aio.watch import Watch
 
-#: Concurrent transactions, if each can check that it is its turn.
-WINDOW = 64
 #: Seconds to wait for an event that has come already.
 AT_ONCE = 1e-6
-#: A copy is level when it has got within this time to where the source was.
+#: The length of a round. A copy is level when it gets within this time to where the source was.
 LEVEL_S = 1.0
-#: Seconds between looks at the leases.
-LEASES_S = 1.0
-#: For a lease whose source is gone already; the deletion of its keys follows.
+#: A batch ends with the revision in which it reaches this many events, or `PART_BYTES`.
+BATCH_EVENTS = 1000
+#: For a lease that has ended at the source already; the deletion of its keys follows.
 SHORT_TTL = 60
 
+Destination = FilledDestination | PlainDestination
 Tell = Callable[[str], object]
+
+_AGAIN = "start again from a new snapshot, with an empty data directory"
 
 
 class Follower:
-    """Keeps `destination` at the revision of `source`. A transaction has `ops_max` operations."""
+    """Keeps `copy` at the revision of `source`; `destination` writes to it.
+
+    Its methods raise CommandError where the revisions cannot be kept, and EtcdError.
+    """
 
     def __init__(
-        self, source: AsyncClient, destination: AsyncClient, ops_max: int, tell: Tell
+        self, source: AsyncClient, copy: AsyncClient, destination: Destination, tell: Tell
     ) -> None:
         self._source = source
+        self._copy = copy
         self._destination = destination
-        self._ops_max = ops_max
         self._tell = tell
-        self._leases: dict[int, Lease] = {}
-        self._window: deque[asyncio.Task[None]] = deque()
-        self._limit = 1
         self.applied = 0
-        """The last revision that the destination has; 0 before it was looked at."""
-        self._moved = asyncio.Event()
-        self._failure: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+        """The last revision that the destination has; 0 before it was checked."""
+        self._compacted = 1
+        self._leases: set[int] = set()
+        #: The leases that the source had at the start of the last round, and those it had not.
+        self._listed: set[int] = set()
+        self._ended: set[int] = set()
+        #: The first event of the next batch.
+        self._ahead: list[Event] = []
 
-    async def run(self, *, until_level: bool) -> None:
-        """Follow until cancelled, or only until the destination is level.
-
-        Raises CommandError where the revisions cannot be kept, and EtcdError.
-        """
-        await self._check_history()
-        self._tell(f"following from revision {self.applied + 1}")
-        jobs = [self._follow(), self._keep_leases(), self._watch_level(until_level=until_level)]
-        tasks = [self._failure, *(asyncio.ensure_future(job) for job in jobs)]
+    async def run(self, stop: asyncio.Event, *, until_level: bool) -> bool:
+        """Follow until a round after `stop`, or until the copy is level; returns whether it is."""
         try:
-            done, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
-            for task in done:
-                task.result()
-        finally:
-            for task in (*tasks, *self._window):
-                task.cancel()
-            await asyncio.gather(*tasks, *self._window, return_exceptions=True)
+            await self._check_history()
+            self._tell(f"following from revision {self.applied + 1}")
+            async with self._source.watch(
+                "", prefix=True, start_revision=self.applied + 1, patience=None
+            ) as watch:
+                return await self._follow(watch, stop, until_level=until_level)
+        except Compacted:
+            raise CommandError(
+                f"the source has compacted revisions that the destination lacks: {_AGAIN}"
+            ) from None
+        except MovedOnError as error:
+            cause = await self._cause(error.revision) or "another client writes to it"
+            raise CommandError(f"{error}, the destination has moved on: {cause}") from None
 
     async def _check_history(self) -> None:
         """Refuse a destination whose content differs from the source's at the same revision."""
-        source, copy = self._source.maintenance, self._destination.maintenance
-        at = await _revision(self._destination)
-        newest = await _revision(self._source)
+        at, newest = await revision_of(self._copy), await revision_of(self._source)
         if at > newest:
-            raise CommandError(
-                f"the destination is at revision {at}, the source at {newest}: it is not a copy, "
-                "or was written to by others"
-            )
-        try:
-            there = await source.hash_kv(at)
-            here = await copy.hash_kv(at)
-            if there.compact_revision > max(here.compact_revision, 0):
-                # What both have compacted is hashed alike.
-                await self._destination.compact(there.compact_revision)
-                here = await copy.hash_kv(at)
-        except Compacted:
-            raise CommandError(
-                f"the source has compacted revision {at}, where the destination is: start again "
-                "with an empty --data-dir"
-            ) from None
-        if there.compact_revision == here.compact_revision and there.hash != here.hash:
-            raise CommandError(f"source and destination differ at revision {at}: it is not a copy")
-        self.applied = at
-        # Only a server that knows the condition finds that it does not hold.
-        probe = await self._destination.txn().when(_store_is_at(0)).commit()
-        self._limit = 1 if probe.succeeded else WINDOW
-
-    # Changes
-
-    async def _follow(self) -> None:
-        watch = await self._source.watch(
-            "", prefix=True, start_revision=self.applied + 1, patience=None
-        )
-        events: list[Event] = []
-        while True:
-            try:
-                # All events of a revision come together.
-                event = await watch.get(AT_ONCE if events else None)
-            except TimeoutError:
-                await self._repeat(events)
-                events = []
-            else:
-                if events and event.revision != events[0].revision:
-                    await self._repeat(events)
-                    events = []
-                events.append(event)
-
-    async def _repeat(self, events: list[Event]) -> None:
-        """Apply the changes of one revision, once there is a free slot."""
-        revision = events[0].revision
-        for event in events:
-            if event.kv.lease and event.kv.lease not in self._leases:
-                await self._grant(event.kv.lease)
-        operations = [_operation(event) for event in events]
-        if len(operations) > self._ops_max:
-            await self._drain(0)
-            operations = await self._joined(events)
-        await self._drain(self._limit - 1)
-        before = self._window[-1] if self._window else None
-        task = asyncio.create_task(self._write(revision, operations, before))
-        task.add_done_callback(self._written)
-        self._window.append(task)
-
-    def _written(self, task: asyncio.Task[None]) -> None:
-        """Have the first failure end everything: the next change may be long in coming."""
-        error = None if task.cancelled() else task.exception()
-        if error and not self._failure.done():
-            self._failure.set_exception(error)
-
-    async def _drain(self, left: int) -> None:
-        """Wait until at most `left` transactions are in progress."""
-        while len(self._window) > left:
-            await self._window[0]
-            self._window.popleft()
-
-    async def _write(
-        self, revision: int, operations: list[Operation], before: asyncio.Task[None] | None
-    ) -> None:
-        transaction = self._destination.txn().when(_store_is_at(revision - 1)).then(*operations)
-        done = await transaction.commit()
-        if not done.succeeded and before:
-            # It may have overtaken the one before it.
-            await shield(before)
-            done = (
-                await self._destination.txn()
-                .when(_store_is_at(revision - 1))
-                .then(*operations)
-                .commit()
-            )
-        if not done.succeeded or (self._limit == 1 and done.revision != revision):
-            raise CommandError(
-                f"revision {revision} cannot be kept: the destination is at {done.revision}, "
-                "another client writes to it"
-            )
-        self.applied = max(self.applied, revision)
-        self._moved.set()
-
-    async def _joined(self, events: Sequence[Event]) -> list[Operation]:
-        """Fewer operations, neighbouring deletions being one; all before must have been made."""
-        puts = [event.key for event in events if not event.deleted]
-        operations: list[Operation] = []
-        for deleted, group in groupby(events, key=lambda event: event.deleted):
-            if deleted:
-                operations += await self._deletions([event.key for event in group], puts)
-            else:
-                operations += map(_operation, group)
-        if len(operations) > self._ops_max:
-            raise CommandError(
-                f"revision {events[0].revision} has {len(operations)} changes: raise --max-txn-ops "
-                "here and at the destination"
-            )
-        return operations
-
-    async def _deletions(self, keys: list[bytes], puts: list[bytes]) -> list[Operation]:
-        """Delete keys in this order, as ranges where nothing else is between them."""
-        if len(keys) == 1:
-            return [txn.delete(keys[0])]
-        end = keys[-1] + b"\0"
-        may_join = keys == sorted(keys) and not any(keys[0] <= put < end for put in puts)
-        if may_join and await self._destination.count(keys[0], end) == len(keys):
-            return [txn.delete(keys[0], end)]
-        middle = len(keys) // 2
-        return await self._deletions(keys[:middle], puts) + await self._deletions(
-            keys[middle:], puts
-        )
-
-    # Leases
-
-    async def _grant(self, lease_id: int) -> None:
-        """Have the destination know a lease of the source, and keep it alive there."""
-        try:
-            ttl = (await self._source.existing_lease(lease_id)).ttl
-        except LeaseNotFound:
-            ttl = SHORT_TTL
-        try:
-            lease = await self._destination.lease(ttl, id=lease_id)
-        except LeaseExists:
-            lease = await self._destination.existing_lease(lease_id)
-        lease.keep_alive()
-        self._leases[lease_id] = lease
-
-    async def _keep_leases(self) -> None:
-        """Give the destination the source's leases; only the source may end one that has keys."""
-        while True:
-            there = set(await self._source.leases())
-            new = list((there | set(await self._destination.leases())) - self._leases.keys())
-            for start in range(0, len(new), WINDOW):
-                await asyncio.gather(*map(self._grant, new[start : start + WINDOW]))
-            for lease_id in self._leases.keys() - there:
-                await self._end_lease(lease_id)
-            await asyncio.sleep(LEASES_S)
-
-    async def _end_lease(self, lease_id: int) -> None:
-        """Revoke a lease that has ended at the source, after all its puts are copied."""
-        with suppress(LeaseNotFound):
-            await self._source.existing_lease(lease_id)
+            problem = f"the destination is at revision {at}, the source at {newest}"
+        elif not (await compare_keys(self._source, self._copy, at))[0]:
+            problem = f"source and destination differ at revision {at}"
+        else:
+            await self._destination.begin(at)
+            self._leases = set(await self._copy.leases())
+            self.applied = at
             return
-        if self.applied < await _revision(self._source):
-            return
-        lease = self._leases[lease_id]
-        if not (await lease.info(keys=True)).keys:
-            del self._leases[lease_id]
-            with suppress(LeaseNotFound):
-                await lease.revoke()
+        cause = await self._cause(at) or "it is not a copy, or another client has written to it"
+        raise CommandError(f"{problem}: {cause}")
 
-    # Progress
+    async def _cause(self, revision: int) -> str:
+        """Cause and remedy if the destination used this revision to end a lease; else empty."""
+        with suppress(Compacted, TimeoutError):
+            async with self._copy.watch(
+                "", prefix=True, start_revision=revision, prev_kv=True
+            ) as watch:
+                event = await watch.get(5 * LEVEL_S)
+            lease = event.previous.lease if event.deleted and event.previous else 0
+            if lease and not await granted_ttls(self._copy, [lease]):
+                return (
+                    f"lease {lease:x} expired at the destination, which used up a revision\n"
+                    f"way out: {_AGAIN}. Run the destination only while this command runs: start "
+                    "the command first, and for a pause stop the destination first"
+                )
+        return ""
 
-    async def _watch_level(self, *, until_level: bool) -> None:
-        """Print when the destination has caught up with the source, and when it falls behind."""
+    async def _follow(self, watch: "Watch", stop: asyncio.Event, *, until_level: bool) -> bool:
         was_level = False
         while True:
+            is_last = stop.is_set()
             started = time.monotonic()
-            newest = await _revision(self._source)
-            while self.applied < newest and time.monotonic() < started + LEVEL_S:
-                self._moved.clear()
-                try:
-                    await asyncio.wait_for(self._moved.wait(), LEVEL_S)
-                except TimeoutError:
-                    break
+            newest = await self._round(watch, 5 * LEVEL_S if is_last else LEVEL_S)
             is_level = self.applied >= newest
+            if is_last or (is_level and until_level):
+                return is_level
             if is_level and not was_level:
                 self._tell(f"level at revision {self.applied}")
             elif was_level and not is_level:
                 self._tell(f"behind: at revision {self.applied} of {newest}")
             was_level = is_level
-            if is_level and until_level:
-                return
-            await asyncio.sleep(max(0.0, started + LEVEL_S - time.monotonic()))
+            while not stop.is_set() and (left := started + LEVEL_S - time.monotonic()) > 0:
+                await self._repeat(await self._receive(watch, left))
 
+    async def _round(self, watch: "Watch", seconds: float) -> int:
+        """Try to catch up with the source's present state; returns its revision."""
+        await revision_of(self._source)
+        self._listed = set(await self._source.leases())
+        missing = self._leases - self._listed
+        self._ended = missing - (await granted_ttls(self._source, missing)).keys()
+        # Read last: it includes the deletion of the ended leases' keys.
+        newest = await revision_of(self._source)
+        deadline = time.monotonic() + seconds
+        while self.applied < newest and (left := deadline - time.monotonic()) > 0:
+            await self._repeat(await self._receive(watch, left))
+        batch = Batch(grants=await granted_ttls(self._source, self._listed - self._leases))
+        if self.applied >= newest:
+            batch.revokes = self._ended
+        oldest = await oldest_revision(self._source, self._compacted, self.applied)
+        if self._compacted < oldest <= self.applied:
+            batch.compact_revision = self._compacted = oldest
+        await self._apply(batch)
+        return newest
 
-async def _revision(client: AsyncClient) -> int:
-    return (await client.range("\0", limit=1)).revision
+    async def _receive(self, watch: "Watch", seconds: float) -> list[Event]:
+        """The events of the next revisions; none if nothing comes in time."""
+        events, self._ahead = self._ahead, []
+        size = 0
+        with suppress(TimeoutError):
+            while not self._ahead:
+                # All events of a revision come together.
+                event = await watch.get(AT_ONCE if events else seconds)
+                size += len(event.key) + len(event.value)
+                is_full = size > PART_BYTES // 2 or len(events) >= BATCH_EVENTS
+                if is_full and events and event.revision != events[-1].revision:
+                    self._ahead.append(event)
+                else:
+                    events.append(event)
+        return events
 
+    async def _repeat(self, events: list[Event]) -> None:
+        if not events:
+            return
+        revisions = {event.revision for event in events}
+        if revisions != set(range(self.applied + 1, self.applied + 1 + len(revisions))):
+            # etcd up to 3.5.15 leaves out the deletions of the revision that it is compacted at.
+            raise Compacted
+        new = {event.kv.lease for event in events} - self._leases - {0}
+        ttls = dict.fromkeys(new, SHORT_TTL) | await granted_ttls(self._source, new)
+        await self._apply(Batch(grants=ttls, events=events))
+        self.applied = events[-1].revision
 
-def _store_is_at(revision: int) -> rpc.Compare:
-    """The condition that the store is at a revision."""
-    return rpc.Compare(
-        key=b"\0",
-        target=STORE_REVISION,  # type: ignore[arg-type]  # an open enum
-        result=rpc.Compare.EQUAL,
-        mod_revision=revision,
-    )
+    async def _apply(self, batch: Batch) -> None:
+        await self._destination.repeat(batch, self.applied)
+        self._leases.update(batch.grants)
+        self._leases -= batch.revokes
 
+    async def compare(self) -> bool:
+        """Print a comparison of both sides and the verdict, after a round that ended level."""
+        await revision_of(self._copy)
+        try:
+            keys = await compare_keys(self._source, self._copy, self.applied)
+        except Compacted:
+            raise CommandError(f"cannot compare: revision {self.applied} was compacted") from None
+        results = {
+            "keys": keys,
+            "leases": await self._compare_leases(),
+            "users and roles": await compare_auth(self._source, self._copy),
+        }
+        for name, (is_same, detail) in results.items():
+            self._tell(f"{name}: {'same' if is_same else 'DIFFERENT'} ({detail})")
+        are_same = all(is_same for is_same, _ in results.values())
+        verdict = "are identical" if are_same else "differ"
+        self._tell(f"source and destination {verdict} at revision {self.applied}")
+        for name, client in (("source", self._source), ("destination", self._copy)):
+            if (revision := await revision_of(client)) != self.applied:
+                self._tell(f"the {name} is being written to: it is at revision {revision} by now")
+        return are_same
 
-def _operation(event: Event) -> Operation:
-    if event.deleted:
-        return txn.delete(event.key)
-    return txn.put(event.key, event.value, lease=event.kv.lease or None)
+    async def _compare_leases(self) -> tuple[bool, str]:
+        """Compare the leases that the last round knew of: a busy source has others by now."""
+        theirs = await granted_ttls(self._source, self._listed)
+        ours = await granted_ttls(self._copy, theirs.keys() | self._ended)
+        # The source may have granted the id of an ended lease again, with another TTL.
+        if reused := {each: ttl for each, ttl in theirs.items() if ours.get(each, ttl) != ttl}:
+            await self._apply(Batch(grants=reused))
+            ours |= await granted_ttls(self._copy, reused)
+        different = sorted(each for each in theirs | ours if theirs.get(each) != ours.get(each))
+        if different:
+            return False, some_of(f"{each:x}" for each in different)
+        return True, str(len(theirs))

@@ -217,11 +217,12 @@ def renew(node: Node, lease_id: int, responder: Responder) -> None:
     """Renew a lease on the leader; the responder gets the new TTL in decimal, 0 if it is gone.
 
     If a remaining time was recorded, or is being recorded, the log first has to drop it: after a
-    crash the shorter time must not come back.
+    crash the shorter time must not come back. Renewing a frozen lease ends a migration, so it goes
+    through the log too.
     """
     ttl = node.lessor.renew(lease_id, asyncio.get_running_loop().time())
     lease = node.lessor.leases.get(lease_id)
-    if not ttl or lease is None or not lease.recorded:
+    if not ttl or lease is None or not (lease.recorded or node.lessor.frozen):
         responder.reply(b"%d" % ttl)
         return
     checkpoint = rpc.LeaseCheckpoint(ID=lease_id, remaining_TTL=0)
@@ -282,7 +283,7 @@ class _KeepAlive:
         if node.auth.enabled:
             self._permit(lease_id)
         lease = node.lessor.leases.get(lease_id) if node.keeps_leases else None
-        if lease is not None and not lease.recorded and not self._renewals:
+        if lease is not None and not (lease.recorded or self._renewals or node.lessor.frozen):
             self._stream.send(start + _lasting(node.lessor.renew(lease_id, self._now())))
             return
         renewal = _Renewal(self, start)

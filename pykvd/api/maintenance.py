@@ -13,6 +13,7 @@ import lmdb
 from pykvd.api.access import Access
 from pykvd.api.decode import decode
 from pykvd.api.hashing import hash_kv
+from pykvd.api.migration import FILLING_NOTICE
 from pykvd.api.quota import Quota
 from pykvd.api.tasks import CallTasks
 from pykvd.apply.commands import Command
@@ -119,6 +120,8 @@ class MaintenanceService:
         errors = [] if self._node.leader else [Failure.NO_LEADER.text]
         for member, kind in sorted(self._node.applier.alarms):
             errors.append(f"memberID:{member} alarm:{_ALARM_NAMES.get(kind, kind)} ")
+        if self._node.applier.filling.active:
+            errors.append(FILLING_NOTICE)
         return errors
 
     def defragment(self, call: Call, _payload: bytes) -> None:

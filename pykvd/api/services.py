@@ -16,6 +16,7 @@ from pykvd.api.late import HEALTH, HEALTH_WATCH, REFLECTION, lazy_handlers
 from pykvd.api.layers import add_layers
 from pykvd.api.lease import LeaseService
 from pykvd.api.maintenance import MaintenanceService
+from pykvd.api.migration import MigrationService
 from pykvd.api.overview import OverviewService
 from pykvd.api.passwords import Passwords
 from pykvd.api.timeline import TimelineService
@@ -72,6 +73,7 @@ def make_services(node: Node, config: Config, scratch: Path, quota: Quota) -> Se
     cluster, timeline = ClusterService(node, access), TimelineService(node, access)
     overview = OverviewService(node, access, maintenance.describe)
     tree = TreeService(node, access)
+    unary |= MigrationService(node, quota, access).unary()
     for service in (kv, lease, cluster, maintenance, auth, timeline, overview, tree):
         unary |= service.unary()
     streams: dict[str, StreamHandler] = {}

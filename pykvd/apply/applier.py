@@ -11,6 +11,7 @@ from pykvd.apply import guarded, txn
 from pykvd.apply.auth_commands import AuthCommands
 from pykvd.apply.cluster_state import NO_MEMBER, ClusterState
 from pykvd.apply.commands import Command, Request
+from pykvd.apply.filling import Filling
 from pykvd.apply.guarded import GuardedWrite
 from pykvd.apply.header import HeaderEncoder
 from pykvd.apply.permissions import Permissions
@@ -29,6 +30,7 @@ from pykvd.mvcc.store import Event, Store
 from pykvd.mvcc.tables import ALARM, LEASE, LEASE_ID
 from pykvd.mvcc.timeline import TABLE, Entry, Timeline
 from pykvd.pb import rpc_pb2 as rpc
+from pykvd.pb.pykvd_pb2 import LevelRequest
 
 Handler = Callable[..., bytes]
 
@@ -68,6 +70,15 @@ class Applier:
         self._clock = clock
         self._min_lease_ttl = min_lease_ttl
         self._writer = Writer(store, self.lessor)
+        self.filling = Filling(
+            store,
+            self.lessor,
+            self.cluster,
+            header,
+            clock=clock,
+            end_write=self._end,
+            compact=self._compact,
+        )
         self._alarmed = self._space_exceeded = self._corrupt = False
         #: The version of an announced downgrade, or empty.
         self.downgrade_target = ""
@@ -82,7 +93,8 @@ class Applier:
             Command.ALARM: self._alarm,
             Command.PUBLISH: self._publish,
             Command.DOWNGRADE: self._downgrade,
-            Command.LEVEL: self.cluster.raise_level,
+            Command.LEVEL: self._raise_level,
+            Command.FILL: self.filling.fill,
         }
         self._run_auth: dict[Command, Handler] = {
             command: partial(self.auth_commands.apply, command)
@@ -124,6 +136,7 @@ class Applier:
             int.from_bytes(key, "big") for key, _ in backend.table("removed")
         }
         self.cluster.load(meta)
+        self.filling.load(meta)
 
     def wrap(self, wrapper: Callable[[Command, Handler], Handler]) -> None:
         """Replace the handler of every command with what `wrapper` returns for it."""
@@ -140,6 +153,8 @@ class Applier:
             self._check_alarms(command, request)
         if self.auth.enabled and command in self._checks:
             self._checks[command](caller, request)
+        if self.filling.active and command is not Command.FILL:
+            return self.filling.run_other(command, request, caller, handler)
         return handler(request)
 
     def _check_alarms(self, command: Command, request: Request) -> None:
@@ -317,6 +332,11 @@ class Applier:
         self.downgrade_target = wanted
         self.store.backend.set("meta", _DOWNGRADE_KEY, wanted.encode() or None)
         return self.header(self.store.revision)
+
+    def _raise_level(self, request: LevelRequest) -> bytes:
+        response = self.cluster.raise_level(request)
+        self.filling.follow_level()
+        return response
 
     def _publish(self, request: rpc.Member) -> bytes:
         member = self.membership.members.get(request.ID)

@@ -26,6 +26,7 @@ from pykvd.auth.identity import Identity
 from pykvd.formats import NewerFormatError
 from pykvd.pb import pykvd_pb2 as pb
 from pykvd.pb import rpc_pb2 as rpc
+from pykvd.pb.migration_pb2 import FillRequest
 
 _BATCH: Final = Struct("<QQQ")
 _COMMAND: Final = Struct("<BI")
@@ -62,6 +63,7 @@ class Command(IntEnum):
     DOWNGRADE = 22
     # From feature level 2 on; LEVEL is the first of them in every log.
     LEVEL = 23
+    FILL = 30
 
 
 #: Added to the kind of a command that has the caller's identity.
@@ -92,6 +94,7 @@ REQUEST_TYPES: dict[Command, type[Message]] = {
     Command.ROLE_REVOKE_PERMISSION: rpc.AuthRoleRevokePermissionRequest,
     Command.DOWNGRADE: rpc.DowngradeRequest,
     Command.LEVEL: pb.LevelRequest,
+    Command.FILL: FillRequest,
 }
 
 

@@ -68,6 +68,8 @@ class Lessor:
     def __init__(self) -> None:
         self.leases: dict[int, Lease] = {}
         self.primary = False
+        #: Whether no clock runs, not even on the leader.
+        self.frozen = False
         # (due, id). A renewal only changes Lease.expiry; an entry that comes up too early is put
         # back with the newer time. Entries that differ from their lease's `due` are outdated.
         self._queue: list[tuple[float, int]] = []
@@ -86,6 +88,8 @@ class Lessor:
         self._run_until(lease, now + (lease.remaining or lease.ttl) + grace)
 
     def _run_until(self, lease: Lease, expiry: float) -> None:
+        if self.frozen:
+            return
         lease.expiry = expiry
         if lease.expiry < lease.due:
             self._enqueue(lease, lease.expiry)
@@ -164,6 +168,20 @@ class Lessor:
     def demote(self) -> None:
         """Stop expiring leases."""
         self.primary = False
+        self._stop_clocks()
+
+    def freeze(self) -> None:
+        """Stop the clocks until `thaw`, whichever member leads."""
+        self.frozen = True
+        self._stop_clocks()
+
+    def thaw(self, now: float) -> None:
+        """Let the leader's clocks run again, from their start."""
+        self.frozen = False
+        if self.primary:
+            self.promote(now, 0.0)
+
+    def _stop_clocks(self) -> None:
         self._queue = []
         for lease in self.leases.values():
             lease.expiry = lease.due = inf

@@ -82,6 +82,8 @@ class AutoCompactor:
     async def _compact(self, revision: int) -> None:
         if revision <= max(0, self._node.store.compact_revision) or not self._node.is_leader:
             return
+        if self._node.applier.filling.active:
+            return  # migrate-from repeats the source's compactions
         mode = f"auto {self._mode} compaction"
         started = time.monotonic()
         _log.info(f"starting {mode}", revision=revision)

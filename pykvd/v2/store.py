@@ -222,6 +222,9 @@ class V2Store:
         if not self.node.is_leader:
             await asyncio.sleep(EXPIRY_TURN)
         while lease in self.state.tree.leased:
+            if self.node.applier.filling.active:  # the source writes the expiry
+                await asyncio.sleep(EXPIRY_TURN)
+                continue
             try:
                 await self.change(KeyRequest("expire", "", lease=lease))
             except V2Error:

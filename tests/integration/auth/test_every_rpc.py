@@ -13,7 +13,7 @@ import grpc
 import pytest
 from google.protobuf.message import Message
 
-from pykvd.pb import pykvd_pb2, v3election_pb2, v3lock_pb2
+from pykvd.pb import migration_pb2, pykvd_pb2, v3election_pb2, v3lock_pb2
 from pykvd.pb import rpc_pb2 as rpc
 from tests.harness import PYKVD, Client, Failure, WatchStream, methods, running, wait_until
 from tests.harness.methods import Method
@@ -209,6 +209,7 @@ ROWS = [
     made(
         "/pykvdpb.Overview/MoveLeader", rpc.MoveLeaderRequest(targetID=404), rpc.MoveLeaderResponse
     ),
+    made("/pykvdpb.Migration/Fill", migration_pb2.FillRequest(), migration_pb2.FillResponse),
     made("/pykvdpb.Tree/Names", pykvd_pb2.NamesRequest(prefix=KEY), pykvd_pb2.NamesResponse),
     made("/pykvdpb.Timeline/History", pykvd_pb2.HistoryRequest(key=KEY), pykvd_pb2.HistoryResponse),
     made("/pykvdpb.Timeline/Deleted", pykvd_pb2.DeletedRequest(key=KEY), pykvd_pb2.DeletedResponse),

@@ -1,7 +1,6 @@
 """A real etcd writes to, compacts and defragments what pykvd exports."""
 
 import json
-import subprocess
 from pathlib import Path
 from random import Random
 
@@ -10,15 +9,10 @@ import pytest
 from pykvd.client import Client, txn
 from tests.harness import PYKVD, Server, newest_etcd, running
 from tests.integration.migration.load import Load, revision_of, visible
+from tests.integration.migration.restoring import etcdctl, restore_etcd
 from tests.unit.bolt.invariants import check
 
 pytestmark = pytest.mark.etcd
-
-
-def etcdctl(*words: str | Path) -> bytes:
-    """Debian's etcdctl, which still has the commands of etcdutl."""
-    command = ["/usr/bin/etcdctl", *words]
-    return subprocess.run(command, check=True, env={"ETCDCTL_API": "3"}, capture_output=True).stdout
 
 
 def use(client: Client, leaves: int) -> None:
@@ -52,7 +46,7 @@ def test_an_old_backup_job_gives_a_file_that_etcd_can_use(leaves: int, tmp_path:
         check(file.read_bytes()[:-32])
         status = json.loads(etcdctl("snapshot", "status", file, "-w", "json"))
         assert status["revision"] == revision_of(ours)
-        etcdctl("snapshot", "restore", file, "--data-dir", etcd.data)
+        restore_etcd(file, etcd)
         try:
             etcd.start()
             with Client(etcd.endpoint, timeout=60) as theirs:

@@ -13,6 +13,7 @@ from pykvd.errors import Code
 from pykvd.pb import auth_pb2, health_pb2, reflection_pb2, v3election_pb2, v3lock_pb2
 from pykvd.pb import pykvd_pb2 as pb
 from pykvd.pb import rpc_pb2 as rpc
+from pykvd.pb.migration_pb2 import FillRequest
 from tests.harness.steps import counting
 from tests.simulation.call import ClientCall
 from tests.unit.node.running import CONFIG, HeldLog, start_node
@@ -157,6 +158,7 @@ UNARY: dict[str, Callable[[Member], Message]] = {
     KV + "Compact": lambda on: rpc.CompactionRequest(
         revision=on.node.store.revision, physical=True
     ),
+    "/pykvdpb.Migration/Fill": lambda on: FillRequest(revision=on.node.store.revision),
     MAINTENANCE + "Alarm": lambda _: rpc.AlarmRequest(),
     MAINTENANCE + "Status": lambda _: rpc.StatusRequest(),
     MAINTENANCE + "Hash": lambda _: rpc.HashRequest(),

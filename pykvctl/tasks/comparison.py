@@ -1,0 +1,76 @@
+"""Compares a copy with its source: keys and their history, leases, users and roles."""
+
+from collections.abc import Iterable
+from contextlib import suppress
+
+from pykvctl.tasks.clusters import LONG_S
+from pykvd.client import AsyncClient
+from pykvd.client.errors import Compacted, RoleNotFound, Unimplemented, UserNotFound
+from pykvd.client.values import HashResult
+from pykvd.keyrange import FROM_KEY
+
+_PAGE = 200
+_NAMED = 5
+
+
+async def compare_keys(source: AsyncClient, copy: AsyncClient, revision: int) -> tuple[bool, str]:
+    """Whether both have the same keys at a revision, and how that is known. Raises Compacted."""
+    there, here = await _hash(source, revision), await _hash(copy, revision)
+    # A hash covers the history since the last compaction.
+    if there and here and max(there.compact_revision, 1) == max(here.compact_revision, 1):
+        if there.hash == here.hash:
+            return True, f"hash {there.hash}"
+        # While no key exists, the hash depends on how far a compaction has got.
+        if await source.count("", prefix=True, revision=revision):
+            return False, f"hash {there.hash} at the source, {here.hash} at the destination"
+    start = b"\0"
+    while True:
+        theirs = await source.range(start, FROM_KEY, revision=revision, limit=_PAGE, timeout=LONG_S)
+        ours = await copy.range(start, FROM_KEY, revision=revision, limit=_PAGE, timeout=LONG_S)
+        is_same = (theirs.kvs, theirs.more) == (ours.kvs, ours.more)
+        if not (is_same and theirs.more):
+            return is_same, "compared one by one"
+        start = theirs[-1].key + b"\0"
+
+
+async def _hash(client: AsyncClient, revision: int) -> HashResult | None:
+    """None if a server only hashes later revisions: etcd 3.4 refuses the one it is compacted at."""
+    with suppress(Compacted):
+        return await client.maintenance.hash_kv(revision, timeout=LONG_S)
+    return None
+
+
+async def accounts(client: AsyncClient) -> dict[str, object]:
+    """The roles of each user and the permissions of each role, by "user NAME" or "role NAME"."""
+    auth = client.auth
+    found: dict[str, object] = {}
+    for user in await auth.users():
+        with suppress(UserNotFound):
+            found[f"user {user}"] = sorted(await auth.user_roles(user))
+    for role in await auth.roles():
+        with suppress(RoleNotFound):
+            # Root may do everything, which etcd lists from 3.5 on.
+            found[f"role {role}"] = role == "root" or sorted(await auth.permissions(role))
+    return found
+
+
+async def compare_auth(source: AsyncClient, copy: AsyncClient) -> tuple[bool, str]:
+    """Whether both have the same users and roles, and the details."""
+    theirs, ours = await accounts(source), await accounts(copy)
+    different = sorted(each for each in theirs | ours if theirs.get(each) != ours.get(each))
+    users = sum(each.startswith("user ") for each in theirs)
+    text = f"users: {users}, roles: {len(theirs) - users}"
+    with suppress(Unimplemented):  # etcd 3.4
+        there, here = await source.auth.status(), await copy.auth.status()
+        if there.enabled != here.enabled:
+            different.append("whether authentication is on")
+        elif users and there.revision != here.revision:
+            text += "; they were changed since the snapshot, and passwords cannot be compared"
+    return (False, some_of(different)) if different else (True, text)
+
+
+def some_of(names: Iterable[str]) -> str:
+    """The first few names, and how many others there are."""
+    listed = list(names)
+    others = f" and {len(listed) - _NAMED} more" if len(listed) > _NAMED else ""
+    return ", ".join(listed[:_NAMED]) + others

@@ -1,0 +1,20 @@
+"""Restores the snapshot that `migrate-from` starts from."""
+
+from pathlib import Path
+
+from pykvd.apply.filling import FILLING, FILLING_KEY
+from pykvd.offline.filling import Progress, Report, fill_from_snapshot
+from pykvd.offline.restore import Target, make_member
+from pykvd.offline.snapshot_file import opened, revision_of
+
+
+def restore_copy(snapshot: Path, target: Target, report: Report, progress: Progress) -> None:
+    """As `restore`, for a member whose leases are frozen from its first start on."""
+
+    def fill(store: Path) -> None:
+        fill_from_snapshot(snapshot, store, progress, skip_hash_check=False)
+        with opened(store, (store / "data.mdb").stat().st_size) as environment:
+            state = FILLING.pack(0, revision_of(environment))
+            environment.write([], [], {("meta", FILLING_KEY): state})
+
+    make_member(target, fill, source=str(snapshot), report=report)
