@@ -18,6 +18,7 @@ from pykvd.errors import Failure, RpcError
 from pykvd.pb import rpc_pb2 as rpc
 from tests.simulation.auth_model import AuthState, needs
 from tests.simulation.raft_checks import Violation
+from tests.simulation.rollout import check_readable
 
 if TYPE_CHECKING:
     from pykvd.apply.applier import Applier
@@ -60,6 +61,7 @@ class CommandChecks:
             nonlocal position
             position += 1
             message = request if isinstance(request, Message) else request.message
+            check_readable(process, command, message)
             if process.id % 2:
                 request = message
             expected = self._judge(applier, command, message, caller)

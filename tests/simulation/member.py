@@ -7,6 +7,7 @@ from random import Random
 from typing import TYPE_CHECKING
 
 from pykvd.auth.tokens import SimpleTokens
+from pykvd.cluster.announcement import Announcement
 from pykvd.errors import RpcError
 from pykvd.node.disaster import expel_others
 from pykvd.node.feature_level import random_identity
@@ -21,6 +22,7 @@ from tests.simulation.disk import Disk, SimulatedWalWriter, Unsynced
 from tests.simulation.loop import ProcessLoop
 from tests.simulation.offered import Offered
 from tests.simulation.peers import SimulatedPeers
+from tests.simulation.rollout import Release
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
@@ -47,6 +49,14 @@ class ObservedNode(Node):
             machine=_machine(process),
             tokens=SimpleTokens(process.world.plan.token_seconds, asyncio.get_running_loop().time),
         )
+
+    def announcement(self, to: int) -> Announcement:
+        """The old release announces nothing."""
+        return Announcement() if self._host.release is Release.OLD else super().announcement(to)
+
+    async def _offer_identity(self) -> None:
+        if self._host.release is not Release.OLD:
+            await super()._offer_identity()
 
     def apply(self, entries: Sequence[Entry]) -> None:
         """Apply, then have it checked."""
@@ -110,6 +120,8 @@ class Process:
         self.stopping = False
         self.forced = False
         """Whether it is started with --force-new-cluster."""
+        self.release = self.next_release = Release.NEW
+        """What it runs as, and what its next start runs."""
         self.steps_to_error = 0
         """After this many steps of applying, one raises an unexpected error; 0 means never."""
         self.stumbled = False
@@ -135,6 +147,7 @@ class Process:
         self.loop.owner = self
         self.host.leaving = False
         self.life += 1
+        self.release = self.next_release
         self.running, self.stopping, self.stumbled = True, False, False
         self.loop.run(self._boot)
 
@@ -162,7 +175,8 @@ class Process:
             expel_others(storage, random_identity(self.world.rng))
         self.world.checks.opened(self, storage)
         self.peers = SimulatedPeers(self)
-        self.node = ObservedNode(self, self.config, storage)
+        config = self.config._replace(hold_level=self.release is not Release.NEW)
+        self.node = ObservedNode(self, config, storage)
         self.offered = Offered(self)
         self.autopilot = Autopilot(self.node, self.host.config, None)
         self.world.checks.started(self)

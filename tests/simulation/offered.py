@@ -70,8 +70,10 @@ class Offered:
 
     def serve(self, operation: Operation, call: ClientCall) -> None:
         """Hand a request to the service that answers it."""
-        payload = operation.request.SerializeToString()
-        path = METHODS[operation.method].path
+        self.call(METHODS[operation.method].path, operation.request.SerializeToString(), call)
+
+    def call(self, path: str, payload: bytes, call: ClientCall) -> None:
+        """The same for a request that is not part of the history."""
         handler: Callable[[Any, bytes], bytes | None] | None = self._unary.get(path)
         if handler is None:
             handler = partial(self._open, path)

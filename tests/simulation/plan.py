@@ -37,6 +37,9 @@ FAULTS = (
 AUTOPILOT_SHARE = 0.15
 """Of the runs have a cluster that looks after itself."""
 
+ROLLOUT_SHARE = 0.2
+"""Of the runs have members of two releases."""
+
 DAY_SECONDS = 86400.0
 
 
@@ -107,6 +110,8 @@ class Plan:
     """Whether all members but one are lost in the end (--force-new-cluster)."""
     autopilot: bool = False
     """Whether hosts lose their data, die, leave and arrive, and only the members react."""
+    rollout: bool = False
+    """Whether members of the old release are upgraded, and taken back."""
     remove_dead_after: float = 0.0
     min_members: int = 3
     """The flags of these names."""
@@ -160,6 +165,7 @@ def draw_plan(rng: Random) -> Plan:
     )
     if rng.random() < AUTOPILOT_SHARE:
         _leave_to_itself(plan, rng)
+    plan.rollout = rng.random() < ROLLOUT_SHARE
     return plan
 
 

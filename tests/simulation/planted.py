@@ -20,6 +20,7 @@ from pykvd.api.turns import Assembly
 from pykvd.api.watch import _WatchStream
 from pykvd.apply.txn import oldest_revision, read_in_steps
 from pykvd.autopilot.changes import Change, Kind, Steward
+from pykvd.cluster.announcement import holds_back
 from pykvd.cluster.membership import Member
 from pykvd.datadir.directory import Condition, Directory, State
 from pykvd.errors import Failure, RpcError
@@ -172,6 +173,21 @@ def _let_anybody_begin(patch: pytest.MonkeyPatch) -> None:
 def _compact_beside_snapshots(patch: pytest.MonkeyPatch) -> None:
     compact = RawNode.compact
     patch.setattr(RawNode, "compact", lambda self, index, _: compact(self, index, 0))
+
+
+# Releases
+
+
+@fault("new command too early", "a new command is sent before the level is agreed")
+def _ignore_the_level(patch: pytest.MonkeyPatch) -> None:
+    patch.setattr(Node, "require_level", lambda *_: None)
+
+
+@fault("level of those present", "the level rises although a member is not connected")
+def _ask_only_connected_members(patch: pytest.MonkeyPatch) -> None:
+    patch.setattr(
+        "pykvd.node.feature_level.holds_back", lambda each, level: each and holds_back(each, level)
+    )
 
 
 # Members that change the membership themselves

@@ -34,6 +34,7 @@ from tests.simulation.member import Process
 from tests.simulation.network import Network
 from tests.simulation.plan import Plan, draw_plan
 from tests.simulation.reader import Reader
+from tests.simulation.rollout import Rollout
 from tests.simulation.time_check import check_times, times_by
 from tests.simulation.transfer_check import check_transfers
 from tests.simulation.watch_client import WatchClient
@@ -80,6 +81,7 @@ class World:
             self.make_member(self.fleet.host(member), founding)
         self.faults = Faults(self)
         self.operator = Operator(self)
+        self.rollout = Rollout(self)
         self.history: list[Operation] = []
         self.next_number = 1
         self.healed = False
@@ -150,6 +152,8 @@ class World:
             self.close()
 
     def _work(self) -> None:
+        if self.plan.rollout:
+            self.rollout.begin()
         for process in self.members.values():
             process.start()
         self.faults.begin()
@@ -168,6 +172,7 @@ class World:
 
     def _check(self) -> None:
         self.checks.settled()
+        self.rollout.check()
         if self.plan.autopilot:
             self.fleet.check()
         for watch in self.watches:
