@@ -50,6 +50,7 @@ nav:
       - Deploying: deploying.md
       - Console: console.md
       - Operating: operating.md
+      - Upgrading: upgrading.md
       - Backups: backups.md
       - Security: security.md
       - Monitoring: monitoring.md
@@ -58,6 +59,7 @@ nav:
       - Proxies: proxies.md
       - Migrating from etcd: migrating.md
   - Reference:
+      - Compatibility: compatibility.md
       - Embedding: reference/embedding.md
       - Client: reference/client.md
       - Configuration: reference/configuration.md
@@ -79,3 +81,4 @@ nav:
           - Console: adr/0010-console.md
           - Worker processes: adr/0011-workers.md
           - Compiled core: adr/0012-compiled-core.md
+          - Feature levels and identity: adr/0013-feature-levels.md
