@@ -12,11 +12,12 @@ from __future__ import annotations
 
 import threading
 from contextlib import suppress
-from queue import SimpleQueue
+from queue import Empty, SimpleQueue
 from time import perf_counter
 from typing import TYPE_CHECKING, NamedTuple, TypeAlias
 
 from pykvd.histogram import DISK_BOUNDS, Histogram
+from pykvd.logs import get_logger
 from pykvd.wal.errors import WalError
 
 if TYPE_CHECKING:
@@ -31,6 +32,10 @@ __all__ = ["WalWriter"]
 QUICK_S = 0.0005
 """The caller's thread may wait for a disk whose syncs are faster on average (`commit_now`)."""
 _SMOOTHING = 0.1
+STALL_S = 1.0
+"""A sync on the caller's thread that takes this long is logged by the writer's."""
+
+_log = get_logger("disk")
 
 
 class _Submission:
@@ -63,6 +68,8 @@ class WalWriter:
         self._tasks: SimpleQueue[_Task] = SimpleQueue()
         self._owner = threading.Lock()
         self._average_s = 0.0
+        #: When the caller's thread began the write that it waits for; 0 if there is none.
+        self._caller_since = 0.0
         self.sync_seconds = Histogram(DISK_BOUNDS)
         """Seconds until a batch was durable: its write and its sync, which are one call."""
         self._worker = threading.Thread(target=self._run, name="pykvd-wal", daemon=True)
@@ -85,12 +92,14 @@ class WalWriter:
         """
         if self._average_s > QUICK_S or not self._owner.acquire(blocking=False):
             return False
+        self._caller_since = perf_counter()
         try:
             self._write(records)
         except WalError:
             # The log remembers the failure; the thread gets the same error and reports it.
             return False
         finally:
+            self._caller_since = 0.0
             self._owner.release()
         return True
 
@@ -99,8 +108,9 @@ class WalWriter:
         self._wal.commit(records)
         taken = perf_counter() - started
         self.sync_seconds.observe(taken)
-        # A single slow sync counts only as a few fast ones.
-        self._average_s += _SMOOTHING * (min(taken, 4 * QUICK_S) - self._average_s)
+        # A single slow sync counts only as a few fast ones, unless it was a stall.
+        weight = _SMOOTHING if taken < STALL_S else 1.0
+        self._average_s += weight * (min(taken, 4 * QUICK_S) - self._average_s)
 
     @property
     def written_bytes(self) -> int:
@@ -130,10 +140,29 @@ class WalWriter:
 
     def _take(self) -> list[_Task]:
         """Take everything from the queue; waits for the first item."""
-        tasks = [self._tasks.get()]
+        tasks = [self._wait()]
         while not self._tasks.empty():
             tasks.append(self._tasks.get())
         return tasks
+
+    def _wait(self) -> _Task:
+        """Wait for an item. Meanwhile log a stalled `commit_now`: its thread cannot."""
+        log_at = STALL_S
+        while True:
+            try:
+                return self._tasks.get(timeout=STALL_S)
+            except Empty:
+                since = self._caller_since
+            waited = perf_counter() - since if since else 0.0
+            if waited < STALL_S:
+                log_at = STALL_S
+            elif waited >= log_at:
+                log_at = 2 * waited
+                _log.warn(
+                    "slow disk: a write to the log has not finished, and the server waits for it",
+                    path=self._wal.directory,
+                    waited=f"{waited:.1f}s",
+                )
 
     def _commit(self, tasks: list[_Task]) -> bool:
         """Commit all items with one write and one sync; returns False to stop."""

@@ -8,8 +8,10 @@ from dataclasses import replace
 from typing import TYPE_CHECKING
 
 import pytest
+import uvloop
 
 from pykvd.peer import fetch_members
+from pykvd.peer.channel import Channel
 from pykvd.transport import Code, RpcError
 from tests.integration.peer.harness import (
     CLUSTER,
@@ -115,4 +117,28 @@ async def test_fetching_members_tells_what_went_wrong_everywhere(
         await fetch_members(urls, 0.3)
     assert failure.value.code == Code.UNAVAILABLE
     assert all(url in failure.value.message for url in urls)
+    assert ": ;" not in failure.value.message
     silent.close()
+
+
+def test_nothing_is_written_between_a_close_and_its_report() -> None:
+    """There uvloop raises an error for a write."""
+
+    async def flush_late(port: int) -> None:
+        channel = await Channel.connect(f"http://127.0.0.1:{port}", QUICK)
+        unreported = Unreported()
+        channel._transport.set_protocol(unreported)
+        channel._transport.abort()
+        await until(lambda: unreported.lost, "the close")
+        channel.open("/any", ())
+        channel.flush()
+        channel.connection_lost(None)
+
+    class Unreported(asyncio.Protocol):
+        lost = False
+
+        def connection_lost(self, _error: Exception | None) -> None:
+            self.lost = True
+
+    with socket.create_server(("127.0.0.1", 0)) as silent:
+        uvloop.run(flush_late(silent.getsockname()[1]))

@@ -2,12 +2,16 @@
 
 from __future__ import annotations
 
+import dns.name
+import dns.resolver
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
 from pykvd.config.urls import URL
 from pykvd.discovery.domain import Places, Target, members_of
-from pykvd.discovery.srv import Host
+from pykvd.discovery.srv import Host, LookupFailed, lookup
+from tests.harness.name_server import asked_here
 
 SECURE, PLAIN = "etcd-server-ssl", "etcd-server"
 
@@ -88,3 +92,12 @@ def test_all_members_agree_on_the_urls(count: int, own: int, name: str) -> None:
     assert len(found.by_name) == count
     assert {url for (url,) in found.by_name.values()} == {each.url for each in targets}
     assert found.by_name[name] == (targets[own].url,)
+
+
+def test_a_short_domain_is_completed_from_the_search_list() -> None:
+    with asked_here() as records:
+        dns.resolver.get_default_resolver().search = [dns.name.from_text("cluster.test")]
+        records["_peer._tcp.kv.svc.cluster.test."] = [(0, 0, 2380, "kv-0.cluster.test.")]
+        assert lookup("peer", "kv.svc") == [Host("kv-0.cluster.test", 2380)]
+        with pytest.raises(LookupFailed, match="no such host"):
+            lookup("peer", "kv.svc.")

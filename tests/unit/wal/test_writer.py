@@ -11,6 +11,7 @@ import pytest
 from pykvd.wal import Record, Snapshot, Wal, WalDiskFull, WalFailed, WalWriter
 from pykvd.wal.memory_filesystem import MemoryFileSystem
 from pykvd.wal.writer import QUICK_S
+from tests.harness.wait import wait_until
 from tests.unit.wal.support import DIRECTORY, create, entries
 
 if TYPE_CHECKING:
@@ -190,3 +191,25 @@ def test_a_failed_commit_of_the_caller_is_reported_by_the_thread() -> None:
     writer.submit(entries(1, 1), lambda: pytest.fail("not durable"))
     assert failed.wait(DEADLINE_S)
     assert isinstance(failures[0], WalFailed)
+
+
+def test_a_sync_that_holds_up_its_caller_is_logged(
+    monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    class HangingFileSystem(MemoryFileSystem):
+        hangs = False
+
+        def pwritev(
+            self, fd: int, buffers: Sequence[bytes], offset: int, *, durable: bool = False
+        ) -> int:
+            if self.hangs:
+                wait_until(lambda: f"path={DIRECTORY}" in caplog.text, "the warning")
+            return super().pwritev(fd, buffers, offset, durable=durable)
+
+    monkeypatch.setattr("pykvd.wal.writer.STALL_S", 0.01)
+    files = HangingFileSystem()
+    writer = WalWriter(create(files), no_failure)
+    files.hangs = True
+    assert writer.commit_now(entries(1, 1))
+    assert not writer.commit_now(entries(2, 2))
+    writer.stop()

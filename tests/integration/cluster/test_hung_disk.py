@@ -1,0 +1,52 @@
+"""What operators see of a disk that does not answer."""
+
+from __future__ import annotations
+
+import asyncio
+from typing import TYPE_CHECKING
+
+from pykvd.node import disks
+from tests.integration.cluster.together import NAMES, together
+from tests.integration.http.serving import get
+from tests.integration.store.serving import eventually
+
+if TYPE_CHECKING:
+    from pathlib import Path
+
+    import pytest
+
+
+async def test_probes_log_and_metrics_name_the_file(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    async with together(tmp_path) as cluster:
+        sick = await cluster.leader()
+        healthy = next(name for name in NAMES if name != sick)
+        wal = str(tmp_path / sick / "member" / "wal")
+
+        async def page(path: str) -> str:
+            answer = await asyncio.to_thread(get, cluster.servers[sick].endpoint, path)
+            return f"{answer.status} {answer.body.decode()}"
+
+        async def handed_over() -> bool:
+            return not cluster.node(sick).is_leader and cluster.node(sick).leadership.disks.stalled
+
+        with cluster.node(sick).parts.log._owner:  # its thread cannot write without this lock
+            await cluster.clients[healthy].put(b"key")
+            await eventually(handed_over, "another leader")
+            ready = await page("/readyz")
+            assert ready.startswith("503 ")
+            assert f"[-]disk failed: a write to the log in {wal} has waited" in ready
+            assert wal in await page("/health")
+            assert 'pykvd_disk_stalls_total{file="log"} 1' in await page("/metrics")
+            assert f"a write to the log has not finished path={wal}" in caplog.text
+            monkeypatch.setattr(disks, "DEAD_AFTER", 3600.0)
+            assert await page("/livez") == "200 ok\n"
+            monkeypatch.setattr(disks, "DEAD_AFTER", 1.0)
+            assert wal in await page("/livez")
+
+        async def recovered() -> bool:
+            return await page("/readyz") == await page("/livez") == "200 ok\n"
+
+        await eventually(recovered, "the probes to pass")
+        assert await page("/readyz/disk?verbose") == "200 [+]disk ok\nok\n"
