@@ -93,6 +93,7 @@ def restore(
     if len(args) != (0 if from_data_dir else 1):
         raise BadArgumentsError("snapshot restore requires exactly one argument")
     # The server's parts take a while to import.
+    from pykvd.etcdfiles.database import is_etcd  # noqa: PLC0415
     from pykvd.offline.restore import Target, UsageError  # noqa: PLC0415
     from pykvd.offline.restore import restore as make_directory  # noqa: PLC0415
 
@@ -117,3 +118,5 @@ def restore(
             )
         except UsageError as error:
             raise BadArgumentsError(str(error)) from None
+        if not skip_v2 and file.is_file() and is_etcd(file):
+            report("a snapshot of etcd has no v2 keys: if it had --enable-v2, use --from-data-dir")

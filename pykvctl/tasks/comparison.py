@@ -64,8 +64,10 @@ async def compare_auth(source: AsyncClient, copy: AsyncClient) -> tuple[bool, st
         there, here = await source.auth.status(), await copy.auth.status()
         if there.enabled != here.enabled:
             different.append("whether authentication is on")
-        elif users and there.revision != here.revision:
-            text += "; they were changed since the snapshot, and passwords cannot be compared"
+        elif users and not different and there.revision > here.revision:
+            # No call returns the hash of a password, but each change raises this revision.
+            lacking = there.revision - here.revision
+            different.append(f"changes that only the source has: {lacking}, perhaps of passwords")
     return (False, some_of(different)) if different else (True, text)
 
 

@@ -47,14 +47,14 @@ class EtcdMember(Server):
                 threading.Thread(target=self._forward, args=(front,), daemon=True).start()
 
     def _forward(self, front: socket.socket) -> None:
-        ends = {self.id}
+        senders: set[int] = set()
         with front, socket.socket() as back, suppress(OSError):
             back.connect(("127.0.0.1", self.peer_port))
             while True:
                 for side in select.select([front, back], [], [])[0]:
                     data = side.recv(1 << 16)
-                    ends.update(int(sender, 16) for sender in _SENDER.findall(data))
-                    if not data or ends & self._isolated:
+                    senders.update(int(sender, 16) for sender in _SENDER.findall(data))
+                    if not data or {self.id, *senders} & self._isolated:
                         return
                     (back if side is front else front).sendall(data)
 

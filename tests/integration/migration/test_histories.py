@@ -18,12 +18,13 @@ pytestmark = pytest.mark.etcd
 
 
 class History:
-    """Load and faults; a fault hits the leader, and ends with all members running."""
+    """Load and faults; a fault hits the leader, its `victim`, and ends with all members running."""
 
     def __init__(self, cluster: EtcdCluster, rng: Random) -> None:
         self._cluster = cluster
         self._rng = rng
         self._load = Load(rng)
+        self.victim = cluster.members[0]
 
     def write(self, member: EtcdMember, most: int) -> None:
         for _ in range(self._rng.randint(1, most)):
@@ -58,6 +59,7 @@ class History:
         self._cluster.isolated.clear()
 
     def _successor(self, leader: EtcdMember) -> EtcdMember:
+        self.victim = leader
         return self._cluster.leader([each for each in self._cluster.members if each is not leader])
 
 
@@ -72,11 +74,13 @@ def check_history(seed: int, faults: list[Callable[[History], None]]) -> None:
         for fault in faults:
             fault(history)
         history.write(cluster.leader(), 3)
+        # etcd 3.4 records its index only with a change of keys.
+        cluster.leader().client.put("last", "", timeout=60)
         cluster.settle()
         revision = revision_of(cluster.members[0].client)
         expected = [answers(member.client, revision) for member in cluster.members]
-        # A member that stops gracefully hands over its leadership first, which takes seconds.
-        graceful = rng.choice(cluster.members)
+        # After a graceful stop the database has all entries, after a kill the log has more.
+        graceful = history.victim if seed % 3 else rng.choice(cluster.members)
         for member in cluster.members:
             if member is not graceful:
                 member.kill()

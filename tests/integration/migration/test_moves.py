@@ -1,14 +1,15 @@
 """migrate-from with pauses, compactions, leases and large revisions, and its verdict."""
 
 import threading
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from random import Random, SystemRandom
 
 import pytest
 
 from pykvd.client import Client, txn
 from pykvd.client.errors import Compacted, LeaseNotFound
-from tests.harness import ETCD, PYKVD, Kind, newest_etcd, wait_until
+from tests.harness import ETCD, PYKVD, Kind, Server, newest_etcd, wait_until
+from tests.harness.server import memory_directory
 from tests.integration.migration.load import Load, revision_of
 from tests.integration.migration.moving import Move, moving
 from tests.integration.migration.test_v2_keys import call
@@ -56,15 +57,19 @@ def test_a_copy_changes_nothing_by_itself_until_a_client_renews_a_lease() -> Non
 def test_the_verdict_names_differences_and_finish_needs_none() -> None:
     with moving(PYKVD, PYKVD) as move:
         move.old.auth.add_role("reader")
+        move.old.auth.add_user("ann", "first")
         move.begin()
         move.old.auth.grant_permission("reader", "read", "app/")
         assert move.interrupt() == 1
         assert "users and roles: DIFFERENT (role reader)\nsource and destination differ" in (
             move.printed
         )
-        assert move.run("--finish") == 1
-        assert is_filled(move.new)
         move.new.auth.grant_permission("reader", "read", "app/")
+        move.old.auth.change_password("ann", "second")
+        assert move.run("--finish") == 1
+        assert "changes that only the source has: 1, perhaps of passwords" in move.printed
+        assert is_filled(move.new)
+        move.new.auth.change_password("ann", "second")
         assert move.run("--finish") == 0, move.printed
         assert not is_filled(move.new)
         move.old.put("key", "theirs")
@@ -123,6 +128,50 @@ def test_v2_keys_are_left_behind_only_on_request() -> None:
         assert "the source has keys of the v2 API" in move.printed
         assert not move.destination.data.exists()
         move.begin("--skip-v2")
+
+
+def test_a_copy_leaves_the_expiry_of_v2_keys_to_the_source() -> None:
+    with moving(PYKVD, PYKVD, "--enable-v2") as move:
+        move.destination.flags += ("--enable-v2",)
+        call(move.source, "PUT", "keys/kept?value=v")
+        move.begin()
+        call(move.source, "PUT", "keys/brief?value=v&ttl=1")
+        wait_until(lambda: "errorCode" in call(move.source, "GET", "keys/brief")[1], "the expiry")
+        assert move.interrupt() == 130, move.printed
+        move.assert_identical()
+        assert is_filled(move.new)
+
+
+@pytest.mark.long
+def test_members_that_join_a_copy_keep_its_leases_frozen() -> None:
+    with moving(PYKVD, PYKVD) as move, ExitStack() as stack:
+        lease = move.old.lease(TTL)
+        lease.keep_alive()
+        move.old.put("service", "up", lease=lease)
+        first = f"http://127.0.0.1:{move.destination.peer_port}"
+        move.begin(f"--initial-advertise-peer-urls={first}", f"--initial-cluster=default={first}")
+        second = Server(PYKVD, stack.enter_context(memory_directory()))
+        stack.callback(second.kill)
+        url = f"http://127.0.0.1:{second.peer_port}"
+        cluster = f"--initial-cluster=default={first},second={url}"
+        second.flags = ("--name=second", cluster, "--initial-cluster-state=existing")
+        added = move.new.cluster.add([url]).id
+        second.start()
+        client = stack.enter_context(Client(second.endpoint, timeout=60))
+        if client.maintenance.status().leader != added:
+            move.new.maintenance.move_leader(added)
+        move.old.txn().then(*(txn.put(key, bytes(700_000)) for key in "ab")).commit()
+        outlast_a_lease(move.old)
+        assert move.interrupt() == 130, move.printed
+        move.assert_identical()
+        assert is_filled(client)
+        # The first member is a follower now, and passes the renewal on.
+        move.new.existing_lease(lease.id).refresh()
+        wait_until(lambda: not client.count("service"), "the lease to expire", pause=0.1)
+        assert (
+            client.maintenance.hash_kv().hash
+            == move.new.maintenance.hash_kv(revision_of(move.new)).hash
+        )
 
 
 def test_a_destination_at_the_first_feature_level_is_written_to_by_transactions() -> None:

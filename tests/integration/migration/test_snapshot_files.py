@@ -10,6 +10,7 @@ import tarfile
 import zipfile
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
+from importlib import import_module
 from pathlib import Path
 
 import pytest
@@ -42,9 +43,7 @@ def tarred(**files: bytes) -> bytes:
 
 
 def zstd_compressed(content: bytes) -> bytes:
-    zstd = pytest.importorskip(
-        f"{'backports' if sys.version_info < (3, 14) else 'compression'}.zstd"
-    )
+    zstd = import_module(f"{'backports' if sys.version_info < (3, 14) else 'compression'}.zstd")
     return zstd.compress(content[:999]) + zstd.compress(content[999:])
 
 
@@ -105,6 +104,11 @@ def test_packed_snapshots_are_read(plain: Path, kind: str) -> None:
     for file in ("converted", "new/member/snap/db"):
         assert ctl("hashkv", file) == ctl("hashkv", plain)
     assert sorted(os.listdir()) == ["converted", "new", "packed"]
+
+
+def test_restoring_etcds_snapshot_says_that_it_has_no_v2_keys(plain: Path) -> None:
+    _, err, status = run_cli(["snapshot", "restore", str(plain)], {})
+    assert (status, b"has no v2 keys" in err) == (0, is_etcd(plain))
 
 
 def test_standard_input_and_pipes_are_read(plain: Path) -> None:
