@@ -314,6 +314,7 @@ class Node:
     def failed(self, error: BaseException) -> None:
         """Stop serving: the disk, or the state in memory, can no longer be trusted."""
         if self._stopping:
+            self.committer.halt()  # the stop may be waiting for the commit that has failed
             return
         _log.error("the member has failed and stops", error=str(error))
         self._halt()

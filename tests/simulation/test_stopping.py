@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import errno
+
 from tests.simulation.script import Script
 
 
@@ -42,3 +44,13 @@ def test_a_stop_while_a_snapshot_is_installed_holds_nobody() -> None:
         script.run(1.0)
         behind.crash()
         behind.start()
+
+
+def test_a_stop_ends_although_its_last_commit_fails() -> None:
+    with Script() as script:
+        member = script.followers[0]
+        script.put(member, b"k")
+        member.disk.error = errno.ENOSPC, ("store",)
+        member.stop()
+        script.until(lambda: not member.running)
+        assert member.disk.failed
