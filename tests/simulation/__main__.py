@@ -11,6 +11,7 @@ import time
 from collections import Counter
 from multiprocessing import get_context
 
+from tests.simulation.rare import never_reached
 from tests.simulation.run import SeedFailed, attempt, run_world
 from tests.simulation.world import World
 
@@ -44,6 +45,7 @@ def run_many(first: int, count: int, processes: int | None) -> int:
     seconds = time.monotonic() - began
     for what, number in counts.most_common():
         print(f"{number:10} {what}")
+    print(f"rare paths never reached: {never_reached(counts) or 'none'}")
     seeds = sorted(result.seed for result in failures)
     print(f"{count} seeds in {seconds:.0f}s, {count / seconds:.1f}/s; failed: {seeds or 'none'}")
     return 1 if failures else 0

@@ -8,7 +8,10 @@ from __future__ import annotations
 
 import threading
 from collections import deque
-from typing import TYPE_CHECKING
+from functools import partial
+from typing import TYPE_CHECKING, Any
+
+import lmdb
 
 from pykvd.mvcc.backend import Backend
 
@@ -22,6 +25,10 @@ HUNG_LOOK_SECONDS = 0.25
 """Between two looks whether a disk still hangs."""
 
 
+class StoreFileError(lmdb.Error):
+    """The disk has refused a write to the store's file."""
+
+
 class VirtualJobs:
     """One job at a time, `seconds()` each; none finishes while `hung()`."""
 
@@ -30,7 +37,9 @@ class VirtualJobs:
         loop: asyncio.AbstractEventLoop,
         seconds: Callable[[], float],
         hung: Callable[[], bool],
+        on_failure: Callable[[BaseException], None],
     ) -> None:
+        self._on_failure = on_failure
         self._hung = hung
         self._loop = loop
         self._seconds = seconds
@@ -52,7 +61,11 @@ class VirtualJobs:
             self._loop.call_later(HUNG_LOOK_SECONDS, self._run)
         elif self._queue:
             self.running = None
-            self._queue.popleft()()
+            try:
+                self._queue.popleft()()
+            except StoreFileError as error:
+                self._queue = deque(maxlen=0)
+                self._on_failure(error)
             self._next()
 
     def finish(self) -> None:
@@ -70,17 +83,34 @@ def simulated_backend(
     seconds: Callable[[], float],
     recent_bytes: int,
     hung: Callable[[], bool] = lambda: False,
+    check: Callable[[], None] = lambda: None,
     **_others: object,
 ) -> Backend:
-    """A backend whose jobs take `seconds()` of the loop's time."""
+    """A backend whose jobs take `seconds()` of the loop's time; `check` may fail its writes."""
     return Backend(
-        environment,
+        _checked(environment, check),
         # At once: jobs run on the loop already, and some wait for what they post.
         post=lambda work: work(),
         on_failure=_raise,
         recent_bytes=recent_bytes,
-        jobs=lambda _: VirtualJobs(loop, seconds, hung),
+        jobs=lambda on_failure: VirtualJobs(loop, seconds, hung, on_failure),
     )
+
+
+def _checked(environment: Environment, check: Callable[[], None]) -> Environment:
+    """Have commits and copies of this file and its successors fail when `check` raises OSError."""
+
+    def attempt(work: Callable[..., Any], *arguments: Any) -> Any:
+        try:
+            check()
+        except OSError as error:
+            raise StoreFileError(error.strerror) from None
+        return work(*arguments)
+
+    successor = environment.successor
+    environment.write = partial(attempt, environment.write)
+    environment.successor = lambda *given: _checked(attempt(successor, *given), check)
+    return environment
 
 
 def _raise(error: BaseException) -> None:

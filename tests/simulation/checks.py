@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 from tests.simulation.command_check import CommandChecks
 from tests.simulation.operation import SERVED
 from tests.simulation.raft_checks import LogChecks, RaftChecks, Violation
+from tests.simulation.rot import KEY as ROTTEN_KEY
 from tests.simulation.state import State
 from tests.simulation.truth import Truth
 
@@ -32,7 +33,7 @@ class Checks:
 
     def opened(self, process: Process, storage: Storage) -> None:
         """The disk was read."""
-        if storage.altered:
+        if storage.altered and process is not self._world.rot.victim:
             raise Violation(f"m{process.id} finds another store than it wrote: {storage.altered}")
         self.raft.opened(process, storage)
 
@@ -95,7 +96,8 @@ class Checks:
         """A member read its store's file; it must hold what others had at its applied index."""
         node, now = process.node, self._world.scheduler.now
         index = node.committer.index
-        self.truth.loaded(process.id, index, node.store, State.of(node.applier), now)
+        rotten = ROTTEN_KEY if process is self._world.rot.victim else b""
+        self.truth.loaded(process.id, index, node.store, State.of(node.applier), now, rotten)
         self._reached[process.id] = index
 
     def _members(self) -> list[Process]:
@@ -103,7 +105,8 @@ class Checks:
         leader = self._world.leader()
         if leader is None:
             return []
-        ids = [member.id for member in leader.node.membership.in_order()]
+        dead = self._world.fleet.dead_learners
+        ids = [member.id for member in leader.node.membership.in_order() if member.id not in dead]
         # One whose addition was committed only now has never been started.
         return [self._world.members[each] for each in ids if each in self._world.members]
 

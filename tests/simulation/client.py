@@ -85,11 +85,15 @@ class Client:
             self.user if self.token else "",
         )
         world.history.append(operation)
-        patience = self._rng.choice(world.plan.patience)
+        patience = self._patience()
         operation.deadline = world.scheduler.now + patience
         self._send(operation, process)
         world.scheduler.after(patience, lambda: self._timed_out(operation))
         return operation
+
+    def _patience(self) -> float:
+        """The deadline of the next operation, in seconds."""
+        return self._rng.choice(self._world.plan.patience)
 
     def _send(self, operation: Operation, process: Process) -> None:
         world = self._world

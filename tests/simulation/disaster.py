@@ -18,7 +18,7 @@ def lose_all_but(left: Process) -> None:
     world.count("disaster")
     for process in world.members.values():
         process.crash()
-        process.gone = process is not left
+        process.gone, process.disk.error = process is not left, None
     world.checks.raft.forget_others()
 
 

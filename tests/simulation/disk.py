@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import asyncio
+import errno
+import os
 from collections import deque
 from dataclasses import dataclass, field
 from functools import partial
@@ -11,6 +13,7 @@ from typing import TYPE_CHECKING, Protocol, cast
 from pykvd.datadir.storage import APPLIED, APPLIED_KEY, Storage, open_storage
 from pykvd.histogram import Histogram
 from pykvd.mvcc.environment import Environment
+from pykvd.wal import WalError
 from tests.simulation.backend import HUNG_LOOK_SECONDS, simulated_backend
 from tests.simulation.files import LossyFiles
 
@@ -27,6 +30,14 @@ SEGMENT_BYTES = 8 << 10
 """Small, so that segments are cut and released within a short run."""
 RECENT_BYTES = 2 << 10
 """So little that most reads of old records go to the file."""
+ERRORS = (
+    (errno.ENOSPC, ("write", "name", "store")),
+    (errno.ENOSPC, ("name",)),
+    (errno.ENOSPC, ("store",)),
+    (errno.EIO, ("write",)),
+    (errno.EIO, ("sync",)),
+    (errno.EIO, ("store",)),
+)
 
 
 @dataclass(slots=True)
@@ -56,10 +67,28 @@ class Disk:
     """While a process uses it."""
     hung: set[str] = field(default_factory=set)
     """The files, "log" and "store", whose writes do not finish."""
+    error: tuple[int, tuple[str, ...]] | None = None
+    """An errno, and the operations that get it: those of `LossyFiles.check`, and "store"."""
+    failed: bool = False
+    """Whether the present process has got that error."""
     _number: int = 0
+
+    def __post_init__(self) -> None:
+        self.log_files.check = self.check
+
+    def fail(self) -> None:
+        """Have some operations return EIO or ENOSPC from now on."""
+        self.error = self.rng.choice(ERRORS)
+
+    def check(self, operation: str) -> None:
+        """Raise the error, if the operation gets it."""
+        if self.error and operation in self.error[1]:
+            self.failed = True
+            raise OSError(self.error[0], os.strerror(self.error[0]))
 
     def open(self, loop: ProcessLoop) -> Storage:
         """Open the directory, for a process on this loop."""
+        self.failed = False
         storage = self.storage = open_storage(
             self.directory,
             None,
@@ -75,6 +104,7 @@ class Disk:
                 seconds=self.commit_seconds,
                 recent_bytes=RECENT_BYTES,
                 hung=lambda: "store" in self.hung,
+                check=partial(self.check, "store"),
             ),
         )
         self.founding = None
@@ -151,8 +181,15 @@ class SimulatedWalWriter:
     honest = True
     """False reports a batch durable before it is synced: for the test that breaks this rule."""
 
-    def __init__(self, wal: Wal, disk: Disk, observer: LogObserver) -> None:
+    def __init__(
+        self,
+        wal: Wal,
+        disk: Disk,
+        observer: LogObserver,
+        on_failure: Callable[[BaseException], None],
+    ) -> None:
         self._wal = wal
+        self._on_failure = on_failure
         self._disk = disk
         self._observer = observer
         self._loop = cast("ProcessLoop", asyncio.get_running_loop())
@@ -177,9 +214,12 @@ class SimulatedWalWriter:
         ):
             return False
         self._observer.submitted(records)
-        self._wal.append(records)
-        if self.honest:
-            self._wal.sync()
+        try:
+            self._wal.append(records)
+            if self.honest:
+                self._wal.sync()
+        except WalError:
+            return False  # `submit` gets the same error
         self._observer.reported(records)
         seconds = self._disk.sync_seconds()
         self.sync_seconds.observe(seconds)
@@ -200,7 +240,8 @@ class SimulatedWalWriter:
         self._busy = True
         batch = list(self._queue)
         self._queue.clear()
-        self._wal.append([record for records, _ in batch for record in records])
+        if not self._attempt(self._wal.append, [each for records, _ in batch for each in records]):
+            return
         if not self.honest:
             self._report(batch)
             batch = []
@@ -213,13 +254,24 @@ class SimulatedWalWriter:
             self._loop.call_later(HUNG_LOOK_SECONDS, self._end, batch)
             return
         self._busy = False
-        self._wal.sync()
+        if not self._attempt(self._wal.sync):
+            return
         self._report(batch)
         if self._release_before:
-            self._wal.release(self._release_before)
+            self._attempt(self._wal.release, self._release_before)
             self._release_before = 0
         if self._queue and not self._busy:
             self._begin()
+
+    def _attempt(self, work: Callable[..., None], *arguments: object) -> bool:
+        """Whether the log has done it; after a failure the writer does nothing more."""
+        try:
+            work(*arguments)
+        except WalError as error:
+            self._busy = True
+            self._on_failure(error)
+            return False
+        return True
 
     def _report(self, batch: list[tuple[Sequence[Record], Callable[[], None]]]) -> None:
         for records, done in batch:

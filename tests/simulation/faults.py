@@ -39,6 +39,8 @@ class Faults:
             "pause": self.pause_one,
             "pause leader": self.pause_leader,
             "slow disk": self.slow_disk,
+            "hung disk": self.hang_disk,
+            "failing disk": self.fail_disk,
             "stop": self.stop_one,
             "stumble": self.stumble,
             "transfer": self.transfer,
@@ -85,6 +87,7 @@ class Faults:
                 process.crash()
             process.disk.speed = world.plan.disk
             process.disk.hung.clear()
+            process.disk.error = None
             process.steps_to_error = 0
             process.clock_error = 0.0
             if process.running:
@@ -186,6 +189,7 @@ class Faults:
         if running:
             process = self._rng.choice(running)
             self._crash(process)
+            process.disk.error = None
             process.damage.strike()
 
     def stumble(self) -> None:
@@ -252,6 +256,28 @@ class Faults:
 
         def mend() -> None:
             process.disk.speed = planned
+
+        self._later(mend)
+
+    def _often_the_leader(self) -> Process:
+        some = self._world.leader() if self._rng.random() < 0.5 else None
+        return some or self._rng.choice(list(self._world.members.values()))
+
+    def hang_disk(self) -> None:
+        """Writes to a member's log or store do not finish for a while."""
+        process, file = self._often_the_leader(), self._rng.choice(("log", "store"))
+        self._world.note("m%d has a hung %s", process.id, file)
+        process.disk.hung.add(file)
+        self._later(lambda: process.disk.hung.discard(file))
+
+    def fail_disk(self) -> None:
+        """A member's files return EIO or ENOSPC for a while."""
+        process = self._often_the_leader()
+        process.disk.fail()
+        self._world.note("m%d has a disk that fails: %s", process.id, process.disk.error)
+
+        def mend() -> None:
+            process.disk.error = None
 
         self._later(mend)
 

@@ -36,6 +36,8 @@ class LossyFiles(OsFileSystem):
         self._unsynced: dict[Path, _Unsynced] = {}
         #: How to take back each change of a name since the last `fsync_dir`.
         self._names: list[Callable[[], object]] = []
+        #: Called with "write", "sync" or "name" before such an operation; it may raise OSError.
+        self.check: Callable[[str], None] = lambda _: None
 
     def crash(self, rng: Random) -> None:
         """Power off: keep a random part of what was not synced, and close all files."""
@@ -60,6 +62,8 @@ class LossyFiles(OsFileSystem):
 
     def open(self, path: Path, *, create: bool) -> int:
         """See `FileSystem`."""
+        if create:
+            self.check("name")
         fd = super().open(path, create=create)
         self._paths[fd] = path
         if create:
@@ -76,6 +80,12 @@ class LossyFiles(OsFileSystem):
     ) -> int:
         """See `FileSystem`."""
         self._remember(fd, offset, offset + sum(map(len, buffers)))
+        try:
+            self.check("write")
+        except OSError:
+            whole = b"".join(buffers)
+            os.pwrite(fd, whole[: len(whole) // 2], offset)
+            raise
         written = os.pwritev(fd, buffers, offset)
         if durable:
             self.fdatasync(fd)
@@ -94,10 +104,12 @@ class LossyFiles(OsFileSystem):
 
     def fdatasync(self, fd: int) -> None:
         """See `FileSystem`."""
+        self.check("sync")
         self._unsynced.pop(self._paths[fd], None)
 
     def rename(self, source: Path, target: Path) -> None:
         """See `FileSystem`."""
+        self.check("name")
         super().rename(source, target)
         if source in self._unsynced:
             self._unsynced[target] = self._unsynced.pop(source)
@@ -113,6 +125,7 @@ class LossyFiles(OsFileSystem):
 
     def fsync_dir(self, path: Path) -> None:
         """See `FileSystem`; one journal for all directories, as ext4 has it."""
+        self.check("sync")
         self._names.clear()
 
 

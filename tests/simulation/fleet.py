@@ -7,6 +7,7 @@ lose their data than the cluster can bear, so it has to recover from all of it.
 from __future__ import annotations
 
 import shutil
+from functools import partial
 from typing import TYPE_CHECKING
 
 from pykvd.errors import RpcError
@@ -37,6 +38,7 @@ class Fleet:
         self._ids: set[int] = set()
         self._members: tuple[Member, ...] = ()
         self._voters: set[int] = set()
+        self._lost_early: set[int] = set()
 
     def host(self, number: int) -> Host:
         """A host, new if there is none of this number."""
@@ -55,6 +57,11 @@ class Fleet:
             number += ID_STEP
         self._ids.add(number)
         return number
+
+    @property
+    def dead_learners(self) -> set[int]:
+        """Members that were lost for good before they had a vote."""
+        return self._lost_early - self._voters
 
     # What happens
 
@@ -94,6 +101,15 @@ class Fleet:
         """It does not come back while the run lasts."""
         if self._destroy(host):
             self._world.count("host lost")
+
+    def _lose_learner(self, member: int) -> None:
+        """Its machine goes away for good before it has a vote."""
+        process = self._world.members.get(member)
+        if self._world.healed or process is None or process.gone or member in self._voters:
+            return
+        if process.running and self._destroy(process.host):
+            self._world.count("learner lost")
+            self._lost_early.add(member)
 
     def _destroy(self, host: Host) -> bool:
         process = host.process
@@ -142,9 +158,11 @@ class Fleet:
             self._later(host.seek, 2.0)
 
     def heal(self) -> None:
-        """Bring back the lost hosts that have not been removed."""
+        """Bring back the lost hosts that have not been removed, but for those of learners."""
         for host in self.hosts.values():
             process = host.process
+            if process and process.id in self.dead_learners:
+                continue
             if process and process.gone and process.id in self._known() and not host.seeks:
                 host.seek()
 
@@ -157,6 +175,12 @@ class Fleet:
         """Look at the members after a change of them."""
         if members == self._members:
             return
+        ids, known = {each.id for each in members}, self._known().keys()
+        for member in sorted(ids - known) if known and self._world.plan.autopilot else ():
+            if self._rng.random() < 0.3:
+                self._later(partial(self._lose_learner, member), 1.0)
+        for _ in self._lost_early & (known - ids):
+            self._world.count("dead learner removed")
         self._members = members
         before = self._voters
         self._voters = {each.id for each in self._known().values() if not each.is_learner}
@@ -173,8 +197,9 @@ class Fleet:
             raise Violation(f"of the voters {sorted(self._voters)} only {sorted(whole)} have data")
 
     def check(self) -> None:
-        """In the end every host that is there votes, and there are no other members."""
-        members = self._known()
+        """In the end every host that is there votes, and there are no other voters."""
+        dead = self.dead_learners
+        members = {number: each for number, each in self._known().items() if number not in dead}
         there = {each.process.id for each in self.hosts.values() if each.is_member}
         if seeking := [each.id for each in self.hosts.values() if each.seeks]:
             raise Violation(f"hosts {seeking} have not joined")

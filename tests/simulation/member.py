@@ -16,6 +16,7 @@ from pykvd.node.node import Node
 from pykvd.server.founding import confirm_new
 from pykvd.upkeep.autopilot import Autopilot
 from pykvd.upkeep.prober import Prober
+from pykvd.wal import WalError
 from tests.simulation.call import InjectedError
 from tests.simulation.damage import Damage
 from tests.simulation.disk import Disk, SimulatedWalWriter, Unsynced
@@ -170,9 +171,17 @@ class Process:
         self.disk.crash()
 
     def _boot(self) -> None:
-        storage = self.disk.open(self.loop)
-        if self.forced:
-            expel_others(storage, random_identity(self.world.rng))
+        try:
+            storage = self.disk.open(self.loop)
+            if self.forced:
+                expel_others(storage, random_identity(self.world.rng))
+        except WalError:
+            if not self.disk.failed:
+                raise
+            self.world.count("start failed")
+            self._exit()
+            self.world.faults.stumbled(self)
+            return
         self.world.checks.opened(self, storage)
         self.peers = SimulatedPeers(self)
         config = self.config._replace(hold_level=self.release is not Release.NEW)
@@ -191,7 +200,7 @@ class Process:
             await self.node.start()
         except RpcError:
             # It may meet its error in what the log held already.
-            if not self.stumbled:
+            if not (self.stumbled or self.disk.failed):
                 raise
         else:
             if self.world.plan.quota_bytes:
@@ -207,10 +216,10 @@ class Process:
         return shown
 
     def make_log_writer(
-        self, wal: Wal, _on_failure: Callable[[BaseException], None]
+        self, wal: Wal, on_failure: Callable[[BaseException], None]
     ) -> SimulatedWalWriter:
         """The log's writer on this member's disk."""
-        return SimulatedWalWriter(wal, self.disk, self.world.checks.log_of(self))
+        return SimulatedWalWriter(wal, self.disk, self.world.checks.log_of(self), on_failure)
 
     def crash(self) -> None:
         """Power off: the process is gone, and so is what was not synced."""
@@ -243,11 +252,13 @@ class Process:
                 raise InjectedError
 
     def failed(self, error: BaseException) -> None:
-        """The node cannot go on; no disk fails here, so this is a bug unless it was arranged."""
-        if not self.stumbled:
+        """The node cannot go on; this is a bug unless it was arranged."""
+        if not (self.stumbled or self.disk.failed):
             self.loop.fail(error)
             return
-        self.world.count("stopped at an error")
+        file = "log" if isinstance(error, WalError) else "store"
+        self.world.count("stopped at an error" if self.stumbled else f"{file} failed")
+        self.world.note("m%d has failed", self.id)
         self.serving, self.stopping, loop = False, True, self.loop
         self.world.scheduler.after(0.0, lambda: self._exit() if self.loop is loop else None)
         self.world.faults.stumbled(self)

@@ -239,4 +239,5 @@ class SimulatedPeers:
         """Since when the member has been reachable: always, or not now."""
         target, own = self._world.members.get(peer_id), self._process.id
         up = target is not None and target.running
-        return 0.0 if up and self._world.network.passes(own, peer_id) else None
+        passes = self._world.network.passes
+        return 0.0 if up and passes(own, peer_id) and passes(peer_id, own) else None

@@ -33,12 +33,19 @@ FAULTS = (
     "bad network",
 )
 """What may go wrong; `faults` has a method for each."""
+DISK_FAULTS = ("hung disk", "failing disk")
+"""Some runs have these too."""
+LASTING = ("hung log", "hung store", "slow disk", "failing disk", "deaf", "mute", "dead")
+"""How a member may be broken for good."""
+LASTING_UNTIL = 31.0
 
 AUTOPILOT_SHARE = 0.15
 """Of the runs have a cluster that looks after itself."""
 
 ROLLOUT_SHARE = 0.2
 """Of the runs have members of two releases."""
+
+LASTING_SHARE, ROT_SHARE, EVEN_SHARE, DISK_FAULTS_SHARE = 0.1, 0.08, 0.2, 0.25
 
 DAY_SECONDS = 86400.0
 
@@ -115,6 +122,11 @@ class Plan:
     remove_dead_after: float = 0.0
     min_members: int = 3
     """The flags of these names."""
+    max_learners: int = 2
+    lasting: tuple[str, ...] = ()
+    """How a minority is broken for good once the passing faults are over; out of LASTING."""
+    rot: bool = False
+    """Whether a stored value changes on a running member."""
     weights: dict[str, float] = field(default_factory=dict)
     """How often clients do what, by name of the operation."""
 
@@ -166,7 +178,40 @@ def draw_plan(rng: Random) -> Plan:
     if rng.random() < AUTOPILOT_SHARE:
         _leave_to_itself(plan, rng)
     plan.rollout = rng.random() < ROLLOUT_SHARE
+    if rng.random() < EVEN_SHARE:
+        plan.size = rng.choice((2, 4))
+        plan.wrong_clock *= plan.size > 2  # of two clocks neither is a majority
+    if rng.random() < DISK_FAULTS_SHARE:
+        plan.faults += DISK_FAULTS
+    if plan.autopilot:
+        plan.max_learners = rng.choice((1, 1, 2))
+    elif rng.random() < LASTING_SHARE:
+        _break_for_good(plan, rng)
+    elif rng.random() < ROT_SHARE:
+        _let_rot(plan)
     return plan
+
+
+def _break_for_good(plan: Plan, rng: Random) -> None:
+    """Have a minority stay broken, and nothing else keep the others from serving."""
+    plan.lasting = rng.choice((LASTING, LASTING, ("hung log",)))
+    plan.size, plan.seconds, plan.peace_seconds = max(plan.size, 3), LASTING_UNTIL, 0.0
+    plan.membership = plan.disaster = plan.rollout = False
+    plan.users, plan.quota_bytes, plan.curses = (), 0, 0.0
+    plan.weights |= {"alarm": 0.0, "move": 0.0}
+    # Without pre-votes a member that is cut off one way may disturb the others for ever.
+    plan.pre_vote = True
+    plan.clients, plan.think_seconds, plan.readers = 2, 0.5, 0
+    if rng.random() < 0.4:
+        plan.priorities = tuple(rng.choice((0, 1, 2)) for _ in range(plan.size))
+        plan.quiet_seconds = 20.0  # members of priority 0 campaign late
+
+
+def _let_rot(plan: Plan) -> None:
+    """Have members need snapshots often, and no client read the key whose value changes."""
+    plan.rot, plan.users, plan.readers = True, (), 0
+    plan.snapshot_count, plan.snapshot_catchup, plan.spare_log_bytes = 5, 0, 0
+    plan.faults, plan.fault_interval = (*plan.faults, "crash", "partition"), 1.0
 
 
 def _leave_to_itself(plan: Plan, rng: Random) -> None:

@@ -7,6 +7,7 @@ took.
 
 from __future__ import annotations
 
+from contextlib import suppress
 from time import perf_counter
 from typing import TYPE_CHECKING, Any, NamedTuple
 
@@ -19,11 +20,13 @@ from pykvd.api.long_reads import LongReads, _Messages
 from pykvd.api.turns import Assembly
 from pykvd.api.watch import _WatchStream
 from pykvd.apply.txn import oldest_revision, read_in_steps
-from pykvd.autopilot.changes import Change, Kind, Steward
+from pykvd.autopilot.changes import Change, Kind, Steward, to_replace
+from pykvd.autopilot.leadership import Succession
 from pykvd.cluster.announcement import holds_back
 from pykvd.cluster.membership import Member
 from pykvd.datadir.directory import Condition, Directory, State
 from pykvd.errors import Failure, RpcError
+from pykvd.mvcc.backend import Backend
 from pykvd.mvcc.index import Index
 from pykvd.mvcc.ranges import RangeReader, Totals
 from pykvd.mvcc.store import Store
@@ -221,6 +224,38 @@ def _give_old_ids(patch: pytest.MonkeyPatch) -> None:
         return await add(self, newcomer, nonce)
 
     patch.setattr(Autopilot, "_add", add_or_find)
+
+
+@fault("dead learner stays", "a dead learner keeps a member with a lost disk from being replaced")
+def _replace_without_a_plan(patch: pytest.MonkeyPatch) -> None:
+    patch.setattr(Steward, "make_room", lambda _, members, new, _now: to_replace(members, new))
+
+
+# Disks
+
+
+@fault("hung leader stays", "a leader whose log does not sync keeps leading")
+def _never_hand_over(patch: pytest.MonkeyPatch) -> None:
+    patch.setattr(Succession, "next_move", lambda *_: None)
+
+
+@fault("failed sync ignored", "a sync of the log that returns an error counts as done")
+def _ignore_failed_syncs(patch: pytest.MonkeyPatch) -> None:
+    sync = Wal._fdatasync
+
+    def sync_or_not(self: Wal) -> None:
+        with suppress(OSError):
+            sync(self)
+
+    patch.setattr(Wal, "_fdatasync", sync_or_not)
+
+
+@fault("corruption spreads", "a snapshot is sent of a store in which a value has changed")
+def _send_unchecked(patch: pytest.MonkeyPatch) -> None:
+    async def check_nothing(*_: object) -> None:
+        pass
+
+    patch.setattr(Backend, "_check", check_nothing)
 
 
 # Reads

@@ -8,6 +8,7 @@ from contextlib import contextmanager
 from typing import TYPE_CHECKING, NamedTuple
 
 from tests.simulation.questions import simulated_questions
+from tests.simulation.rare import counted_logs
 from tests.simulation.world import World
 
 if TYPE_CHECKING:
@@ -29,10 +30,13 @@ def run_seed(seed: int, plan: Plan | None = None) -> World:
     return world
 
 
-def run_world(world: World) -> None:
-    """Run what was made for a seed. Raises `SeedFailed`."""
+def run_world(world: World, *, count_logs: bool = False) -> None:
+    """Run what was made for a seed. Raises `SeedFailed`.
+
+    With `count_logs` the rare paths that the product logs are counted too, which takes time.
+    """
     try:
-        with quiet_logs(), simulated_questions():
+        with counted_logs(world.counts) if count_logs else quiet_logs(), simulated_questions():
             world.run()
     except Exception as error:
         lines = "\n".join(world.lines(messages=True)[-TRACE_LINES:])
@@ -65,6 +69,8 @@ class Result(NamedTuple):
 def attempt(seed: int) -> Result:
     """Run a seed, in whichever process."""
     try:
-        return Result(seed, run_seed(seed).counts, "")
+        world = World(seed)
+        run_world(world, count_logs=True)
+        return Result(seed, world.counts, "")
     except SeedFailed as failure:
         return Result(seed, Counter(), str(failure))

@@ -166,14 +166,21 @@ def test_counting_replicas_of_old_terms_loses_committed_entries(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     one_entry_an_append(monkeypatch)
-    with Script(size=5, pre_vote=False) as script:
-        play_figure_8(script)
-    monkeypatch.setattr(Leader, "_may_commit", lambda *_: True)
-    with (
-        pytest.raises(Violation, match="lacks committed entry"),
-        Script(size=5, pre_vote=False) as script,
-    ):
-        play_figure_8(script)
+    with monkeypatch.context() as patch:
+        patch.setattr(Leader, "_may_commit", lambda *_: True)
+        # Who wins the elections is left to chance, and not every winner leads to the figure.
+        seed = next(each for each in range(20) if "lacks committed entry" in figure_8(each))
+    assert figure_8(seed) == ""
+
+
+def figure_8(seed: int) -> str:
+    """What goes wrong in the figure; empty if nothing does."""
+    try:
+        with Script(seed=seed, size=5, pre_vote=False) as script:
+            play_figure_8(script)
+    except AssertionError as error:
+        return repr(error)
+    return ""
 
 
 @pytest.mark.long  # it takes many seeds

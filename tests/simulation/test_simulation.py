@@ -3,13 +3,16 @@
 from __future__ import annotations
 
 import secrets
+from collections import Counter
 
 import pytest
 
-from tests.simulation.run import run_seed
+from tests.simulation.rare import never_reached
+from tests.simulation.run import attempt, run_seed
 
 SEEDS = 100
 CHUNK = 10
+SEEDS_FOR_RARE_PATHS = 1000
 
 
 @pytest.mark.parametrize("first", range(0, SEEDS, CHUNK))
@@ -24,3 +27,16 @@ def test_clusters_keep_their_promises_in_new_runs(chunk: int) -> None:
     """A failure names its seed."""
     for _ in range(50):
         run_seed(secrets.randbits(32))
+
+
+@pytest.mark.long
+@pytest.mark.timeout(3600)
+def test_every_rare_path_is_reached() -> None:
+    counts = Counter[str]()
+    for seed in range(SEEDS_FOR_RARE_PATHS):
+        result = attempt(seed)
+        assert not result.failure
+        counts += result.counts
+        if not never_reached(counts):
+            return
+    assert never_reached(counts) == []

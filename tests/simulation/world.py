@@ -28,6 +28,7 @@ from tests.simulation.faults import Faults
 from tests.simulation.fleet import Fleet
 from tests.simulation.history import check_history
 from tests.simulation.host import peer_url
+from tests.simulation.lasting import Lasting
 from tests.simulation.lease_check import check_leases
 from tests.simulation.loop import Scheduler
 from tests.simulation.member import Process
@@ -35,6 +36,7 @@ from tests.simulation.network import Network
 from tests.simulation.plan import Plan, draw_plan
 from tests.simulation.reader import Reader
 from tests.simulation.rollout import Rollout
+from tests.simulation.rot import Rot
 from tests.simulation.time_check import check_times, times_by
 from tests.simulation.transfer_check import check_transfers
 from tests.simulation.watch_client import WatchClient
@@ -89,6 +91,7 @@ class World:
         self.clients = [Worker(self, number) for number in range(1, self.plan.clients + 1)]
         self.readers = [Reader(self, -number) for number in range(1, self.plan.readers + 1)]
         self.administrator = Administrator(self)
+        self.lasting, self.rot = Lasting(self), Rot(self)
         self.watches = [WatchClient(self, number) for number in range(1, self.plan.watchers + 1)]
 
     def rng_for(self, purpose: str) -> Random:
@@ -120,7 +123,7 @@ class World:
             snapshot_count=plan.snapshot_count,
             snapshot_catchup=plan.snapshot_catchup,
             spare_log_bytes=plan.spare_log_bytes,
-            max_learners=2,
+            max_learners=plan.max_learners,
             strict_reconfig=False,
             batch_interval=0.1,
             batch_limit=50,
@@ -162,6 +165,11 @@ class World:
         for watch in self.watches:
             watch.begin()
         self.administrator.begin()
+        self.count(f"size {self.plan.size}")
+        if self.plan.lasting:
+            self.lasting.begin()
+        if self.plan.rot:
+            self.rot.begin()
         if self.plan.disaster:
             Disaster(self).begin()
         if self.plan.membership:
@@ -187,12 +195,15 @@ class World:
         check_times(self.history, times, self.checks.truth.compacted)
         check_transfers(self.history, self.checks.raft)
         truth, now = self.checks.truth, self.scheduler.now
-        check_leases(self.history, truth, self.plan, now, commands.corrupt_until)
+        # Priorities move the lead in quiet times too, and a new leader restarts the leases.
+        moved = self.checks.raft.elections[-1].time if self.plan.priorities else 0.0
+        check_leases(self.history, truth, self.plan, now, max(commands.corrupt_until, moved))
 
     def _calm_down(self) -> None:
         """Mend everything, and give the cluster time."""
         self.end = end = self.scheduler.now + self.plan.quiet_seconds
         self.healed = True
+        self.rot.mend()
         self.faults.heal()
         if self.plan.autopilot:
             self.fleet.heal()
@@ -225,7 +236,7 @@ class World:
 
     def disconnected(self, process: Process) -> None:
         """The connections of a process are gone."""
-        for client in (*self.clients, *self.readers, self.administrator):
+        for client in (*self.clients, *self.readers, self.administrator, self.lasting, self.rot):
             client.disconnected(process)
         for watch in self.watches:
             watch.disconnected(process)
