@@ -14,6 +14,7 @@ class WrittenEverySecond:
     """A leader whose revision is 1 plus the seconds that have passed."""
 
     is_leader = True
+    applier = SimpleNamespace(filling=SimpleNamespace(active=False))
 
     def __init__(self, scheduler: Scheduler) -> None:
         self._scheduler = scheduler
