@@ -114,10 +114,9 @@ def from_environment(given: Mapping[str, Any], environ: Mapping[str, str]) -> di
 
 
 def unrecognized(environ: Mapping[str, str], *, known: frozenset[str]) -> list[str]:
-    """`NAME=VALUE` of each variable with our prefix that is neither a flag's nor in `known`."""
+    """The variables with our prefix that are neither a flag's nor in `known`.
+
+    Without their values, unlike in etcdctl: one may be a password under a misspelt name.
+    """
     names = known | {variable_of(option) for option in GLOBAL_OPTIONS}
-    return [
-        f"{name}={value}"
-        for name, value in environ.items()
-        if name.startswith(PREFIX) and name not in names
-    ]
+    return [name for name in environ if name.startswith(PREFIX) and name not in names]

@@ -35,9 +35,8 @@ def read_environment(environ: Mapping[str, str], given: Settings) -> Settings:
         if variable == _VERSION:
             _log.warn("cannot set special environment variable", key=variable, value=value)
         elif flag is None or not value:
-            _log.warn(
-                "unrecognized environment variable", environment_variable=f"{variable}={value}"
-            )
+            # Without the value, which may be a secret of another program.
+            _log.warn("unrecognized environment variable", environment_variable=variable)
         elif flag.name in given:
             raise ShadowedVariableError(variable, flag.name)
         else:

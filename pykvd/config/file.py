@@ -2,178 +2,187 @@
 
 from __future__ import annotations
 
+import codecs
 import difflib
 import re
-from typing import Any
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 import yaml
 
 from pykvd.config.catalog import FLAGS, Flag, Settings
 from pykvd.config.errors import ConfigError
-from pykvd.config.options import DURATION, URLS
-from pykvd.config.values import quote
-from pykvd.config.yaml_values import GoLoader
+from pykvd.config.yaml_values import GoLoader, convert, is_unset
 from pykvd.logs import get_logger
 from pykvd.oserrors import reason
 
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
 _log = get_logger("config")
 
+Keys = tuple[str, ...]
+
 #: A line of an environment file, as for systemd or a shell.
-_VARIABLE = re.compile(r"^[ \t]*(export[ \t]+)?ETCD_[A-Z0-9_]+=", re.MULTILINE)
-_NANOSECONDS = 1_000_000_000
-#: The Go types of options that are numbers in a file.
-_NUMBERS = frozenset({"int", "int64", "uint", "uint32", "uint64", "time.Duration"})
-_JSON_TYPES: tuple[tuple[type | tuple[type, ...], str], ...] = (
-    (bool, "bool"),
-    ((int, float), "number"),
-    (list, "array"),
-    (dict, "object"),
+_VARIABLE: Final = re.compile(r"^[ \t]*(export[ \t]+)?ETCD_[A-Z0-9_]+=", re.MULTILINE)
+#: Keys about TLS and auth: ignoring one could leave the server open.
+_SECURITY: Final = re.compile(
+    r"tls|ssl|cert|crl|cipher|secur|auth(?!ors?\b)|passw|bcrypt|jwt|(ca|key).?file|allowed|whitelist",
+    re.IGNORECASE,
 )
+_ENCODINGS: Final = {
+    codecs.BOM_UTF32_LE: "utf-32",
+    codecs.BOM_UTF32_BE: "utf-32",
+    codecs.BOM_UTF16_LE: "utf-16",
+    codecs.BOM_UTF16_BE: "utf-16",
+}
+_PEER: Final = "peer-transport-security"
+
+
+def _all_keys() -> dict[Keys, Flag]:
+    """Flags by etcd's keys; those about TLS and auth by their own names too."""
+    flags = list(FLAGS.values())
+    keys: dict[Keys, Flag] = {
+        (flag.name,): flag for flag in flags if _SECURITY.search(str((flag.name, flag.file_path)))
+    }
+    # etcd's older sample files have such keys.
+    keys |= {(_PEER, flag.name): flag for flag in flags if flag.name.startswith("peer-")}
+    return keys | {tuple(map(str.lower, flag.file_path)): flag for flag in flags if flag.file_path}
+
+
+_KEYS: Final = _all_keys()
+_SECTIONS: Final = frozenset(keys[:depth] for keys in _KEYS for depth in range(1, len(keys)))
+
+
+class _Entry(NamedTuple):
+    """A value that is not a section, with its keys as they are written."""
+
+    keys: Keys
+    line: int
+    value: yaml.Node
+
+    @property
+    def name(self) -> str:
+        return ".".join(self.keys)
+
+    @property
+    def lowered(self) -> Keys:
+        """The keys in lower case: Go's decoder ignores case."""
+        return tuple(map(str.lower, self.keys))
+
+    def error(self, path: str, problem: str) -> ConfigError:
+        return ConfigError(f"{path}, line {self.line}: {self.name}: {problem}")
 
 
 def read_file(path: str) -> Settings:
-    """Read the options in a file; unknown keys are ignored as by etcd, but with a warning.
+    """Read the options in a file.
 
-    Raises ConfigError if the file cannot be read, is not YAML or has a value of the wrong type.
+    As in etcd an unknown key is ignored, and of a key that is given twice the last value counts;
+    both are logged. Raises ConfigError instead if the key is about TLS or auth, and if the file
+    cannot be read, is not YAML or has a wrong value.
     """
-    document = _load(path)
-    _warn_of_unknown(document, sorted({flag.file_path for flag in FLAGS.values()}))
     settings: Settings = {}
-    for flag in FLAGS.values():
-        value = _look_up(document, flag)
-        if value is not None and not (flag.kind is URLS and value == ""):
-            settings[flag.name] = _convert(flag, value)
+    given: dict[str, _Entry] = {}
+    for entry in _load(path):
+        flag = _KEYS.get(entry.lowered)
+        if flag is None:
+            _report_unknown(path, entry)
+        elif not is_unset(flag, entry.value):
+            try:
+                value = convert(flag, entry.value)
+            except ValueError as error:
+                raise entry.error(path, str(error)) from None
+            if settings.get(flag.name, value) != value:
+                _report_twice(path, given[flag.name], entry)
+            settings[flag.name], given[flag.name] = value, entry
     return settings
 
 
-def _load(path: str) -> dict[str, Any]:
-    try:
-        with open(path, encoding="utf-8") as file:
-            text = file.read()
-    except OSError as error:
-        verb = "read" if isinstance(error, IsADirectoryError) else "open"
-        raise ConfigError(f"{verb} {path}: {reason(error)}") from None
-    except ValueError as error:
-        raise ConfigError(f"error converting YAML to JSON: yaml: {error}") from None
+def _load(path: str) -> list[_Entry]:
+    text = _read_text(path)
     if _VARIABLE.search(text):
         raise ConfigError(
             f"{path} holds environment variables and is not a YAML file: name it in systemd's "
             f"EnvironmentFile=, or run `set -a; . {path}; set +a` before the start"
         )
     try:
-        document = yaml.load(text, GoLoader)  # noqa: S506 - a SafeLoader
-    except (yaml.YAMLError, ValueError) as error:
-        raise ConfigError(f"error converting YAML to JSON: yaml: {_where(error)}") from None
-    if document is None:
-        return {}
-    if not isinstance(document, dict):
-        raise ConfigError(
-            "error unmarshaling JSON: while decoding JSON: json: cannot unmarshal "
-            f"{_json_type(document)} into Go value of type embed.configYAML"
-        )
-    return document
+        loader = GoLoader(text)
+        document = loader.get_single_node()
+        if document is None or document.tag.endswith(":null"):
+            return []
+        if not isinstance(document, yaml.MappingNode):
+            raise ConfigError(f"{path}: expected lines of the form `key: value`")
+        return list(_entries(loader, document, ()))
+    except yaml.MarkedYAMLError as error:
+        line = error.problem_mark.line + 1 if error.problem_mark else 1
+        raise ConfigError(f"{path}, line {line}: invalid YAML: {error.problem}") from None
+    except yaml.reader.ReaderError as error:
+        line = text.count("\n", 0, error.position) + 1
+        raise ConfigError(f"{path}, line {line}: invalid YAML: {error.reason}") from None
+    except RecursionError:
+        raise ConfigError(f"{path}: invalid YAML: it is nested too deeply") from None
 
 
-def _where(error: yaml.YAMLError | ValueError) -> str:
-    """`line N: problem`, on one line."""
-    mark = getattr(error, "problem_mark", None)
-    problem = getattr(error, "problem", None) or str(error)
-    return f"line {mark.line + 1}: {problem}" if mark else problem
-
-
-def _warn_of_unknown(
-    document: dict[str, Any], paths: list[tuple[str, ...]], above: tuple[str, ...] = ()
-) -> None:
-    """Log each unknown key, with the most similar known one."""
-    known = sorted(
-        {path[len(above)] for path in paths if path[: len(above)] == above and path != above}
-    )
-    for key, value in document.items():
-        name = _find(dict.fromkeys(known), str(key))
-        if name is None:
-            similar = difflib.get_close_matches(str(key).lower(), known, n=1, cutoff=0.75)
-            hint = {"did_you_mean": ".".join((*above, *similar))} if similar else {}
-            _log.warn("ignored an unknown key", key=".".join((*above, str(key))), **hint)
-        elif isinstance(value, dict) and (*above, name) not in paths:
-            _warn_of_unknown(value, paths, (*above, name))
-
-
-def _find(mapping: dict[str, Any], key: str) -> str | None:
-    """The spelling of `key` in `mapping`, ignoring case as Go's JSON decoder does."""
-    if key in mapping:
-        return key
-    return next((each for each in mapping if str(each).lower() == key.lower()), None)
-
-
-def _look_up(document: dict[str, Any], flag: Flag) -> Any:
-    """The value below the flag's keys; None if it is missing or null."""
-    value: Any = document if flag.file_path else None
-    for depth, key in enumerate(flag.file_path):
-        if value is None:
-            return None
-        if not isinstance(value, dict):
-            raise ConfigError(_mismatch(value, flag.file_path[:depth], "map"))
-        found = _find(value, key)
-        value = None if found is None else value[found]
-    return value
-
-
-def _convert(flag: Flag, value: Any) -> object:
-    """Convert a YAML value to the option's type; as in etcd, numbers and texts are not mixed."""
-    wanted = flag.kind.file_type
-    match value:
-        case str() if wanted == "string" or flag.kind is DURATION:
-            return _from_text(flag, value)
-        case bool() if wanted == "bool":
-            return value
-        case "y" | "Y" | "n" | "N" if wanted == "bool":
-            return value in "yY"
-        case list() if wanted == "[]string":
-            return _strings(flag, value)
-        case int() if wanted in _NUMBERS and not isinstance(value, bool):
-            return _number(flag, value)
-    raise ConfigError(_mismatch(value, flag.file_path, wanted))
-
-
-def _number(flag: Flag, value: int) -> float:
-    if not flag.kind.low <= value <= flag.kind.high:
-        raise ConfigError(_mismatch(value, flag.file_path, flag.kind.file_type))
-    return value / _NANOSECONDS if flag.kind is DURATION else value
-
-
-def _strings(flag: Flag, values: list[Any]) -> tuple[str, ...]:
-    for value in values:
-        if not isinstance(value, str):
-            raise ConfigError(_mismatch(value, flag.file_path, "string"))
-    return tuple(values)
-
-
-def _from_text(flag: Flag, text: str) -> object:
+def _read_text(path: str) -> str:
     try:
-        return flag.kind.parse(text)
-    except ValueError as error:
-        if flag.name == "initial-cluster-state":
-            reason = f"unexpected clusterState {quote(text)}"
-        elif flag.kind is URLS:
-            reason = f"unexpected error setting up {flag.name}: {error}"
-        else:
-            reason = f"invalid value {quote(text)} for {flag.name}: {error}"
-        raise ConfigError(reason) from None
+        with open(path, "rb") as file:
+            data = file.read()
+    except OSError as error:
+        verb = "read" if isinstance(error, IsADirectoryError) else "open"
+        raise ConfigError(f"{verb} {path}: {reason(error)}") from None
+    encoding = next((name for bom, name in _ENCODINGS.items() if data.startswith(bom)), "utf-8-sig")
+    try:
+        return data.decode(encoding)
+    except UnicodeDecodeError as error:
+        line = data.count(b"\n", 0, error.start) + 1
+        raise ConfigError(f"{path}, line {line}: unknown encoding: save it as UTF-8") from None
 
 
-def _mismatch(value: Any, path: tuple[str, ...], wanted: str) -> str:
-    """The text of Go's JSON decoder for a value of the wrong type."""
-    found = _json_type(value)
-    if found == "number" and wanted in _NUMBERS:
-        found = f"number {value}"
-    return (
-        f"error unmarshaling JSON: while decoding JSON: json: cannot unmarshal {found} into "
-        f"Go struct field configYAML.Config.{'.'.join(path)} of type {wanted}"
-    )
+def _entries(loader: GoLoader, mapping: yaml.MappingNode, above: Keys) -> Iterator[_Entry]:
+    """The values in a mapping and in its known sections, in order."""
+    own = list(mapping.value)
+    loader.flatten_mapping(mapping)
+    # What `<<` has merged comes first, and is meant to be overridden.
+    last = {str(pair[0].value): pair for pair in mapping.value}
+    for pair in mapping.value:
+        key, value = pair
+        if pair in own or pair is last[str(key.value)]:
+            name = key.value if isinstance(key, yaml.ScalarNode) else "?"
+            entry = _Entry((*above, name), key.start_mark.line + 1, value)
+            if entry.lowered in _SECTIONS and isinstance(value, yaml.MappingNode):
+                yield from _entries(loader, value, entry.keys)
+            else:
+                yield entry
 
 
-def _json_type(value: Any) -> str:
-    for types, name in _JSON_TYPES:
-        if isinstance(value, types):
-            return name
-    return "string"
+def _report_unknown(path: str, entry: _Entry) -> None:
+    is_empty = entry.value.tag.endswith(":null") or not entry.value.value
+    if entry.lowered in _SECTIONS:
+        if is_empty:
+            return
+        raise entry.error(path, "expected indented lines of the form `key: value` below it")
+    similar = _similar(entry.lowered)
+    # The keys of an unknown section count too, unless it only holds what `<<` merges elsewhere.
+    inner = entry.value.value if isinstance(entry.value, yaml.MappingNode) else ()
+    names = (entry.name, similar, *(str(key.value) for key, _ in inner))
+    is_template = entry.name.startswith(("x-", "."))
+    if not is_empty and not is_template and any(map(_SECURITY.search, names)):
+        hint = f"; did you mean {similar}?" if similar else ""
+        raise entry.error(path, f"unknown key about TLS or auth{hint}")
+    hints = {"did_you_mean": similar} if similar else {}
+    _log.warn("ignored an unknown key", key=entry.name, **hints, path=path, line=entry.line)
+
+
+def _similar(keys: Keys) -> str:
+    """The most similar known key: in the same section, or else at the top."""
+    for above in dict.fromkeys((keys[:-1], ())):
+        known = sorted(each[-1] for each in (*_KEYS, *_SECTIONS) if each[:-1] == above)
+        if found := difflib.get_close_matches(keys[-1], known, n=1, cutoff=0.75):
+            return ".".join((*above, *found))
+    return ""
+
+
+def _report_twice(path: str, first: _Entry, second: _Entry) -> None:
+    if _SECURITY.search(second.name):
+        raise second.error(path, f"line {first.line} gives another value; remove one of them")
+    lines = [first.line, second.line]
+    _log.warn("a key is given twice; the last counts", key=second.name, path=path, lines=lines)

@@ -1,17 +1,26 @@
-"""Reads plain values of YAML like the Go library that etcd uses.
+"""Converts values of YAML to those of options.
 
-PyYAML reads `0o777` and `1e3` as text, `1:30` as 90, and dates as dates. Here `y` and `n` are text,
-because a name may be one of them, unless the option is a bool.
+Plain values have the types that etcd's Go library gives them; PyYAML reads `0o777` and `1e3` as
+text, `1:30` as 90, and dates as dates. Unlike in etcd the option decides how a value is read: a
+number is also a text, a list also a text with commas, and the reverse.
 """
 
 from __future__ import annotations
 
 import re
 from contextlib import suppress
+from decimal import Decimal
+from typing import TYPE_CHECKING
 
 import yaml
 
+from pykvd.config.options import DURATION, URLS
+from pykvd.config.values import quote
+from pykvd.gotext.durations import SECOND
 from pykvd.gotext.numbers import parse_int, parse_uint
+
+if TYPE_CHECKING:
+    from pykvd.config.catalog import Flag
 
 _TAG = "tag:yaml.org,2002:"
 _WORDS = {
@@ -20,6 +29,12 @@ _WORDS = {
     f"{_TAG}merge": {"<<"},
 }
 _FLOAT = re.compile(r"[-+]?(\.[0-9]+|[0-9]+(\.[0-9]*)?)([eE][-+]?[0-9]+)?", re.ASCII)
+_BOOLS = dict.fromkeys(("y", "yes", "true", "on"), True) | dict.fromkeys(
+    ("n", "no", "false", "off"), False
+)
+_SIZE = re.compile(r"([0-9]{1,20}(?:\.[0-9]{1,20})?) ?([KMGT])(I?)B?", re.IGNORECASE)
+#: Texts with commas whose kind does not say so.
+_LISTS = frozenset({"initial-cluster", "feature-gates"})
 
 
 def _number(text: str) -> int | float | None:
@@ -48,14 +63,54 @@ class GoLoader(yaml.SafeLoader):
         return f"{_TAG}str" if _number(value) is None else f"{_TAG}int"
 
 
-def _construct_number(_: GoLoader, node: yaml.ScalarNode) -> int | float:
-    value = _number(node.value)
-    if value is None:  # text with the explicit tag !!int
-        raise yaml.constructor.ConstructorError(
-            problem=f"cannot decode !!str `{node.value}` as a !!int",
-            problem_mark=node.start_mark,
-        )
-    return value
+def is_unset(flag: Flag, node: yaml.Node) -> bool:
+    """Whether a value leaves the option at its default."""
+    return node.tag == f"{_TAG}null" or (flag.kind is URLS and not node.value)
 
 
-GoLoader.add_constructor(f"{_TAG}int", _construct_number)
+def convert(flag: Flag, node: yaml.Node) -> object:
+    """Return the option's value. Raises ValueError, whose text says what is expected."""
+    kind = flag.kind
+    if not isinstance(node, yaml.ScalarNode):
+        items = _items(flag, node)
+        return items if kind.file_type == "[]string" else _parse(flag, ",".join(items))
+    if kind.file_type == "bool" and node.value.lower() in _BOOLS:
+        return _BOOLS[node.value.lower()]
+    number: float | None = _size(node.value) if flag.name.endswith("-bytes") else None
+    if number is None and kind.high:
+        number = _number(node.value)
+    if number is None:
+        return _parse(flag, node.value)
+    if not isinstance(number, int) or not kind.low <= number <= kind.high:
+        raise ValueError(f"expected a whole number from {kind.low} to {kind.high}, not {number}")
+    return number / SECOND if kind is DURATION else number
+
+
+def _items(flag: Flag, node: yaml.Node) -> tuple[str, ...]:
+    if flag.kind.name not in {"urls", "list"} and flag.name not in _LISTS:
+        raise ValueError("expected a single value")
+    if not all(isinstance(item, yaml.ScalarNode) for item in node.value):
+        raise ValueError("expected a list of single values, or a text with commas")
+    return tuple(item.value for item in node.value)
+
+
+def _size(text: str) -> int | None:
+    """Bytes of a size with a unit: 1 GB is 10**9, 1 GiB is 2**30."""
+    found = _SIZE.fullmatch(text)
+    if found is None:
+        return None
+    unit = (1024 if found[3] else 1000) ** ("KMGT".index(found[2].upper()) + 1)
+    return int(Decimal(found[1]) * unit)
+
+
+def _parse(flag: Flag, text: str) -> object:
+    try:
+        return flag.kind.parse(text)
+    except ValueError as error:
+        expected = {
+            "bool": "true or false",
+            "number": "a size such as 8GB" if flag.name.endswith("-bytes") else "a whole number",
+            "duration": "a duration such as 300ms or 1h30m",
+        }.get(flag.kind.name, flag.kind.name.replace("|", " or ") if "|" in flag.kind.name else "")
+        problem = f"expected {expected}" if expected else error
+        raise ValueError(f"invalid value {quote(text)}: {problem}") from None

@@ -217,14 +217,15 @@ class Replay:
                     self.leases.setdefault(int(before[1], base), int(after[1], base))
 
     def _translate(self, outcome: Outcome) -> Outcome:
-        """A recorded outcome with the lease IDs of this run."""
+        """A recorded outcome with the lease IDs of this run, and no values of unknown variables."""
+        stderr = [re.sub(r'(-variable":"\w+)=[^"]*', r"\1", line) for line in outcome.stderr]
         stdout = outcome.stdout
         for old, new in self.leases.items():
             stdout = [
                 line.replace(f"{old:016x}", f"{new:016x}").replace(str(old), str(new))
                 for line in stdout
             ]
-        return replace(outcome, stdout=stdout)
+        return replace(outcome, stdout=stdout, stderr=stderr)
 
     def _to_golden_addresses(self, outcome: Outcome) -> Outcome:
         port = str(self.server.client_port)

@@ -25,7 +25,7 @@ def test_unknown_and_empty_variables_are_reported(
     name, _, value = variable.partition("=")
     assert Config.from_args([], {name: value}) == Config()
     assert [record.getMessage() for record in caplog.records] == [
-        f"unrecognized environment variable environment_variable={variable}"
+        f"unrecognized environment variable environment_variable={name}"
     ]
 
 

@@ -6,12 +6,14 @@ import pytest
 
 from pykvd.config import Config, ConfigError
 
-WRONG_TYPE = "error unmarshaling JSON: while decoding JSON: json: cannot unmarshal "
+AT = "FILE, line 1: "
+WHOLE = f"expected a whole number from 0 to {2**64 - 1}"
+UNKNOWN = "unknown key about TLS or auth"
 
 
-def load(tmp_path: Path, text: str) -> Config:
+def load(tmp_path: Path, text: str, encoding: str = "utf-8") -> Config:
     path = tmp_path / "pykvd.yml"
-    path.write_text(text)
+    path.write_text(text, encoding)
     return Config.from_file(str(path))
 
 
@@ -44,6 +46,18 @@ def load(tmp_path: Path, text: str) -> Config:
         ("raft-read-timeout: 9000000000", "raft_read_timeout", 5.0),
         ("version: true", "name", "default"),
         ("initial-cluster-token: 2026-01-31", "initial_cluster_token", "2026-01-31"),
+        ("name: 007", "name", "007"),
+        ("name: no", "name", "no"),
+        ("auto-compaction-retention: 1", "compaction_retention", 3600.0),
+        ("max-txn-ops: '5'", "max_txn_ops", 5),
+        ("pre-vote: 'false'", "pre_vote", False),
+        ("quota-backend-bytes: 8GB", "quota_backend_bytes", 8 * 10**9),
+        ("quota-backend-bytes: 1.5 GiB", "quota_backend_bytes", 3 << 29),
+        ("log-outputs: stderr", "log_outputs", ("stderr",)),
+        ("host-whitelist: [b, a]", "host_whitelist", ("a", "b")),
+        ("name: a\nname: b", "name", "b"),
+        ("x-base: &b {name: a, auth-token-ttl: 1}\n<<: *b\nauth-token-ttl: 2", "auth_token_ttl", 2),
+        ("client-transport-security:\n  ca-file:", "trusted_ca_file", ""),
     ],
 )
 def test_values(tmp_path: Path, text: str, field: str, value: object) -> None:
@@ -54,64 +68,91 @@ def test_urls(tmp_path: Path) -> None:
     config = load(tmp_path, "listen-client-urls: http://127.0.0.1:1, http://127.0.0.1:2")
     assert [url.port for url in config.listen_client_urls] == [1, 2]
     assert config.advertise_client_urls == Config().advertise_client_urls
+    listed = "listen-client-urls:\n- http://127.0.0.1:1\n- http://127.0.0.1:2"
+    assert load(tmp_path, listed) == config
+
+
+@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16", "utf-32"])
+def test_encodings(tmp_path: Path, encoding: str) -> None:
+    assert load(tmp_path, "name: ü\r\nmax-txn-ops: 5\r\n", encoding).name == "ü"
+    with pytest.raises(ConfigError, match="line 2: unknown encoding"):
+        load(tmp_path, "\nname: ü", "latin-1")
+
+
+def test_keys_about_tls_take_effect_under_the_names_of_their_flags(tmp_path: Path) -> None:
+    text = """
+        client-transport-security: {cert-file: c}
+        client-cert-auth: true
+        trusted-ca-file: ca
+        client-crl-file: crl
+        peer-transport-security: {peer-client-cert-auth: true, trusted-ca-file: peers}
+        client-transport-security: {key-file: k}
+    """
+    config = load(tmp_path, text)
+    assert (config.client_cert_auth, config.peer_client_cert_auth) == (True, True)
+    files = config.cert_file, config.key_file, config.trusted_ca_file, config.client_crl_file
+    assert files == ("c", "k", "ca", "crl")
 
 
 @pytest.mark.parametrize(
     ("text", "reason"),
     [
-        ("[1]", WRONG_TYPE + "array into Go value of type embed.configYAML"),
-        ("x", WRONG_TYPE + "string into Go value of type embed.configYAML"),
+        ("[1]", "FILE: expected lines of the form `key: value`"),
+        ("x", "FILE: expected lines of the form `key: value`"),
         (
-            "max-txn-ops: x",
-            WRONG_TYPE + "string into Go struct field configYAML.Config.max-txn-ops of type uint",
+            "\nmax-txn-ops: x",
+            'FILE, line 2: max-txn-ops: invalid value "x": expected a whole number',
         ),
-        (
-            "max-txn-ops: -1",
-            WRONG_TYPE
-            + "number -1 into Go struct field configYAML.Config.max-txn-ops of type uint",
-        ),
-        (
-            "max-txn-ops: 1.5",
-            WRONG_TYPE
-            + "number 1.5 into Go struct field configYAML.Config.max-txn-ops of type uint",
-        ),
-        (
-            "heartbeat-interval: true",
-            WRONG_TYPE
-            + "bool into Go struct field configYAML.Config.heartbeat-interval of type uint",
-        ),
-        (
-            "name: 123",
-            WRONG_TYPE + "number into Go struct field configYAML.Config.name of type string",
-        ),
-        (
-            "name: {a: b}",
-            WRONG_TYPE + "object into Go struct field configYAML.Config.name of type string",
-        ),
+        ("max-txn-ops: -1", f"{AT}max-txn-ops: {WHOLE}, not -1"),
+        ("max-txn-ops: 1.5", f"{AT}max-txn-ops: {WHOLE}, not 1.5"),
+        ("max-wals: 2GB", f'{AT}max-wals: invalid value "2GB": expected a whole number'),
+        ("pre-vote: maybe", f'{AT}pre-vote: invalid value "maybe": expected true or false'),
+        ("name: {a: b}", f"{AT}name: expected a single value"),
+        ("name: [a]", f"{AT}name: expected a single value"),
         (
             "backend-batch-interval: 1x",
-            'invalid value "1x" for backend-batch-interval: parse error',
+            (
+                f'{AT}backend-batch-interval: invalid value "1x": '
+                "expected a duration such as 300ms or 1h30m"
+            ),
         ),
         (
-            "log-outputs: stderr",
-            WRONG_TYPE
-            + "string into Go struct field configYAML.Config.log-outputs of type []string",
+            "log-outputs: [[a]]",
+            f"{AT}log-outputs: expected a list of single values, or a text with commas",
         ),
         (
-            "log-outputs: [1]",
-            WRONG_TYPE + "number into Go struct field configYAML.Config.log-outputs of type string",
+            "socket-options: x",
+            f"{AT}socket-options: expected indented lines of the form `key: value` below it",
         ),
         (
-            "client-transport-security: x",
-            WRONG_TYPE
-            + "string into Go struct field configYAML.Config.client-transport-security of type map",
+            "initial-cluster-state: xx",
+            f'{AT}initial-cluster-state: invalid value "xx": expected new or existing',
         ),
-        ("initial-cluster-state: xx", 'unexpected clusterState "xx"'),
         (
             "listen-client-urls: foo",
             (
-                "unexpected error setting up listen-client-urls: "
+                f'{AT}listen-client-urls: invalid value "foo": '
                 "URL scheme must be http, https, unix, or unixs: foo"
+            ),
+        ),
+        (
+            "client_cert_auth: true",
+            f"{AT}client_cert_auth: {UNKNOWN}; did you mean client-cert-auth?",
+        ),
+        ("root-password: secret", f"{AT}root-password: {UNKNOWN}"),
+        ("server: {cert-file: c}", f"{AT}server: {UNKNOWN}"),
+        (
+            "peer-transport-security: {key-fil: k}",
+            (
+                f"{AT}peer-transport-security.key-fil: {UNKNOWN}; "
+                "did you mean peer-transport-security.key-file?"
+            ),
+        ),
+        (
+            "client-cert-auth: true\nclient-transport-security: {client-cert-auth: false}",
+            (
+                "FILE, line 2: client-transport-security.client-cert-auth: "
+                "line 1 gives another value; remove one of them"
             ),
         ),
         ("election-timeout: 0", "--election-timeout must be >0 (set to 0ms)"),
@@ -127,14 +168,14 @@ def test_urls(tmp_path: Path) -> None:
 def test_wrong_files(tmp_path: Path, text: str, reason: str) -> None:
     with pytest.raises(ConfigError) as caught:
         load(tmp_path, text)
-    assert str(caught.value) == reason
+    assert str(caught.value) == reason.replace("FILE", str(tmp_path / "pykvd.yml"))
 
 
 @pytest.mark.parametrize("text", ["a: b: c", "[", "a: '\n", "\x01"])
 def test_broken_yaml_is_one_line(tmp_path: Path, text: str) -> None:
     with pytest.raises(ConfigError) as caught:
         load(tmp_path, text)
-    assert str(caught.value).startswith("error converting YAML to JSON: yaml: ")
+    assert str(caught.value).startswith(f"{tmp_path}/pykvd.yml, line ")
     assert "\n" not in str(caught.value)
 
 
@@ -143,14 +184,12 @@ def test_the_fallback_of_etcds_sample_file_needs_a_discovery_service(tmp_path: P
 
 
 def test_unknown_keys_are_warned_of(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
-    load(tmp_path, "listen-client-url: x\nzzz: 1\npeer-transport-security: {key-fil: k}")
+    load(tmp_path, "data-dirs: x\nzzz: 1\nname: a\nName: b")
+    path = f"path={tmp_path}/pykvd.yml"
     assert [record.getMessage() for record in caplog.records] == [
-        "ignored an unknown key key=listen-client-url did_you_mean=listen-client-urls",
-        "ignored an unknown key key=zzz",
-        (
-            "ignored an unknown key key=peer-transport-security.key-fil "
-            "did_you_mean=peer-transport-security.key-file"
-        ),
+        f"ignored an unknown key key=data-dirs did_you_mean=data-dir {path} line=1",
+        f"ignored an unknown key key=zzz {path} line=2",
+        f"a key is given twice; the last counts key=Name {path} lines=[3, 4]",
     ]
 
 

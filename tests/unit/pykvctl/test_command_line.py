@@ -210,6 +210,7 @@ def test_variables_are_read_and_odd_ones_reported() -> None:
     environ = {"ETCDCTL_ENDPOINTS": "", "ETCDCTL_WRITE_OUT": "nope", "ETCDCTL_NOSUCH": "1"}
     _, err, status = cli("get", "k", environ=environ)
     assert '"msg":"unrecognized environment variable"' in err
+    assert '"environment-variable":"ETCDCTL_NOSUCH"}' in err
     assert err.endswith("Error: unsupported output format\n")
     assert status == 4
 
