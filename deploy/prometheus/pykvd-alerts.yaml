@@ -153,6 +153,14 @@ groups:
           summary: "{{ $labels.instance }} has used {{ $value | humanizePercentage }} of its descriptors."
           description: Clients that open connections without closing them, or a low limit (LimitNOFILE).
 
+      - alert: PykvdCertificateExpires
+        expr: pykvd_certificate_expiry_timestamp_seconds - time() < 14 * 24 * 3600
+        for: 1h
+        labels: { severity: warning }
+        annotations:
+          summary: "The certificate {{ $labels.subject }} of --{{ $labels.flag }} on {{ $labels.instance }} expires in {{ $value | humanizeDuration }}."
+          description: Replace the file; it is read again without a restart. For one of --auto-tls, delete it and restart.
+
       - alert: PykvdBackupOld
         expr: pykvd_backup_snapshot_age_seconds > 2 * pykvd_backup_interval_seconds + 600
         for: 5m

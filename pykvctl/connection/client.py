@@ -14,7 +14,7 @@ from google.protobuf.message import Message
 
 from pykvctl.connection.attempts import Attempts, Tell, Waiting, request_error
 from pykvctl.connection.endpoints import Endpoint, parse_endpoint
-from pykvctl.connection.transport import SEND_LIMIT_BYTES, read_tls_files, uses_tls
+from pykvctl.connection.transport import SEND_LIMIT_BYTES, read_tls_files, tls_settings, uses_tls
 from pykvctl.connection.wire import GrpcTransport
 from pykvctl.errors import CommandError, RequestError
 from pykvctl.options.global_flags import GlobalFlags
@@ -30,7 +30,7 @@ from pykvd.methods import AUTHENTICATE, Method, Req, Resp
 from pykvd.pb import rpc_pb2 as rpc
 
 if TYPE_CHECKING:
-    from pykvd.client import TLS, AsyncClient
+    from pykvd.client import AsyncClient
     from pykvd.client.transport import AsyncTransport
 
 T = TypeVar("T")
@@ -95,7 +95,7 @@ class Client:
         try:
             return AsyncClient(
                 map(self._url, self.endpoints),
-                tls=self._tls(),
+                tls=tls_settings(self._flags),
                 user=user,
                 password=password,
                 max_request_bytes=max_request_bytes,
@@ -108,24 +108,12 @@ class Client:
         from pykvd.client.settings import locate  # noqa: PLC0415  # seldom used
         from pykvd.client.wire.asynchronous import AsyncioTransport  # noqa: PLC0415
 
-        tls = self._tls()
+        tls = tls_settings(self._flags)
         try:
             found = [locate(self._url(endpoint), tls) for endpoint in self.endpoints]
         except ValueError as error:
             raise CommandError(str(error)) from None
         return [AsyncioTransport(*place) for place in found]
-
-    def _tls(self) -> "TLS":
-        from pykvd.client import TLS  # noqa: PLC0415  # seldom used
-
-        flags = self._flags
-        return TLS(
-            ca=flags.cacert or None,
-            cert=flags.cert or None,
-            key=flags.key or None,
-            server_name=flags.discovery_srv if not flags.insecure_discovery else None,
-            verify=not flags.insecure_skip_tls_verify,
-        )
 
     def _url(self, endpoint: Endpoint) -> str:
         secure = uses_tls(endpoint, self._flags, self._files)

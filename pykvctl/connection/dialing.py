@@ -18,6 +18,7 @@ _NEVER_SENT = (
 _NOT_FOUND = re.compile(r"Domain name not found|NODATA|[Nn]ame or service not known|DNS")
 _TLS = re.compile(r"[Hh]andshak|SSL|TLS|CERTIFICATE|peer name", re.ASCII)
 _UNTRUSTED = re.compile(r"CERTIFICATE_VERIFY_FAILED")
+_KEY_USAGE = re.compile(r"KEY_USAGE|certificate purpose")
 _DIAL = re.compile(r'desc = "(?:transport: (?:Error while dialing: )?)?(.*)"$')
 _PLACE = re.compile(r"^[A-Z_]+: (?:ipv[46]|unix):\S+: ")
 
@@ -33,6 +34,18 @@ def describe(error: grpc.RpcError, endpoint: Endpoint) -> CallError:
         text = f'connection error: desc = "{_dial_text(details, endpoint)}"'
         return CallError(code, text, sent=False)
     return CallError(code, details)
+
+
+def is_about_key_usage(error: grpc.RpcError) -> bool:
+    """Whether gRPC refused the server's certificate for a key usage that Go may accept."""
+    assert isinstance(error, grpc.Call)
+    return bool(_KEY_USAGE.search(error.details() or ""))
+
+
+def handshake_failure(reason: str) -> CallError:
+    """The failure of a call whose connection was refused in the TLS handshake."""
+    text = f'connection error: desc = "transport: authentication handshake failed: {reason}"'
+    return CallError(Code.UNAVAILABLE, text, sent=False)
 
 
 def reason_of(details: str) -> str:

@@ -8,7 +8,7 @@ import grpc
 from pykvctl.connection.endpoints import Endpoint
 from pykvctl.errors import BadArgumentsError
 from pykvctl.options.global_flags import GlobalFlags
-from pykvd.client.wire.tls import load_identity
+from pykvd.client.wire.tls import TLS, load_identity
 from pykvd.gotext.durations import MILLISECOND, SECOND
 from pykvd.pem import is_der
 
@@ -77,6 +77,17 @@ def _read(path: str) -> bytes | None:
     except OSError as error:
         reason = (error.strerror or str(error)).lower()
         raise BadArgumentsError(f"open {path}: {reason}") from None
+
+
+def tls_settings(flags: GlobalFlags) -> TLS:
+    """The same flags for connections that `pykvd.client` makes."""
+    return TLS(
+        ca=flags.cacert or None,
+        cert=flags.cert or None,
+        key=flags.key or None,
+        server_name=flags.discovery_srv if not flags.insecure_discovery else None,
+        verify=not flags.insecure_skip_tls_verify,
+    )
 
 
 def uses_tls(endpoint: Endpoint, flags: GlobalFlags, files: TlsFiles) -> bool:

@@ -1,19 +1,20 @@
-"""TLS without verification, which gRPC for Python does not support.
+"""TLS that gRPC for Python does not support: without verification, or with Go's key usages.
 
 gRPC connects without TLS to a Unix socket that only this user can reach; from there each connection
-is forwarded to the server over TLS without checking the certificate. A command that is killed
-leaves the socket behind, in the directory for temporary files.
+is forwarded to the server over Python's TLS. A command that is killed leaves the socket behind,
+in the directory for temporary files.
 """
 
 import asyncio
 import shutil
-import ssl
 import tempfile
 import threading
 from contextlib import suppress
 from pathlib import Path
+from ssl import SSLCertVerificationError
 
 from pykvctl.connection.endpoints import Endpoint
+from pykvd.client.wire.tls import TLS
 
 CHUNK_BYTES = 1 << 16
 
@@ -21,19 +22,15 @@ CHUNK_BYTES = 1 << 16
 class Tunnel:
     """Serves one endpoint from a thread until closed; `target` is what gRPC is to dial.
 
-    `cert` and `key` name the client's own files, if it has any. A connection that cannot be made
-    within `timeout_s` is closed, which gRPC takes for a failure of the server.
+    A connection that cannot be made within `timeout_s` is closed, which gRPC takes for a failure of
+    the server; `refusal` says why the server's certificate was last refused.
     """
 
-    def __init__(self, endpoint: Endpoint, cert: str, key: str, timeout_s: float) -> None:
+    def __init__(self, endpoint: Endpoint, tls: TLS, timeout_s: float) -> None:
         self._endpoint = endpoint
         self._timeout_s = timeout_s
-        self._context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-        self._context.check_hostname = False
-        self._context.verify_mode = ssl.CERT_NONE
-        self._context.set_alpn_protocols(["h2"])
-        if cert:
-            self._context.load_cert_chain(cert, key)
+        self._tls = tls
+        self.refusal = ""
         self._folder = Path(tempfile.mkdtemp(prefix="pykvctl-"))
         self.target = f"unix:{self._folder / 'tls'}"
         self._loop = asyncio.new_event_loop()
@@ -74,6 +71,8 @@ class Tunnel:
         self._connections.add(connection)
         try:
             await self._join(reader, writer)
+        except SSLCertVerificationError as error:
+            self.refusal = f"tls: failed to verify certificate: x509: {error.verify_message}"
         except (OSError, ValueError):
             pass  # The server cannot be reached, or cannot be named.
         except asyncio.CancelledError:
@@ -98,12 +97,18 @@ class Tunnel:
             far_writer.transport.abort()
 
     async def _dial(self) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
-        target = self._endpoint.target
+        self.refusal = ""
+        target, context, name = self._endpoint.target, self._tls.context, self._tls.server_name
         if target.startswith("unix:"):
             path = target.removeprefix("unix:")
-            return await asyncio.open_unix_connection(path, ssl=self._context, server_hostname="")
+            return await asyncio.open_unix_connection(
+                path, ssl=context, server_hostname=name or "localhost"
+            )
         host, _, port = target.rpartition(":")
-        return await asyncio.open_connection(host.strip("[]"), int(port), ssl=self._context)
+        host = host.strip("[]")
+        return await asyncio.open_connection(
+            host, int(port), ssl=context, server_hostname=name or host
+        )
 
 
 async def _pump(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:

@@ -4,18 +4,28 @@ import math
 import threading
 import time
 from queue import Empty, SimpleQueue
+from typing import TYPE_CHECKING
 
 import grpc
 
-from pykvctl.connection.dialing import describe
+from pykvctl.connection.dialing import describe, handshake_failure, is_about_key_usage
 from pykvctl.connection.endpoints import Endpoint
-from pykvctl.connection.transport import TlsFiles, open_channel, read_tls_files, uses_tls
+from pykvctl.connection.transport import (
+    TlsFiles,
+    open_channel,
+    read_tls_files,
+    tls_settings,
+    uses_tls,
+)
 from pykvctl.errors import BadArgumentsError
 from pykvctl.options.global_flags import GlobalFlags
 from pykvctl.terminal.interrupts import LOOK_UP_S
 from pykvd.client.transport import CallError, Metadata
 from pykvd.gotext.durations import SECOND
 from pykvd.status import Code
+
+if TYPE_CHECKING:
+    from pykvctl.connection.tunnel import Tunnel
 
 # The API level spoken; servers may refuse clients that are too old.
 API_VERSION = ("client-api-version", "3.6.0")
@@ -35,13 +45,17 @@ class GrpcTransport:
         self._metadata: Metadata = (API_VERSION,)
         if flags.auth_jwt_token:
             self._metadata += (("token", flags.auth_jwt_token),)
-        self._tunnel = None
+        self._tunnel: Tunnel | None = None
+        self._changing = threading.Lock()
         if flags.insecure_skip_tls_verify and uses_tls(endpoint, flags, files):
-            from pykvctl.connection.tunnel import Tunnel  # noqa: PLC0415  # slow to import, and seldom used
-
-            timeout_s = flags.dial_timeout / SECOND
-            self._tunnel = Tunnel(endpoint, flags.cert, flags.key, timeout_s)
+            self._start_tunnel()
         self._channel = self._open()
+
+    def _start_tunnel(self) -> None:
+        from pykvctl.connection.tunnel import Tunnel  # noqa: PLC0415  # slow to import, and seldom used
+
+        flags = self._flags
+        self._tunnel = Tunnel(self._endpoint, tls_settings(flags), flags.dial_timeout / SECOND)
 
     def unary(self, path: str, request: bytes, deadline: float, metadata: Metadata) -> bytes:
         """See `pykvd.client.transport.Transport`."""
@@ -75,7 +89,14 @@ class GrpcTransport:
     def failure(self, error: grpc.RpcError) -> CallError:
         """Convert a failure of gRPC; look for new certificates if the server was not reached."""
         failure = describe(error, self._endpoint)
-        if not failure.sent:
+        if failure.sent:
+            return failure
+        if self._tunnel and (refusal := self._tunnel.refusal):
+            return handshake_failure(refusal)
+        with self._changing:
+            if not self._tunnel and is_about_key_usage(error):
+                self._start_tunnel()
+                self._reopen()
             self._renew_files()
         return failure
 
@@ -89,8 +110,11 @@ class GrpcTransport:
             return  # They are being replaced; the next failure looks again.
         if files != self._files:
             self._files = files
-            _close(self._channel)
-            self._channel = self._open()
+            self._reopen()
+
+    def _reopen(self) -> None:
+        _close(self._channel)
+        self._channel = self._open()
 
     def _open(self) -> grpc.Channel:
         tunnel = self._tunnel.target if self._tunnel else ""

@@ -60,7 +60,8 @@ class Metrics:
 
     def _families(self) -> Iterator[Family]:
         # Import only at the first scrape.
-        from pykvd.metrics import calls, network, process, server, storage  # noqa: PLC0415
+        from pykvd.metrics import calls, certificates, network, process, server, storage  # noqa: PLC0415
+        from pykvd.tls.inventory import member_files  # noqa: PLC0415
 
         timed = self._config.metrics == "extensive"
         yield from calls.families(self.clients, timed=timed)
@@ -72,6 +73,7 @@ class Metrics:
             from pykvd.metrics import backups  # noqa: PLC0415
 
             yield from backups.families(self.backups, self._config.backup_every)
+        yield from certificates.families(member_files(self._config))
         yield from process.families()
         yield from self.health.families()
         yield from self._lag.families()

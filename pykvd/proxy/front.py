@@ -27,6 +27,7 @@ from pykvd.proxy.upstream import Upstream
 from pykvd.status import RpcError
 from pykvd.tls import TlsServer
 from pykvd.tls.errors import TlsError
+from pykvd.tls.inventory import check_strength
 from pykvd.tls.self_signed import self_signed
 from pykvd.tls.settings import TlsSettings
 from pykvd.transport import Server as Listener
@@ -37,6 +38,7 @@ _log = get_logger("proxy")
 #: Seconds before a lost registration is repeated.
 RETRY_AFTER = 1.0
 _SYNC_TIMEOUT = 5.0
+_FIXTURES = ("fixtures", "proxy")
 _NEED_CERTIFICATE = ("key_file", "trusted_ca_file", "client_crl_file")
 
 
@@ -96,10 +98,13 @@ async def start_front(stop: asyncio.Event, options: FrontOptions) -> None:
         options = replace(options, endpoints=tuple(found))
     endpoints = options.endpoints
     try:
+        files = _certificate_files(options)
+        check_strength(files)
         tls = _client_tls(options)
         upstream = _upstream(options, tls)
         serving = _server_tls(options)
         pages = Pages([_http_url(each, tls) for each in endpoints], tls.context if tls else None)
+        pages.certificate_files = files
     except (ValueError, ConfigError, TlsError) as error:
         raise GatewayError(str(error)) from None
     http = pages.server(profiles=options.enable_pprof)
@@ -180,6 +185,19 @@ def _limits(options: FrontOptions) -> Limits:
     )
 
 
+def _certificate_files(options: FrontOptions) -> dict[str, str]:
+    """The paths of the proxy's certificate files, by flag."""
+    files = {
+        "cert": options.cert,
+        "cacert": options.cacert,
+        "cert-file": options.cert_file,
+        "trusted-ca-file": options.trusted_ca_file,
+    }
+    if options.auto_tls and not options.cert_file:
+        files["auto-tls"] = str(Path(options.data_dir, *_FIXTURES, "cert.pem"))
+    return {flag: path for flag, path in files.items() if path}
+
+
 def _client_tls(options: FrontOptions) -> TLS | None:
     secure = any(endpoint.startswith("https:") for endpoint in options.endpoints)
     if not (secure or options.cert or options.cacert or options.insecure_skip_tls_verify):
@@ -200,7 +218,7 @@ def _server_tls(options: FrontOptions) -> TlsServer | None:
     if options.auto_tls and not cert:
         host = options.listen_addr.rpartition(":")[0].strip("[]")
         pair = self_signed(
-            Path(options.data_dir) / "fixtures" / "proxy", [host], options.self_signed_cert_validity
+            Path(options.data_dir, *_FIXTURES), [host], options.self_signed_cert_validity
         )
         cert, key = pair.certificate, pair.key
     if not cert:

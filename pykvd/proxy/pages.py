@@ -10,6 +10,7 @@ from pykvd.discovery.web import WebError, fetch
 from pykvd.http import Application, Exchange, Handler, HttpServer, Response
 from pykvd.http.message import TEXT, text_response
 from pykvd.http.tasks import async_handler
+from pykvd.metrics import certificates
 from pykvd.metrics.exposition import CONTENT_TYPE, counter, gauge, render
 
 if TYPE_CHECKING:
@@ -31,6 +32,7 @@ class Pages:
     def __init__(self, members: Sequence[str], tls: ssl.SSLContext | None) -> None:
         """`members` are the URLs of the members' metrics."""
         self.proxy: GrpcProxy | None = None
+        self.certificate_files: dict[str, str] = {}
         self._members = members
         self._tls = tls
 
@@ -87,6 +89,7 @@ class Pages:
                 "Watches of clients that share one at a member.",
                 watches.clients - watches.upstream_watches,
             ),
+            *certificates.families(self.certificate_files),
         ]
         return Response(200, (("Content-Type", CONTENT_TYPE),), render(families))
 

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, NamedTuple
 from pykvd.logs import get_logger
 from pykvd.tls.endpoints import TlsClient, TlsServer
 from pykvd.tls.errors import TlsError
+from pykvd.tls.inventory import check_strength, member_files
 from pykvd.tls.settings import TlsSettings
 
 if TYPE_CHECKING:
@@ -35,6 +36,7 @@ def member_tls(config: Config) -> MemberTls:
 
     Raises TlsError if a file cannot be read or generated, or a URL needs one that is missing.
     """
+    check_strength(member_files(config))
     peers = _peer_settings(config)
     return MemberTls(
         peers=_peer_server(config, peers), clients=_client_server(config), dialler=TlsClient(peers)

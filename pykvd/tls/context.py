@@ -5,6 +5,7 @@ from __future__ import annotations
 import ssl
 from typing import TYPE_CHECKING
 
+from pykvd.keyusage import accept_usage_like_go
 from pykvd.pem import CERTIFICATE, PRIVATE_KEY, pem_fault
 from pykvd.tls.ciphers import openssl_names
 from pykvd.tls.errors import TlsError
@@ -83,6 +84,7 @@ def load_key_pair(context: ssl.SSLContext, certificate: str, key: str) -> None:
 def _trust(context: ssl.SSLContext, path: str, purpose: ssl.Purpose) -> None:
     """Trust the authorities in a file, also intermediate ones as in Go, or else the system's."""
     context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
+    accept_usage_like_go(context)
     if not path:
         context.load_default_certs(purpose)
         return

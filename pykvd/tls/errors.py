@@ -36,6 +36,8 @@ _VERIFICATION = {
     20: _UNTRUSTED,
     21: _UNTRUSTED,
     26: "x509: certificate specifies an incompatible key usage",
+    66: "x509: the key of the certificate is too weak; RSA needs at least 2048 bits",
+    67: "x509: the key of a CA is too weak; RSA needs at least 2048 bits",
 }
 
 

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import contextlib
 import os
+import re
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 from ipaddress import ip_address
@@ -24,6 +25,7 @@ if TYPE_CHECKING:
     from cryptography.x509 import Certificate
 
 _DAYS_A_YEAR = 365
+_END = re.compile(rb"-----END [A-Z ]+-----")
 
 _log = get_logger("tls")
 
@@ -37,21 +39,33 @@ class KeyPair:
 
 
 def self_signed(directory: Path, hosts: Sequence[str], years: int) -> KeyPair:
-    """The key pair in `directory`, generated if it is missing; an expired one is still used.
+    """The key pair in `directory`, generated if it is missing or cut short; an expired one is used.
 
     `hosts` are names and IP addresses for which it is valid. Raises TlsError.
     """
     if years == 0:
         raise TlsError("selfSignedCertValidity is invalid,it should be greater than 0")
     pair = KeyPair(str(directory.absolute() / "cert.pem"), str(directory.absolute() / "key.pem"))
-    if os.path.exists(pair.certificate) and os.path.exists(pair.key):
-        return pair
     try:
+        if _is_complete(pair.certificate) and _is_complete(pair.key):
+            return pair
         _make_private(directory.absolute())
+        with contextlib.suppress(FileNotFoundError):
+            os.unlink(pair.certificate)
+            _log.warn("the generated certificate or its key is incomplete", path=str(directory))
+            _sync(directory)
         _make(pair, hosts, years)
     except (OSError, OverflowError, ValueError) as error:
         raise TlsError(f"cannot generate cert: {error}") from error
     return pair
+
+
+def _is_complete(path: str) -> bool:
+    try:
+        with open(path, "rb") as file:
+            return _END.search(file.read()) is not None
+    except (FileNotFoundError, NotADirectoryError):
+        return False
 
 
 def _make_private(directory: Path) -> None:
@@ -59,6 +73,7 @@ def _make_private(directory: Path) -> None:
     if not directory.is_dir():
         _make_private(directory.parent)
         directory.mkdir(mode=0o700, exist_ok=True)
+        _sync(directory.parent)
 
 
 def _make(pair: KeyPair, hosts: Sequence[str], years: int) -> None:
@@ -125,10 +140,21 @@ def _certify(key: EllipticCurvePrivateKey, hosts: Sequence[str], life: timedelta
 
 
 def _write(path: str, data: bytes, mode: int) -> None:
-    """Write a file atomically."""
+    """Write a file atomically and durably."""
     temporary = f"{path}.tmp"
     with contextlib.suppress(FileNotFoundError):
         os.unlink(temporary)
     with open(os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_EXCL, mode), "wb") as file:
         file.write(data)
+        file.flush()
+        os.fsync(file.fileno())
     os.replace(temporary, path)
+    _sync(os.path.dirname(path))
+
+
+def _sync(directory: Path | str) -> None:
+    descriptor = os.open(directory, os.O_RDONLY)
+    try:
+        os.fsync(descriptor)
+    finally:
+        os.close(descriptor)

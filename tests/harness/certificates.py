@@ -48,11 +48,13 @@ class Authority:
     Keys are P-256, which are made in no time.
     """
 
-    def __init__(self, directory: Path, name: str = "ca", signed_by: Authority | None = None):
+    def __init__(
+        self, directory: Path, name: str = "ca", signed_by: Authority | None = None, key=None
+    ):
         self.directory = directory
         self.name = name
         self.parent = signed_by
-        self._key = ec.generate_private_key(ec.SECP256R1())
+        self._key = key or ec.generate_private_key(ec.SECP256R1())
         self._subject = _name(name)
         issuer = signed_by or self
         now = datetime.now(UTC)
@@ -80,12 +82,14 @@ class Authority:
         begins: timedelta = -DAY,
         ends: timedelta = DAY,
         serial: int | None = None,
+        key=None,
+        key_usage: x509.KeyUsage | None = None,
     ) -> Pair:
         """A certificate in files called `name`; its CN is `name` too unless given ("" is none).
 
         `begins` and `ends` are relative to now. A lesser authority's own certificate follows.
         """
-        key = ec.generate_private_key(ec.SECP256R1())
+        key = key or ec.generate_private_key(ec.SECP256R1())
         number = serial or x509.random_serial_number()
         now = datetime.now(UTC)
         builder = (
@@ -100,6 +104,8 @@ class Authority:
         )
         if usages:
             builder = builder.add_extension(x509.ExtendedKeyUsage(usages), critical=False)
+        if key_usage:
+            builder = builder.add_extension(key_usage, critical=False)
         if hosts:
             names = x509.SubjectAlternativeName([_general_name(host) for host in hosts])
             builder = builder.add_extension(names, critical=False)

@@ -26,7 +26,7 @@ FLOORS = (
     "datadir watch transport archive",
     "tls cluster auth mvcc autopilot",
     "errors listening",
-    "config lease wal methods pure contest shield pem levels",
+    "config lease wal methods pure contest shield pem keyusage interpreter levels",
     "logs raft pb histogram status oserrors version nesting bolt damage formats gotext keyrange",
 )
 PURE = ("raft", "lease", "cluster", "apply", "autopilot")

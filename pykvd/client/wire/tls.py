@@ -50,6 +50,9 @@ def verifying_context(ca: str | Path | None = None) -> ssl.SSLContext:
     context = ssl.create_default_context(cafile=ca)
     context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
     context.verify_flags &= ~ssl.VERIFY_X509_STRICT
+    from pykvd.keyusage import accept_usage_like_go  # noqa: PLC0415 - only with TLS
+
+    accept_usage_like_go(context)
     return context
 
 
@@ -138,6 +141,8 @@ def load_identity(
                 raise ValueError(f"tls: {name} {path}: {fault}") from None
         if getattr(error, "reason", None) == "KEY_VALUES_MISMATCH":
             raise ValueError(f"tls: key {key} does not belong to cert {cert}") from None
+        if str(getattr(error, "reason", "")).endswith("KEY_TOO_SMALL"):
+            raise ValueError(f"tls: cert {cert}: an RSA key needs at least 2048 bits") from None
         if b"ENCRYPTED" in Path(key).read_bytes():
             raise ValueError(f"tls: key {key}: wrong passphrase, or damaged: {error}") from None
         raise ValueError(f"tls: cert {cert}, key {key}: {error}") from None

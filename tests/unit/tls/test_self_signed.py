@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import os
+import ssl
 from datetime import timedelta
 from typing import TYPE_CHECKING
 
@@ -141,3 +143,18 @@ def test_urls_that_need_a_certificate(options: dict[str, object], text: str) -> 
     with pytest.raises(TlsError) as caught:
         member_tls(Config(**options))  # type: ignore[arg-type]
     assert str(caught.value) == text
+
+
+@pytest.mark.parametrize(("name", "length"), [("key.pem", 0), ("cert.pem", 0), ("cert.pem", 99)])
+def test_an_incomplete_pair_is_made_again(tmp_path: Path, name: str, length: int) -> None:
+    self_signed(tmp_path, ["localhost"], 1)
+    os.truncate(tmp_path / name, length)
+    pair = self_signed(tmp_path, ["localhost"], 1)
+    ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER).load_cert_chain(pair.certificate, pair.key)
+
+
+def test_files_and_directories_are_synced(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    synced = set()
+    monkeypatch.setattr(os, "fsync", lambda descriptor: synced.add(os.fstat(descriptor).st_ino))
+    self_signed(tmp_path / "fixtures" / "peer", ["localhost"], 1)
+    assert synced == {path.stat().st_ino for path in (tmp_path, *tmp_path.rglob("*"))}
