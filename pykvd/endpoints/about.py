@@ -69,6 +69,19 @@ def metrics(render: Callable[[], bytes]) -> Handler:
     return handle
 
 
+def command_line() -> list[str]:
+    """The arguments of this process, without the value of a password flag."""
+    words = list(sys.orig_argv)
+    for number, word in enumerate(sys.orig_argv):
+        flag, equals, _ = word.partition("=")
+        if flag.startswith("-") and flag.endswith("password"):
+            if equals:
+                words[number] = f"{flag}=..."
+            elif number + 1 < len(words):
+                words[number + 1] = "..."
+    return words
+
+
 def variables(node: Node) -> Callable[[Exchange], Response]:
     """The variables that Go programs publish with expvar, one per line, in alphabetical order.
 
@@ -77,7 +90,7 @@ def variables(node: Node) -> Callable[[Exchange], Response]:
 
     def answer(_exchange: Exchange) -> Response:
         values = {
-            "cmdline": sys.orig_argv,
+            "cmdline": command_line(),
             "file_descriptor_limit": resource.getrlimit(resource.RLIMIT_NOFILE)[0],
             "memstats": _memory(),
             "raft.status": _raft_status(node),

@@ -16,7 +16,7 @@ import tracemalloc
 from collections import Counter
 from typing import TYPE_CHECKING, Final
 
-from pykvd.endpoints.about import get_only
+from pykvd.endpoints.about import command_line, get_only
 from pykvd.http.message import text_response
 from pykvd.http.tasks import async_handler
 
@@ -48,7 +48,7 @@ def pprof_routes() -> dict[str, Handler]:
     """The profiles by path."""
     routes = {
         ROOT: get_only(_index),
-        ROOT + "cmdline": get_only(lambda _: text_response(200, "\0".join(sys.orig_argv))),
+        ROOT + "cmdline": get_only(lambda _: text_response(200, "\0".join(command_line()))),
         ROOT + "goroutine": get_only(lambda _: text_response(200, _stacks())),
         ROOT + "threadcreate": get_only(lambda _: text_response(200, _threads())),
         ROOT + "heap": get_only(_heap),

@@ -56,7 +56,8 @@ class Event:
         self.fields = fields
 
     def __str__(self) -> str:
-        return " ".join((self.text, *(f"{key}={value}" for key, value in self.fields.items())))
+        fields = (f"{key}={value}" for key, value in self.fields.items())
+        return _printable(" ".join((self.text, *fields)))
 
 
 class Logger:
@@ -134,8 +135,8 @@ class ConsoleFormatter(logging.Formatter):
         trace = fields.pop("stacktrace", None)
         parts = [_timestamp(record.created), _level(record), _logger_name(record), _caller(record)]
         parts += [_text(record), _to_json(fields) if fields else ""]
-        line = "\t".join(filter(None, parts))
-        return f"{line}\n{trace}" if trace else line
+        line = "\t".join(map(_printable, filter(None, parts)))
+        return "\n".join((line, *map(_printable, str(trace).split("\n")))) if trace else line
 
 
 class Log:
@@ -226,6 +227,13 @@ def _open_handler(output: str, rotation: RotationConfig | None) -> logging.Handl
     from logging.handlers import WatchedFileHandler  # noqa: PLC0415
 
     return WatchedFileHandler(output, encoding="utf-8")
+
+
+def _printable(text: str) -> str:
+    """Escape as JSON does what could end a line or control a terminal: clients choose names."""
+    if text.isprintable():
+        return text
+    return "".join(each if each.isprintable() else json.dumps(each)[1:-1] for each in text)
 
 
 def _level(record: logging.LogRecord) -> str:

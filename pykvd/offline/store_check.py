@@ -26,6 +26,7 @@ from pykvd.damage import ANY_WAY_OUT
 from pykvd.datadir.storage import APPLIED, APPLIED_KEY, CONF_STATE_KEY
 from pykvd.etcdfiles.database import is_etcd
 from pykvd.formats import NewerFormatError
+from pykvd.interpreter import module_command
 from pykvd.mvcc.backend import DIGEST_KEY
 from pykvd.mvcc.digest import Digest, Recount
 from pykvd.mvcc.environment import Environment
@@ -97,7 +98,7 @@ def check_store(file: Path) -> tuple[StoreReport, list[Finding]]:
         return StoreReport(), [finding]
     except OSError as error:
         return StoreReport(), [Finding(Severity.DAMAGE, str(file), -1, reason(error), ANY_WAY_OUT)]
-    command = [sys.executable, "-m", "pykvd.offline.store_check", str(file)]
+    command = module_command("pykvd.offline.store_check", str(file))
     child = subprocess.run(command, capture_output=True, check=False)
     if child.returncode:
         how = f"signal {-child.returncode}" if child.returncode < 0 else "an error"

@@ -6,12 +6,12 @@ import asyncio
 import pickle
 import shutil
 import socket
-import sys
 import tempfile
 from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, NamedTuple
 
+from pykvd.interpreter import module_command
 from pykvd.listening import check_free, if_available, listen_error, other_wildcard
 from pykvd.logs import get_logger
 from pykvd.transport.statistics import Counters
@@ -155,7 +155,7 @@ class Workers:
                 await self._loop.create_unix_connection(lambda: link.channel, sock=ours)
                 link.channel.send(kind.SETUP, 0, 0, pickle.dumps(self._setup(slot, counters)))
                 inherited = [theirs.fileno(), *(one.fileno() for one, _ in self._sockets[slot])]
-                command = [sys.executable, "-m", "pykvd.workers", str(theirs.fileno()), VERSION]
+                command = module_command("pykvd.workers", str(theirs.fileno()), VERSION)
                 process = await asyncio.create_subprocess_exec(
                     *command, pass_fds=inherited, stdin=asyncio.subprocess.DEVNULL
                 )

@@ -49,6 +49,15 @@ def workers(server: Server) -> list[int]:
     ]
 
 
+def test_workers_import_nothing_from_the_current_directory(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    (tmp_path / "socket.py").write_text("raise SystemExit('imported from here')")
+    monkeypatch.chdir(tmp_path)
+    with running(PYKVD, ["--workers=1"]) as server, Client(server.endpoint) as client:
+        assert client.put("a", "b").revision == 2
+
+
 def test_reads_see_what_others_have_written(clients: list[Client]) -> None:
     """Each client has read the key before, so that its worker has a copy."""
     for number in range(5):

@@ -34,6 +34,14 @@ def test_json_line(tmp_path: Path) -> None:
     assert '"msg":"héllo"}' in second
 
 
+def test_control_characters_do_not_reach_the_console(tmp_path: Path) -> None:
+    path, name = tmp_path / "log", "é\x1b[2J\nforged\x9b"
+    with open_log(line_format="console", outputs=[str(path)]):
+        _log.info(f"{name} has joined", name=name)
+    shown = r"é\u001b[2J\nforged\u009b"
+    assert path.read_text().endswith(f'\t{shown} has joined\t{{"name":"{shown}"}}\n')
+
+
 def test_console_line(tmp_path: Path) -> None:
     path = tmp_path / "log"
     with open_log(line_format="console", outputs=[str(path)]):
