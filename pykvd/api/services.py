@@ -80,6 +80,8 @@ def make_services(node: Node, config: Config, scratch: Path, quota: Quota) -> Se
     for streaming in (kv, lease, watch, maintenance):
         streams |= streaming.streams()
     add_layers(unary, streams)
+    if config.discovery_only:
+        unary, streams = {}, {}
     guard = Guard(node, access)
     _add_health(node, unary, streams)
     # Outside the guard: reflection needs neither a leader nor permissions.

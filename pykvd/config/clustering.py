@@ -110,7 +110,9 @@ class DiscoveryOptions(Options):
     )
     discovery_proxy: str = option("", TEXT, "HTTP proxy on the way to --discovery.")
     discovery_service: bool = option(
-        False, BOOL, "Serve /new and tokens for --discovery of others; needs --enable-v2."
+        False,
+        BOOL,
+        "Serve /new and tokens for --discovery of others; no other API unless with --enable-v2.",
     )
     discovery_srv: str = option("", TEXT, "DNS domain whose SRV records name the members.")
     discovery_srv_name: str = option("", TEXT, "Suffix of the names of those SRV services.")

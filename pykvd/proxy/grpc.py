@@ -15,7 +15,7 @@ from pykvd.api.layers import add_layers
 from pykvd.api.reflection import ReflectionService
 from pykvd.api.tasks import CallTasks
 from pykvd.errors import Code, Failure, RpcError
-from pykvd.pb import pykvd_pb2
+from pykvd.pb import migration_pb2, pykvd_pb2
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.proxy.cache import Cache
 from pykvd.proxy.history import History
@@ -40,7 +40,7 @@ if TYPE_CHECKING:
 #: The methods of etcd and of pykvd by path, and whether they answer with a stream.
 _METHODS: Final = {
     f"/{service.full_name}/{method.name}": method.server_streaming
-    for module in (rpc, pykvd_pb2)
+    for module in (rpc, pykvd_pb2, migration_pb2)
     for service in module.DESCRIPTOR.services_by_name.values()
     for method in service.methods
 } | {**dict.fromkeys(HEALTH, False), HEALTH_WATCH: True}

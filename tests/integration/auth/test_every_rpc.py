@@ -2,6 +2,7 @@
 
 `expected` is what the caller with no rights of its own must get; the texts for bad credentials are
 the same everywhere. What is not in the table fails `test_the_table_is_whole`.
+`test_every_way` runs the table through workers, JSON and proxies.
 """
 
 import time
@@ -15,7 +16,16 @@ from google.protobuf.message import Message
 
 from pykvd.pb import migration_pb2, pykvd_pb2, v3election_pb2, v3lock_pb2
 from pykvd.pb import rpc_pb2 as rpc
-from tests.harness import PYKVD, Client, Failure, WatchStream, methods, running, wait_until
+from tests.harness import (
+    PYKVD,
+    Client,
+    Failure,
+    WatchStream,
+    free_port,
+    methods,
+    running,
+    wait_until,
+)
 from tests.harness.methods import Method
 from tests.harness.rpc import Metadata
 from tests.integration.auth.accounts import (
@@ -33,7 +43,7 @@ from tests.integration.auth.served import served_paths
 DENIED = Failure("PERMISSION_DENIED", "etcdserver: permission denied")
 USER_EMPTY = Failure("INVALID_ARGUMENT", "etcdserver: user name is empty")
 INVALID_TOKEN = Failure("UNAUTHENTICATED", "etcdserver: invalid auth token")
-KEY = b"not-yours"
+KEY, VOTE = b"not-yours", b"not-your-vote"
 LEADER = v3election_pb2.LeaderKey(name=KEY, key=KEY + b"/1", rev=1, lease=1)
 
 Outcome = Failure | None
@@ -99,7 +109,7 @@ def observe(client: Client, who: Metadata) -> Iterator[Message]:
         request_serializer=v3election_pb2.LeaderRequest.SerializeToString,
         response_deserializer=v3election_pb2.LeaderResponse.FromString,
     )
-    request = v3election_pb2.LeaderRequest(name=KEY)
+    request = v3election_pb2.LeaderRequest(name=VOTE)
     messages: Iterator[Message] = call(request, timeout=20, metadata=who)
     return messages
 
@@ -142,7 +152,10 @@ ROWS = [
         lambda client, who: client.keep_alive([rpc.LeaseKeepAliveRequest(ID=404)], who),
         expected=None,
     ),
-    unary(methods.MEMBER_ADD, rpc.MemberAddRequest(peerURLs=["http://127.0.0.1:1"])),
+    unary(
+        methods.MEMBER_ADD,
+        rpc.MemberAddRequest(peerURLs=[f"http://127.0.0.1:{free_port()}"], isLearner=True),
+    ),
     unary(methods.MEMBER_REMOVE, rpc.MemberRemoveRequest(ID=404)),
     unary(methods.MEMBER_UPDATE, rpc.MemberUpdateRequest(ID=404)),
     unary(methods.MEMBER_PROMOTE, rpc.MemberPromoteRequest(ID=404)),

@@ -12,7 +12,8 @@ from pykvd import Config
 from pykvd.config.urls import URL, format_urls
 from pykvd.discovery.errors import DiscoveryError, FullError
 from pykvd.discovery.tokens import join
-from tests.harness import ETCD, PYKVD, Kind, Server, running, wait_until
+from tests.harness import ETCD, PYKVD, Client, Kind, Server, WatchStream, running, wait_until
+from tests.integration.auth.test_every_rpc import ROWS
 from tests.integration.discovery.processes import seekers
 from tests.integration.v2.exchanges import ask
 
@@ -140,6 +141,12 @@ def test_what_the_service_takes() -> None:
         for other in ("/v2/keys/_etcd/registry", "/v2/members", "/v3/kv/range", "/debug/vars"):
             assert {get(service, other, method)[0] for method in ("GET", "POST")} == {404}
         assert get(service, "/health")[0] == 200
+        with Client(service.endpoint) as client:
+            for row in ROWS:
+                if "Watch" not in row.path:
+                    assert row.act(client, ()).code == "UNIMPLEMENTED", row.path
+            with WatchStream(client) as stream:
+                stream.wait(lambda: stream.failure is not None, "the refusal")
 
 
 @pytest.mark.long
