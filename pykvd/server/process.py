@@ -17,6 +17,7 @@ from pykvd.config import Config, ConfigError
 from pykvd.damage import DamagedError
 from pykvd.errors import RpcError
 from pykvd.formats import NewerFormatError
+from pykvd.levels import HIGHEST
 from pykvd.logs import get_logger
 from pykvd.logs.repeats import Repeats
 from pykvd.mvcc.environment import fsync_directory
@@ -26,7 +27,7 @@ from pykvd.server.founding import BootstrapError, FullClusterError
 from pykvd.server.member import RemovedError, Server
 from pykvd.server.rejoining import left_file, may_rejoin, set_aside, stay_out
 from pykvd.server.systemd import READY, STOPPING, notify
-from pykvd.version import API_VERSION, VERSION
+from pykvd.version import API_VERSION, VERSION, build
 from pykvd.wal import WalError
 
 #: The switch interval: threads that return from the disk should not wait 5 ms for a busy loop
@@ -55,7 +56,13 @@ def run(config: Config, on_hangup: Callable[[], None] | None = None) -> int:
         faulthandler.enable(sys.__stderr__, all_threads=False)
     raise_limit()
     sys.setswitchinterval(SWITCH_INTERVAL_S)
-    _log.info("starting pykvd", version=VERSION, api_version=API_VERSION)
+    _log.info(
+        "starting pykvd",
+        version=VERSION,
+        build=build(),
+        highest_feature_level=int(HIGHEST),
+        api_version=API_VERSION,
+    )
     with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
         return runner.run(_serve(config, on_hangup))
 
