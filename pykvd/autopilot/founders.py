@@ -75,12 +75,23 @@ def electorate(expected: int) -> int:
     return 2 * expected - 1
 
 
-def to_propose(expected: int, promises: Mapping[Founder, Vote]) -> tuple[Founder, ...]:
-    """The founders to propose after these promises; empty if they are not a quorum.
+def to_propose(
+    expected: int, promises: Mapping[Founder, Vote], cluster_id: int = 0
+) -> tuple[Founder, ...]:
+    """The value to propose after these promises; empty if they are not a quorum.
 
-    Founders that a lower ballot may have chosen have to be proposed again.
+    A value that a lower ballot may have chosen has to be proposed again. A new one has the founders
+    and, unless it is 0, the `cluster_id` as a founder without URLs: acceptors of 0.2.0 keep that.
     """
     if len(promises) < expected:
         return ()
     newest = max(promises.values(), key=lambda vote: vote.ballot)
-    return newest.founders or tuple(sorted(promises)[:expected])
+    identified = (Founder(f"{cluster_id:x}", ()),) if cluster_id else ()
+    return newest.founders or (*sorted(promises)[:expected], *identified)
+
+
+def split_value(value: tuple[Founder, ...]) -> tuple[tuple[Founder, ...], int]:
+    """The founders in what `to_propose` returned, and the cluster's id or 0."""
+    if value and not value[-1].urls:
+        return value[:-1], int(value[-1].name, 16)
+    return value, 0

@@ -17,9 +17,11 @@ from pykvd.autopilot.founders import (
     Vote,
     as_founders,
     electorate,
+    split_value,
     to_propose,
 )
 from pykvd.cluster.membership import Member, cluster_id, member_id
+from pykvd.discovery.lobby import HAS_SEEN, Lobby
 from pykvd.discovery.places import Place, find_places
 from pykvd.errors import Code, RpcError
 from pykvd.logs import get_logger
@@ -31,7 +33,6 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from pykvd.config import Config
-    from pykvd.discovery.lobby import Lobby
     from pykvd.tls import TlsClient
 
 #: Seconds between two rounds.
@@ -70,6 +71,7 @@ class Founded(NamedTuple):
     """A new cluster that this member founds with others."""
 
     founders: tuple[Founder, ...]
+    cluster_id: int
 
 
 class _Newcomer(NamedTuple):
@@ -78,6 +80,9 @@ class _Newcomer(NamedTuple):
     founder: Founder
     nonce: str
     place: Place
+    is_old: bool
+    """Whether it is of 0.2.0, which derives the cluster's id from the founders' URLs."""
+    has_seen_cluster: bool
 
 
 class _Running(NamedTuple):
@@ -107,8 +112,8 @@ class Gathering:
         """Wait, without a time limit, until there is a cluster to start in, and return it."""
         own = self._config.initial_advertise_peer_urls[0]
         while True:
-            if self._lobby.founder in self._lobby.chosen:
-                return Founded(self._lobby.chosen)
+            if chosen := self._as_founder(self._lobby.chosen):
+                return chosen
             self._reasons.clear()
             places = await find_places(self._config.join, own, self._reasons)
             outcome = await self._round(places)
@@ -125,20 +130,37 @@ class Gathering:
     async def _round(self, places: list[Place]) -> Joined | Founded | None:
         found = await asyncio.gather(*map(self._look, places))
         self._here = sorted(each.founder.name for each in found if isinstance(each, _Newcomer))
-        chosen = self._lobby.chosen or self._lobby.acceptor.vote.founders
+        accepted = self._as_founder(self._lobby.chosen or self._lobby.acceptor.vote.founders)
         running = [each for each in found if isinstance(each, _Running)]
         for each in running:
-            ids = [member_id(founder.urls, self._token) for founder in chosen]
-            if self._lobby.founder in chosen and each.cluster_id == cluster_id(ids):
-                return Founded(chosen)  # the message about it was lost
+            if accepted and each.cluster_id == accepted.cluster_id:
+                return accepted  # the message about it was lost
             if joined := await self._join(each.place):
                 return joined
             if founders := self._awaited_by(each):
-                return Founded(founders)
+                return Founded(founders, each.cluster_id)
         if running or not self._config.bootstrap_expect:
+            return None
+        if self._knows_of_a_cluster([each for each in found if isinstance(each, _Newcomer)]):
             return None
         voters = found[: electorate(self._config.bootstrap_expect)]
         return await self._found([each for each in voters if isinstance(each, _Newcomer)])
+
+    def _knows_of_a_cluster(self, newcomers: list[_Newcomer]) -> bool:
+        """Whether this member, or another without data, has met a cluster; notes the reasons."""
+        reasons = {each.place.url: HAS_SEEN for each in newcomers if each.has_seen_cluster}
+        if refusal := self._lobby.sighting.refusal():
+            reasons["--bootstrap-expect"] = refusal
+        self._reasons |= reasons
+        return bool(reasons)
+
+    def _as_founder(self, value: tuple[Founder, ...]) -> Founded | None:
+        """The cluster that a value of Paxos stands for, if this member is one of its founders."""
+        founders, number = split_value(value)
+        if self._lobby.founder not in founders:
+            return None
+        ids = (member_id(founder.urls, self._token) for founder in founders)
+        return Founded(founders, number or cluster_id(ids))
 
     def _awaited_by(self, running: _Running) -> tuple[Founder, ...]:
         """The founders of a new cluster that waits for this member; empty if it does not.
@@ -147,8 +169,9 @@ class Gathering:
         it there may be no majority, so it could not be added either.
         """
         own, members = self._lobby.founder, [Member.decode(data) for data in running.members]
-        ids = [member_id(member.peer_urls, self._token) for member in members]
-        if running.cluster_id != cluster_id(ids) or any(member.started for member in members):
+        if any(
+            each.started or each.id != member_id(each.peer_urls, self._token) for each in members
+        ):
             return ()
         founders = (Founder(member.peer_urls[0], member.peer_urls) for member in members)
         named = tuple(own if each.urls == own.urls else each for each in founders)
@@ -171,9 +194,13 @@ class Gathering:
         return None
 
     async def _running_at(self, place: Place) -> _Running | None:
-        return await self._get(
-            place, wire.MEMBERS, b"", lambda data: _Running(place, *wire.decode_members(data))
-        )
+        def read(data: bytes) -> _Running:
+            running = _Running(place, *wire.decode_members(data))
+            if any(Member.decode(each).started for each in running.members):
+                self._lobby.sighting.note(f"a member of it answered at {place.url}")
+            return running
+
+        return await self._get(place, wire.MEMBERS, b"", read)
 
     async def _get(
         self,
@@ -236,22 +263,22 @@ class Gathering:
         self._rounds_ready += 1
         if self._rounds_ready <= TURN * sorted(voters).index(own.name):
             return None
-        founders = await self._propose(list(voters.values()))
-        return Founded(founders) if own in founders else None
+        return self._as_founder(await self._propose(list(voters.values())))
 
     async def _propose(self, voters: list[_Newcomer]) -> tuple[Founder, ...]:
-        """Run one ballot; returns the founders if a quorum accepts them."""
+        """Run one ballot; returns its value if a quorum accepts it."""
         expected = self._config.bootstrap_expect
         seen = max(self._highest_round, self._lobby.acceptor.promised.round)
         ballot = Ballot(seen + 1, self._lobby.founder.name)
         promises = await self._poll(voters, "prepare", ballot=ballot)
-        founders = to_propose(expected, promises)
+        random_id = 0 if any(each.is_old for each in voters) else int(self._lobby.nonce, 16)
+        founders = to_propose(expected, promises, random_id)
         if not founders:
             return ()
         accepted = await self._poll(voters, "accept", ballot=ballot, founders=founders)
         if len(accepted) < expected:
             return ()
-        _log.info("founding a cluster", founders=[founder.name for founder in founders])
+        _log.info("founding a cluster", founders=[each.name for each in split_value(founders)[0]])
         news = self._lobby.request("chosen", founders=founders)
         await asyncio.gather(
             *(self._get(voter.place, wire.MEET, news, bool) for voter in voters),
@@ -302,7 +329,13 @@ class Gathering:
 
 def _newcomer(place: Place, data: bytes) -> _Newcomer:
     answer = json.loads(data)
-    return _Newcomer(Founder(answer["name"], tuple(answer["urls"])), answer["nonce"], place)
+    return _Newcomer(
+        Founder(answer["name"], tuple(answer["urls"])),
+        answer["nonce"],
+        place,
+        is_old="level" not in answer,
+        has_seen_cluster=answer.get("has_seen_cluster", False),
+    )
 
 
 def _peer_urls(data: bytes) -> list[str]:

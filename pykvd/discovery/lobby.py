@@ -8,18 +8,21 @@ from __future__ import annotations
 
 import asyncio
 import json
-import os
 import secrets
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, NoReturn
 
 from pykvd.autopilot.founders import Acceptor, Ballot, Founder, as_founders
+from pykvd.datadir.sighting import Sighting, write_durably
 from pykvd.errors import Code, RpcError
-from pykvd.mvcc.environment import fsync_directory
+from pykvd.levels import HIGHEST
+from pykvd.peer import wire
 
 if TYPE_CHECKING:
     from pathlib import Path
 
-    from pykvd.transport import Call
+    from pykvd.transport import Call, Stream
+
+HAS_SEEN = "it has seen a cluster with data, and bootstraps no other"
 
 
 class Lobby:
@@ -32,6 +35,7 @@ class Lobby:
         self.nonce = secrets.token_hex(8)
         self.chosen: tuple[Founder, ...] = ()
         self.woken = asyncio.Event()
+        self.sighting = Sighting(file.parent)
         self._token = token
         self._path = file
         self.acceptor = self._read()
@@ -44,14 +48,7 @@ class Lobby:
 
     def _remember(self, acceptor: Acceptor) -> None:
         """Write the promise before it is sent: it must survive a crash."""
-        self._path.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
-        new = self._path.with_suffix(".new")
-        with new.open("wb") as file:
-            file.write(acceptor.encode())
-            file.flush()
-            os.fsync(file.fileno())
-        new.replace(self._path)
-        fsync_directory(self._path.parent)
+        write_durably(self._path, acceptor.encode())
         self.acceptor = acceptor
 
     def request(self, kind: str, **fields: object) -> bytes:
@@ -69,16 +66,28 @@ class Lobby:
         answer |= {"name": self.founder.name, "urls": self.founder.urls, "nonce": self.nonce}
         return json.dumps(answer).encode()
 
+    def refuse_stream(self, stream: Stream) -> NoReturn:
+        """Refuse a member that takes this one for its peer (`StreamHandler` of `Stream`)."""
+        self.called_by(wire.Greeting.parse(stream.metadata))
+        raise RpcError(Code.UNIMPLEMENTED, "this member has no data")
+
+    def called_by(self, greeting: wire.Greeting) -> None:
+        """Remember the cluster of a caller, if it has data."""
+        if greeting.announcement.has_data:
+            self.sighting.note(f"member {greeting.sender:x} of it has called")
+
     def _answer(self, request: dict[str, Any]) -> dict[str, Any]:
         kind = request["kind"]
         if kind == "hello":
-            return {}
+            return {"level": HIGHEST, "has_seen_cluster": bool(self.sighting.refusal())}
         if request["token"] != self._token:
             raise RpcError(Code.FAILED_PRECONDITION, "the --initial-cluster-token differs")
         if kind == "chosen":
             self.chosen = as_founders(request["founders"])
             self.woken.set()
             return {}
+        if self.sighting.refusal():
+            raise RpcError(Code.FAILED_PRECONDITION, HAS_SEEN)
         ballot = Ballot(*request["ballot"])
         if kind == "prepare":
             acceptor = self.acceptor.promise(ballot)

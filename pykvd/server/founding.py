@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from dataclasses import replace
+from contextlib import contextmanager
 from pathlib import Path
 from typing import TYPE_CHECKING, NamedTuple
 
@@ -13,6 +13,7 @@ from pykvd.config.urls import URL
 from pykvd.config.values import quote
 from pykvd.damage import DamagedError
 from pykvd.datadir.directory import Directory, State
+from pykvd.datadir.sighting import Sighting
 from pykvd.datadir.storage import Founding, Identity
 from pykvd.errors import RpcError
 from pykvd.logs import get_logger
@@ -21,15 +22,17 @@ from pykvd.server.peer_urls import missing_from, resolve, same_places, spelled
 from pykvd.server.rejoining import was_set_aside
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Mapping, Sequence
+    from collections.abc import Callable, Iterator, Mapping, Sequence
     from contextlib import AbstractAsyncContextManager
 
     from pykvd.config import Config
     from pykvd.datadir.storage import Storage
     from pykvd.tls import TlsClient
-    from pykvd.transport import UnaryHandler
+    from pykvd.transport import StreamHandler, UnaryHandler
 
-    Answering = Callable[[Mapping[str, UnaryHandler]], AbstractAsyncContextManager[None]]
+    Answering = Callable[
+        [Mapping[str, UnaryHandler], Mapping[str, StreamHandler]], AbstractAsyncContextManager[None]
+    ]
 
 #: Seconds that a joining member spends asking the others for the members.
 JOIN_TIMEOUT = 10.0
@@ -119,7 +122,8 @@ async def found_member(
     if config.initial_cluster_state == "existing":
         return await _join(config, named, tls)
     founding = new_cluster(config.name, named, initial.token)
-    await _ask_about(founding, tls)
+    with _never_seen(Sighting(directory_of(config).member)):
+        await _ask_about(founding, tls)
     return founding
 
 
@@ -129,16 +133,18 @@ async def _gather(config: Config, tls: TlsClient | None, answering: Answering) -
     from pykvd.discovery.lobby import Lobby  # noqa: PLC0415
     from pykvd.peer import wire  # noqa: PLC0415
 
-    if config.bootstrap_expect and was_set_aside(config):
-        _log.info("this member was in a cluster before: it only joins, and does not found one")
-        config = replace(config, bootstrap_expect=0)
     own = Founder(config.name, _texts(config.initial_advertise_peer_urls))
     lobby = Lobby(own, config.initial_cluster_token, directory_of(config).member / PROMISES)
-    async with answering({wire.MEET: lobby.serve}):
+    if was_set_aside(config):
+        lobby.sighting.note("it was a member, and has set its data aside")
+    async with answering({wire.MEET: lobby.serve}, {wire.STREAM: lobby.refuse_stream}):
         outcome = await Gathering(config, lobby, tls).run()
     if isinstance(outcome, Founded):
         named = {each.name: [URL.parse(url) for url in each.urls] for each in outcome.founders}
-        return new_cluster(config.name, named, config.initial_cluster_token)
+        founding = new_cluster(config.name, named, config.initial_cluster_token)
+        lobby.sighting.forget()  # if it saw a cluster since its vote, that was this one
+        identity = founding.identity._replace(cluster_id=outcome.cluster_id)
+        return founding._replace(identity=identity)
     members = [Member.decode(data) for data in outcome.members]
     return Founding(Identity(outcome.member_id, outcome.cluster_id), members, joining=True)
 
@@ -147,7 +153,19 @@ async def _ask_about(founding: Founding, tls: TlsClient | None) -> None:
     number, identity = founding.identity
     own = next(each for each in founding.members if each.id == number)
     others = [each for each in founding.members if each.id != number]
-    await ask_others(own, identity, others, tls)
+    await ask_others(own, identity, others, tls, is_listed=not founding.joining)
+
+
+@contextmanager
+def _never_seen(sighting: Sighting) -> Iterator[None]:
+    """Remember a cluster that knows this member; raise BootstrapError if one ever did."""
+    try:
+        yield
+    except BootstrapError:
+        sighting.note("one that this member was in")
+        raise
+    if refusal := sighting.refusal():
+        raise BootstrapError(refusal)
 
 
 class _Initial(NamedTuple):
@@ -202,13 +220,19 @@ def new_cluster(name: str, named: Mapping[str, Sequence[URL]], token: str) -> Fo
 
 
 async def ask_others(
-    own: Member, identity: int, others: Sequence[Member], tls: TlsClient | None
+    own: Member,
+    identity: int,
+    others: Sequence[Member],
+    tls: TlsClient | None,
+    *,
+    is_listed: bool = False,
 ) -> list[str]:
     """Ask the other members of the cluster `identity` whether they have seen this one run.
 
     Asks all members, since one alone may be out of date, and returns the errors of those that did
     not answer. This member may have another id there if it was replaced since the cluster was
-    founded. Raises ForgottenError if they have seen it run.
+    founded. Raises ForgottenError if they have seen it run, and BootstrapError if it `is_listed`
+    among the first members and they no longer have it.
     """
     failures: list[str] = []
     if not others:
@@ -229,6 +253,11 @@ async def ask_others(
             same = each.id == own.id or sorted(each.peer_urls) == sorted(own.peer_urls)
             if same and each.started:
                 raise ForgottenError(each, members)
+        if is_listed and all(each.id != own.id for each in members):
+            raise BootstrapError(
+                f"member {own.id:x} was removed from its cluster, which runs: `pykvctl member add` "
+                "it, and start it with --initial-cluster-state=existing"
+            )
     return failures
 
 
@@ -245,11 +274,18 @@ async def confirm_new(storage: Storage, tls: TlsClient | None) -> None:
     if own is None or not storage.never_took_part:
         return
     others = [each for each in members if each.id != number]
+    with _never_seen(Sighting(storage.scratch)):
+        await _ask_majority(own, storage.identity.cluster_id, others, tls)
+
+
+async def _ask_majority(
+    own: Member, identity: int, others: Sequence[Member], tls: TlsClient | None
+) -> None:
     loop = asyncio.get_running_loop()
     begin, silence = loop.time(), 1.0
     while True:
-        failures = await ask_others(own, storage.identity.cluster_id, others, tls)
-        if len(others) - len(failures) >= len(members) // 2:
+        failures = await ask_others(own, identity, others, tls)
+        if len(others) - len(failures) >= (len(others) + 1) // 2:
             return
         waited = loop.time() - begin
         if waited >= silence:

@@ -51,7 +51,7 @@ if TYPE_CHECKING:
     from pykvd.peer import PeerNetwork
     from pykvd.tls import TlsServer
     from pykvd.tls.configured import MemberTls
-    from pykvd.transport import Http, UnaryHandler
+    from pykvd.transport import Http, StreamHandler, UnaryHandler
     from pykvd.workers.processes import Workers
 
 _log = get_logger("server")
@@ -276,12 +276,14 @@ class Server:
         _log.info("ready to serve client requests")
 
     @contextlib.asynccontextmanager
-    async def _answering(self, unary: Mapping[str, UnaryHandler]) -> AsyncIterator[None]:
+    async def _answering(
+        self, unary: Mapping[str, UnaryHandler], streams: Mapping[str, StreamHandler]
+    ) -> AsyncIterator[None]:
         """Answer other members on the peer port before this one has data."""
         from pykvd.peer import PeerLimits  # noqa: PLC0415
 
         limits = PeerLimits().listener()
-        listener = Listener(unary=unary, streams={}, limits=limits, budget=self._budget)
+        listener = Listener(unary=unary, streams=streams, limits=limits, budget=self._budget)
         try:
             for url in self.config.listen_peer_urls:
                 await self._listen(listener, [url], self._tls.peers if self._tls else None)

@@ -98,7 +98,9 @@ class Host:
         self.world.scheduler.after(0.0, lambda: self._join(loop, founding))
 
     @asynccontextmanager
-    async def _answering(self, unary: Mapping[str, UnaryHandler]) -> AsyncIterator[None]:
+    async def _answering(
+        self, unary: Mapping[str, UnaryHandler], _streams: object
+    ) -> AsyncIterator[None]:
         self._unary = unary
         yield
         self._unary = {}

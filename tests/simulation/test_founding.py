@@ -15,7 +15,7 @@ import pytest
 
 from pykvd import Config
 from pykvd.autopilot.founders import Founder, electorate
-from pykvd.cluster.membership import Member, cluster_id, member_id
+from pykvd.cluster.membership import Member, member_id
 from pykvd.config.urls import URL
 from pykvd.discovery import gathering
 from pykvd.discovery.gathering import Founded, Gathering
@@ -112,7 +112,7 @@ class Seeker:
         self.town = town
         self.url = f"http://10.0.0.{number}:2380"
         self.founder = Founder(f"n{number}", (self.url,))
-        self.file = home / f"{number}.json"
+        self.file = home / str(number) / "founders.json"
         self.cluster = 0
         self.members: list[bytes] = []
         self.lobby: Lobby | None = None
@@ -143,9 +143,7 @@ class Seeker:
             urls = [founder.urls for founder in outcome.founders]
             found = [Member(member_id(each, TOKEN), "", each) for each in urls]
             self.members = [member.encode() for member in found]
-            self.cluster = cluster_id(member.id for member in found)
-        else:
-            self.cluster = outcome.cluster_id
+        self.cluster = outcome.cluster_id
 
     def answer(self, path: str, payload: bytes) -> object:
         """What it says to another member: bytes, or an error."""
