@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import json
+import shutil
 import signal
+import subprocess
 import sys
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -12,6 +14,7 @@ import pytest
 import yaml
 
 from pykvd.client import TLS, Client
+from tests.harness import wait_until
 from tests.harness.certificates import Authority
 from tests.integration.deploy import writer
 from tests.integration.deploy.kubernetes import SEARCH, StatefulSet, manifests
@@ -60,6 +63,58 @@ def test_scaled_up_and_down(network: Lan) -> None:
         if number:
             assert read(pods, replicas - 1) == str(number - 1)
         write(pods, 0, str(number))
+
+
+def leave(pods: StatefulSet, ordinal: int) -> None:
+    """`pykvctl member leave` in a pod, which Kubernetes then restarts."""
+    machine = pods.pods[ordinal]
+    endpoint = f"--endpoints={machine.address}:2379"
+
+    def left() -> bool:
+        command = [sys.executable, "-m", "pykvctl", endpoint, "member", "leave"]
+        done = subprocess.run(command, check=False, capture_output=True, text=True, timeout=60)
+        assert done.returncode == 0 or "unhealthy cluster" in done.stderr, done.stderr
+        return done.returncode == 0
+
+    wait_until(left, "the member to leave", pause=0.5)
+    assert machine.process
+    assert machine.process.wait(60) == 0
+    pods.move(ordinal)
+    pods.pods[ordinal].wait_log("stays out")
+
+
+def test_scaled_down_by_the_manual_it_bears_a_restart(network: Lan) -> None:
+    pods = pykvd(network)
+    pods.scale(5)
+    wait_all_vote(pods)
+    leave(pods, 4)
+    leave(pods, 3)
+    pods.scale(3)
+    wait_all_vote(pods)
+    pods.pods[0].end()
+    write(pods, 1, "with two of three")
+    pods.move(0)
+    shutil.rmtree(pods.volume(3))
+    pods.scale(5)
+    (pods.volume(4) / "default.etcd" / "member" / "left").unlink()
+    wait_all_vote(pods)
+    assert read(pods, 4) == "with two of three"
+
+
+def test_two_of_three_disks_are_lost(network: Lan) -> None:
+    pods = pykvd(network)
+    pods.scale(3)
+    wait_all_vote(pods)
+    write(pods, 1, "kept")
+    for ordinal in (0, 2):
+        pods.pods[ordinal].end(signal.SIGKILL)
+    for ordinal in (0, 2):
+        pods.move(ordinal, keep_volume=False)
+    pods.pods[1].wait_log("a majority of the voters has lost its data")
+    (pods.volume(1) / "default.etcd" / "force-new-cluster").touch()
+    pods.move(1)
+    wait_all_vote(pods)
+    assert read(pods, 0) == "kept"
 
 
 def start_writer(network: Lan, pods: StatefulSet) -> Machine:
