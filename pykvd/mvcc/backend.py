@@ -100,6 +100,7 @@ class Backend:
         self._pending = Batch()
         self._committing: Batch | None = None
         self._commits = 0
+        self._incoming_bytes = 0
         self._commit_job: Callable[[], None] | None = None
         self._installing = False
         #: The records of each committed batch that are still in `_recent`, and their cost in bytes.
@@ -259,10 +260,17 @@ class Backend:
         self._commit_job = job = lambda: self._write(batch, done)
         self._jobs.put(job)
 
-    def writing(self) -> int:
-        """The number of the commit that is being written; 0 if there is none, or it is queued."""
+    def writing(self) -> tuple[int, int]:
+        """A number for the unfinished commit or installation, 0 if there is none, and bytes.
+
+        The bytes are those of the file that is being copied or read before a commit can begin.
+        """
         job = self._commit_job
-        return self._commits if job is not None and job is self._jobs.running else 0
+        if job is not None and job is self._jobs.running:
+            return self._commits, 0
+        if job is not None or self._installing:
+            return -1 - self._commits, self.size + self._incoming_bytes
+        return 0, 0
 
     def _write(self, batch: Batch, done: Callable[[], None] | None) -> None:
         """Write a batch to the file, on the writer's thread."""
@@ -359,13 +367,14 @@ class Backend:
             self.altered, self._seal = "", None
             reload()
 
+        self._incoming_bytes = file.stat().st_size  # noqa: ASYNC240 - it was just written
         self._installing = True
         try:
             await self._replace(
                 lambda environment, path: environment.adopt(file, path), forget, meta
             )
         finally:
-            self._installing = False
+            self._installing, self._incoming_bytes = False, 0
 
     async def _replace(
         self,

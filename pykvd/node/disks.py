@@ -12,6 +12,8 @@ DEAD_AFTER = 20.0
 #: Election timeouts after which a write to the store makes a member unready. Requests do not wait
 #: for the store, and its commits take long under load.
 STORE_PATIENCE = 3
+#: Bytes a second at which a working disk copies or hashes the store, at the least.
+SLOWEST_RATE = 2 << 20
 #: Election timeouts in which the memory of a long wait fades to half.
 HALF_LIFE = 2
 #: The median is taken of at most and at least this many samples of the log's syncs.
@@ -23,10 +25,18 @@ _log = get_logger("disk")
 
 
 class WatchedFile:
-    """The log or the store. `writing` numbers its oldest unfinished write, 0 if there is none."""
+    """The log or the store.
+
+    `writing` gives a number for its oldest unfinished write, 0 if there is none, and the bytes of
+    long work before it. The time that those may take does not count as waiting.
+    """
 
     def __init__(
-        self, name: str, path: Callable[[], Path], writing: Callable[[], int], limit: float
+        self,
+        name: str,
+        path: Callable[[], Path],
+        writing: Callable[[], tuple[int, int]],
+        limit: float,
     ) -> None:
         self.name = name
         #: Seconds for which that write has been outstanding.
@@ -36,17 +46,20 @@ class WatchedFile:
         self._path = path
         self._writing = writing
         self._write = 0
+        self._age = 0.0
         self._limit = self._log_at = limit
 
     def tick(self, elapsed: float) -> None:
         """Look at the file, `elapsed` seconds after the last time."""
-        write = self._writing()
+        write, ahead = self._writing()
         if write and write == self._write:
-            self._waited(self.wait + elapsed)
+            self._age += elapsed
+            self._waited(max(self.wait, self._age - ahead / SLOWEST_RATE))
             return
         if self.wait >= self._limit:
             _log.info(f"the write to the {self.name} has finished", **self._fields())
-        self._write, self.wait, self._log_at = write, 0.0, self._limit
+        self._write, self._log_at = write, self._limit
+        self.wait = self._age = 0.0
 
     def _waited(self, wait: float) -> None:
         self.stalls += self.wait < self._limit <= wait

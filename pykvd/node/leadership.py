@@ -34,7 +34,9 @@ class Leadership:
         self._timeout = timeout = node.config.election_timeout
         driver, backend = node.parts.driver, storage.backend
         self.disks = DiskWatch(
-            WatchedFile("log", lambda: storage.wal.directory, driver.writing, timeout),
+            WatchedFile(
+                "log", lambda: storage.wal.directory, lambda: (driver.writing(), 0), timeout
+            ),
             WatchedFile("store", lambda: backend.environment.path, backend.writing, timeout),
             node.parts.log.sync_seconds,
             timeout,

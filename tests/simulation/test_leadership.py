@@ -147,3 +147,14 @@ def test_priority_0_leads_when_no_other_can_and_hands_over_at_once() -> None:
         script.until(lambda: script.world.leader() is witness)
         script.run(3 * ELECTION_SECONDS)
         assert script.leader is behind
+
+
+def test_a_defragmentation_that_hangs_is_noticed() -> None:
+    with Script() as script:
+        sick = script.leader
+        script.run(1.0)
+        sick.disk.hung.add("store")
+        sick.loop.run(lambda: sick.loop.create_task(sick.node.store.backend.defragment()))
+        script.put(sick, b"k")
+        script.run(2 * ELECTION_SECONDS)
+        assert script.leader is not sick
