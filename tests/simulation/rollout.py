@@ -114,7 +114,7 @@ class Rollout:
         members = [self._world.members.get(each.id) for each in state.members]
         if self._anchors & {each.id for each in state.members} and state.level != Level.BASE:
             raise Violation(f"the level rose although members {sorted(self._anchors)} hold it")
-        if all(each and each.release is Release.NEW for each in members):
+        if all(each and not each.gone and each.release is Release.NEW for each in members):
             if state.level != HIGHEST or not state.identity:
                 raise Violation(f"all could follow, but {state.level=} and {state.identity=}")
             if self._world.plan.rollout:
