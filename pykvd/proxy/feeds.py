@@ -211,11 +211,13 @@ class Feed:
         # Resume one revision early: a member reports no progress before the start revision exists.
         early = self._overlap if subscriber.revision and self.next > subscriber.start else 0
         create.start_revision = self._start = self.next - early
+        known = self._feeds.revision
         stream.send(rpc.WatchRequest(create_request=create).SerializeToString())
         while self._subscribers and (message := await stream.receive()) is not None:
             response = rpc.WatchResponse.FromString(message)
             if response.created:
-                await self._check_history(subscriber, response, create.key)
+                if not response.canceled:
+                    await self._check_revision(subscriber, response.header, create.key, known)
                 self._confirm(subscriber, response)
             elif early and response.compact_revision == self.next:
                 self._overlap = 0
@@ -225,25 +227,31 @@ class Feed:
             if self._subscribers:
                 self._merge()
 
-    async def _check_history(
-        self, subscriber: Subscriber, response: rpc.WatchResponse, key: bytes
+    async def _check_revision(
+        self, subscriber: Subscriber, header: rpc.ResponseHeader, key: bytes, known: int
     ) -> None:
-        """End the stream if the cluster was restored to a revision before one that it has shown."""
+        """Deal with a member that is behind what the client has seen, or the proxy has `known`.
+
+        A linearizable read tells a member that lags from a cluster that was restored.
+        """
         seen = max(subscriber.revision, self._revision)
-        if response.canceled or response.header.revision >= seen:
+        if header.revision >= (seen if self.next else known):
             return
-        # The member may only lag behind: a linearizable read tells.
         request = rpc.RangeRequest(key=key, count_only=True).SerializeToString()
         answer = await self._feeds.upstream.unary(RANGE.path, request, None, subscriber.metadata)
         now = rpc.RangeResponse.FromString(answer).header.revision
+        if now < known:
+            self._feeds.revision = now
         if now < seen:
             self._fail(not_resumed(f"the cluster went back from revision {seen} to {now}"))
+        elif not self.next:
+            header.revision = now  # a watch from now on begins after all acknowledged writes
 
     def _confirm(self, subscriber: Subscriber, response: rpc.WatchResponse) -> None:
         if subscriber.feed is not self:
             return
         header = self._created = response.header
-        self._feeds.revision = header.revision
+        self._feeds.revision = max(self._feeds.revision, header.revision)
         self.next = self.next or header.revision + 1
         self._key = subscriber.selector, _wants_leader(subscriber), header.member_id
         subscriber.created(response)

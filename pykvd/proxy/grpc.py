@@ -153,9 +153,12 @@ class GrpcProxy:
 
         async def answer(payload: bytes, deadline: float | None, metadata: Metadata) -> bytes:
             try:
-                return await inner(payload, deadline, metadata)
+                reply = await inner(payload, deadline, metadata)
             finally:
                 self.cache.clear()
+            # Every reply begins with a header, as this one does.
+            self._wrote(rpc.CompactionResponse.FromString(reply).header)
+            return reply
 
         return answer
 
@@ -291,7 +294,7 @@ class GrpcProxy:
                     self._forget(operation.request_txn)
 
     def _wrote(self, header: rpc.ResponseHeader) -> None:
-        """Remember the newest revision written here."""
+        """Remember the newest revision written here: a watch that begins now starts after it."""
         self.watches.revision = max(self.watches.revision, header.revision)
         self._newest = max(self._newest, header.revision)
 

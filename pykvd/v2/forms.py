@@ -134,9 +134,12 @@ def read_question(exchange: Exchange, path: str) -> Question:
 
 def _check_depth(request: KeyRequest) -> None:
     depth, length = request.path.count("/") + request.in_order, len(request.path)
-    most = min(MAX_DEPTH, MAX_DEPTH_TIMES_LENGTH // length)
-    if depth > most:
-        raise V2Error(INVALID_FIELD, f"the key has {depth} levels; the limit is {most}")
+    if depth > MAX_DEPTH:
+        raise V2Error(INVALID_FIELD, f"the key has {depth} levels; the limit is {MAX_DEPTH}")
+    if depth > (most := MAX_DEPTH_TIMES_LENGTH // length):
+        raise V2Error(
+            INVALID_FIELD, f"the key has {depth} levels; at its length the limit is {most}"
+        )
 
 
 def _action(method: str, exists: bool | None, *, conditional: bool) -> str:

@@ -7,6 +7,7 @@ import base64
 import json
 import sys
 from collections.abc import Iterator
+from pathlib import Path
 
 import pytest
 
@@ -141,6 +142,9 @@ def check_other_routes(table: Table) -> None:
             table.check((), "nobody", client)
 
 
+ALL_ROUTES = pykvd.Config(
+    enable_v2=True, discovery_service=True, enable_pprof=True, listen_peer_urls=()
+)
 #: HTTP routes beside the gateway's that need no login, by their beginning. None shows a key; a
 #: discovery token is its own credential.
 OPEN = (
@@ -199,20 +203,19 @@ def test_every_route(way_in: Entrance) -> None:
         assert set(statuses(login)) == {401}
 
 
-def test_open_routes_show_no_password(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_open_routes_show_no_password(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     words = ["pykvd", "--discovery-password=secret", "-discovery-password", "secret", "--name=n"]
     monkeypatch.setattr(sys, "orig_argv", words)
-    with pykvd.serve(pykvd.Config(enable_pprof=True)) as server:
+    with pykvd.serve(ALL_ROUTES, data_dir=tmp_path, port=0) as server:
         for path in ("/debug/vars", "/debug/pprof/cmdline"):
             text = ask(server, "GET", path).text
             assert "--name=n" in text
             assert "secret" not in text
 
 
-async def test_the_table_of_routes_is_whole() -> None:
+async def test_the_table_of_routes_is_whole(tmp_path: Path) -> None:
     """A new route has to say who may call it. `test_every_rpc` asks the same of methods."""
-    config = pykvd.Config(enable_v2=True, discovery_service=True, enable_pprof=True)
-    async with pykvd.Server(config) as server:
+    async with pykvd.Server(ALL_ROUTES, data_dir=tmp_path, port=0) as server:
         served = set(server._endpoints._made().clients.application._routes)
     prefixes = PREFIX, *OLD_PREFIXES
     gateway = {path.replace(PREFIX, each) for path in (PREFIX, *ROUTES) for each in prefixes}

@@ -8,6 +8,7 @@ from collections.abc import AsyncIterator
 import grpc
 import pytest
 
+import pykvd
 from pykvd import AsyncClient, Server
 from pykvd.client.errors import Compacted, EtcdError
 from pykvd.client.txn import put
@@ -204,3 +205,30 @@ async def test_serializable_reads_never_go_back(in_order: bool, server: Server) 
             await client.put("a", "new")
             found = await client.get("a", serializable=True)
             assert found.value == (b"new" if in_order else b"old")
+
+
+class Split(Upstream):
+    """Sends streams to another member than calls."""
+
+    def __init__(self, calls: str, streams: str) -> None:
+        super().__init__([calls])
+        self.other = Upstream([streams])
+        self.stream = self.other.stream
+
+
+async def test_a_watch_at_a_lagging_member_begins_after_acknowledged_writes() -> None:
+    with pykvd.serve_cluster(3) as cluster:
+        leader = cluster.leader()
+        lagging = next(member for member in cluster if member is not leader)
+        cluster.partition(member for member in cluster if member is not lagging)
+        upstream = Split(leader.endpoint, lagging.endpoint)
+        async with (
+            GrpcProxy(upstream) as proxy,
+            AsyncClient(f"127.0.0.1:{await proxy.listen('127.0.0.1', 0)}", timeout=60) as client,
+        ):
+            await client.put("a", "before")
+            async with client.watch("a") as watch:
+                cluster.heal()
+                await client.put("a", "after")
+                assert (await watch.get(timeout=60)).value == b"after"
+        await upstream.other.close()

@@ -63,9 +63,9 @@ async def test_clients_are_not_the_user_of_the_certificate(tmp_path: Path) -> No
         await call.upstream.close()
 
 
-async def test_health_with_auth_and_without_a_member() -> None:
+async def test_health_with_auth_and_without_a_member(tmp_path: Path) -> None:
     async with (
-        Server(Config(bcrypt_cost=4)) as server,
+        Server(Config(bcrypt_cost=4, listen_peer_urls=()), data_dir=tmp_path, port=0) as server,
         server.client() as direct,
         GrpcProxy(Upstream([server.endpoint])) as proxy,
     ):

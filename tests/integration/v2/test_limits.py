@@ -51,7 +51,7 @@ def test_the_limit_of_depth(server: Server) -> None:
     for method, key, cause in (
         ("PUT", "deep" + "/b" * 256, "the key has 257 levels; the limit is 256"),
         ("POST", "deep" + "/b" * 255, "the key has 257 levels; the limit is 256"),
-        ("PUT", "x" * 20_000 + "/b" * 99, "the key has 100 levels; the limit is 51"),
+        ("PUT", "x" * 20_000 + "/b" * 99, "the key has 100 levels; at its length the limit is 51"),
     ):
         refusal = ask(server, method, f"/v2/keys/{key}")
         assert (refusal.status, refusal.fields["cause"]) == (400, cause)
