@@ -86,7 +86,9 @@ class Succession:
     ) -> Move | None:
         """The transfer to begin now, if any; `voters` counts all. Call it regularly."""
         candidates = sorted(self._electable(own, others, voters), key=_preference, reverse=True)
-        moves = [Move(each.id, why) for each in candidates if (why := self._reason(own, each))]
+        fastest = self._fastest([own, *(each.report for each in candidates)])
+        reasons = ((each.id, self._reason(own, each.report, fastest)) for each in candidates)
+        moves = [Move(to, reason) for to, reason in reasons if reason]
         self._since = {move: self._since.get(move, now) for move in moves}
         for move in moves:
             if self._is_due(own, move, now):
@@ -114,27 +116,28 @@ class Succession:
         ready = (each for each in others if each.is_fit)
         return [each for each in ready if each.id in voting and votes(each) >= majority(voters)]
 
-    def _reason(self, own: Report, candidate: Voter) -> Reason | None:
-        other, wait = candidate.report, max(own.log_wait, own.store_wait)
+    def _reason(self, own: Report, other: Report, fastest: float) -> Reason | None:
+        wait = max(own.log_wait, own.store_wait)
         if wait >= self._timeout:
             return Reason.STALLED if other.slowest <= wait / 2 else None
         if own.corrupt:
-            return Reason.CORRUPT
-        if not other.priority or other.slowest > max(self._timeout / 2, own.slowest):
-            return None
-        if self._is_slower(own, other, 1.0):
-            return Reason.SLOW
+            return Reason.CORRUPT if other.slowest < self._timeout else None
         # Half the limit, so that a disk near it does not send the lead back and forth.
-        if other.priority > own.priority and not (
-            own.priority and self._is_slower(other, own, 0.5)
-        ):
-            return Reason.PRIORITY
-        return None
+        limit = max(SLOWER * fastest, SLOW_SHARE * self._timeout)
+        if not self._is_wanted(other) or (other.sync or 0.0) >= limit / 2:
+            return None
+        if other.sync is not None and (own.sync or 0.0) >= limit:
+            return Reason.SLOW
+        return Reason.PRIORITY if other.priority > own.priority else None
 
-    def _is_slower(self, one: Report, other: Report, share: float) -> bool:
-        if one.sync is None or other.sync is None:
-            return False
-        return one.sync >= share * max(SLOWER * other.sync, SLOW_SHARE * self._timeout)
+    def _is_wanted(self, report: Report) -> bool:
+        """Whether a member is given the lead without an emergency."""
+        return bool(report.priority) and report.slowest <= self._timeout / 2
+
+    def _fastest(self, reports: Sequence[Report]) -> float:
+        """The best sync time. All are measured against it, or the lead could go in a circle."""
+        known = (each.sync for each in reports if self._is_wanted(each))
+        return min((each for each in known if each is not None), default=float("inf"))
 
 
 def _preference(voter: Voter) -> tuple[int, float, int]:

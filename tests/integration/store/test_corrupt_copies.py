@@ -1,0 +1,36 @@
+"""A value that the disk has changed gets into no snapshot and no backup."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+import grpc
+import pytest
+
+from pykvd.pb import rpc_pb2
+from tests.harness import PYKVD, Client, wait_until
+from tests.harness.methods import HASH_KV, PUT
+from tests.harness.server import running
+
+if TYPE_CHECKING:
+    from pathlib import Path
+
+
+def test_neither_snapshot_save_nor_the_archiver_copies_it(tmp_path: Path) -> None:
+    flags = [f"--backup-to={tmp_path}", "--backup-every=1s"]
+    with running(PYKVD, flags) as server, Client(server.endpoint) as client:
+        client.call(PUT, rpc_pb2.PutRequest(key=b"key", value=b"the right value"))
+        client.call(HASH_KV)  # which commits it to the file
+        (path,) = server.data.glob("member/db/*/data.mdb")
+        with path.open("r+b") as file:
+            file.seek(file.read().index(b"the right value"))
+            file.write(b"the wrong")
+        with pytest.raises(grpc.RpcError, match="is corrupt"):
+            list(client.snapshot())
+
+        def backup_refused() -> bool:
+            client.call(PUT, rpc_pb2.PutRequest(key=b"other"))
+            lines = [line for line in server.log() if "is corrupt" in str(line.get("error"))]
+            return any("archiv" in line["msg"] for line in lines)
+
+        wait_until(backup_refused, "the archiver to refuse it", pause=0.2)
