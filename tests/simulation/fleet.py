@@ -110,6 +110,15 @@ class Fleet:
         if process.running and self._destroy(process.host):
             self._world.count("learner lost")
             self._lost_early.add(member)
+            self._later(self._need_a_place, 3.0)
+
+    def _need_a_place(self) -> None:
+        """Have another machine need the place of a dead learner."""
+        members = [each for each in self.hosts.values() if each.is_member]
+        if not self._world.healed and members:
+            self._world.faults.note_trouble()
+            works = [self._wipe] + [self._arrive] * (len(self.hosts) < HOSTS_MAX)
+            self._rng.choice(works)(self._rng.choice(members))
 
     def _destroy(self, host: Host) -> bool:
         process = host.process
@@ -177,7 +186,7 @@ class Fleet:
             return
         ids, known = {each.id for each in members}, self._known().keys()
         for member in sorted(ids - known) if known and self._world.plan.autopilot else ():
-            if self._rng.random() < 0.3:
+            if self._rng.random() < self._world.plan.learner_losses:
                 self._later(partial(self._lose_learner, member), 1.0)
         for _ in self._lost_early & (known - ids):
             self._world.count("dead learner removed")

@@ -123,6 +123,8 @@ class Plan:
     min_members: int = 3
     """The flags of these names."""
     max_learners: int = 2
+    learner_losses: float = 0.0
+    """The share of new learners whose machines go away for good."""
     lasting: tuple[str, ...] = ()
     """How a minority is broken for good once the passing faults are over; out of LASTING."""
     rot: bool = False
@@ -185,6 +187,7 @@ def draw_plan(rng: Random) -> Plan:
         plan.faults += DISK_FAULTS
     if plan.autopilot:
         plan.max_learners = rng.choice((1, 1, 2))
+        plan.learner_losses = rng.choice((0.0, 0.7, 0.7))
     elif rng.random() < LASTING_SHARE:
         _break_for_good(plan, rng)
     elif rng.random() < ROT_SHARE:
