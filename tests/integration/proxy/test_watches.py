@@ -1,11 +1,13 @@
-"""Watches through a proxy when rights end, members restart and clients read slowly."""
+"""Watches and other shared work through a proxy when rights end, members restart or clients lag."""
 
 import re
 import shutil
 import urllib.request
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 
+import grpc
 import pytest
 
 from pykvd.pb import rpc_pb2 as rpc
@@ -29,7 +31,7 @@ class Scene:
 
     def __init__(self, way_in: Entrance, stack: ExitStack) -> None:
         self.server = way_in.server
-        self._way_in = way_in
+        self.connect = way_in.connect
         self._stack = stack
         self.reconnect()
 
@@ -37,7 +39,7 @@ class Scene:
         self.member = self._stack.enter_context(Client(self.server.endpoint))
 
     def watch(self, who=(), key: bytes = KEY, **fields) -> WatchStream:
-        client = self._stack.enter_context(self._way_in.connect())
+        client = self._stack.enter_context(self.connect())
         stream = self._stack.enter_context(WatchStream(client, who))
         stream.create(rpc.WatchCreateRequest(key=key, **fields))
         return stream
@@ -168,3 +170,25 @@ def test_a_slow_reader_leaves_the_shared_watch_and_joins_it_again(scene: Scene) 
     last = max(n for n, response in enumerate(slow.responses) if response.events)
     assert not any(each.watch_id == -1 for each in slow.responses[:last])
     scene.wait_for_watchers(1)
+
+
+def test_reads_and_renewals_are_judged_one_by_one(scene: Scene) -> None:
+    """Neither the cache nor a shared stream of renewals carries a verdict to another request."""
+    enable_auth(scene.member)
+    root, ann = as_root(scene.member), as_ann(scene.member)
+    for lease, key in ((1, KEY), (2, b"other")):
+        scene.member.call(methods.GRANT, rpc.LeaseGrantRequest(ID=lease, TTL=600), root)
+        scene.member.call(methods.PUT, rpc.PutRequest(key=key, lease=lease), root)
+    with scene.connect() as client, ThreadPoolExecutor(2) as pool:
+
+        def renew(lease: int) -> bool:
+            try:
+                return all(client.keep_alive([rpc.LeaseKeepAliveRequest(ID=lease)] * 5, ann))
+            except grpc.RpcError:
+                return False
+
+        assert list(pool.map(renew, [1, 2, 2, 2] * 10)) == [True, False, False, False] * 10
+        read = rpc.RangeRequest(key=KEY, serializable=True)
+        assert client.call(methods.RANGE, read, ann).count == 1
+        change_password(scene.member, ANN, "other", root)
+        assert client.attempt(methods.RANGE, read, ann).code == "UNAUTHENTICATED"
