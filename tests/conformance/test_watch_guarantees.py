@@ -26,14 +26,17 @@ WATCHES = 120
 WRITES = 300
 COMPACT_EVERY = 25
 COMPACT_BEHIND = 10
-#: A proxy has watches of its own making; the other ways carry the member's.
-WAYS = [
-    pytest.param(way, marks=() if way in {Way.MEMBER, Way.PROXY} else pytest.mark.long)
-    for way in Way
-]
 
 
-@pytest.fixture(scope="module", params=WAYS)
+def ways(*always: Way) -> list:
+    """All ways, as long tests but for those named."""
+    return [pytest.param(way, marks=() if way in always else pytest.mark.long) for way in Way]
+
+
+costly = pytest.mark.parametrize("way", ways(Way.MEMBER), indirect=True)
+
+
+@pytest.fixture(scope="module", params=ways(Way.MEMBER, Way.PROXY))
 def way(request: pytest.FixtureRequest, subject_kind: Kind) -> Way:
     if subject_kind != PYKVD and request.param is not Way.MEMBER:
         pytest.skip("only pykvd is tested on other ways")
@@ -156,6 +159,7 @@ def check_compacted(
     assert canceled.cancel_reason == ""
 
 
+@costly
 @pytest.mark.parametrize("compacting", [False, True], ids=["keeping", "compacting"])
 def test_hundreds_of_watches(way_in: Entrance, compacting: bool) -> None:
     """None starves (etcd-io/etcd#17529), no event comes twice (#17247)."""
@@ -191,6 +195,7 @@ def finish(writer: Writer, streams: list[Watching]) -> None:
         watching.wait_for(writer)
 
 
+@costly
 def test_readers_that_stop_hold_nobody_up(way_in: Entrance) -> None:
     rng = random.Random(SEED)
     with ExitStack() as stack:
