@@ -295,7 +295,7 @@ class Backend:
         if seal is not None and not (records or batch.deleted):
             return
         if seal is None:
-            seal = _stored_seal(dict(environment.table("meta")), environment.count())
+            seal = stored_seal(dict(environment.table("meta")), environment.count())
         if seal is None:
             seal = deque(sums(environment.scan(0, 1 << 95)), maxlen=1)[0]
         seal = seal.changed([each[0] for each in records], [each[1] for each in records])
@@ -412,7 +412,7 @@ class Backend:
 
     async def _check(self, export: Export) -> None:
         """Raise ExportEndedError for corrupt records, which must not spread to other places."""
-        written = _stored_seal(export.table("meta"), export.count())
+        written = stored_seal(export.table("meta"), export.count())
         if written and not self.altered and await _sum(export) != written:
             self.altered = "stored records differ from their checksum"
         if self.altered:
@@ -536,7 +536,8 @@ def _load_digest(environment: Environment) -> Digest:
     return Digest.decode(found) if found else Digest()
 
 
-def _stored_seal(meta: Mapping[bytes, bytes], records: int) -> Seal | None:
+def stored_seal(meta: Mapping[bytes, bytes], records: int) -> Seal | None:
+    """The seal in the table `meta` of a file with this many records; None if it has none."""
     return Seal.decode(meta.get(SEAL_KEY, b""), records, meta.get(DIGEST_KEY) or Digest().encode())
 
 

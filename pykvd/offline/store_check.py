@@ -27,7 +27,7 @@ from pykvd.datadir.storage import APPLIED, APPLIED_KEY, CONF_STATE_KEY
 from pykvd.etcdfiles.database import is_etcd
 from pykvd.formats import NewerFormatError
 from pykvd.interpreter import module_command
-from pykvd.mvcc.backend import DIGEST_KEY
+from pykvd.mvcc.backend import DIGEST_KEY, stored_seal
 from pykvd.mvcc.digest import Digest, Recount
 from pykvd.mvcc.environment import Environment
 from pykvd.mvcc.errors import StoreDamagedError
@@ -43,6 +43,7 @@ from pykvd.mvcc.record import (
     parse,
     read_varint,
 )
+from pykvd.mvcc.seal import Seal
 from pykvd.mvcc.store import COMPACT_KEY
 from pykvd.mvcc.tables import ALARM, LEASE, LEASE_ID
 from pykvd.offline.findings import Finding, Severity
@@ -141,15 +142,17 @@ def _problems(environment: StoreFile, report: StoreReport) -> Iterator[Problem]:
     leases: set[int] = set()
     yield from map(Problem, _check_tables(environment, report, leases))
     chains = _Chains(report.compact_revision)
-    recorded = dict(environment.table("meta")).get(DIGEST_KEY)
+    meta = dict(environment.table("meta"))
+    recorded = meta.get(DIGEST_KEY)
     digest = Digest.decode(recorded) if recorded else Digest()
     recount = Recount(digest, report.compact_revision)
-    record_id = 0
+    record_id, seal = 0, Seal()
     for record_id, framed in environment.scan(0, (1 << 96) - 1):
         report.records += 1
         for text in chains.check(record_id, framed):
             yield Problem(text, record_id.to_bytes(ID_BYTES, "big") + framed)
         recount.add([record_id], [framed])
+        seal = seal.changed([record_id], [framed])
     report.keys = len(chains.live)
     report.revision = max(record_id >> MAIN_SHIFT, report.compact_revision, 1)
     for key, version in chains.live.items():
@@ -157,6 +160,8 @@ def _problems(environment: StoreFile, report: StoreReport) -> Iterator[Problem]:
             yield Problem(f"key {key!r} has lease {version.lease:x}, which does not exist")
     if difference := recount.difference:
         yield Problem(difference)
+    elif stored_seal(meta, report.records) not in (None, seal):
+        yield Problem("stored records differ from their checksum")
 
 
 def _check_meta(environment: StoreFile, report: StoreReport) -> Iterator[str]:

@@ -2,14 +2,16 @@
 
 from __future__ import annotations
 
+import re
 from typing import TYPE_CHECKING
 
 import grpc
 import pytest
 
+from pykvd.offline.store_check import check_store
 from pykvd.pb import rpc_pb2
 from tests.harness import PYKVD, Client, wait_until
-from tests.harness.methods import HASH_KV, PUT
+from tests.harness.methods import COMPACT, HASH_KV, PUT
 from tests.harness.server import running
 
 if TYPE_CHECKING:
@@ -20,11 +22,15 @@ def test_neither_snapshot_save_nor_the_archiver_copies_it(tmp_path: Path) -> Non
     flags = [f"--backup-to={tmp_path}", "--backup-every=1s"]
     with running(PYKVD, flags) as server, Client(server.endpoint) as client:
         client.call(PUT, rpc_pb2.PutRequest(key=b"key", value=b"the right value"))
+        for _ in range(2):
+            revision = client.call(PUT, rpc_pb2.PutRequest(key=b"other")).header.revision
+        client.call(COMPACT, rpc_pb2.CompactionRequest(revision=revision))
         client.call(HASH_KV)  # which commits it to the file
         (path,) = server.data.glob("member/db/*/data.mdb")
         with path.open("r+b") as file:
-            file.seek(file.read().index(b"the right value"))
-            file.write(b"the wrong")
+            for found in re.finditer(b"the right value", file.read()):
+                file.seek(found.start())
+                file.write(b"the wrong")
         with pytest.raises(grpc.RpcError, match="is corrupt"):
             list(client.snapshot())
 
@@ -34,3 +40,6 @@ def test_neither_snapshot_save_nor_the_archiver_copies_it(tmp_path: Path) -> Non
             return any("archiv" in line["msg"] for line in lines)
 
         wait_until(backup_refused, "the archiver to refuse it", pause=0.2)
+        server.kill()
+        (finding,) = check_store(path)[1]
+        assert "stored records differ from their checksum" in str(finding)
