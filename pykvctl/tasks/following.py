@@ -171,7 +171,7 @@ class Follower:
             return
         revisions = {event.revision for event in events}
         if revisions != set(range(self.applied + 1, self.applied + 1 + len(revisions))):
-            # etcd up to 3.5.15 leaves out the deletions of the revision that it is compacted at.
+            # Older etcds leave out the deletions of the revision that they are compacted at.
             raise Compacted
         new = {event.kv.lease for event in events} - self._leases - {0}
         ttls = dict.fromkeys(new, SHORT_TTL) | await granted_ttls(self._source, new)

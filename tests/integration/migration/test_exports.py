@@ -9,7 +9,7 @@ import pytest
 from pykvd.client import Client, txn
 from tests.harness import PYKVD, Server, newest_etcd, running
 from tests.integration.migration.load import Load, revision_of, visible
-from tests.integration.migration.restoring import etcdctl, restore_etcd
+from tests.integration.migration.restoring import etcdctl, etcdutl, restore_etcd
 from tests.unit.bolt.invariants import check
 
 pytestmark = pytest.mark.etcd
@@ -44,7 +44,7 @@ def test_an_old_backup_job_gives_a_file_that_etcd_can_use(leaves: int, tmp_path:
             ours.txn().then(*puts).commit()
         etcdctl("--endpoints", server.endpoint, "snapshot", "save", file)
         check(file.read_bytes()[:-32])
-        status = json.loads(etcdctl("snapshot", "status", file, "-w", "json"))
+        status = json.loads(etcdutl(etcd.kind, "snapshot", "status", file, "-w", "json"))
         assert status["revision"] == revision_of(ours)
         restore_etcd(file, etcd)
         try:
