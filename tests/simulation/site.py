@@ -31,6 +31,7 @@ from pykvd.node.machine import Machine as Clocks
 from pykvd.node.node import Node
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.peer import wire
+from pykvd.raft import InvariantError
 from pykvd.server.addresses import Addresses
 from pykvd.server.founding import BootstrapError, confirm_new, found_member
 from pykvd.server.member import _node_config
@@ -141,6 +142,13 @@ class Machine:
         self.serving = False
         self.site.scheduler.after(2.0, restart)
 
+    def _failed(self, error: BaseException) -> None:
+        # A static founder that lost its disk before its name was published: the product stops too.
+        if isinstance(error, InvariantError) and not self.joins and not self.disk.identity:
+            self._end("its log does not fit the others'")
+        else:
+            self.loop.fail(error)
+
     async def _live(self, forced: bool) -> None:
         try:
             await self._start(self._config(), forced)
@@ -162,7 +170,7 @@ class Machine:
             _node_config(config, {}),
             storage,
             make_network=partial(SiteNetwork, self),
-            on_failure=loop.fail,
+            on_failure=self._failed,
             on_removed=lambda: self._end("removed", sets_aside=self.joins),
             log_writer=lambda wal, failed: SimulatedWalWriter(wal, disk, NO_OBSERVER, failed),
             machine=Clocks(loop.time_of_day, lambda: round(loop.time() * 1e9), loop.time, rng),
