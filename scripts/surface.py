@@ -133,11 +133,14 @@ def _signature(path: str, function: Any) -> Iterator[str]:
     for position, each in enumerate(inspect.signature(function).parameters.values()):
         if each.name == "self":
             continue
+        if each.kind in (each.VAR_POSITIONAL, each.VAR_KEYWORD):
+            yield f"parameter {path} {'*' if each.kind is each.VAR_POSITIONAL else '**'}"
+            continue
         place = f" at {position}" if each.kind <= each.POSITIONAL_OR_KEYWORD else ""
         yield f"parameter {path} {each.name}{place}"
         if each.default is not each.empty:
             yield f"default {path} {each.name} {_text(each.default)}"
-        elif each.kind not in (each.VAR_POSITIONAL, each.VAR_KEYWORD):
+        else:
             required.append(each.name)
     yield f"requires {path} {' '.join(required)}".rstrip()
 
