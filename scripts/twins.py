@@ -12,7 +12,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 CLIENT = Path(__file__).resolve().parent.parent / "pykvd" / "client"
-NAMES = ("admin.py", "recipes.py", "stm.py")
+NAMES = ("admin.py", "live.py", "recipes.py", "stm.py")
 """Files that need nothing else; what waits or starts tasks is written by hand."""
 METHODS = {
     "__aenter__": "__enter__",

@@ -22,7 +22,10 @@ from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
     from pykvd.client.aio.client import AsyncClient
+    from pykvd.client.aio.leading import Term as AsyncTerm
     from pykvd.client.aio.lease import Lease as AsyncLease
+    from pykvd.client.aio.live import Mirror as AsyncMirror
+    from pykvd.client.aio.live import Registration as AsyncRegistration
     from pykvd.client.aio.recipes import Barrier as AsyncBarrier
     from pykvd.client.aio.recipes import DoubleBarrier as AsyncDoubleBarrier
     from pykvd.client.aio.recipes import Election as AsyncElection
@@ -42,15 +45,19 @@ if TYPE_CHECKING:
         FutureRevision,
         KeyExists,
         LeaseLost,
+        LeaseLostWarning,
         LeaseNotFound,
         PermissionDenied,
         SessionExpired,
         TooManyClients,
         Unavailable,
     )
+    from pykvd.client.recipes.mirror import Change
     from pykvd.client.recipes.stm import Isolation
     from pykvd.client.sync.client import Client
+    from pykvd.client.sync.leading import Term
     from pykvd.client.sync.lease import Lease
+    from pykvd.client.sync.live import Mirror, Registration
     from pykvd.client.sync.recipes import (
         Barrier,
         DoubleBarrier,
@@ -92,12 +99,16 @@ __all__ = [
     "AsyncElection",
     "AsyncLease",
     "AsyncLock",
+    "AsyncMirror",
     "AsyncPriorityQueue",
     "AsyncQueue",
+    "AsyncRegistration",
     "AsyncSTM",
+    "AsyncTerm",
     "AsyncWatch",
     "AuthFailed",
     "Barrier",
+    "Change",
     "Client",
     "ClientClosed",
     "Compacted",
@@ -115,14 +126,18 @@ __all__ = [
     "KeyValue",
     "Lease",
     "LeaseLost",
+    "LeaseLostWarning",
     "LeaseNotFound",
     "Lock",
+    "Mirror",
     "PermissionDenied",
     "PriorityQueue",
     "PutResult",
     "Queue",
     "RangeResult",
+    "Registration",
     "SessionExpired",
+    "Term",
     "Times",
     "TooManyClients",
     "TxnResult",
@@ -148,12 +163,16 @@ _HOMES = {
     "AsyncElection": "aio.recipes:Election",
     "AsyncLease": "aio.lease:Lease",
     "AsyncLock": "aio.recipes:Lock",
+    "AsyncMirror": "aio.live:Mirror",
     "AsyncPriorityQueue": "aio.recipes:PriorityQueue",
     "AsyncQueue": "aio.recipes:Queue",
+    "AsyncRegistration": "aio.live:Registration",
     "AsyncSTM": "aio.stm:STM",
+    "AsyncTerm": "aio.leading:Term",
     "AsyncWatch": "aio.watch:Watch",
     "AuthFailed": "errors",
     "Barrier": "sync.recipes",
+    "Change": "recipes.mirror",
     "Client": "sync.client",
     "ClientClosed": "errors",
     "Compacted": "errors",
@@ -171,14 +190,18 @@ _HOMES = {
     "KeyValue": "values",
     "Lease": "sync.lease",
     "LeaseLost": "errors",
+    "LeaseLostWarning": "errors",
     "LeaseNotFound": "errors",
     "Lock": "sync.recipes",
+    "Mirror": "sync.live",
     "PermissionDenied": "errors",
     "PriorityQueue": "sync.recipes",
     "PutResult": "values",
     "Queue": "sync.recipes",
     "RangeResult": "values",
+    "Registration": "sync.live",
     "SessionExpired": "errors",
+    "Term": "sync.leading",
     "Times": "wire.limits",
     "TooManyClients": "errors",
     "TxnResult": "values",

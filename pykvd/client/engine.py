@@ -13,6 +13,8 @@ import time
 from typing import TYPE_CHECKING, Any, Final
 
 from pykvd.client import arguments, errors, methods, retry
+from pykvd.client.forking import PerProcess
+from pykvd.client.log import logger
 from pykvd.client.retry import Verdict
 from pykvd.client.sharing import Watches
 from pykvd.client.steps import Open, Pause, Receive, Send, mapped
@@ -26,6 +28,7 @@ if TYPE_CHECKING:
     from google.protobuf.message import Message
 
     from pykvd.client.methods import Method, Req, Resp
+    from pykvd.client.namespace import Namespace
     from pykvd.client.pool import Pool
     from pykvd.client.steps import Plan, Signal
     from pykvd.client.transport import AsyncStream, Metadata, Stream
@@ -42,8 +45,11 @@ LOGIN_PAUSE: Final = 0.01
 """Seconds between checks whether another call has logged in."""
 
 
-class Engine:
+class Engine(PerProcess):
     """Makes plans for calls. Holds the endpoints, the login and the watches, no connection."""
+
+    #: Set in the engines of `pykvd.client.view`.
+    namespace: Namespace | None = None
 
     def __init__(
         self,
@@ -57,16 +63,26 @@ class Engine:
         signal: Callable[[], Signal] = threading.Event,
     ) -> None:
         self.pool = pool
-        self.watches = Watches(self, signal)
+        self._signal = signal
         self.clock = clock or time.monotonic
         self._login = login
         self._timeout = timeout
         self._max_request_bytes = max_request_bytes
         self._token: str | None = None
         """None before the first login; empty while the server has auth switched off."""
-        self._logging_in = False
         self._sync_interval = sync_interval
         self._sync_due = self.clock() if sync_interval is not None else math.inf
+        super().__init__()
+
+    def _begin(self) -> None:
+        self._watches = Watches(self, self._signal)
+        self._logging_in = False
+
+    @property
+    def watches(self) -> Watches:
+        """The watches of this process."""
+        self._check_process()
+        return self._watches
 
     def deadline(self, timeout: float | None) -> float:
         """When a call with this timeout ends; None stands for the client's own."""
@@ -199,6 +215,7 @@ class Engine:
 
     def _log_in_once(self, login: tuple[str, str], deadline: float) -> Plan[None]:
         """Log in, or wait for another call that does: passwords are slow to check by design."""
+        self._check_process()
         if self._logging_in:
             if self.clock() >= deadline:
                 raise errors.DeadlineExceeded("no login by the deadline")
@@ -207,6 +224,12 @@ class Engine:
         self._logging_in = True
         try:
             yield from self._log_in(login, deadline)
+        except errors.EtcdError as error:
+            logger().warning("cannot log in as %r: %s", login[0], error)
+            raise
+        else:
+            if self._token:
+                logger().info("logged in as %r", login[0])
         finally:
             self._logging_in = False
 
@@ -326,7 +349,7 @@ class Attempts:
         if failure.code != Code.DEADLINE_EXCEEDED:
             self._reason = error
         now = engine.clock()
-        engine.pool.failed(endpoint, now, absent=failure.absent)
+        engine.pool.failed(endpoint, now, absent=failure.absent, reason=failure.message)
         if engine.pool.absent:
             raise error from None
         self._failures += 1

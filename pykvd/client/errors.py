@@ -125,6 +125,10 @@ class LeaseLost(EtcdError):
     text = "the lease is lost"
 
 
+class LeaseLostWarning(RuntimeWarning):
+    """A `with` block has run on after its lock or its lead was lost."""
+
+
 class SessionExpired(LeaseLost):
     """The lease of a lock ended while waiting for the lock."""
 

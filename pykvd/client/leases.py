@@ -2,15 +2,18 @@
 
 from __future__ import annotations
 
+import math
 import secrets
+from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from pykvd.client import arguments, errors, methods, retry
+from pykvd.client.log import logger
 from pykvd.client.retry import translate
 from pykvd.client.steps import REQUIRE_LEADER, Detach, Open, Pause, Receive, mapped
 from pykvd.client.transport import CallError, decode
-from pykvd.client.undoing import UNDO_TIMEOUT, finished
-from pykvd.client.values import LeaseInfo
+from pykvd.client.undoing import UNDO_TIMEOUT, finished, undo
+from pykvd.client.values import LeaseInfo, PutResult
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.status import Code
 
@@ -102,6 +105,29 @@ def _revoke_late(engine: Engine, lease_ids: list[int]) -> Plan[None]:
             return
 
 
+def put_for(
+    engine: Engine, request: rpc.PutRequest, ttl: int, timeout: float | None
+) -> Plan[PutResult]:
+    """Put a key under a lease of its own, which is not renewed."""
+    if request.lease or request.ignore_lease:
+        raise ValueError("ttl: must not be given with lease or ignore_lease")
+    deadline = engine.deadline(timeout)
+    granting = grant(engine, ttl, 0, timeout)
+
+    def plan() -> Plan[PutResult]:
+        request.lease, _ = yield from granting
+        try:
+            left = max(deadline - engine.clock(), RENEWAL_MIN)
+            return PutResult.of((yield from engine.call(methods.PUT, request, left)))
+        except (errors.EtcdError, ValueError) as error:
+            # Where the key may have been written, revoking would also delete its earlier value.
+            if not getattr(error, "maybe_applied", False):
+                yield from undo(engine, partial(revoke_once, engine, request.lease), error)
+            raise
+
+    return plan()
+
+
 def revoke(engine: Engine, lease_id: int, timeout: float | None) -> Plan[None]:
     """End a lease and delete its keys; raises LeaseNotFound.
 
@@ -178,25 +204,28 @@ def keep_alive(
 class Renewal:
     """A renewed lease: its next renewal and its end. Times in seconds."""
 
-    __slots__ = ("due", "expires", "lease_id", "lost", "on_lost", "ttl")
+    __slots__ = ("confirmed", "due", "expires", "lease_id", "lost", "on_lost", "ttl")
 
     def __init__(self, lease_id: int, ttl: int, now: float, on_lost: Callable[[], None]) -> None:
         self.lease_id = lease_id
         self.lost = False
         self.on_lost = on_lost
         self.renewed(ttl, now)
+        #: Whether a server has renewed it; until then `expires` is too late by the grant's time.
+        self.confirmed = False
 
     def renewed(self, ttl: int, now: float) -> None:
         """Record a renewal: the lease lives for `ttl` seconds from when it was sent."""
-        self.ttl = ttl
+        self.ttl, self.confirmed = ttl, True
         self.due = now + ttl / RENEWALS
         self.expires = now + ttl
 
-    def lose(self) -> None:
+    def lose(self, reason: str) -> None:
         """Record that the lease has ended."""
         if not self.lost:
             self.lost = True
             self.on_lost()
+            logger().warning("lease %x is lost: %s", self.lease_id, reason)
 
 
 class Keeper:
@@ -217,6 +246,15 @@ class Keeper:
     def remove(self, lease_id: int) -> None:
         """Keep it no longer."""
         self._renewals.pop(lease_id, None)
+
+    def clear(self) -> None:
+        """Keep none."""
+        self._renewals = {}
+
+    def renewed_until(self, lease_id: int) -> float:
+        """Until when a renewal keeps a lease alive at least; minus infinity if none does."""
+        renewal = self._renewals.get(lease_id)
+        return renewal.expires if renewal and renewal.confirmed else -math.inf
 
     def wait_seconds(self) -> float | None:
         """Until the next one is due; None if there is none."""
@@ -263,8 +301,8 @@ class Keeper:
             while waiting:
                 data = yield Receive(stream, deadline)
                 self._answered(data, waiting, sent)
-        except (CallError, TimeoutError):
-            engine.pool.failed(endpoint, engine.clock())
+        except (CallError, TimeoutError) as failure:
+            engine.pool.failed(endpoint, engine.clock(), reason=str(failure))
             raise
         finally:
             if stream is not None:
@@ -280,14 +318,12 @@ class Keeper:
             return
         if answer.TTL > 0:
             renewal.renewed(answer.TTL, sent)
-        else:
-            self.remove(renewal.lease_id)
-            renewal.lose()
+        elif self._renewals.pop(renewal.lease_id, None) is not None:
+            renewal.lose("it has expired or was revoked")
 
     def _expire(self, renewals: Iterable[Renewal]) -> None:
         """Mark leases as lost whose time is over, as the servers do."""
         now = self._engine.clock()
         for renewal in renewals:
-            if renewal.expires <= now:
-                self.remove(renewal.lease_id)
-                renewal.lose()
+            if renewal.expires <= now and self._renewals.pop(renewal.lease_id, None) is not None:
+                renewal.lose(f"no server has renewed it for {renewal.ttl} s")

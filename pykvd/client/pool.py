@@ -1,8 +1,10 @@
-"""Chooses the next endpoint of a cluster. Pure: times are arguments, in seconds."""
+"""Chooses the next endpoint of a cluster. Times are arguments, in seconds."""
 
 from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
+
+from pykvd.client.log import logger
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
@@ -31,14 +33,21 @@ class Pool:
     """
 
     def __init__(
-        self, endpoints: Iterable[str], *, waits: bool = False, stays: bool = False
+        self,
+        endpoints: Iterable[str],
+        *,
+        waits: bool = False,
+        stays: bool = False,
+        logs: bool = False,
     ) -> None:
         """`waits`: wait for servers even if none has ever answered.
 
-        `stays` keeps to one endpoint until it fails, which saves connections.
+        `stays` keeps to one endpoint until it fails, which saves connections. With `logs` the
+        first failure of an endpoint and its return are logged.
         """
         self._waits = waits
         self._stays = stays
+        self._logs = logs
         self._states = {endpoint: _State() for endpoint in endpoints}
         self._order = list(self._states)
         self._next = 0
@@ -69,10 +78,12 @@ class Pool:
         """Whether there is no server to wait for: none has answered yet, and none listens."""
         return not self._waits and all(state.absent for state in self._states.values())
 
-    def failed(self, endpoint: str, now: float, *, absent: bool = False) -> None:
+    def failed(self, endpoint: str, now: float, *, absent: bool = False, reason: str = "") -> None:
         """Skip an endpoint for a while after a failure."""
         state = self._states.get(endpoint)
         if state is not None:
+            if self._logs and not state.failures:
+                logger().warning("endpoint %s has failed: %s", endpoint, reason or "no answer")
             state.absent = absent
             state.rests_until = now + min(REST_MAX, REST_MIN * 2**state.failures)
             state.failures = min(state.failures + 1, 16)
@@ -82,6 +93,8 @@ class Pool:
         self._waits = True
         state = self._states.get(endpoint)
         if state is not None and state.failures:
+            if self._logs:
+                logger().info("endpoint %s answers again", endpoint)
             state.failures = 0
             state.rests_until = 0.0
 

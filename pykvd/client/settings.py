@@ -20,6 +20,8 @@ PATIENCE = 60.0
 """Seconds that a watch looks for a server before it raises Unavailable."""
 PAGE_SIZE = 1000
 """Keys that a scan reads at once."""
+MIRROR_BYTES = 64 << 20
+"""The most that a mirror holds."""
 IN_PROCESS = "in-process"
 """The name of the one endpoint of a client with a transport of its own."""
 
@@ -53,7 +55,7 @@ def make_engine(
     if sync_interval is not None:
         arguments.seconds("sync_interval", sync_interval)
     return Engine(
-        Pool(endpoints, waits=wait_for_server),
+        Pool(endpoints, waits=wait_for_server, logs=True),
         login=login,
         timeout=arguments.seconds("timeout", timeout),
         max_request_bytes=arguments.integer("max_request_bytes", max_request_bytes, 1),

@@ -338,7 +338,7 @@ class Watches:
             for watcher in list(self._watchers):
                 self._end(watcher, translate(failure, repeatable=True))
             return
-        engine.pool.failed(self._endpoint, now, absent=failure.absent)
+        engine.pool.failed(self._endpoint, now, absent=failure.absent, reason=failure.message)
         if self._lost_at is None:
             self._lost_at = now
         for watcher in list(self._watchers):

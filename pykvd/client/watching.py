@@ -12,6 +12,7 @@ import re
 from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar
 
 from pykvd.client import arguments, errors
+from pykvd.client.forking import Owner
 from pykvd.client.values import Event
 from pykvd.pb import rpc_pb2 as rpc
 
@@ -113,6 +114,7 @@ class BaseWatcher(Generic[T]):
 
     def __init__(self, engine: Engine, progress: Progress, patience: float | None) -> None:
         self._watches = engine.watches
+        self._owner = Owner()
         self._progress = progress
         self._events: list[T] = []
         self._revision = 0
@@ -159,13 +161,15 @@ class BaseWatcher(Generic[T]):
             TimeoutError: no events by the deadline.
 
         """
+        self._owner.check("watch")
         yield from self._watches.wait(self, self._has_events, deadline)
         with self._watches.lock:
             return self._take()
 
     def close(self) -> None:
-        """End it; who waits in `fill` gets no more events."""
-        self._watches.close(self)
+        """End it; who waits in `fill` gets no more events. A parent's watch stays open."""
+        if not self._owner.inherited:
+            self._watches.close(self)
 
     def _is_confirmed(self) -> bool:
         return self._progress.confirmed
@@ -232,8 +236,13 @@ class Watcher(BaseWatcher[Event]):
     def __init__(
         self, engine: Engine, request: rpc.WatchCreateRequest, patience: float | None
     ) -> None:
+        self._namespace = engine.namespace
+        if self._namespace:
+            self._namespace.enter_range(request)
         super().__init__(engine, Progress(request), patience)
 
     def read(self, response: rpc.WatchResponse) -> list[Event]:
         """The events that are new."""
+        if self._namespace:
+            self._namespace.leave_events(response.events)
         return [Event.of(event) for event in self._progress.receive(response)]

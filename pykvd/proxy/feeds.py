@@ -20,8 +20,8 @@ from pykvd.transport.grpc import frame_message
 if TYPE_CHECKING:
     from collections.abc import Coroutine, Iterable
 
+    from pykvd.client.namespace import Namespace
     from pykvd.client.transport import AsyncStream, Metadata
-    from pykvd.proxy.namespace import Namespace
     from pykvd.proxy.upstream import Upstream
 
 #: Seconds before a lost watch is resumed.

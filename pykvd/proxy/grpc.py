@@ -14,13 +14,14 @@ from pykvd.api.late import HEALTH, HEALTH_WATCH
 from pykvd.api.layers import add_layers
 from pykvd.api.reflection import ReflectionService
 from pykvd.api.tasks import CallTasks
+from pykvd.client.namespace import Namespace
 from pykvd.errors import Code, Failure, RpcError
 from pykvd.pb import migration_pb2, pykvd_pb2
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.proxy.cache import Cache
 from pykvd.proxy.history import History
 from pykvd.proxy.leases import Leases
-from pykvd.proxy.namespace import WITHOUT_KEYS, Namespace, outside
+from pykvd.proxy.namespace import WITHOUT_KEYS, outside
 from pykvd.proxy.upstream import metadata_of
 from pykvd.proxy.watches import Watches
 from pykvd.transport import Server as Listener

@@ -8,8 +8,8 @@ from pykvd.api.decode import decode
 from pykvd.pb import pykvd_pb2 as pb
 
 if TYPE_CHECKING:
+    from pykvd.client.namespace import Namespace
     from pykvd.client.transport import Metadata
-    from pykvd.proxy.namespace import Namespace
     from pykvd.proxy.upstream import Answer, Upstream
 
 NAMES: Final = "/pykvdpb.Tree/Names"

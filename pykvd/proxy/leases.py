@@ -19,9 +19,9 @@ from pykvd.proxy.upstream import metadata_of, unreachable
 from pykvd.shield import shield
 
 if TYPE_CHECKING:
+    from pykvd.client.namespace import Namespace
     from pykvd.client.transport import AsyncStream as Sending
     from pykvd.client.transport import Metadata
-    from pykvd.proxy.namespace import Namespace
     from pykvd.proxy.upstream import Upstream
     from pykvd.transport import AsyncStream
 

@@ -1,28 +1,12 @@
-"""Adds a prefix to the keys in requests, and removes it from answers. Pure."""
+"""Which methods pass a proxy that has a namespace. Pure."""
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from pykvd import methods
 from pykvd.api.late import HEALTH, HEALTH_WATCH
 from pykvd.errors import Code, RpcError
-from pykvd.keyrange import FROM_KEY, prefix_end
-
-if TYPE_CHECKING:
-    from collections.abc import Iterable
-
-    from pykvd.pb import kv_pb2 as kvpb
-    from pykvd.pb import pykvd_pb2 as pb
-    from pykvd.pb import rpc_pb2 as rpc
-
-    Ranged = (
-        rpc.RangeRequest
-        | rpc.DeleteRangeRequest
-        | rpc.Compare
-        | rpc.WatchCreateRequest
-        | pb.DeletedRequest
-    )
 
 #: Methods that neither show nor change keys, and so pass a namespace unchanged. A method that is
 #: not here, and that the proxy does not translate, is refused.
@@ -47,68 +31,3 @@ def outside(what: str) -> RpcError:
     """The refusal of a request that would reach beyond the namespace."""
     text = f"grpc-proxy: {what} reaches outside the namespace; send it to a member"
     return RpcError(Code.PERMISSION_DENIED, text)
-
-
-class Namespace:
-    """Maps keys to those below `prefix`, which may be empty."""
-
-    def __init__(self, prefix: bytes) -> None:
-        self.prefix = prefix
-
-    def enter(self, key: bytes) -> bytes:
-        """Add the prefix to a key. An empty key stays empty, so that the member refuses it."""
-        return key and self.prefix + key
-
-    def enter_range(self, request: Ranged) -> None:
-        """Add the prefix to a range."""
-        if not self.prefix:
-            return
-        request.key = self.enter(request.key)
-        if not request.key:
-            request.range_end = b""
-        elif request.range_end == FROM_KEY:
-            request.range_end = prefix_end(self.prefix)
-        else:
-            request.range_end = self.enter(request.range_end)
-
-    def enter_put(self, request: rpc.PutRequest) -> None:
-        """Add the prefix to the key of a Put."""
-        request.key = self.enter(request.key)
-
-    def enter_txn(self, request: rpc.TxnRequest) -> None:
-        """Add the prefix to all keys of a transaction."""
-        for compare in request.compare:
-            self.enter_range(compare)
-        for operation in (*request.success, *request.failure):
-            match operation.WhichOneof("request"):
-                case "request_range":
-                    self.enter_range(operation.request_range)
-                case "request_delete_range":
-                    self.enter_range(operation.request_delete_range)
-                case "request_put":
-                    self.enter_put(operation.request_put)
-                case "request_txn":
-                    self.enter_txn(operation.request_txn)
-
-    def leave(self, pairs: Iterable[kvpb.KeyValue | pb.DeletedKey]) -> None:
-        """Remove the prefix."""
-        for pair in pairs:
-            pair.key = pair.key.removeprefix(self.prefix)
-
-    def leave_events(self, events: Iterable[kvpb.Event]) -> None:
-        """Remove the prefix in events."""
-        for event in events if self.prefix else ():
-            self.leave([event.kv, event.prev_kv] if event.HasField("prev_kv") else [event.kv])
-
-    def leave_txn(self, response: rpc.TxnResponse) -> None:
-        """Remove the prefix in all answers of a transaction."""
-        for answer in response.responses:
-            match answer.WhichOneof("response"):
-                case "response_range":
-                    self.leave(answer.response_range.kvs)
-                case "response_delete_range":
-                    self.leave(answer.response_delete_range.prev_kvs)
-                case "response_put" if answer.response_put.HasField("prev_kv"):
-                    self.leave([answer.response_put.prev_kv])
-                case "response_txn":
-                    self.leave_txn(answer.response_txn)

@@ -14,8 +14,8 @@ from pykvd.proxy.feeds import Batch, Feed, Feeds, not_resumed
 from pykvd.proxy.upstream import metadata_of
 
 if TYPE_CHECKING:
+    from pykvd.client.namespace import Namespace
     from pykvd.errors import RpcError
-    from pykvd.proxy.namespace import Namespace
     from pykvd.proxy.upstream import Upstream
     from pykvd.transport import Stream, StreamReceiver
 

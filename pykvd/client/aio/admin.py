@@ -8,6 +8,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Self
 
 from pykvd.client import calls, requests
+from pykvd.client.forking import Owner
 from pykvd.client.snapshots import Snapshot
 
 if TYPE_CHECKING:
@@ -129,15 +130,18 @@ class SnapshotReader:
     def __init__(self, runner: Runner, snapshot: Snapshot) -> None:
         self._runner = runner
         self._snapshot = snapshot
+        self._owner = Owner()
 
     def close(self) -> None:
         """Cancel the download."""
-        self._runner.end(self._snapshot.close)
+        if not self._owner.inherited:
+            self._snapshot.close()
 
     def __aiter__(self) -> Self:
         return self
 
     async def __anext__(self) -> bytes:
+        self._owner.check("snapshot")
         piece = await self._runner.run(self._snapshot.next())
         if piece is None:
             raise StopAsyncIteration

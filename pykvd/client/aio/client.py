@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import asyncio
 from functools import partial
-from typing import TYPE_CHECKING, Self, TypeVar, Unpack
+from typing import TYPE_CHECKING, Any, Self, TypeVar, Unpack, overload
 
-from pykvd.client import arguments, calls, leases, requests, settings
+from pykvd.client import arguments, calls, formats, leases, requests, settings
 from pykvd.client.aio import recipes, stm
 from pykvd.client.aio.admin import Auth, Cluster, Maintenance
 from pykvd.client.aio.lease import Lease, LeaseTask
@@ -22,11 +22,15 @@ from pykvd.client.watching import Watcher
 from pykvd.client.wire.asynchronous import AsyncioTransport
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
+    from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping
 
+    from pykvd.client.aio.leading import Term
+    from pykvd.client.aio.live import Mirror, Registration
     from pykvd.client.arguments import Data, HasId
     from pykvd.client.engine import Engine
     from pykvd.client.options import RangeOptions
+    from pykvd.client.recipes.blocks import OnLost
+    from pykvd.client.recipes.mirror import OnChange
     from pykvd.client.recipes.stm import Isolation
     from pykvd.client.requests import Skip
     from pykvd.client.transport import AsyncTransport
@@ -92,11 +96,35 @@ class AsyncClient:
         def dial(endpoint: str) -> AsyncTransport:
             return transport or AsyncioTransport(*settings.locate(endpoint, tls), times)
 
-        self._runner = Runner(dial)
+        self._runner = Runner(dial, redials=transport is None)
         self._leases = LeaseTask(self._runner, leases.Keeper(self._engine))
         self.cluster = Cluster(self._runner, self._engine)
         self.maintenance = Maintenance(self._runner, self._engine)
         self.auth = Auth(self._runner, self._engine)
+        self._is_view = False
+
+    @classmethod
+    def from_env(cls, environ: Mapping[str, str] | None = None, **options: Any) -> Self:
+        """A client as etcdctl's variables describe it: `ETCDCTL_ENDPOINTS`, `ETCDCTL_USER`, ...
+
+        `options` are those of the constructor, and win over the variables. Raises ValueError with
+        the name of a variable that is wrong.
+        """
+        from pykvd.client.environment import client_arguments  # noqa: PLC0415 - starts sooner
+
+        return cls(**client_arguments(environ) | options)
+
+    def namespace(self, prefix: Data) -> Self:
+        """A view in which every key, lock and queue lies below `prefix`.
+
+        It shares this client's connections and login; closing it does nothing. `cluster`,
+        `maintenance`, `auth`, `leases` and `compact` still concern the whole cluster.
+        """
+        from pykvd.client.view import in_namespace  # noqa: PLC0415 - starts sooner
+
+        view = object.__new__(type(self))
+        vars(view).update(vars(self), _engine=in_namespace(self._engine, prefix), _is_view=True)
+        return view
 
     async def __aenter__(self) -> Self:
         return self
@@ -107,9 +135,9 @@ class AsyncClient:
     async def close(self) -> None:
         """Cancel everything in progress; later calls raise ClientClosed.
 
-        In a child process after `fork` it does nothing, because the connections are the parent's.
+        After `fork` it closes only the connections of the process that calls it.
         """
-        if self._runner.forked:
+        if self._is_view:
             return
         await self._runner.close(self._engine.watches.shut)
         await self._leases.close()
@@ -150,6 +178,22 @@ class AsyncClient:
         """
         request = requests.range_request(key, revision=revision, serializable=serializable)
         return await self._runner.run(calls.get(self._engine, request, timeout))
+
+    @overload
+    async def get_text(self, key: Data, *, timeout: float | None = None) -> str | None: ...
+    @overload
+    async def get_text(self, key: Data, default: T, *, timeout: float | None = None) -> str | T: ...
+    async def get_text(
+        self, key: Data, default: object = None, *, timeout: float | None = None
+    ) -> object:
+        """The value of a key as text, or `default`; raises ValueError if it is not UTF-8."""
+        return formats.text_of(await self.get(key, timeout=timeout), default)
+
+    async def get_json(
+        self, key: Data, default: Any = None, *, timeout: float | None = None
+    ) -> Any:
+        """The value of a key, parsed, or `default`; raises ValueError if it is not JSON."""
+        return formats.json_of(await self.get(key, timeout=timeout), default)
 
     async def range(
         self,
@@ -232,6 +276,7 @@ class AsyncClient:
         value: Data,
         *,
         lease: HasId | int | None = None,
+        ttl: int | None = None,
         prev_kv: bool = False,
         ignore_value: bool = False,
         ignore_lease: bool = False,
@@ -246,6 +291,7 @@ class AsyncClient:
             key: the key.
             value: its value; empty with `ignore_value`.
             lease: the key is deleted when this lease ends.
+            ttl: the key is deleted after this many seconds, by a lease of its own.
             prev_kv: return the previous key and value.
             ignore_value: keep the present value.
             ignore_lease: keep the present lease.
@@ -260,7 +306,21 @@ class AsyncClient:
             ignore_value=ignore_value,
             ignore_lease=ignore_lease,
         )
+        if ttl is not None:
+            return await self._runner.settle(leases.put_for(self._engine, request, ttl, timeout))
         return await self._runner.run(calls.put(self._engine, request, timeout))
+
+    async def put_json(
+        self,
+        key: Data,
+        value: object,
+        *,
+        lease: HasId | int | None = None,
+        ttl: int | None = None,
+        timeout: float | None = None,
+    ) -> PutResult:
+        """Write a value as JSON; the rest is as for `put`."""
+        return await self.put(key, formats.as_json(value), lease=lease, ttl=ttl, timeout=timeout)
 
     async def delete(
         self,
@@ -374,21 +434,131 @@ class AsyncClient:
 
     # Recipes, compatible with those of etcd's Go client.
 
-    def lock(self, name: Data, *, ttl: int = 60, lease: Lease | None = None) -> recipes.Lock:
+    def lock(
+        self,
+        name: Data,
+        *,
+        ttl: int = 60,
+        lease: Lease | None = None,
+        timeout: float | None = None,
+        on_lost: OnLost = "warn",
+    ) -> recipes.Lock:
         """A lock on `name`: `async with client.lock("name"):`.
 
         It uses `lease`, or its own lease, which is renewed while the lock is needed. If this
         process dies, the lock is free after `ttl` seconds.
+
+        The block raises TimeoutError if the lock is not free within `timeout` seconds. If the lock
+        is lost before the block ends, `on_lost` says what its end does: `"warn"` with
+        LeaseLostWarning, `"raise"` LeaseLost, or `"ignore"` it.
         """
         session = self._session(ttl, lease)
-        return recipes.Lock(self._runner, name, session)
+        return recipes.Lock(self._runner, name, session, timeout, on_lost)
 
     def election(
-        self, name: Data, *, ttl: int = 60, lease: Lease | None = None
+        self,
+        name: Data,
+        *,
+        ttl: int = 60,
+        lease: Lease | None = None,
+        value: Data = b"",
+        timeout: float | None = None,
+        on_lost: OnLost = "warn",
     ) -> recipes.Election:
-        """An election on `name`; `ttl` and `lease` as for `lock`."""
+        """An election on `name`; `async with` campaigns with `value`, and resigns at the end.
+
+        The other arguments are as for `lock`.
+        """
         session = self._session(ttl, lease)
-        return recipes.Election(self._runner, name, session)
+        return recipes.Election(self._runner, name, session, value, timeout, on_lost)
+
+    async def lead(
+        self,
+        name: Data,
+        work: Callable[[Term], Awaitable[T]],
+        *,
+        value: Data = b"",
+        ttl: int = 10,
+        grace: float | None = None,
+    ) -> T:
+        """Run `work` while this program leads the election `name`, and campaign again after a loss.
+
+        The work is cancelled at once when the lead is taken away, and `grace` seconds
+        before its lease can end at the servers. If the work returns while it leads, or raises, this
+        resigns and does the same.
+
+        Args:
+            name: of the election.
+            work: is called with a `Term` at each win.
+            value: what others see of this leader.
+            ttl: seconds after which another program leads if this one dies.
+            grace: seconds that the work needs to stop; by default a quarter of `ttl`.
+
+        """
+        from pykvd.client.aio.leading import lead  # noqa: PLC0415 - starts sooner
+        from pykvd.client.recipes.leading import Leadership  # noqa: PLC0415
+
+        if not callable(work):
+            raise TypeError(f"work: expected a function, got {type(work).__name__}")
+        leadership = Leadership(name, value, self._session(ttl), grace, self._leases.renewed_until)
+        return await lead(self._runner, leadership, work)
+
+    def register(
+        self, key: Data, value: Data = b"", *, ttl: int = 10, timeout: float | None = None
+    ) -> AwaitableContext[Registration]:
+        """Put a key that exists while this program lives, and is put again whenever it is gone.
+
+        If the program dies, the key is deleted after `ttl` seconds. `timeout` is for the first put.
+        """
+        from pykvd.client.aio.live import Registration  # noqa: PLC0415 - starts sooner
+
+        registration = Registration(self._runner, key, value, self._session(ttl))
+        return AwaitableContext(partial(registration.start, timeout))
+
+    @overload
+    def mirror(
+        self,
+        prefix: Data,
+        *,
+        on_change: OnChange | None = None,
+        max_bytes: int = ...,
+        timeout: float | None = None,
+    ) -> AwaitableContext[Mirror[bytes]]: ...
+    @overload
+    def mirror(
+        self,
+        prefix: Data,
+        *,
+        decode: Callable[[bytes], T],
+        on_change: OnChange | None = None,
+        max_bytes: int = ...,
+        timeout: float | None = None,
+    ) -> AwaitableContext[Mirror[T]]: ...
+    def mirror(
+        self,
+        prefix: Data,
+        *,
+        decode: Callable[[bytes], Any] = bytes,
+        on_change: OnChange | None = None,
+        max_bytes: int = settings.MIRROR_BYTES,
+        timeout: float | None = None,
+    ) -> AwaitableContext[Mirror[Any]]:
+        """A local copy of the keys below `prefix`: a read-only mapping that follows their changes.
+
+        Args:
+            prefix: of the keys; the mapping has them without it, as text.
+            decode: makes each value from its bytes, as `json.loads` does. A key for which it raises
+                is left out, and logged.
+            on_change: is called on the loop with the differences of each revision.
+            max_bytes: the most that keys and values may take, with 200 bytes more for each key.
+            timeout: seconds for each call of the first read.
+
+        """
+        from pykvd.client.aio.live import Mirror  # noqa: PLC0415 - starts sooner
+        from pykvd.client.recipes.mirror import Replica  # noqa: PLC0415
+
+        mirror = Mirror(self._runner, Replica(self._engine, prefix, decode, on_change, max_bytes))
+        return AwaitableContext(partial(mirror.start, timeout))
 
     def barrier(self, name: Data) -> recipes.Barrier:
         """A gate on the key `name`."""

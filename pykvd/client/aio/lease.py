@@ -5,9 +5,11 @@ from __future__ import annotations
 import asyncio
 import contextlib
 from typing import TYPE_CHECKING, Self
+from weakref import WeakValueDictionary
 
 from pykvd.client import leases
 from pykvd.client.errors import ClientClosed, LeaseNotFound
+from pykvd.client.forking import Owner, PerProcess
 
 if TYPE_CHECKING:
     from pykvd.client.aio.runner import Runner
@@ -16,14 +18,28 @@ if TYPE_CHECKING:
     from pykvd.client.values import LeaseInfo
 
 
-class LeaseTask:
+class LeaseTask(PerProcess):
     """Renews the leases of a client. The task runs only while there is one to renew."""
 
     def __init__(self, runner: Runner, keeper: Keeper) -> None:
         self._runner = runner
         self._keeper = keeper
+        self.renewed_until = keeper.renewed_until
+        super().__init__()
+
+    def _begin(self) -> None:
+        self._keeper.clear()
+        self._lost: WeakValueDictionary[int, asyncio.Event] = WeakValueDictionary()
         self._changed = asyncio.Event()
         self._task: asyncio.Task[None] | None = None
+
+    def lost_event(self, lease_id: int) -> asyncio.Event:
+        """The event that all objects of one lease share, so that each learns of its end."""
+        self._check_process()
+        event = self._lost.setdefault(lease_id, asyncio.Event())
+        if event.is_set():  # this is a new lease with the same id
+            event = self._lost[lease_id] = asyncio.Event()
+        return event
 
     def keep(self, lease: Lease) -> None:
         """Renew a lease from now on."""
@@ -39,6 +55,7 @@ class LeaseTask:
 
     async def close(self) -> None:
         """Stop the task."""
+        self._check_process()
         task = self._task
         if task is not None:
             task.cancel()
@@ -73,7 +90,8 @@ class Lease:
         self.id = lease_id
         self.ttl = ttl
         """Seconds that it lives after each renewal."""
-        self.lost = asyncio.Event()
+        self._owner = Owner()
+        self.lost = task.lost_event(lease_id)
         """Set once the lease has ended: revoked, missing on the server, or not renewed in time."""
 
     def __repr__(self) -> str:
@@ -81,17 +99,28 @@ class Lease:
 
     @property
     def alive(self) -> bool:
-        """Whether it still exists, as far as the client knows."""
-        return not self.lost.is_set()
+        """Whether it still exists, as far as the client knows; false in a child process."""
+        return not (self.lost.is_set() or self.inherited)
+
+    @property
+    def inherited(self) -> bool:
+        """Whether it is that of the parent process, which alone renews and revokes it."""
+        return self._owner.inherited
 
     def keep_alive(self) -> None:
         """Renew it in the background until it is revoked or the client is closed."""
+        self._owner.check("lease")
         self._runner.check()
         self._task.keep(self)
 
     async def refresh(self, *, timeout: float | None = None) -> int:
         """Renew it once; returns its new time to live. Raises LeaseNotFound."""
-        return await self._runner.run(leases.renew_once(self._engine, self.id, timeout))
+        self._owner.check("lease")
+        try:
+            return await self._runner.run(leases.renew_once(self._engine, self.id, timeout))
+        except LeaseNotFound:
+            self.let_go()
+            raise
 
     async def info(self, *, keys: bool = False, timeout: float | None = None) -> LeaseInfo:
         """The remaining time, and the attached keys."""
@@ -100,19 +129,23 @@ class Lease:
 
     def let_go(self) -> None:
         """Stop renewing it; it counts as lost. Its keys stay until it expires."""
-        self._task.forget(self)
-        self.lost.set()
+        if not self.inherited:
+            self._task.forget(self)
+            self.lost.set()
 
     async def revoke(self, *, timeout: float | None = None) -> None:
         """Revoke it, which deletes its keys; raises LeaseNotFound."""
-        self._task.forget(self)
-        await self._runner.run(leases.revoke(self._engine, self.id, timeout))
-        self.lost.set()
+        self._owner.check("lease")
+        plan = leases.revoke(self._engine, self.id, timeout)
+        # First: another client may have its lock before the answer is here.
+        self.let_go()
+        await self._runner.run(plan)
 
     async def __aenter__(self) -> Self:
         self.keep_alive()
         return self
 
     async def __aexit__(self, *_: object) -> None:
-        with contextlib.suppress(LeaseNotFound):
-            await self.revoke()
+        if not self.inherited:
+            with contextlib.suppress(LeaseNotFound):
+                await self.revoke()

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Self
 
 from pykvd.client import arguments
 from pykvd.client.recipes import barrier, election, mutex, queue
+from pykvd.client.recipes.blocks import Block
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -17,6 +18,7 @@ if TYPE_CHECKING:
     from pykvd.client.aio.runner import Runner
     from pykvd.client.arguments import Data
     from pykvd.client.engine import Engine
+    from pykvd.client.recipes.blocks import OnLost
     from pykvd.client.recipes.session import Session
     from pykvd.client.txn import Condition
     from pykvd.client.values import KeyValue
@@ -27,10 +29,18 @@ if TYPE_CHECKING:
 class Lock:
     """A lock that all clients of the cluster share; made by `AsyncClient.lock`."""
 
-    def __init__(self, runner: Runner, name: Data, session: Session[Lease]) -> None:
+    def __init__(
+        self,
+        runner: Runner,
+        name: Data,
+        session: Session[Lease],
+        timeout: float | None,
+        on_lost: OnLost,
+    ) -> None:
         self._runner = runner
         self._session = session
         self._mutex = mutex.Mutex(arguments.data("name", name), session)
+        self._block = Block(f"the lock {name!r}", timeout, on_lost)
 
     @property
     def locked(self) -> bool:
@@ -72,20 +82,38 @@ class Lock:
         await self._runner.settle(self._mutex.release())
 
     async def __aenter__(self) -> Self:
-        await self.acquire()
+        if not await self.acquire(timeout=self._block.timeout):
+            raise self._block.timed_out()
         return self
 
-    async def __aexit__(self, *_: object) -> None:
-        await self.release()
+    async def __aexit__(self, *error: object) -> None:
+        if self._session.inherited:
+            return
+        kept = self.locked
+        try:
+            kept &= await self._runner.settle(self._mutex.release())
+        finally:
+            if not kept:
+                self._block.lost(failed=any(error))
 
 
 class Election:
     """An election of one leader; made by `AsyncClient.election`."""
 
-    def __init__(self, runner: Runner, name: Data, session: Session[Lease]) -> None:
+    def __init__(
+        self,
+        runner: Runner,
+        name: Data,
+        session: Session[Lease],
+        value: Data,
+        timeout: float | None,
+        on_lost: OnLost,
+    ) -> None:
         self._runner = runner
         self._session = session
         self._name = arguments.data("name", name)
+        self._value = arguments.data("value", value)
+        self._block = Block(f"the lead of {name!r}", timeout, on_lost)
         self._candidacy = election.Candidacy(self._name, session)
 
     @property
@@ -135,6 +163,21 @@ class Election:
         """The values of the leaders, from the present one on."""
         return Observer(self._runner, election.Observation(self._session.engine, self._name))
 
+    async def __aenter__(self) -> Self:
+        if not await self.campaign(self._value, timeout=self._block.timeout):
+            raise self._block.timed_out()
+        return self
+
+    async def __aexit__(self, *error: object) -> None:
+        if self._session.inherited:
+            return
+        kept = self.leading or not self._candidacy.elected  # it may have resigned
+        try:
+            kept &= await self._runner.settle(self._candidacy.resign())
+        finally:
+            if not kept:
+                self._block.lost(failed=any(error))
+
 
 class Observer:
     """Iterates the leaders' values. Some may be skipped, but never the last one."""
@@ -145,7 +188,7 @@ class Observer:
 
     def close(self) -> None:
         """End it."""
-        self._runner.end(self._observation.close)
+        self._observation.close()
 
     def __aiter__(self) -> Self:
         return self
@@ -189,6 +232,7 @@ class DoubleBarrier:
     def __init__(self, runner: Runner, name: Data, count: int, session: Session[Lease]) -> None:
         self._runner = runner
         number = arguments.integer("count", count, 1)
+        self._session = session
         self._barrier = barrier.DoubleBarrier(arguments.key("name", name), number, session)
 
     async def enter(self, timeout: float | None = None) -> None:
@@ -204,7 +248,8 @@ class DoubleBarrier:
         return self
 
     async def __aexit__(self, *_: object) -> None:
-        await self.leave()
+        if not self._session.inherited:
+            await self.leave()
 
 
 class Claim:
@@ -218,6 +263,7 @@ class Claim:
         self, runner: Runner, items: queue.Items, session: Session[Lease], timeout: float | None
     ) -> None:
         self._runner = runner
+        self._session = session
         self._claim = queue.Claim(items, session)
         self._timeout = timeout
 
@@ -225,7 +271,8 @@ class Claim:
         return await self._runner.settle(self._claim.begin(arguments.deadline(self._timeout)))
 
     async def __aexit__(self, kind: object, *_: object) -> None:
-        await self._runner.settle(self._claim.end(done=kind is None))
+        if not self._session.inherited:
+            await self._runner.settle(self._claim.end(done=kind is None))
 
 
 class Queue:

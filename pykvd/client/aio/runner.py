@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import os
 import time
 from typing import TYPE_CHECKING, Any, TypeVar, cast
 
 from pykvd.client.errors import ClientClosed, EtcdError
+from pykvd.client.forking import Owner, PerProcess
 from pykvd.client.steps import (
     Await,
     Detach,
@@ -32,21 +32,28 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 
-class Runner:
+class Runner(PerProcess):
     """Executes the steps of plans, with one transport per endpoint. Belongs to one event loop."""
 
-    def __init__(self, dial: Callable[[str], AsyncTransport]) -> None:
+    def __init__(self, dial: Callable[[str], AsyncTransport], *, redials: bool = False) -> None:
+        """A child process can use it if it `redials`: if `dial` makes new connections."""
         self._dial = dial
+        self._redials = redials
+        self._maker = Owner()
+        self.closed = False
+        """Whether it refuses new plans."""
+        super().__init__()
+
+    def _begin(self) -> None:
         self._transports: dict[str, AsyncTransport] = {}
-        self._pid = os.getpid()
         self._unsettled: set[asyncio.Future[Any]] = set()
         """The tasks for which `close` waits: background plans, and those that may undo writes."""
         self._detached: set[asyncio.Task[None]] = set()
         """Those of them that no caller waits for."""
         self._ended = False
         """Whether the transports are closed."""
-        self.closed = False
-        """Whether it refuses new plans."""
+        self._spawned: dict[asyncio.Task[None], Callable[[], None]] = {}
+        """The tasks of plans that run until they are stopped, and what stops each."""
 
     async def run(self, plan: Plan[T]) -> T:
         """Run a plan and return its result; raises its errors, and ClientClosed."""
@@ -81,25 +88,26 @@ class Runner:
             return cast(T, done.value)
 
     def check(self) -> None:
-        """Raises ClientClosed, or RuntimeError in a child process after `fork`."""
+        """Raises ClientClosed, or RuntimeError in a child process that cannot connect anew."""
         if self.closed:
             raise ClientClosed
-        if self.forked:
-            raise RuntimeError("a client cannot be used after a fork: make another one")
+        if not self._redials:
+            self._maker.check("client")
+        self._check_process()
 
-    @property
-    def forked(self) -> bool:
-        """Whether this is a child process: the connections are its parent's."""
-        return os.getpid() != self._pid
-
-    def end(self, close: Callable[[], None]) -> None:
-        """Close something that has a connection, but not the parent's in a child process."""
-        if not self.forked:
-            close()
+    def spawn(self, plan: Plan[None], stop: Callable[[], None]) -> None:
+        """Run a plan in a task of its own until it ends; `close` calls `stop` for that."""
+        self.check()
+        task = asyncio.get_running_loop().create_task(self._ignore(plan), name="pykvd-client")
+        self._spawned[task] = stop
+        task.add_done_callback(self._spawned.pop)
 
     async def close(self, wake: Callable[[], None]) -> None:
         """End all calls; `wake` ends the waits of plans that may have something to undo."""
+        self._check_process()
         self.closed = True
+        for stop in list(self._spawned.values()):
+            stop()
         wake()
         limit = time.monotonic() + CLOSE_TIMEOUT
         while self._unsettled and (left := limit - time.monotonic()) > 0:
@@ -107,10 +115,10 @@ class Runner:
         self._ended = True
         for transport in self._transports.values():
             await transport.close()
-        for task in self._detached:
+        for task in (*self._detached, *self._spawned):
             task.cancel()
-        if self._unsettled:
-            await asyncio.wait(self._unsettled)
+        if waiting := {*self._unsettled, *self._spawned}:
+            await asyncio.wait(waiting)
 
     async def _do(self, step: Step) -> object:
         if isinstance(step, Send):

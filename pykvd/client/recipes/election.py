@@ -43,6 +43,8 @@ class Candidacy(Generic[L]):
 
     def campaign(self, value: bytes, deadline: float | None) -> Plan[bool]:
         """Be a candidate until elected; withdraws and returns False at the deadline."""
+        if self._session.inherited:
+            self._entry, self.elected = None, False
         if self.elected:
             try:
                 yield from self.proclaim(value)
@@ -69,23 +71,26 @@ class Candidacy(Generic[L]):
     def proclaim(self, value: bytes) -> Plan[None]:
         """Announce another value; raises ElectionNotLeader."""
         entry = self._entry
-        if entry is None or not self.elected:
+        if entry is None or not self.elected or self._session.inherited:
             raise errors.ElectionNotLeader
         if not (yield from entry.change(value)):
             self._entry, self.elected = None, False
             raise errors.ElectionNotLeader
 
-    def resign(self) -> Plan[None]:
-        """Withdraw the candidate."""
+    def resign(self) -> Plan[bool]:
+        """Withdraw the candidate; False if the servers say that its key was gone before."""
         entry, self._entry, self.elected = self._entry, None, False
         if not self._session.given:
-            yield from self._session.end()
-        elif entry is not None:
-            yield from finished(self._engine, entry.leave(None), entry.leave)
+            return (yield from self._session.end())
+        if entry is None or self._session.inherited:
+            return True
+        yield from finished(self._engine, entry.leave(None), entry.leave)
+        return not entry.vanished
 
     def held(self) -> Condition:
         """A condition that holds while this candidate leads."""
-        return self._entry.exists() if self._entry and self.elected else never(self._prefix)
+        leads = self.elected and not self._session.inherited
+        return self._entry.exists() if self._entry and leads else never(self._prefix)
 
     def leader(self) -> Plan[KeyValue]:
         """Who leads; raises ElectionNoLeader."""

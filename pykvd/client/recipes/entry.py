@@ -49,6 +49,8 @@ class Entry:
         self.key = key
         self.revision = 0
         """The revision that created it; 0 while it is not there, as far as we know."""
+        self.vanished = False
+        """Whether `leave` found that it was gone."""
         self._engine = engine
         self._content = content
         self._lease_id = lease_id
@@ -58,6 +60,8 @@ class Entry:
         """The key whose presence makes our requests to create the entry do nothing."""
         self._doubtful = False
         """Whether such a request may be carried out late."""
+        self._may_have_left = False
+        """Whether a request to delete it has had no answer."""
 
     def enter(self, deadline: float | None, *reads: Operation) -> Plan[TxnResult | None]:
         """Create the key and return what `reads` found, behind one response more.
@@ -118,14 +122,17 @@ class Entry:
             mine = self.exists() if self.revision else value(self.key) == self._content
             draft = Draft().when(mine).then(delete(self.key), *also, *void).otherwise(*void)
             try:
-                yield from commit(self._engine, draft, timeout, guarded=True)
+                done = yield from commit(
+                    self._engine, draft, timeout, guarded=True, in_doubt=self._leaving_in_doubt
+                )
+                self.vanished = not (done.succeeded or self._may_have_left)
             except errors.PermissionDenied:
                 if not void:
                     raise
                 self._void = b""
                 continue
             except errors.LeaseNotFound:
-                pass  # the key is gone with it
+                self.vanished = True  # with its lease
             self.revision, self._doubtful = 0, False
 
     def _create(
@@ -156,6 +163,9 @@ class Entry:
                 return None
             self.revision = found.create_revision  # made by an attempt whose answer was lost
             return done
+
+    def _leaving_in_doubt(self) -> None:
+        self._may_have_left = True
 
     def _in_doubt(self) -> None:
         self._doubtful = True

@@ -41,8 +41,8 @@ class Mutex(Generic[L]):
 
     @property
     def acquired(self) -> bool:
-        """Whether it was acquired and not released since."""
-        return self._entry is not None
+        """Whether it was acquired and not released since, by this process."""
+        return self._entry is not None and not self._session.inherited
 
     def acquire(self, deadline: float | None, *, blocking: bool) -> Plan[bool]:
         """Wait for the lock; at the deadline delete the key and return False.
@@ -53,7 +53,7 @@ class Mutex(Generic[L]):
         """
         if self.acquired:
             raise RuntimeError("the lock is held already")
-        entry = None
+        entry = self._entry = None
         try:
             lease = yield from self._session.begin(deadline)
             entry = Entry(
@@ -77,19 +77,21 @@ class Mutex(Generic[L]):
         self._entry, self.revision = entry, entry.revision
         return True
 
-    def release(self) -> Plan[None]:
-        """Release the lock."""
+    def release(self) -> Plan[bool]:
+        """Release the lock; False if the servers say that it was lost before."""
         entry, self._entry = self._entry, None
         if entry is None:
             raise RuntimeError("the lock is not held")
-        if self._session.given:
-            yield from finished(self._engine, entry.leave(None), entry.leave)
-        else:
-            yield from self._session.end()
+        if self._session.inherited:
+            return True
+        if not self._session.given:
+            return (yield from self._session.end())
+        yield from finished(self._engine, entry.leave(None), entry.leave)
+        return not entry.vanished
 
     def held(self) -> Condition:
         """A condition that holds while this contender has the lock."""
-        return self._entry.exists() if self._entry else never(self._prefix)
+        return self._entry.exists() if self._entry and self.acquired else never(self._prefix)
 
     def _take(self, entry: Entry, deadline: float | None, *, blocking: bool) -> Plan[bool]:
         owner = get(self._prefix, prefix=True, sort_by="create_revision", limit=1)

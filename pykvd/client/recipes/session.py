@@ -13,7 +13,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from pykvd.client.engine import Engine
-    from pykvd.client.steps import Plan
+    from pykvd.client.steps import Plan, Signal
 
 
 class KeptLease(Protocol):
@@ -26,6 +26,18 @@ class KeptLease(Protocol):
     @property
     def alive(self) -> bool:
         """Whether it still exists, as far as the client knows."""
+
+    @property
+    def ttl(self) -> int:
+        """Seconds that it lives after each renewal."""
+
+    @property
+    def lost(self) -> Signal:
+        """Set once it has ended."""
+
+    @property
+    def inherited(self) -> bool:
+        """Whether it is that of the parent process."""
 
     def keep_alive(self) -> None:
         """Renew it in the background."""
@@ -48,25 +60,38 @@ class Session(Generic[L]):
         self.given = given is not None
         """Whether the lease is the caller's, and stays when the recipe is over."""
         self.lease = given
-        self._ttl = arguments.integer("ttl", ttl, 1)
+        self.ttl = arguments.integer("ttl", ttl, 1)
         self._make = make
+        #: When our own lease was asked for; it lives for its time to live from then at least.
+        self.granted_at = 0.0
+
+    @property
+    def inherited(self) -> bool:
+        """Whether the lease, and so what the recipe holds, is that of the parent process."""
+        return self.lease is not None and self.lease.inherited
 
     def begin(self, deadline: float | None) -> Plan[L]:
         """Return the lease; our own is granted, and renewed from now on."""
-        if not self.given and self.lease is not None and not self.lease.alive:
-            self.lease = None
-        if self.lease is None:
+        if self.given and self.inherited:
+            raise RuntimeError("this lease belongs to the process before the fork: make another")
+        lease = self.lease
+        if lease is None or not (self.given or lease.alive):
+            self.lease, self.granted_at = None, self.engine.clock()
             timeout = bounded(self.engine, deadline)
-            self.lease = self._make(*(yield from leases.grant(self.engine, self._ttl, 0, timeout)))
-            self.lease.keep_alive()
-        return self.lease
+            lease = self._make(*(yield from leases.grant(self.engine, self.ttl, 0, timeout)))
+            lease.keep_alive()
+            self.lease = lease
+        return lease
 
-    def end(self, deadline: float | None = None) -> Plan[None]:
-        """Revoke our own lease, and with it delete its keys; raises EtcdError."""
+    def end(self, deadline: float | None = None) -> Plan[bool]:
+        """Revoke our own lease, and with it its keys; False if it was gone. Raises EtcdError."""
         lease_id = self._leave()
         if lease_id is not None:
-            with contextlib.suppress(errors.LeaseNotFound):
+            try:
                 yield from leases.revoke(self.engine, lease_id, bounded(self.engine, deadline))
+            except errors.LeaseNotFound:
+                return False
+        return True
 
     def end_quietly(self, deadline: float | None = None) -> Plan[None]:
         """Do the same where it does not matter when that happens."""
@@ -81,8 +106,9 @@ class Session(Generic[L]):
             yield from undo(self.engine, attempt, failure, deadline)
 
     def _leave(self) -> int | None:
-        if self.given or self.lease is None:
+        lease = self.lease
+        if self.given or lease is None or lease.inherited:
             return None
-        lease, self.lease = self.lease, None
+        self.lease = None
         lease.let_go()
         return lease.id

@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import threading
-from typing import TYPE_CHECKING, Self, TypeVar, Unpack
+from typing import TYPE_CHECKING, Any, Self, TypeVar, Unpack, overload
 
-from pykvd.client import arguments, calls, leases, requests, settings
+from pykvd.client import arguments, calls, formats, leases, requests, settings
 from pykvd.client.engine import DEFAULT_TIMEOUT
 from pykvd.client.errors import LeaseNotFound
 from pykvd.client.recipes.session import Session
@@ -19,13 +19,17 @@ from pykvd.client.txn import Draft, commit
 from pykvd.client.watching import Watcher
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Iterator
+    from collections.abc import Callable, Iterable, Iterator, Mapping
 
     from pykvd.client.arguments import Data, HasId
     from pykvd.client.engine import Engine
     from pykvd.client.options import RangeOptions
+    from pykvd.client.recipes.blocks import OnLost
+    from pykvd.client.recipes.mirror import OnChange
     from pykvd.client.recipes.stm import Isolation
     from pykvd.client.requests import Skip
+    from pykvd.client.sync.leading import Term
+    from pykvd.client.sync.live import Mirror, Registration
     from pykvd.client.transport import Transport
     from pykvd.client.values import DeleteResult, KeyValue, PutResult, RangeResult, TxnResult
     from pykvd.client.wire.limits import Times
@@ -93,11 +97,35 @@ class Client:
 
             return BlockingTransport(*settings.locate(endpoint, tls), times)
 
-        self._runner = Runner(dial)
+        self._runner = Runner(dial, redials=transport is None)
         self._leases = LeaseThread(self._runner, leases.Keeper(self._engine))
         self.cluster = Cluster(self._runner, self._engine)
         self.maintenance = Maintenance(self._runner, self._engine)
         self.auth = Auth(self._runner, self._engine)
+        self._is_view = False
+
+    @classmethod
+    def from_env(cls, environ: Mapping[str, str] | None = None, **options: Any) -> Self:
+        """A client as etcdctl's variables describe it: `ETCDCTL_ENDPOINTS`, `ETCDCTL_USER`, ...
+
+        `options` are those of the constructor, and win over the variables. Raises ValueError with
+        the name of a variable that is wrong.
+        """
+        from pykvd.client.environment import client_arguments  # noqa: PLC0415 - starts sooner
+
+        return cls(**client_arguments(environ) | options)
+
+    def namespace(self, prefix: Data) -> Self:
+        """A view in which every key, lock and queue lies below `prefix`.
+
+        It shares this client's connections and login; closing it does nothing. `cluster`,
+        `maintenance`, `auth`, `leases` and `compact` still concern the whole cluster.
+        """
+        from pykvd.client.view import in_namespace  # noqa: PLC0415 - starts sooner
+
+        view = object.__new__(type(self))
+        vars(view).update(vars(self), _engine=in_namespace(self._engine, prefix), _is_view=True)
+        return view
 
     def __enter__(self) -> Self:
         return self
@@ -108,11 +136,10 @@ class Client:
     def close(self) -> None:
         """Cancel everything in progress; later calls raise ClientClosed.
 
-        In a child process after `fork` it does nothing, because the connections are the parent's.
+        After `fork` it closes only the connections of the process that calls it.
         """
-        self._runner.end(self._close)
-
-    def _close(self) -> None:
+        if self._is_view:
+            return
         self._runner.close(self._engine.watches.shut)
         self._leases.close()
 
@@ -152,6 +179,20 @@ class Client:
         """
         request = requests.range_request(key, revision=revision, serializable=serializable)
         return self._runner.run(calls.get(self._engine, request, timeout))
+
+    @overload
+    def get_text(self, key: Data, *, timeout: float | None = None) -> str | None: ...
+    @overload
+    def get_text(self, key: Data, default: T, *, timeout: float | None = None) -> str | T: ...
+    def get_text(
+        self, key: Data, default: object = None, *, timeout: float | None = None
+    ) -> object:
+        """The value of a key as text, or `default`; raises ValueError if it is not UTF-8."""
+        return formats.text_of(self.get(key, timeout=timeout), default)
+
+    def get_json(self, key: Data, default: Any = None, *, timeout: float | None = None) -> Any:
+        """The value of a key, parsed, or `default`; raises ValueError if it is not JSON."""
+        return formats.json_of(self.get(key, timeout=timeout), default)
 
     def range(
         self,
@@ -233,6 +274,7 @@ class Client:
         value: Data,
         *,
         lease: HasId | int | None = None,
+        ttl: int | None = None,
         prev_kv: bool = False,
         ignore_value: bool = False,
         ignore_lease: bool = False,
@@ -247,6 +289,7 @@ class Client:
             key: the key.
             value: its value; empty with `ignore_value`.
             lease: the key is deleted when this lease ends.
+            ttl: the key is deleted after this many seconds, by a lease of its own.
             prev_kv: return the previous key and value.
             ignore_value: keep the present value.
             ignore_lease: keep the present lease.
@@ -261,7 +304,21 @@ class Client:
             ignore_value=ignore_value,
             ignore_lease=ignore_lease,
         )
+        if ttl is not None:
+            return self._runner.settle(leases.put_for(self._engine, request, ttl, timeout))
         return self._runner.run(calls.put(self._engine, request, timeout))
+
+    def put_json(
+        self,
+        key: Data,
+        value: object,
+        *,
+        lease: HasId | int | None = None,
+        ttl: int | None = None,
+        timeout: float | None = None,
+    ) -> PutResult:
+        """Write a value as JSON; the rest is as for `put`."""
+        return self.put(key, formats.as_json(value), lease=lease, ttl=ttl, timeout=timeout)
 
     def delete(
         self,
@@ -355,21 +412,131 @@ class Client:
 
     # Recipes, compatible with those of etcd's Go client.
 
-    def lock(self, name: Data, *, ttl: int = 60, lease: Lease | None = None) -> recipes.Lock:
+    def lock(
+        self,
+        name: Data,
+        *,
+        ttl: int = 60,
+        lease: Lease | None = None,
+        timeout: float | None = None,
+        on_lost: OnLost = "warn",
+    ) -> recipes.Lock:
         """A lock on `name`: `with client.lock("name"):`.
 
         It uses `lease`, or its own lease, which is renewed while the lock is needed. If this
         process dies, the lock is free after `ttl` seconds.
+
+        The block raises TimeoutError if the lock is not free within `timeout` seconds. If the lock
+        is lost before the block ends, `on_lost` says what its end does: `"warn"` with
+        LeaseLostWarning, `"raise"` LeaseLost, or `"ignore"` it.
         """
         session = self._session(ttl, lease)
-        return recipes.Lock(self._runner, name, session)
+        return recipes.Lock(self._runner, name, session, timeout, on_lost)
 
     def election(
-        self, name: Data, *, ttl: int = 60, lease: Lease | None = None
+        self,
+        name: Data,
+        *,
+        ttl: int = 60,
+        lease: Lease | None = None,
+        value: Data = b"",
+        timeout: float | None = None,
+        on_lost: OnLost = "warn",
     ) -> recipes.Election:
-        """An election on `name`; `ttl` and `lease` as for `lock`."""
+        """An election on `name`; `with` campaigns with `value`, and resigns at the end.
+
+        The other arguments are as for `lock`.
+        """
         session = self._session(ttl, lease)
-        return recipes.Election(self._runner, name, session)
+        return recipes.Election(self._runner, name, session, value, timeout, on_lost)
+
+    def lead(
+        self,
+        name: Data,
+        work: Callable[[Term], T],
+        *,
+        value: Data = b"",
+        ttl: int = 10,
+        grace: float | None = None,
+    ) -> T:
+        """Run `work` while this program leads the election `name`, and campaign again after a loss.
+
+        The term tells the work to return at once when the lead is taken away, and `grace` seconds
+        before its lease can end at the servers. If the work returns while it leads, or raises, this
+        resigns and does the same.
+
+        Args:
+            name: of the election.
+            work: is called with a `Term` at each win, in this thread.
+            value: what others see of this leader.
+            ttl: seconds after which another program leads if this one dies.
+            grace: seconds that the work needs to stop; by default a quarter of `ttl`.
+
+        """
+        from pykvd.client.recipes.leading import Leadership  # noqa: PLC0415
+        from pykvd.client.sync.leading import lead  # noqa: PLC0415 - starts sooner
+
+        if not callable(work):
+            raise TypeError(f"work: expected a function, got {type(work).__name__}")
+        leadership = Leadership(name, value, self._session(ttl), grace, self._leases.renewed_until)
+        return lead(self._runner, leadership, work)
+
+    def register(
+        self, key: Data, value: Data = b"", *, ttl: int = 10, timeout: float | None = None
+    ) -> Registration:
+        """Put a key that exists while this program lives, and is put again whenever it is gone.
+
+        If the program dies, the key is deleted after `ttl` seconds. `timeout` is for the first put.
+        """
+        from pykvd.client.sync.live import Registration  # noqa: PLC0415 - starts sooner
+
+        registration = Registration(self._runner, key, value, self._session(ttl))
+        return registration.start(timeout)
+
+    @overload
+    def mirror(
+        self,
+        prefix: Data,
+        *,
+        on_change: OnChange | None = None,
+        max_bytes: int = ...,
+        timeout: float | None = None,
+    ) -> Mirror[bytes]: ...
+    @overload
+    def mirror(
+        self,
+        prefix: Data,
+        *,
+        decode: Callable[[bytes], T],
+        on_change: OnChange | None = None,
+        max_bytes: int = ...,
+        timeout: float | None = None,
+    ) -> Mirror[T]: ...
+    def mirror(
+        self,
+        prefix: Data,
+        *,
+        decode: Callable[[bytes], Any] = bytes,
+        on_change: OnChange | None = None,
+        max_bytes: int = settings.MIRROR_BYTES,
+        timeout: float | None = None,
+    ) -> Mirror[Any]:
+        """A local copy of the keys below `prefix`: a read-only mapping that follows their changes.
+
+        Args:
+            prefix: of the keys; the mapping has them without it, as text.
+            decode: makes each value from its bytes, as `json.loads` does. A key for which it raises
+                is left out, and logged.
+            on_change: is called in the mirror's thread with the differences of each revision.
+            max_bytes: the most that keys and values may take, with 200 bytes more for each key.
+            timeout: seconds for each call of the first read.
+
+        """
+        from pykvd.client.recipes.mirror import Replica  # noqa: PLC0415
+        from pykvd.client.sync.live import Mirror  # noqa: PLC0415 - starts sooner
+
+        mirror = Mirror(self._runner, Replica(self._engine, prefix, decode, on_change, max_bytes))
+        return mirror.start(timeout)
 
     def barrier(self, name: Data) -> recipes.Barrier:
         """A gate on the key `name`."""

@@ -5,9 +5,11 @@ from __future__ import annotations
 import contextlib
 import threading
 from typing import TYPE_CHECKING, Self
+from weakref import WeakValueDictionary
 
 from pykvd.client import leases
 from pykvd.client.errors import ClientClosed, LeaseNotFound
+from pykvd.client.forking import Owner, PerProcess
 
 if TYPE_CHECKING:
     from pykvd.client.engine import Engine
@@ -16,15 +18,29 @@ if TYPE_CHECKING:
     from pykvd.client.values import LeaseInfo
 
 
-class LeaseThread:
+class LeaseThread(PerProcess):
     """Renews the leases of a client. The thread runs only while there is one to renew."""
 
     def __init__(self, runner: Runner, keeper: Keeper) -> None:
         self._runner = runner
         self._keeper = keeper
+        self.renewed_until = keeper.renewed_until
+        super().__init__()
+
+    def _begin(self) -> None:
+        self._keeper.clear()
+        self._lost: WeakValueDictionary[int, threading.Event] = WeakValueDictionary()
         self._changed = threading.Condition()
         self._thread: threading.Thread | None = None
         self._closed = False
+
+    def lost_event(self, lease_id: int) -> threading.Event:
+        """The event that all objects of one lease share, so that each learns of its end."""
+        self._check_process()
+        event = self._lost.setdefault(lease_id, threading.Event())
+        if event.is_set():  # this is a new lease with the same id
+            event = self._lost[lease_id] = threading.Event()
+        return event
 
     def keep(self, lease: Lease) -> None:
         """Renew a lease from now on."""
@@ -43,6 +59,7 @@ class LeaseThread:
 
     def close(self) -> None:
         """Stop the thread."""
+        self._check_process()
         with self._changed:
             self._closed = True
             self._changed.notify()
@@ -82,7 +99,8 @@ class Lease:
         self.id = lease_id
         self.ttl = ttl
         """Seconds that it lives after each renewal."""
-        self.lost = threading.Event()
+        self._owner = Owner()
+        self.lost = thread.lost_event(lease_id)
         """Set once the lease has ended: revoked, missing on the server, or not renewed in time."""
 
     def __repr__(self) -> str:
@@ -90,17 +108,28 @@ class Lease:
 
     @property
     def alive(self) -> bool:
-        """Whether it still exists, as far as the client knows."""
-        return not self.lost.is_set()
+        """Whether it still exists, as far as the client knows; false in a child process."""
+        return not (self.lost.is_set() or self.inherited)
+
+    @property
+    def inherited(self) -> bool:
+        """Whether it is that of the parent process, which alone renews and revokes it."""
+        return self._owner.inherited
 
     def keep_alive(self) -> None:
         """Renew it in the background until it is revoked or the client is closed."""
+        self._owner.check("lease")
         self._runner.check()
         self._thread.keep(self)
 
     def refresh(self, *, timeout: float | None = None) -> int:
         """Renew it once; returns its new time to live. Raises LeaseNotFound."""
-        return self._runner.run(leases.renew_once(self._engine, self.id, timeout))
+        self._owner.check("lease")
+        try:
+            return self._runner.run(leases.renew_once(self._engine, self.id, timeout))
+        except LeaseNotFound:
+            self.let_go()
+            raise
 
     def info(self, *, keys: bool = False, timeout: float | None = None) -> LeaseInfo:
         """The remaining time, and the attached keys."""
@@ -108,19 +137,23 @@ class Lease:
 
     def let_go(self) -> None:
         """Stop renewing it; it counts as lost. Its keys stay until it expires."""
-        self._thread.forget(self)
-        self.lost.set()
+        if not self.inherited:
+            self._thread.forget(self)
+            self.lost.set()
 
     def revoke(self, *, timeout: float | None = None) -> None:
         """Revoke it, which deletes its keys; raises LeaseNotFound."""
-        self._thread.forget(self)
-        self._runner.run(leases.revoke(self._engine, self.id, timeout))
-        self.lost.set()
+        self._owner.check("lease")
+        plan = leases.revoke(self._engine, self.id, timeout)
+        # First: another client may have its lock before the answer is here.
+        self.let_go()
+        self._runner.run(plan)
 
     def __enter__(self) -> Self:
         self.keep_alive()
         return self
 
     def __exit__(self, *_: object) -> None:
-        with contextlib.suppress(LeaseNotFound):
-            self.revoke()
+        if not self.inherited:
+            with contextlib.suppress(LeaseNotFound):
+                self.revoke()

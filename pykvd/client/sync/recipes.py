@@ -11,12 +11,14 @@ from typing import TYPE_CHECKING, Self
 
 from pykvd.client import arguments
 from pykvd.client.recipes import barrier, election, mutex, queue
+from pykvd.client.recipes.blocks import Block
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
     from pykvd.client.arguments import Data
     from pykvd.client.engine import Engine
+    from pykvd.client.recipes.blocks import OnLost
     from pykvd.client.recipes.session import Session
     from pykvd.client.sync.lease import Lease
     from pykvd.client.sync.runner import Runner
@@ -29,10 +31,18 @@ if TYPE_CHECKING:
 class Lock:
     """A lock that all clients of the cluster share; made by `Client.lock`."""
 
-    def __init__(self, runner: Runner, name: Data, session: Session[Lease]) -> None:
+    def __init__(
+        self,
+        runner: Runner,
+        name: Data,
+        session: Session[Lease],
+        timeout: float | None,
+        on_lost: OnLost,
+    ) -> None:
         self._runner = runner
         self._session = session
         self._mutex = mutex.Mutex(arguments.data("name", name), session)
+        self._block = Block(f"the lock {name!r}", timeout, on_lost)
 
     @property
     def locked(self) -> bool:
@@ -74,20 +84,38 @@ class Lock:
         self._runner.settle(self._mutex.release())
 
     def __enter__(self) -> Self:
-        self.acquire()
+        if not self.acquire(timeout=self._block.timeout):
+            raise self._block.timed_out()
         return self
 
-    def __exit__(self, *_: object) -> None:
-        self.release()
+    def __exit__(self, *error: object) -> None:
+        if self._session.inherited:
+            return
+        kept = self.locked
+        try:
+            kept &= self._runner.settle(self._mutex.release())
+        finally:
+            if not kept:
+                self._block.lost(failed=any(error))
 
 
 class Election:
     """An election of one leader; made by `Client.election`."""
 
-    def __init__(self, runner: Runner, name: Data, session: Session[Lease]) -> None:
+    def __init__(
+        self,
+        runner: Runner,
+        name: Data,
+        session: Session[Lease],
+        value: Data,
+        timeout: float | None,
+        on_lost: OnLost,
+    ) -> None:
         self._runner = runner
         self._session = session
         self._name = arguments.data("name", name)
+        self._value = arguments.data("value", value)
+        self._block = Block(f"the lead of {name!r}", timeout, on_lost)
         self._candidacy = election.Candidacy(self._name, session)
 
     @property
@@ -137,6 +165,21 @@ class Election:
         """The values of the leaders, from the present one on."""
         return Observer(self._runner, election.Observation(self._session.engine, self._name))
 
+    def __enter__(self) -> Self:
+        if not self.campaign(self._value, timeout=self._block.timeout):
+            raise self._block.timed_out()
+        return self
+
+    def __exit__(self, *error: object) -> None:
+        if self._session.inherited:
+            return
+        kept = self.leading or not self._candidacy.elected  # it may have resigned
+        try:
+            kept &= self._runner.settle(self._candidacy.resign())
+        finally:
+            if not kept:
+                self._block.lost(failed=any(error))
+
 
 class Observer:
     """Iterates the leaders' values. Some may be skipped, but never the last one."""
@@ -147,7 +190,7 @@ class Observer:
 
     def close(self) -> None:
         """End it."""
-        self._runner.end(self._observation.close)
+        self._observation.close()
 
     def __iter__(self) -> Self:
         return self
@@ -191,6 +234,7 @@ class DoubleBarrier:
     def __init__(self, runner: Runner, name: Data, count: int, session: Session[Lease]) -> None:
         self._runner = runner
         number = arguments.integer("count", count, 1)
+        self._session = session
         self._barrier = barrier.DoubleBarrier(arguments.key("name", name), number, session)
 
     def enter(self, timeout: float | None = None) -> None:
@@ -206,7 +250,8 @@ class DoubleBarrier:
         return self
 
     def __exit__(self, *_: object) -> None:
-        self.leave()
+        if not self._session.inherited:
+            self.leave()
 
 
 class Claim:
@@ -220,6 +265,7 @@ class Claim:
         self, runner: Runner, items: queue.Items, session: Session[Lease], timeout: float | None
     ) -> None:
         self._runner = runner
+        self._session = session
         self._claim = queue.Claim(items, session)
         self._timeout = timeout
 
@@ -227,7 +273,8 @@ class Claim:
         return self._runner.settle(self._claim.begin(arguments.deadline(self._timeout)))
 
     def __exit__(self, kind: object, *_: object) -> None:
-        self._runner.settle(self._claim.end(done=kind is None))
+        if not self._session.inherited:
+            self._runner.settle(self._claim.end(done=kind is None))
 
 
 class Queue:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-import os
 import threading
 import time
 from collections import deque
@@ -11,6 +10,7 @@ from concurrent.futures import Future
 from typing import TYPE_CHECKING, Final, TypeVar, cast
 
 from pykvd.client.errors import ClientClosed, EtcdError
+from pykvd.client.forking import Owner, PerProcess
 from pykvd.client.steps import (
     Await,
     Detach,
@@ -36,14 +36,20 @@ HELPERS: Final = 4
 """The most threads that run plans in the background; they end when there is nothing to do."""
 
 
-class Runner:
+class Runner(PerProcess):
     """Executes the steps of plans, with one transport per endpoint. Any thread may use it."""
 
-    def __init__(self, dial: Callable[[str], Transport]) -> None:
+    def __init__(self, dial: Callable[[str], Transport], *, redials: bool = False) -> None:
+        """A child process can use it if it `redials`: if `dial` makes new connections."""
         self._dial = dial
+        self._redials = redials
+        self._maker = Owner()
+        self._closed = False
+        super().__init__()
+
+    def _begin(self) -> None:
         self._transports: dict[str, Transport] = {}
         self._lock = threading.Lock()
-        self._closed = False
         self._ended = threading.Event()
         """Set when the transports are closed."""
         self._settled = threading.Condition()
@@ -52,7 +58,8 @@ class Runner:
         self._detached: deque[Plan[None]] = deque()
         """The plans that wait for a thread."""
         self._helpers = 0
-        self._pid = os.getpid()
+        self._spawned: dict[threading.Thread, Callable[[], None]] = {}
+        """The threads of plans that run until they are stopped, and what stops each."""
 
     @property
     def closed(self) -> bool:
@@ -89,25 +96,35 @@ class Runner:
             return cast(T, result)
 
     def check(self) -> None:
-        """Raises ClientClosed, or RuntimeError in a child process after `fork`."""
+        """Raises ClientClosed, or RuntimeError in a child process that cannot connect anew."""
         if self._closed:
             raise ClientClosed
-        if self.forked:
-            raise RuntimeError("a client cannot be used after a fork: make another one")
+        if not self._redials:
+            self._maker.check("client")
+        self._check_process()
 
-    @property
-    def forked(self) -> bool:
-        """Whether this is a child process: the connections are its parent's."""
-        return os.getpid() != self._pid
+    def spawn(self, plan: Plan[None], stop: Callable[[], None]) -> None:
+        """Run a plan in a thread of its own until it ends; `close` calls `stop` for that."""
 
-    def end(self, close: Callable[[], None]) -> None:
-        """Close something that has a connection, but not the parent's in a child process."""
-        if not self.forked:
-            close()
+        def work() -> None:
+            try:
+                with contextlib.suppress(EtcdError):
+                    self._drive(plan)
+            finally:
+                self._spawned.pop(thread)
+
+        self.check()
+        thread = threading.Thread(target=work, name="pykvd-client", daemon=True)
+        self._spawned[thread] = stop
+        thread.start()
 
     def close(self, wake: Callable[[], None]) -> None:
         """End all calls; `wake` ends the waits of plans that may have something to undo."""
+        self._check_process()
         self._closed = True
+        spawned = self._spawned.copy()
+        for stop in spawned.values():
+            stop()
         wake()
         with self._settled:
             self._settled.wait_for(lambda: not self._unsettled, CLOSE_TIMEOUT)
@@ -117,6 +134,9 @@ class Runner:
                 transport.close()
         with self._settled:
             self._settled.wait_for(lambda: not self._unsettled, CLOSE_TIMEOUT)
+        for thread in spawned.keys() - {threading.current_thread()}:
+            with contextlib.suppress(RuntimeError):  # it is just being started
+                thread.join(CLOSE_TIMEOUT)
 
     def _do(self, step: Step) -> object:
         if isinstance(step, Send):

@@ -21,7 +21,7 @@ from pykvd.client.wire.limits import (
     SILENT,
     Times,
 )
-from pykvd.client.wire.tls import reason
+from pykvd.client.wire.tls import dial_reason, reason
 from pykvd.shield import shield
 from pykvd.status import Code
 from pykvd.transport.client_call import Call, no_listener, timeout_text
@@ -113,7 +113,8 @@ class AsyncioTransport:
             async with asyncio.timeout(max(0.0, deadline - time.monotonic())):
                 connection = await shield(self._dialling)
         except OSError as error:  # also TimeoutError and ssl.SSLError
-            text = f"cannot connect to {self._endpoint.text}: {reason(error)}"
+            why = dial_reason(error, secure=self._tls is not None)
+            text = f"cannot connect to {self._endpoint.text}: {why}"
             # A wait that the caller cut short says less than an earlier failure.
             late = isinstance(error, TimeoutError) and time.monotonic() >= deadline
             code = Code.DEADLINE_EXCEEDED if late else Code.UNAVAILABLE

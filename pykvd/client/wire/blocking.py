@@ -12,7 +12,7 @@ from pykvd.client.transport import CallError
 from pykvd.client.wire.endpoint import nothing_listens
 from pykvd.client.wire.limits import CLOSED, DEADLINE, READ_BYTES, Times
 from pykvd.client.wire.shared import Connection, opened, over
-from pykvd.client.wire.tls import TlsSession, reason
+from pykvd.client.wire.tls import TlsSession, dial_reason
 from pykvd.status import Code
 
 if TYPE_CHECKING:
@@ -105,7 +105,8 @@ class BlockingTransport:
                 connection.close(CLOSED)
             return connection
         except (OSError, ssl.CertificateError) as error:
-            text = f"cannot connect to {self._endpoint.text}: {reason(error)}"
+            why = dial_reason(error, secure=self._tls is not None)
+            text = f"cannot connect to {self._endpoint.text}: {why}"
             # A wait that the caller cut short says less than an earlier failure.
             late = isinstance(error, TimeoutError) and time.monotonic() >= deadline
             code = Code.DEADLINE_EXCEEDED if late else Code.UNAVAILABLE
@@ -198,4 +199,4 @@ def _secure(sock: socket.socket, endpoint: Endpoint, tls: TLS, deadline: float) 
         sock.settimeout(max(0.001, deadline - time.monotonic()))
         data = sock.recv(READ_BYTES)
         if not data:
-            raise OSError("the server ended the TLS handshake")
+            raise ConnectionResetError("the server ended the TLS handshake")

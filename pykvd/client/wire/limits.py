@@ -9,6 +9,7 @@ from pykvd.transport.limits import Limits
 
 DEADLINE: Final = "context deadline exceeded"
 CLOSED: Final = "the client is closed"
+GONE: Final = "the connection was lost"
 SILENT: Final = "the server does not answer"
 
 KEEPALIVE_PAUSE: Final = 1.0

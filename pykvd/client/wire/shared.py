@@ -15,11 +15,12 @@ import select
 import socket
 import threading
 import time
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING
 
 from pykvd.client.wire.limits import (
     DEADLINE,
     DOUBT_AFTER,
+    GONE,
     KEEPALIVE_PAUSE,
     READ_BYTES,
     SILENT,
@@ -33,8 +34,6 @@ if TYPE_CHECKING:
 
     from pykvd.client.transport import Metadata
     from pykvd.client.wire.tls import TlsSession
-
-_GONE: Final = "the connection was lost"
 
 
 def over(call: Call) -> bool:
@@ -276,7 +275,7 @@ class Connection:
 
     def _received(self, data: bytes) -> None:
         if not data:
-            self._core.close(_GONE)
+            self._core.close(GONE)
             return
         self._last_received = time.monotonic()
         if self._session is None:
@@ -286,7 +285,7 @@ class Connection:
         if plain:
             self._core.receive(plain)
         if ended:
-            self._core.close(self._session.failure or _GONE)
+            self._core.close(self._session.failure or GONE)
 
     def _catch_up(self) -> None:
         """Handle what has arrived while no thread read."""
@@ -315,7 +314,7 @@ class Connection:
         except BlockingIOError:
             pass
         except OSError as error:  # also what TLS objects to
-            self._core.close(f"{_GONE}: {error}")
+            self._core.close(f"{GONE}: {error}")
             self._unsent = b""
         if bool(self._unsent) != self._polling_out:
             self._polling_out = not self._polling_out

@@ -75,6 +75,9 @@ class Blocked:
     def __exit__(self, *error: object) -> None:
         self._call(self._target.__aexit__, *error)
 
+    def __getitem__(self, key: Any) -> Any:
+        return self._target[key]
+
     def __iter__(self) -> Any:
         return self
 

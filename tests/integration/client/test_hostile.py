@@ -226,7 +226,7 @@ def test_a_lock_that_is_lost_while_it_is_held(
     make: Making, server: Server, client: Client, name: str
 ) -> None:
     other = make(server.endpoint)
-    with client.lock(name, ttl=3) as lock:
+    with client.lock(name, ttl=3, on_lost="ignore") as lock:
         assert lock.locked
         lease = lock.lease
         assert lease is not None

@@ -7,8 +7,6 @@ import contextlib
 import gc
 import os
 import random
-import subprocess
-import sys
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
@@ -153,33 +151,3 @@ async def test_a_cancelled_call_leaves_nothing(server: Server, name: str) -> Non
         assert locking.cancelled()
         assert await client.count(f"{name}/", prefix=True) == 1
         await locked.release()
-
-
-def test_a_fork_cannot_use_its_parents_client(server: Server, name: str) -> None:
-    program = f"""
-import os
-from pykvd.client import Client
-client = Client({server.endpoint!r})
-client.put({name!r}, "parent")
-child = os.fork()
-if child == 0:
-    try:
-        client.get({name!r})
-    except RuntimeError as error:
-        assert "fork" in str(error)
-        with Client({server.endpoint!r}) as own:
-            assert own.get({name!r})
-        os._exit(7)
-    os._exit(1)
-assert os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]) == 7
-assert client.get({name!r})
-client.close()
-"""
-    done = subprocess.run(
-        [sys.executable, "-W", "error", "-c", program],
-        check=False,
-        capture_output=True,
-        text=True,
-        timeout=60,
-    )
-    assert done.returncode == 0, done.stderr

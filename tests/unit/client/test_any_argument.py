@@ -22,10 +22,11 @@ WRONG: list[object] = [
 VALID: dict[str, object] = {
     "key": "k", "value": "v", "revision": 1, "ttl": 5, "id": 1, "name": "n", "count": 2,
     "function": lambda _: None, "member_id": 1, "peer_urls": ["http://127.0.0.1:1"], "target": 1,
-    "role": "r", "password": "p", "priority": 1,
+    "role": "r", "password": "p", "priority": 1, "prefix": "p",
+    "work": print,
 }  # fmt: skip
 KINDS = {"arm": "NOSPACE", "disarm": "NOSPACE"}
-OTHERS = {"prefix": "end", "ignore_value": "value", "ignore_lease": "lease"}
+OTHERS = {"prefix": "end", "ignore_value": "value", "ignore_lease": "lease", "ttl": "grace"}
 """What the message names where two arguments do not go together."""
 
 
@@ -58,7 +59,7 @@ def cases() -> Iterator[Any]:
     """All methods with all their arguments."""
     for owner in owners(Client(transport=TRANSPORT)):
         for name, method in inspect.getmembers(owner, inspect.ismethod):
-            if name.startswith("_") or name == "close":
+            if name.startswith("_") or name in ("close", "from_env"):
                 continue
             arguments = list(inspect.signature(method).parameters)
             if "options" in arguments:

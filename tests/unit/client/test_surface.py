@@ -13,10 +13,11 @@ import pykvd.client
 from pykvd.client import AsyncClient, Client
 from pykvd.client.aio import admin as aio_admin
 from pykvd.client.aio import lease as aio_lease
+from pykvd.client.aio import live as aio_live
 from pykvd.client.aio import recipes as aio_recipes
 from pykvd.client.aio import stm as aio_stm
 from pykvd.client.aio import watch as aio_watch
-from pykvd.client.sync import admin, lease, recipes, stm, watch
+from pykvd.client.sync import admin, lease, live, recipes, stm, watch
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -49,6 +50,7 @@ PAIRS = [
                 ["Lock", "Election", "Observer", "Barrier", "DoubleBarrier", "Queue"],
             ),
             (recipes, aio_recipes, ["PriorityQueue"]),
+            (live, aio_live, ["Mirror", "Registration"]),
             (lease, aio_lease, ["Lease"]),
             (watch, aio_watch, ["Watch"]),
             (stm, aio_stm, ["STM"]),
@@ -65,7 +67,8 @@ def public(kind: type) -> dict[str, object]:
 @pytest.mark.parametrize(("plain", "asynchronous"), PAIRS)
 def test_the_same_names_with_the_same_arguments(plain: type, asynchronous: type) -> None:
     mine, theirs = public(plain), public(asynchronous)
-    theirs.pop("start", None)  # makes a watch of a confirmed one
+    if plain is watch.Watch:
+        del theirs["start"]  # makes a watch of a confirmed one
     assert list(mine) == list(theirs)
     for name, value in mine.items():
         if inspect.isfunction(value):

@@ -1,0 +1,53 @@
+"""Runs a coroutine function while the caller leads."""
+
+from __future__ import annotations
+
+import asyncio
+from functools import partial
+from typing import TYPE_CHECKING, Any, TypeVar
+
+from pykvd.client.aio.lease import Lease
+from pykvd.client.recipes import leading
+
+if TYPE_CHECKING:
+    from collections.abc import Awaitable, Callable
+
+    from pykvd.client.aio.runner import Runner
+
+T = TypeVar("T")
+
+
+class Term(leading.Term[Lease]):
+    """One time in the lead; the work is cancelled at its end."""
+
+
+async def lead(
+    runner: Runner, leadership: leading.Leadership[Lease], work: Callable[[Term], Awaitable[T]]
+) -> T:
+    """See `AsyncClient.lead`."""
+    while True:
+        term = Term(*await runner.settle(leadership.win()))
+        stop = partial(leadership.stop, term.lease)
+        try:
+            runner.spawn(leadership.watch_time(term.lease), stop)
+            runner.spawn(leadership.watch_key(term.lease), stop)
+            working = asyncio.ensure_future(work(term))
+            await _until_lost(working, term.lease)
+            # Its errors count also after the end of the term.
+            if term.leading or (not working.cancelled() and working.exception()):
+                return working.result()
+        finally:
+            stop()
+            if not runner.closed:
+                await runner.settle(leadership.end())
+
+
+async def _until_lost(working: asyncio.Future[Any], lease: Lease) -> None:
+    """Wait until the work has ended; cancel it if the lease is lost or the caller leaves."""
+    lost = asyncio.ensure_future(lease.lost.wait())
+    try:
+        await asyncio.wait([working, lost], return_when=asyncio.FIRST_COMPLETED)
+    finally:
+        lost.cancel()
+        working.cancel()
+        await asyncio.wait([working, lost])

@@ -1,0 +1,103 @@
+"""Mirrors and registrations: what is kept up to date in the background, for asyncio."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Protocol, Self, TypeVar
+
+from pykvd.client import arguments
+from pykvd.client.forking import Owner
+from pykvd.client.recipes.mirror import MirrorView
+from pykvd.client.recipes.registration import Registrar
+
+if TYPE_CHECKING:
+    from pykvd.client.aio.lease import Lease
+    from pykvd.client.aio.runner import Runner
+    from pykvd.client.arguments import Data
+    from pykvd.client.recipes.mirror import Replica
+    from pykvd.client.recipes.session import Session
+
+V = TypeVar("V")
+
+
+class HasRevision(Protocol):
+    """The result of a write."""
+
+    @property
+    def revision(self) -> int:
+        """The store's revision after it."""
+
+
+class Mirror(MirrorView[V]):
+    """A read-only mapping that follows the keys of a prefix; made by `AsyncClient.mirror`."""
+
+    def __init__(self, runner: Runner, replica: Replica[V]) -> None:
+        super().__init__(replica)
+        self._runner = runner
+
+    async def start(self, timeout: float | None) -> Self:
+        """Begin; the client calls it."""
+        replica, runner = self._replica, self._runner
+        await runner.run(replica.start(timeout))
+        replica.restart = lambda: runner.spawn(replica.follow(), replica.close)
+        replica.restart()
+        return self
+
+    async def wait(
+        self, revision: int | HasRevision | None = None, *, timeout: float | None = None
+    ) -> None:
+        """Wait until it shows a revision, the result of a write, or by default all writes so far.
+
+        Raises TimeoutError.
+        """
+        await self._runner.run(self._replica.wait(revision, timeout))
+
+    def close(self) -> None:
+        """Stop following; what it has can still be read."""
+        self._replica.close()
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        self.close()
+
+
+class Registration:
+    """A key that exists while this program lives; made by `AsyncClient.register`."""
+
+    def __init__(self, runner: Runner, key: Data, value: Data, session: Session[Lease]) -> None:
+        self._runner = runner
+        self._engine = session.engine
+        self._owner = Owner()
+        self._registrar = Registrar(
+            arguments.key("key", key), arguments.data("value", value), session
+        )
+
+    async def start(self, timeout: float | None) -> Self:
+        """Begin; the client calls it."""
+        registrar = self._registrar
+        await self._runner.settle(registrar.start(self._engine.deadline(timeout)))
+        self._runner.spawn(registrar.keep(), registrar.stop)
+        return self
+
+    @property
+    def registered(self) -> bool:
+        """Whether the key is there, as far as the client knows."""
+        return self._registrar.registered
+
+    async def update(self, value: Data, *, timeout: float | None = None) -> None:
+        """Register another value. If this raises EtcdError, it is written when that is possible."""
+        self._owner.check("registration")
+        data, deadline = arguments.data("value", value), self._engine.deadline(timeout)
+        await self._runner.run(self._registrar.update(data, deadline))
+
+    async def close(self) -> None:
+        """Delete the key; while no server answers it ends with its lease."""
+        if not (self._owner.inherited or self._runner.closed):
+            await self._runner.settle(self._registrar.end())
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        await self.close()

@@ -1,0 +1,58 @@
+"""What a child process does with the objects that it inherits by `fork`.
+
+A client connects anew. Leases, watches and what holds them stay the parent's.
+"""
+
+from __future__ import annotations
+
+import os
+import threading
+
+_lock = threading.RLock()
+
+
+def _renew_lock() -> None:
+    global _lock  # noqa: PLW0603 - a thread of the parent may have held it
+    _lock = threading.RLock()
+
+
+os.register_at_fork(after_in_child=_renew_lock)
+
+
+class Owner:
+    """The process that made something."""
+
+    def __init__(self) -> None:
+        self._pid = os.getpid()
+
+    @property
+    def inherited(self) -> bool:
+        """Whether this is a child of that process."""
+        return os.getpid() != self._pid
+
+    def check(self, what: str) -> None:
+        """Raise RuntimeError in a child."""
+        if self.inherited:
+            raise RuntimeError(f"this {what} belongs to the process before the fork: make another")
+
+
+class PerProcess:
+    """A part of a client that begins anew when a child process first uses it."""
+
+    def __init__(self) -> None:
+        self._begin()
+        self._pid = os.getpid()
+
+    def _begin(self) -> None:
+        """Make the state of one process, and leave an inherited one untouched."""
+        raise NotImplementedError
+
+    def _check_process(self) -> None:
+        # By the pid, since servers written in C may fork without running Python's hooks.
+        if os.getpid() != self._pid:
+            with _lock:
+                if os.getpid() != self._pid:
+                    # Kept, since finalizers would close sockets and streams of the parent.
+                    self._inherited = dict(vars(self))
+                    self._begin()
+                    self._pid = os.getpid()

@@ -1,0 +1,31 @@
+"""What a `with` block of a lock or an election does if it cannot begin, or has lost its lease."""
+
+from __future__ import annotations
+
+import warnings
+from typing import Literal
+
+from pykvd.client import arguments, errors
+
+OnLost = Literal["warn", "raise", "ignore"]
+
+
+class Block:
+    """The options of such blocks; `what` names the lock or the lead."""
+
+    def __init__(self, what: str, timeout: float | None, on_lost: OnLost) -> None:
+        self._what = what
+        self.timeout = None if timeout is None else arguments.seconds("timeout", timeout)
+        self._on_lost = arguments.choice("on_lost", on_lost, ("warn", "raise", "ignore"))
+
+    def timed_out(self) -> TimeoutError:
+        """The error of a block that could not begin."""
+        return TimeoutError(f"{self._what} was not free within {self.timeout:g} s")
+
+    def lost(self, *, failed: bool) -> None:
+        """Report the loss; the exception of a block that has `failed` is not replaced."""
+        text = f"{self._what} was lost before the end of the block; another client may have had it"
+        if self._on_lost == "raise" and not failed:
+            raise errors.LeaseLost(text)
+        if self._on_lost != "ignore":
+            warnings.warn(text, errors.LeaseLostWarning, stacklevel=3)

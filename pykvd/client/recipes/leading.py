@@ -1,0 +1,141 @@
+"""Work that runs while its program leads: the plans around it.
+
+A term ends by `let_go` of its lease, so that the lease's `lost` is the signal for the work to stop.
+"""
+
+from __future__ import annotations
+
+import contextlib
+from typing import TYPE_CHECKING, Generic
+
+from pykvd.client import arguments, errors, retry
+from pykvd.client.log import logger
+from pykvd.client.recipes.election import Candidacy
+from pykvd.client.recipes.session import L
+from pykvd.client.recipes.waiting import read
+from pykvd.client.requests import range_request, watch_request
+from pykvd.client.steps import Await, Pause
+from pykvd.client.watching import Watcher
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from pykvd.client.recipes.session import Session
+    from pykvd.client.steps import Plan
+    from pykvd.client.txn import Condition
+
+
+def _checked_grace(grace: float | None, ttl: int) -> float:
+    """The seconds that work gets to stop; raises TypeError or ValueError."""
+    if grace is None:
+        return ttl / 4
+    # Renewals leave two thirds of the time to live, and need some of it themselves.
+    if arguments.seconds("grace", grace) > ttl / 2:
+        raise ValueError(f"grace: {grace} is more than half of the ttl")
+    return grace
+
+
+class Term(Generic[L]):
+    """One time in the lead, which the work is given."""
+
+    def __init__(self, candidacy: Candidacy[L], lease: L) -> None:
+        self._held = candidacy.held()
+        self.lease = lease
+        """Keys that are put with it end with the term."""
+        self.revision = candidacy.revision
+        """A fencing token, which is higher for each new leader."""
+
+    @property
+    def leading(self) -> bool:
+        """Whether the work may go on."""
+        return self.lease.alive
+
+    def held(self) -> Condition:
+        """A condition for transactions that holds while this term lasts."""
+        return self._held
+
+
+class Leadership(Generic[L]):
+    """Campaigns for one term after the other. `renewed_until` is that of `leases.Keeper`."""
+
+    def __init__(
+        self,
+        name: arguments.Data,
+        value: arguments.Data,
+        session: Session[L],
+        grace: float | None,
+        renewed_until: Callable[[int], float],
+    ) -> None:
+        self._name = arguments.data("name", name)
+        self._value = arguments.data("value", value)
+        self._session = session
+        self._engine = session.engine
+        self._grace = _checked_grace(grace, session.ttl)
+        self._renewed_until = renewed_until
+        self._candidacy = Candidacy(self._name, session)
+        #: By lease: the plan of an earlier term may not have ended yet.
+        self._watchers: dict[int, Watcher] = {}
+
+    def win(self) -> Plan[tuple[Candidacy[L], L]]:
+        """Campaign until elected, through any outage; raises errors that will not pass."""
+        failures = 0
+        while True:
+            self._candidacy = candidacy = Candidacy(self._name, self._session)
+            try:
+                yield from candidacy.campaign(self._value, None)
+                lease = self._session.lease
+                if lease is not None and lease.alive and self._seconds_left(lease) > 0:
+                    logger().info("leading %r", self._name)
+                    return candidacy, lease
+                yield from self._session.give_up(None, None)
+            except (errors.Unavailable, errors.LeaseLost, errors.LeaseNotFound) as error:
+                if not failures:
+                    logger().warning("campaigning for %r again: %s", self._name, error)
+            failures += 1
+            yield Pause(retry.pause(failures, 1))
+
+    def _seconds_left(self, lease: L) -> float:
+        expires = max(self._renewed_until(lease.id), self._session.granted_at + lease.ttl)
+        return expires - self._grace - self._engine.clock()
+
+    def watch_time(self, lease: L) -> Plan[None]:
+        """End the term before its lease can end at the servers. It does no I/O that could hang."""
+        while lease.alive and (seconds := self._seconds_left(lease)) > 0:
+            with contextlib.suppress(TimeoutError):
+                yield Await(lease.lost, self._engine.clock() + seconds)
+        if lease.alive:
+            logger().warning("no longer leading %r: its lease was not renewed in time", self._name)
+            lease.let_go()
+
+    def watch_key(self, lease: L) -> Plan[None]:
+        """End the term when its key is deleted; `stop` ends this plan."""
+        return self._until_deleted(lease, self._candidacy.key, self._candidacy.revision)
+
+    def _until_deleted(self, lease: L, key: bytes, created: int) -> Plan[None]:
+        revision = created
+        try:
+            while True:
+                request = watch_request(key, start_revision=revision + 1, skip="put")
+                self._watchers[lease.id] = watcher = Watcher(self._engine, request, None)
+                # `stop` closes the watcher or, if that came too late for it, has set `lost`.
+                with contextlib.closing(watcher), contextlib.suppress(errors.Compacted):
+                    if lease.alive:
+                        yield from watcher.fill()
+                    return
+                found = yield from read(self._engine, range_request(key))
+                if not found.kvs or found.kvs[0].create_revision != created:
+                    return
+                revision = found.revision
+        finally:
+            self._watchers.pop(lease.id, None)
+            lease.let_go()
+
+    def end(self) -> Plan[None]:
+        """Resign: at once if servers answer, else in the background."""
+        yield from self._session.give_up(None, None)
+
+    def stop(self, lease: L) -> None:
+        """End the term and its plans."""
+        lease.let_go()
+        if watcher := self._watchers.get(lease.id):
+            watcher.close()

@@ -1,0 +1,395 @@
+"""A local copy of a prefix that follows its changes.
+
+After a lost stream it reads the prefix again instead of resuming the watch: the cluster may have
+been restored meanwhile, and then the same revisions stand for other changes.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import inspect
+import os
+import threading
+import weakref
+from collections.abc import Callable, Mapping
+from itertools import groupby
+from typing import TYPE_CHECKING, Any, Final, Generic, NamedTuple, TypeVar
+
+from pykvd.client import arguments, calls, errors, retry
+from pykvd.client.log import logger
+from pykvd.client.recipes.waiting import commit
+from pykvd.client.requests import range_request, watch_request
+from pykvd.client.steps import Await
+from pykvd.client.txn import Draft, get
+from pykvd.client.values import RangeResult
+from pykvd.client.watching import Watcher
+
+if TYPE_CHECKING:
+    from collections.abc import ItemsView, Iterator, ValuesView
+
+    from pykvd.client.engine import Engine
+    from pykvd.client.steps import Plan, Signal
+    from pykvd.client.transport import CallError
+    from pykvd.client.values import Event, KeyValue
+
+V = TypeVar("V")
+
+#: What a key costs beside its bytes and those of its value.
+KEY_OVERHEAD: Final = 200
+#: The size that pages aim at, and the keys in the first page and in the largest.
+PAGE_BYTES: Final = 4 << 20
+FIRST_PAGE: Final = 32
+LARGEST_PAGE: Final = 10_000
+#: Seconds between attempts after a failure that will last, such as a missing permission.
+REFUSED_PAUSE: Final = 5.0
+#: Seconds that `wait` leaves to the watch before it asks the cluster, doubled up to a second.
+FIRST_PROBE: Final = 0.02
+
+_ABSENT: Final[Any] = object()
+
+
+class Change(NamedTuple):
+    """A key of a mirror that has changed; `old` is None for a new key, `new` for a deleted one."""
+
+    key: str
+    old: Any
+    new: Any
+    deleted: bool
+
+
+OnChange = Callable[[list[Change]], object]
+
+
+class _Unresumed(Watcher):
+    """A watch that ends with its stream."""
+
+    def gives_up(self, failure: CallError, seconds: float) -> bool:  # noqa: ARG002 - as the base
+        return True
+
+
+class Replica(Generic[V]):
+    """The copy, and the plans that keep it up to date. One plan writes it; any thread reads."""
+
+    def __init__(
+        self,
+        engine: Engine,
+        prefix: arguments.Data,
+        decode: Callable[[bytes], V],
+        on_change: OnChange | None,
+        max_bytes: int,
+    ) -> None:
+        for name, function in (("decode", decode), ("on_change", on_change or print)):
+            if not callable(function) or inspect.iscoroutinefunction(function):
+                raise TypeError(f"{name}: expected a plain function, got {function!r}")
+        self._engine = engine
+        self._prefix = arguments.data("prefix", prefix)
+        self._decode = decode
+        self._on_change = on_change
+        self._max_bytes = arguments.integer("max_bytes", max_bytes, 1)
+        #: Deleted keys are `_ABSENT` for a moment, so that one `update` shows a whole revision.
+        self.data: dict[str, V] = {}
+        self.count = 0
+        self.revision = 0
+        self.failure: errors.EtcdError | None = None
+        self.closed = False
+        self._sizes: dict[str, int] = {}
+        self._bytes = 0
+        #: Starts `follow` again in a child process, if that is possible.
+        self.restart: Callable[[], object] | None = None
+        self._begin()
+        _replicas.add(self)
+
+    def _begin(self) -> None:
+        self.stale = True
+        self._lock = threading.Lock()
+        self._watcher: Watcher | None = None
+        self._waiters: set[Signal] = set()
+        self._closing = self._engine.watches.signal()
+
+    def forked(self) -> None:
+        """Follow in a child process too; its parent's watch stays as it is."""
+        self._begin()
+        if self.restart and not self.closed:
+            with contextlib.suppress(errors.ClientClosed, RuntimeError):
+                self.restart()
+
+    def close(self) -> None:
+        """Stop following."""
+        self.closed = self.stale = True
+        self._closing.set()
+        if watcher := self._watcher:
+            watcher.close()
+        self._wake()
+
+    # Following
+
+    def start(self, timeout: float | None) -> Plan[None]:
+        """Read the prefix for the first time; raises EtcdError."""
+        yield from self._load(timeout)
+        yield from self._watch(timeout)
+
+    def follow(self) -> Plan[None]:
+        """Follow until it is closed, and start over after every failure."""
+        failures = 0
+        try:
+            while not self.closed:
+                try:
+                    if self._watcher is None:
+                        self._report((yield from self._load(None)))
+                        yield from self._watch(None)
+                    yield from self._apply_events()
+                    failures = 0
+                except errors.ClientClosed:
+                    return
+                except errors.EtcdError as error:
+                    failures += 1
+                    yield from self._recover(error, failures)
+        finally:
+            self.close()
+
+    def _recover(self, error: errors.EtcdError, failures: int) -> Plan[None]:
+        if not self.stale or type(error) is not type(self.failure):
+            logger().warning("the mirror of %r is out of date: %s", self._prefix, error)
+        self.stale, self.failure = True, error
+        watcher, self._watcher = self._watcher, None
+        if watcher:
+            watcher.close()
+        passes = isinstance(error, errors.Unavailable | errors.Compacted)
+        seconds = retry.pause(failures, 1) if passes else REFUSED_PAUSE
+        with contextlib.suppress(TimeoutError):
+            yield Await(self._closing, self._engine.clock() + seconds)
+
+    def _load(self, timeout: float | None) -> Plan[list[Change]]:
+        """Replace the copy with the present state; returns the differences."""
+        request = range_request(self._prefix, prefix=True)
+        scan = calls.Scan(self._engine, request, FIRST_PAGE, timeout)
+        data: dict[str, V] = {}
+        sizes: dict[str, int] = {}
+        total = 0
+        while not scan.done:
+            for found in (yield from scan.page()):
+                name = self._name(found)
+                sizes[name] = size = _size(found)
+                total = self._within_limit(total + size)
+                if (value := self._value(found)) is not _ABSENT:
+                    data[name] = value
+            fitting = PAGE_BYTES * len(sizes) // max(total, 1)
+            request.limit = max(1, min(fitting, 4 * request.limit, LARGEST_PAGE))
+        before = self.snapshot()
+        with self._lock:
+            self.data, self.count, self.revision = data, len(data), request.revision
+            self._sizes, self._bytes = sizes, total
+        self._wake()
+        return _differences(before, dict.fromkeys(before, _ABSENT) | data)
+
+    def _watch(self, timeout: float | None) -> Plan[None]:
+        request = watch_request(self._prefix, prefix=True, start_revision=self.revision + 1)
+        self._watcher = watcher = _Unresumed(self._engine, request, None)
+        try:
+            yield from watcher.start(self._engine.deadline(timeout))
+        except BaseException:
+            watcher.close()
+            raise
+        if self.closed:
+            watcher.close()
+        elif not watcher.over:
+            if self.failure:
+                logger().info("the mirror of %r is up to date again", self._prefix)
+            self.stale, self.failure = False, None
+
+    def _apply_events(self) -> Plan[None]:
+        assert self._watcher
+        for revision, events in groupby((yield from self._watcher.fill()), _revision_of):
+            self._report(self._apply(revision, list(events)))
+
+    def _apply(self, revision: int, events: list[Event]) -> list[Change]:
+        last = {self._name(event.kv): event for event in events}
+        sizes = {name: 0 if each.deleted else _size(each.kv) for name, each in last.items()}
+        values = {n: _ABSENT if each.deleted else self._value(each.kv) for n, each in last.items()}
+        with self._lock:
+            if revision <= self.revision:
+                return []  # `wait` has found that these changes cancel each other
+            growth = sum(size - self._sizes.get(name, 0) for name, size in sizes.items())
+            self._bytes = self._within_limit(self._bytes + growth)
+            changes = _differences(self.data, values)
+            self.data.update(values)
+            for name, value in values.items():
+                if value is _ABSENT:
+                    del self.data[name]
+                self._sizes[name] = sizes[name]
+                if not sizes[name]:
+                    del self._sizes[name]
+            self.count, self.revision = len(self.data), revision
+        self._wake()
+        return changes
+
+    def _name(self, found: KeyValue) -> str:
+        return found.key[len(self._prefix) :].decode(errors="surrogateescape")
+
+    def _value(self, found: KeyValue) -> Any:
+        try:
+            return self._decode(found.value)
+        except Exception as error:  # noqa: BLE001 - one bad value must not end the mirror
+            # Only the type, since the text of the error may quote a secret value.
+            logger().warning("the mirror leaves out %r: %s", found.key, type(error).__name__)
+            return _ABSENT
+
+    def _within_limit(self, size: int) -> int:
+        if size > self._max_bytes:
+            text = f"the keys of {self._prefix!r} take more than max_bytes, {self._max_bytes}"
+            raise errors.ResourceExhausted(text)
+        return size
+
+    def _report(self, changes: list[Change]) -> None:
+        if changes and self._on_change and not self.closed:
+            try:
+                self._on_change(changes)
+            except Exception:  # noqa: BLE001 - the program's fault must not end the mirror
+                logger().exception("on_change of the mirror of %r has failed", self._prefix)
+
+    # Reading and waiting
+
+    def snapshot(self) -> dict[str, V]:
+        """All keys as of one revision."""
+        return {name: value for name, value in self.data.copy().items() if value is not _ABSENT}
+
+    def wait(self, revision: object, timeout: float | None) -> Plan[None]:
+        """Wait until the copy has a revision, or for None the cluster's; raises TimeoutError."""
+        deadline = self._engine.deadline(timeout)
+        if revision is None:
+            wanted = yield from self._probe(deadline)
+        else:
+            wanted = arguments.integer("revision", getattr(revision, "revision", revision))
+        signal, pause = self._engine.watches.signal(), FIRST_PROBE
+        self._waiters.add(signal)
+        try:
+            while self.revision < wanted:
+                now = self._engine.clock()
+                if self.closed:
+                    raise errors.ClientClosed("the mirror is closed")
+                if now >= deadline:
+                    why = f": {self.failure}" if self.failure else ""
+                    raise TimeoutError(f"the mirror is at {self.revision}, not at {wanted}{why}")
+                try:
+                    yield Await(signal, min(deadline, now + pause))
+                    signal.clear()
+                except TimeoutError:
+                    pause = min(2 * pause, 1.0)
+                    with contextlib.suppress(errors.Unavailable):
+                        yield from self._probe(deadline)
+        finally:
+            self._waiters.discard(signal)
+
+    def _probe(self, deadline: float) -> Plan[int]:
+        """Return the cluster's revision, and move on to it if the prefix is still as it is here.
+
+        A watch tells nothing of revisions that change other keys.
+        """
+        with self._lock:
+            known, count, watcher = self.revision, len(self._sizes), self._watcher
+        newer = get(self._prefix, prefix=True, keys_only=True, limit=1)
+        newer.request_range.min_mod_revision = known + 1
+        draft = Draft().then(newer, get(self._prefix, prefix=True, count_only=True))
+        done = yield from commit(
+            self._engine, draft, self._engine.timeout_until(deadline), guarded=True
+        )
+        changed, counted = done.responses
+        assert isinstance(changed, RangeResult)
+        assert isinstance(counted, RangeResult)
+        with self._lock:
+            is_same = (self.revision, self._watcher, self.stale) == (known, watcher, False)
+            if is_same and not changed.kvs and counted.count == count:
+                self.revision = max(known, done.revision)
+        return done.revision
+
+    def _wake(self) -> None:
+        for signal in list(self._waiters):
+            signal.set()
+
+
+def _size(found: KeyValue) -> int:
+    return len(found.key) + len(found.value) + KEY_OVERHEAD
+
+
+def _revision_of(event: Event) -> int:
+    return event.revision
+
+
+def _differences(before: Mapping[str, Any], after: Mapping[str, Any]) -> list[Change]:
+    """How the keys of `after`, which are `_ABSENT` if deleted, differ from those `before`."""
+    pairs = ((name, before.get(name, _ABSENT), new) for name, new in after.items())
+    return [
+        Change(
+            name, None if old is _ABSENT else old, None if new is _ABSENT else new, new is _ABSENT
+        )
+        for name, old, new in pairs
+        if type(old) is not type(new) or old != new
+    ]
+
+
+_replicas: weakref.WeakSet[Replica[Any]] = weakref.WeakSet()
+
+
+def _follow_in_child() -> None:
+    # At once: a worker's first read may come hours after the fork.
+    for replica in list(_replicas):
+        replica.forked()
+
+
+os.register_at_fork(after_in_child=_follow_in_child)
+
+
+class MirrorView(Mapping[str, V]):
+    """What can be read of a mirror, which never waits. Keys are text, without the prefix."""
+
+    def __init__(self, replica: Replica[V]) -> None:
+        self._replica = replica
+
+    def __getitem__(self, key: str) -> V:
+        value = self._replica.data[key]
+        if value is _ABSENT:
+            raise KeyError(key)
+        return value
+
+    def __iter__(self) -> Iterator[str]:
+        return iter(self.snapshot())
+
+    def __len__(self) -> int:
+        return self._replica.count
+
+    def __repr__(self) -> str:
+        return f"<Mirror of {len(self)} keys at revision {self.revision}{', stale' * self.stale}>"
+
+    if not TYPE_CHECKING:  # the overloads of `Mapping` describe it
+
+        def get(self, key, default=None):
+            """The value of a key, or `default`."""
+            value = self._replica.data.get(key, _ABSENT)
+            return default if value is _ABSENT else value
+
+    def snapshot(self) -> dict[str, V]:
+        """A dict of all keys as of one revision."""
+        return self._replica.snapshot()
+
+    def items(self) -> ItemsView[str, V]:
+        """The keys and values as of one revision."""
+        return self.snapshot().items()
+
+    def values(self) -> ValuesView[V]:
+        """The values as of one revision."""
+        return self.snapshot().values()
+
+    @property
+    def revision(self) -> int:
+        """The revision as of which the copy is complete; lower than before after a restore."""
+        return self._replica.revision
+
+    @property
+    def stale(self) -> bool:
+        """Whether it does not follow changes now; it keeps the last state meanwhile."""
+        return self._replica.stale
+
+    @property
+    def failure(self) -> errors.EtcdError | None:
+        """Why it is stale, unless it was closed."""
+        return self._replica.failure

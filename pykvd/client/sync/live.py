@@ -1,0 +1,105 @@
+"""Mirrors and registrations: what is kept up to date in the background, with blocking calls."""
+
+# Written by `make twins` from pykvd/client/aio/live.py: change that one.
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Protocol, Self, TypeVar
+
+from pykvd.client import arguments
+from pykvd.client.forking import Owner
+from pykvd.client.recipes.mirror import MirrorView
+from pykvd.client.recipes.registration import Registrar
+
+if TYPE_CHECKING:
+    from pykvd.client.arguments import Data
+    from pykvd.client.recipes.mirror import Replica
+    from pykvd.client.recipes.session import Session
+    from pykvd.client.sync.lease import Lease
+    from pykvd.client.sync.runner import Runner
+
+V = TypeVar("V")
+
+
+class HasRevision(Protocol):
+    """The result of a write."""
+
+    @property
+    def revision(self) -> int:
+        """The store's revision after it."""
+
+
+class Mirror(MirrorView[V]):
+    """A read-only mapping that follows the keys of a prefix; made by `Client.mirror`."""
+
+    def __init__(self, runner: Runner, replica: Replica[V]) -> None:
+        super().__init__(replica)
+        self._runner = runner
+
+    def start(self, timeout: float | None) -> Self:
+        """Begin; the client calls it."""
+        replica, runner = self._replica, self._runner
+        runner.run(replica.start(timeout))
+        replica.restart = lambda: runner.spawn(replica.follow(), replica.close)
+        replica.restart()
+        return self
+
+    def wait(
+        self, revision: int | HasRevision | None = None, *, timeout: float | None = None
+    ) -> None:
+        """Wait until it shows a revision, the result of a write, or by default all writes so far.
+
+        Raises TimeoutError.
+        """
+        self._runner.run(self._replica.wait(revision, timeout))
+
+    def close(self) -> None:
+        """Stop following; what it has can still be read."""
+        self._replica.close()
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
+
+class Registration:
+    """A key that exists while this program lives; made by `Client.register`."""
+
+    def __init__(self, runner: Runner, key: Data, value: Data, session: Session[Lease]) -> None:
+        self._runner = runner
+        self._engine = session.engine
+        self._owner = Owner()
+        self._registrar = Registrar(
+            arguments.key("key", key), arguments.data("value", value), session
+        )
+
+    def start(self, timeout: float | None) -> Self:
+        """Begin; the client calls it."""
+        registrar = self._registrar
+        self._runner.settle(registrar.start(self._engine.deadline(timeout)))
+        self._runner.spawn(registrar.keep(), registrar.stop)
+        return self
+
+    @property
+    def registered(self) -> bool:
+        """Whether the key is there, as far as the client knows."""
+        return self._registrar.registered
+
+    def update(self, value: Data, *, timeout: float | None = None) -> None:
+        """Register another value. If this raises EtcdError, it is written when that is possible."""
+        self._owner.check("registration")
+        data, deadline = arguments.data("value", value), self._engine.deadline(timeout)
+        self._runner.run(self._registrar.update(data, deadline))
+
+    def close(self) -> None:
+        """Delete the key; while no server answers it ends with its lease."""
+        if not (self._owner.inherited or self._runner.closed):
+            self._runner.settle(self._registrar.end())
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()

@@ -1,0 +1,76 @@
+"""The engine of a client's namespace: another engine, with a prefix before every key."""
+
+from __future__ import annotations
+
+import copy
+from typing import TYPE_CHECKING, Any, cast
+
+from pykvd.client import arguments
+from pykvd.client.namespace import Namespace
+from pykvd.client.steps import mapped
+from pykvd.pb import rpc_pb2 as rpc
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from pykvd.client.engine import Engine
+    from pykvd.client.methods import Method, Req, Resp
+    from pykvd.client.steps import Plan
+
+
+def in_namespace(engine: Engine, prefix: arguments.Data) -> Engine:
+    """An engine for the keys below `prefix`, with the same login, endpoints and watch stream."""
+    added = arguments.key("prefix", prefix)
+    if isinstance(engine, _View):
+        engine, added = engine.parent, engine.namespace.prefix + added
+    return cast("Engine", _View(engine, Namespace(added)))
+
+
+class _View:
+    """Translates unary calls; watchers translate their own messages by `namespace`."""
+
+    def __init__(self, parent: Engine, namespace: Namespace) -> None:
+        self.parent = parent
+        self.namespace = namespace
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self.parent, name)
+
+    def call(
+        self,
+        method: Method[Req, Resp],
+        request: Req,
+        timeout: float | None = None,
+        endpoint: str | None = None,
+        in_doubt: Callable[[], None] | None = None,
+    ) -> Plan[Resp]:
+        """As `Engine.call`."""
+        plan = self.parent.call(method, self._enter(request), timeout, endpoint, in_doubt)
+        return mapped(plan, self._leave)
+
+    def _enter(self, request: Req) -> Req:
+        entered = copy.copy(request)
+        if isinstance(entered, rpc.RangeRequest | rpc.DeleteRangeRequest):
+            self.namespace.enter_range(entered)
+        elif isinstance(entered, rpc.PutRequest):
+            self.namespace.enter_put(entered)
+        elif isinstance(entered, rpc.TxnRequest):
+            self.namespace.enter_txn(entered)
+        else:
+            return request  # the caller may change it between attempts
+        return entered
+
+    def _leave(self, response: Resp) -> Resp:
+        namespace = self.namespace
+        if isinstance(response, rpc.RangeResponse):
+            namespace.leave(response.kvs)
+        elif isinstance(response, rpc.DeleteRangeResponse):
+            namespace.leave(response.prev_kvs)
+        elif isinstance(response, rpc.PutResponse) and response.HasField("prev_kv"):
+            namespace.leave([response.prev_kv])
+        elif isinstance(response, rpc.TxnResponse):
+            namespace.leave_txn(response)
+        elif isinstance(response, rpc.LeaseTimeToLiveResponse):
+            inside = [key for key in response.keys if key.startswith(namespace.prefix)]
+            response.keys[:] = [key.removeprefix(namespace.prefix) for key in inside]
+        return response

@@ -1,0 +1,122 @@
+"""A child process connects anew, and leaves alone what belongs to its parent."""
+
+import subprocess
+import sys
+import textwrap
+
+import pytest
+
+PROGRAM = """
+import asyncio, os, sys, warnings
+from pykvd.client import AsyncClient, Client
+
+# Python 3.12 warns of forks with threads, which is what is tested.
+warnings.filterwarnings("ignore", ".*multi-threaded.*")
+endpoint, name = sys.argv[1:]
+
+def in_child(work):
+    if not (child := os.fork()):
+        try:
+            work()
+        except BaseException:
+            sys.excepthook(*sys.exc_info())
+            os._exit(1)
+        os._exit(0)
+    assert os.waitpid(child, 0)[1] == 0
+
+def refused(call):
+    try:
+        call()
+    except RuntimeError as error:
+        return "fork" in str(error)
+"""
+
+
+@pytest.fixture
+def run(server, name):
+    def run(text):
+        command = [sys.executable, "-W", "error", "-c", PROGRAM + textwrap.dedent(text)]
+        done = subprocess.run(
+            [*command, server.endpoint, name], check=False, capture_output=True, text=True
+        )
+        assert (done.returncode, done.stderr) == (0, "")
+
+    return run
+
+
+def test_the_child_uses_the_client_and_what_was_not_begun(run):
+    run("""
+        with Client(endpoint) as client:
+            view, lock, status = client.namespace(name), client.lock(name), client.maintenance
+
+            def work():
+                with lock, view.watch("k") as watch, client.lease(10):
+                    view.put("k", "child")
+                    assert watch.get(30).value == b"child"
+                assert status.status().version
+                client.close()
+
+            in_child(work)  # before the parent has connected
+            assert view.get_text("k") == "child"
+            in_child(work)
+            assert view.get("k").version == 2
+    """)
+
+
+def test_the_child_neither_holds_nor_ends_what_the_parent_has(run):
+    run("""
+        with Client(endpoint) as client:
+            lock, lease, election = client.lock(name + "l"), client.lease(60), client.election(name)
+            watch, registration = client.watch(name + "k"), client.register(name + "r")
+            with lock, lease, election, watch, registration:
+
+                def work():
+                    assert not (lock.locked or lease.alive or election.leading)
+                    assert not registration.registered
+                    assert not client.txn().when(lock.held()).commit()
+                    assert all(map(refused, (lease.revoke, lease.keep_alive, watch.get)))
+                    for each in (lock, lease, election, watch, registration):
+                        each.__exit__(None, None, None)
+                    assert not lock.acquire(blocking=False)
+                    client.close()
+
+                in_child(work)
+                assert client.txn().when(lock.held(), election.held()).commit()
+                assert lease.info().ttl > 0 and client.get(name + "r")
+                client.put(name + "k", "after")
+                assert watch.get(30).value == b"after"
+    """)
+
+
+def test_a_mirror_follows_in_the_child_too(run):
+    run("""
+        with Client(endpoint) as client, client.mirror(name) as mirror:
+
+            def work():
+                mirror.wait(client.put(name + "k", "child"), timeout=30)
+                assert mirror["k"] == b"child"
+                mirror.close()
+
+            in_child(work)
+            mirror.wait(client.put(name + "k", "parent"), timeout=30)
+            assert mirror["k"] == b"parent"
+    """)
+
+
+def test_the_client_for_asyncio_connects_anew_on_the_loop_of_the_child(run):
+    run("""
+        async def use(value):
+            async with client.lock(name):
+                await client.put(name, value)
+
+        async def child():
+            await use("child")
+            await client.close()
+
+        client = AsyncClient(endpoint)
+        with asyncio.Runner() as runner:
+            runner.run(use("parent"))
+            in_child(lambda: asyncio.run(child()))
+            assert runner.run(client.get_text(name)) == "child"
+            runner.run(client.close())
+    """)

@@ -1,0 +1,26 @@
+"""When a term ends whose lease is not renewed, on virtual time."""
+
+from types import SimpleNamespace
+
+import pytest
+
+from pykvd.client.engine import Engine
+from pykvd.client.pool import Pool
+from pykvd.client.recipes.leading import Leadership
+from pykvd.client.recipes.session import Session
+from tests.unit.client.plans import Clock, play
+
+
+@pytest.mark.parametrize(
+    ("grace", "renewed_for", "ends_after"), [(None, 0, 9), (5, 0, 7), (None, 20, 17)]
+)
+def test_a_term_ends_its_grace_before_the_lease_can(grace, renewed_for, ends_after):
+    clock = Clock()
+    session = Session(Engine(Pool("a"), clock=clock), 12, None, None)
+    asked = session.granted_at = clock.now
+    clock.now += 2  # the answer to the grant took that long
+    lease = SimpleNamespace(id=1, ttl=12, alive=True, lost=None)
+    lease.let_go = lambda: setattr(lease, "alive", False)
+    leadership = Leadership("job", "", session, grace, lambda _: asked + renewed_for)
+    play(leadership.watch_time(lease), pytest.fail, clock)
+    assert (lease.alive, clock.now - asked) == (False, ends_after)
