@@ -13,7 +13,7 @@ STORE = 2
 """In the store's table `meta`."""
 SNAPSHOT = 2
 """Also there, because a snapshot file is a copy of the store with a digest behind it."""
-BACKUP = 1
+BACKUP = 2
 """In the name and the head of every object of an archive."""
 
 

@@ -170,9 +170,9 @@ groups:
           description: The member's log says why; /health?verbose has the last error.
 
       - alert: PykvdBackupLags
-        expr: pykvd_backup_lag_seconds > 300
+        expr: pykvd_backup_restorable_age_seconds > pykvd_backup_allowed_age_seconds + 300
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.instance }} has archived no change for {{ $value | humanizeDuration }}."
-          description: What is written meanwhile is lost if all members are. The store is unreachable, full or too slow.
+          summary: "The newest moment that the archive of {{ $labels.instance }} can restore is {{ $value | humanizeDuration }} old."
+          description: What is written meanwhile is lost if all members are. The store is unreachable, full or too slow, or has lost objects; /health?verbose says which.

@@ -17,7 +17,7 @@ from pykvd.gotext.numbers import human_bytes
 if TYPE_CHECKING:
     from rich.console import Console
 
-    from pykvd.archive.catalog import Stretch
+    from pykvd.archive.line import Stretch
 
 backup = Group(
     "backup",
@@ -53,8 +53,9 @@ def one_place(args: list[str], command: str) -> str:
     "list",
     usage="list <url>",
     short_help="Shows what can be restored, and the gaps",
-    help="Each line is a stretch of time of which every revision can be restored, or a gap.\n"
-    "It reads only the names of objects, so it needs no key file.",
+    help="Each line is a stretch of time of which every revision can be restored, or a gap;\n"
+    "of some gaps the keys are known. It reads only the names of objects, so it needs no key file\n"
+    "and does not see damage, as `backup verify` does.",
 )
 @click.pass_obj
 def list_(session: Session, args: list[str]) -> None:
@@ -63,7 +64,7 @@ def list_(session: Session, args: list[str]) -> None:
     from pykvd.backup import list as stretches_of  # noqa: PLC0415
 
     with explained():
-        found = stretches_of(place)
+        found = stretches_of(place, past=True)
     present(
         session,
         lines=lambda: ("\t".join(cells) for cells in (_HEADS, *map(_cells, found))),
@@ -75,13 +76,18 @@ def list_(session: Session, args: list[str]) -> None:
 def _cells(stretch: "Stretch") -> tuple[str, ...]:
     revisions = f"{stretch.first}-{stretch.last}"
     size = "" if stretch.gap else human_bytes(stretch.size)
-    what = "gap" if stretch.gap else f"every revision ({stretch.history.number:08x})"
+    what = f"every revision ({stretch.history.short})"
+    if stretch.gap:
+        what = f"keys only ({stretch.history.short})" if stretch.keys_only else "gap"
+    elif not stretch.dated:
+        what += ", not by time: a clock was wrong"
     return format_time(stretch.since), format_time(stretch.until), revisions, size, what
 
 
 def _value(stretch: "Stretch") -> dict[str, object]:
     return {
-        "type": "gap" if stretch.gap else "restorable",
+        "type": "keys" if stretch.keys_only else "gap" if stretch.gap else "restorable",
+        "by_time": stretch.dated,
         "from": format_time(stretch.since),
         "to": format_time(stretch.until),
         "first_revision": stretch.first,
@@ -89,7 +95,7 @@ def _value(stretch: "Stretch") -> dict[str, object]:
         "size": stretch.size,
         "snapshots": stretch.snapshots,
         "cluster_id": f"{stretch.history.cluster_id:x}",
-        "history": f"{stretch.history.number:08x}",
+        "history": stretch.history.short,
     }
 
 
@@ -108,8 +114,9 @@ def _draw(console: "Console", found: "list[Stretch]") -> None:
     "verify",
     usage="verify [options] <url>",
     short_help="Reads everything back and restores it to a temporary place",
-    help="Checks every object, restores the newest state below TMPDIR and checks each of its\n"
-    "records. The exit status is 1 if anything is wrong.",
+    help="Checks every object and that none is missing, restores the newest state below TMPDIR\n"
+    "and checks each of its records. It names what cannot be restored. The exit status is 1 if\n"
+    "an object is missing or damaged.",
 )
 @flag("--key-file", type=STRING, default="", help="Keys that the archive is encrypted with")
 @click.pass_obj
@@ -122,6 +129,12 @@ def verify(session: Session, args: list[str], key_file: str) -> None:
         found = check(place, key_file=key_file, progress=progress)
     for problem in found.problems:
         session.streams.error_line(f"Error: {problem}")
+    for each in found.stretches:
+        since, until, revisions, _, what = _cells(each)
+        if each.gap or not each.dated:
+            session.streams.error_line(
+                f"Warning: {since} to {until}, revisions {revisions}: {what}"
+            )
     if found.problems:
         raise ReportedError
     text = f"{found.objects} objects ({human_bytes(found.size)}) are whole"
@@ -136,20 +149,25 @@ def verify(session: Session, args: list[str], key_file: str) -> None:
     "prune",
     usage="prune [options] <url>",
     short_help="Removes what a retention does not keep",
-    help="The leader does this after each snapshot, by its --backup-keep.",
+    help="The leader does this for its own cluster, by its --backup-keep. Ages count up to the\n"
+    "newest snapshot, so the newest state always stays.",
 )
 @flag("--keep", type=STRING, default="", help="As --backup-keep: 7d, or 2d,daily=14,weekly=8")
+@flag("--history", type=STRING, default="", help="Only this cluster, where there are several")
 @flag("--dry-run", type=BOOL, default=False, help="Only show what would be removed")
 @click.pass_obj
-def prune(session: Session, args: list[str], keep: str, dry_run: bool) -> None:
+def prune(session: Session, args: list[str], keep: str, history: str, dry_run: bool) -> None:
     """Remove old objects."""
     place = one_place(args, "prune")
     if not keep:
         raise BadArgumentsError("backup prune needs --keep, such as --keep=7d")
     from pykvd.backup import prune as thin_out  # noqa: PLC0415
 
+    def locked(count: int) -> None:
+        session.streams.error_line(f"Warning: the store refuses to remove {count} objects")
+
     with explained():
-        removed = thin_out(place, keep, dry_run=dry_run)
+        removed = thin_out(place, keep, history=history, dry_run=dry_run, locked=locked)
     size = sum(each for _, each in removed)
     verb = "would be removed" if dry_run else "removed"
     names = [path for path, _ in removed] if dry_run else []
@@ -161,7 +179,7 @@ def prune(session: Session, args: list[str], keep: str, dry_run: bool) -> None:
 
 @contextmanager
 def progress_of_objects(session: Session, text: str) -> Iterator[Callable[[int, int], Any]]:
-    """A progress line on a terminal, which is removed in the end."""
+    """A progress line on a terminal, which is removed in the end, or by a total of 0."""
     from pykvctl.terminal.fancy import is_fancy  # noqa: PLC0415
 
     stderr = session.streams.stderr
@@ -170,7 +188,8 @@ def progress_of_objects(session: Session, text: str) -> Iterator[Callable[[int, 
         return
 
     def update(done: int, total: int) -> None:
-        stderr.write(f"\r{text}: {done} of {total} objects\x1b[K".encode())
+        line = f"{text}: {done} of {total} objects" if total else ""
+        stderr.write(f"\r{line}\x1b[K".encode())
         stderr.flush()
 
     try:

@@ -1,49 +1,147 @@
-"""backup restore --into: bring one prefix of a running cluster back to an archived moment."""
+"""backup restore --into: bring keys of a running cluster back to an archived moment."""
 
-import os
-from typing import Any
+from collections.abc import Iterable, Iterator, Sequence
+from dataclasses import replace
 
 from pykvctl.commands.backup import explained, progress_of_objects
 from pykvctl.commands.diff import Difference, show_differences
 from pykvctl.connection.endpoints import parse_endpoints
-from pykvctl.connection.paging import Pages
 from pykvctl.connection.ranges import key_range
-from pykvctl.errors import CommandError
+from pykvctl.errors import CommandError, RequestError
 from pykvctl.session import Session
-from pykvd.methods import TXN
+from pykvd.backup.selection import Selection
+from pykvd.backup.verbs import Moment, reading
+from pykvd.backup.write_back import Change, batches, changes, transaction
+from pykvd.gotext.quoting import quote
+from pykvd.methods import RANGE, TXN
+from pykvd.pb import rpc_pb2 as rpc
+from pykvd.pb.kv_pb2 import KeyValue
+
+#: Pairs in one answer at most: few, because each value may have 1.5 MiB. Keys alone are small.
+PAGE_PAIRS = 64
+PAGE_KEYS = 1000
+#: Bytes that an answer should have.
+PAGE_BYTES = 4 << 20
 
 
-def bring_back(
-    session: Session, place: str, into: str, prefix: str, *, dry_run: bool, **chosen: Any
-) -> None:
-    """Show the difference, then write it unless this is a dry run.
+class WriteBack:
+    """Compares selected keys of a cluster with archived ones, and writes the differences."""
 
-    `chosen` is the moment to restore, as for `pykvd.backup.read`.
-    """
-    # The server's parts take a while to import.
-    from pykvd.backup import read  # noqa: PLC0415
-    from pykvd.backup.bringing_back import changes, transactions  # noqa: PLC0415
+    def __init__(
+        self, session: Session, into: str, selection: Selection, *, only_missing: bool
+    ) -> None:
+        self._session = session
+        self._selection = selection
+        self._only_missing = only_missing
+        endpoints = parse_endpoints(into.split(","))
+        self._client = session.connect(endpoints, session.flags, prompt="Password: ")
+        key, _ = key_range(selection.prefixes[0], prefix=True)
+        self._start = self._range(rpc.RangeRequest(key=key, count_only=True)).header
+        self._written = self._skipped = self._refused = self._leased = 0
 
-    key = os.fsencode(prefix)
-    with explained(), progress_of_objects(session, "reading") as progress:
-        restored, archived = read(place, key, progress=progress, **chosen)
-    client = session.connect(parse_endpoints(into.split(",")), session.flags, prompt="Password: ")
-    present = Pages(client, key_range(key, prefix=True), session.timeout_s)
-    wanted = list(changes(present, archived))
-    heads = {"from": present.revision, "to": restored.revision, "dry_run": dry_run}
-    show_differences(session, [Difference(*each) for each in wanted], heads)
-    if dry_run:
-        return
-    written = 0
-    for request in transactions(wanted):
-        if not client.unary(TXN, request, session.timeout_s).succeeded:
-            names = ", ".join(repr(each.key) for each in request.compare[:3])
-            raise CommandError(
-                f"{written} of {len(wanted)} keys were written; then one of {names} and those "
-                "after it had changed: run the command again"
+    def run(
+        self, place: str, moment: Moment, key_file: str, *, dry_run: bool, keys_only: bool
+    ) -> None:
+        """Show each difference; unless this is a dry run, once it is written."""
+        session, cluster_id = self._session, self._start.cluster_id
+        moment = replace(moment, cluster_id=cluster_id)
+        with (
+            explained(),
+            progress_of_objects(session, "reading") as progress,
+            reading(place, self._selection, moment, key_file=key_file, progress=progress) as found,
+        ):
+            restored, archived = found
+            progress(0, 0)
+            for warning in restored.warnings:
+                self._warn(warning)
+            if restored.history and restored.history.cluster_id != cluster_id:
+                self._warn(
+                    f"the keys are from cluster {restored.history.cluster_id:x}, and this is "
+                    f"cluster {cluster_id:x}"
+                )
+            wanted = self._wanted(archived)
+            shown = wanted if dry_run else self._write_all(wanted)
+            heads = {"from": self._start.revision, "to": restored.revision, "dry_run": dry_run}
+            show_differences(
+                session, (Difference(*each) for each in shown), heads, keys_only=keys_only
             )
-        written += len(request.compare)
-    if session.printer.name == "simple":
-        session.streams.line(
-            f"{written} keys were written, as they were at revision {restored.revision}"
-        )
+        self._sum_up(restored.revision, dry_run=dry_run)
+
+    def _sum_up(self, revision: int, *, dry_run: bool) -> None:
+        if self._leased:
+            self._warn(f"{self._leased} keys with a lease were left alone")
+        if self._session.printer.name == "simple" and not dry_run:
+            skipped = f"; {self._skipped} had changed meanwhile" if self._skipped else ""
+            self._session.streams.line(
+                f"{self._written} keys were written, as they were at revision {revision}{skipped}"
+            )
+        if self._refused:
+            raise CommandError(f"the cluster refused {self._refused} keys")
+
+    def _warn(self, text: str) -> None:
+        self._session.streams.error_line(f"Warning: {text}")
+
+    def _range(self, request: rpc.RangeRequest) -> rpc.RangeResponse:
+        return self._client.unary(RANGE, request, self._session.full_timeout_s)
+
+    def _present(self) -> Iterator[KeyValue]:
+        """The selected pairs, each page at its own revision, so that a compaction does no harm."""
+        most = PAGE_KEYS if self._only_missing else PAGE_PAIRS
+        for prefix in self._selection.prefixes:
+            key, end = key_range(prefix, prefix=True)
+            request = rpc.RangeRequest(
+                key=key, range_end=end, limit=8, keys_only=self._only_missing
+            )
+            while True:
+                page = self._range(request)
+                yield from (each for each in page.kvs if each.key in self._selection)
+                if not (page.more and page.kvs):
+                    break
+                request.key = page.kvs[-1].key + b"\0"
+                request.limit = max(1, min(most, PAGE_BYTES * len(page.kvs) // page.ByteSize()))
+
+    def _wanted(self, archived: Iterable[KeyValue]) -> Iterator[Change]:
+        for change in changes(self._present(), archived):
+            if self._only_missing and change.present:
+                continue
+            if change.is_leased:
+                self._leased += 1
+            elif change.present and change.present.mod_revision > self._start.revision:
+                self._skip(change)
+            else:
+                yield change
+
+    def _skip(self, change: Change) -> None:
+        self._skipped += 1
+        self._warn(f"{quote(change.key)} has changed meanwhile and is left alone")
+
+    def _write_all(self, wanted: Iterable[Change]) -> Iterator[Change]:
+        try:
+            for batch in batches(wanted):
+                yield from self._write(batch)
+        except RequestError as error:
+            raise CommandError(
+                f"{error}; {self._written} keys were written: run the command again"
+            ) from None
+
+    def _write(self, batch: Sequence[Change]) -> Iterator[Change]:
+        """Write a batch, or its halves if a key has changed or it is too large; yields the done."""
+        refusal = ""
+        try:
+            request, timeout_s = transaction(batch), self._session.full_timeout_s
+            succeeded = self._client.unary(TXN, request, timeout_s, quiet=True).succeeded
+        except RequestError as error:
+            if error.code != "InvalidArgument" and "larger than max" not in error.details:
+                raise
+            succeeded, refusal = False, str(error)
+        if succeeded:
+            self._written += len(batch)
+            yield from batch
+        elif len(batch) > 1:
+            yield from self._write(batch[: len(batch) // 2])
+            yield from self._write(batch[len(batch) // 2 :])
+        elif refusal:
+            self._refused += 1
+            self._warn(f"{quote(batch[0].key)} was not written: {refusal}")
+        else:
+            self._skip(batch[0])

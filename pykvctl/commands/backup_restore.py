@@ -1,5 +1,6 @@
 """backup restore: a new member, or one prefix of a running cluster, as of any archived moment."""
 
+import os
 import time
 from pathlib import Path
 from typing import Any
@@ -10,11 +11,23 @@ from pykvctl.commands.backup import explained, one_place, progress_of_objects
 from pykvctl.errors import BadArgumentsError
 from pykvctl.options.command import command, flag
 from pykvctl.options.new_member import new_member
-from pykvctl.options.values import BOOL, STRING, UINT
+from pykvctl.options.values import BOOL, STRING, UINT, ListType
 from pykvctl.session import Session
 from pykvctl.tasks.timeline import format_time, parse_time
 
 _CALLER = "pykvctl/commands/backup_restore.py"
+
+
+class _Repeated(ListType):
+    """A flag that may be given several times; keys may contain commas."""
+
+    name = "stringArray"
+
+    def parse(self, text: str) -> list[str]:
+        """The text as it is; raises ValueError if it is empty."""
+        if not text:
+            raise ValueError("it is empty; --match '*' selects all keys")
+        return [text]
 
 
 @command(
@@ -23,9 +36,10 @@ _CALLER = "pykvctl/commands/backup_restore.py"
     short_help="Restores the cluster as it was at any archived moment",
     help="Makes the data directory of one member of a new cluster. Every member is restored with\n"
     "the same --revision, --initial-cluster and --initial-cluster-token. The new cluster begins\n"
-    "at a revision beyond all that clients may have seen, unless --exact is given.\n"
-    "With --into and --prefix keys of a running cluster are written back instead: the difference\n"
-    "is shown as `diff` shows it. Keys attached to leases are left alone.",
+    "at a revision beyond all in the archive, unless --exact is given.\n"
+    "With --into, keys of a running cluster are written back instead: those below a --prefix that\n"
+    "fit a --match. The difference is shown as `diff` shows it. Keys attached to leases, and keys\n"
+    "that change meanwhile, are left alone.",
 )
 @flag("--at", type=STRING, default="", help="A time; 10m or 2d ago, 2026-01-01T10:00")
 @flag("--revision", type=UINT, default=0, help="A revision")
@@ -33,9 +47,14 @@ _CALLER = "pykvctl/commands/backup_restore.py"
 @flag("--history", type=STRING, default="", help="Which history, where there are several")
 @flag("--key-file", type=STRING, default="", help="Keys that the archive is encrypted with")
 @flag("--into", type=STRING, default="", help="Endpoints of a running cluster to write to")
-@flag("--prefix", type=STRING, default="", help="With --into: the keys to bring back")
+@flag("--prefix", type=_Repeated(), default=[], help="With --into: keys to bring back; repeatable")
+@flag("--match", type=_Repeated(), default=[], help="With --into: a glob for keys; repeatable")
+@flag("--only-missing", type=BOOL, default=False, help="With --into: change no key that exists")
+@flag("--keys-only", type=BOOL, default=False, help="With --into: show no values")
 @flag("--dry-run", type=BOOL, default=False, help="With --into: only show what would change")
 @flag("--exact", type=BOOL, default=False, help="Keep the revision and the past as they were")
+@flag("--bump-revision", type=UINT, default=0, help="Raise the revision by this amount instead")
+@flag("--later-auth", type=BOOL, default=False, help="Accept later users, roles and leases")
 @flag("--data-dir", type=STRING, default="", help="Directory to make (default NAME.etcd)")
 @flag("--wal-dir", type=STRING, default="", help="Directory of the log (default in --data-dir)")
 @new_member
@@ -50,9 +69,14 @@ def restore(
     history: str,
     key_file: str,
     into: str,
-    prefix: str,
+    prefix: list[str],
+    match: list[str],
+    only_missing: bool,
+    keys_only: bool,
     dry_run: bool,
     exact: bool,
+    bump_revision: int,
+    later_auth: bool,
     data_dir: str,
     wal_dir: str,
     **member: str,
@@ -61,15 +85,24 @@ def restore(
     place = one_place(args, "restore")
     time_ns = moment(at, revision, latest=latest)
     if into:
-        if data_dir or wal_dir or exact or not prefix:
-            raise BadArgumentsError("--into goes with --prefix, and with no flag of a new member")
-        from pykvctl.commands.backup_into import bring_back  # noqa: PLC0415
+        if data_dir or wal_dir or exact or bump_revision or later_auth or not (prefix or match):
+            raise BadArgumentsError(
+                "--into goes with --prefix or --match, and with no flag of a new member"
+            )
+        # The server's parts take a while to import.
+        from pykvctl.commands.backup_into import WriteBack  # noqa: PLC0415
+        from pykvd.backup.selection import Selection  # noqa: PLC0415
+        from pykvd.backup.verbs import Moment  # noqa: PLC0415
 
-        chosen = {"revision": revision or None, "at": time_ns, "history": history}
-        bring_back(session, place, into, prefix, dry_run=dry_run, key_file=key_file, **chosen)
+        selection = Selection([*map(os.fsencode, prefix)], [*map(os.fsencode, match)])
+        chosen = Moment(revision or None, time_ns, history)
+        work = WriteBack(session, into, selection, only_missing=only_missing)
+        work.run(place, chosen, key_file, dry_run=dry_run, keys_only=keys_only)
         return
     if prefix or dry_run:
         raise BadArgumentsError("--prefix and --dry-run need --into")
+    if match or only_missing or keys_only:
+        raise BadArgumentsError("--match, --only-missing and --keys-only need --into")
     from pykvd.backup import Target  # noqa: PLC0415
     from pykvd.backup import restore as make_directory  # noqa: PLC0415
 
@@ -86,16 +119,21 @@ def restore(
             at=time_ns,
             history=history,
             exact=exact,
+            later_auth=later_auth,
+            bump_revision=bump_revision,
             key_file=key_file,
             progress=progress,
             report=report,
         )
+    for warning in done.warnings:
+        session.streams.error_line(f"Warning: {warning}")
     written = f", written at {format_time(done.time_ns)}" if done.time_ns else ""
     session.streams.line(f"Restored revision {done.revision}{written}, to {directory}")
     if done.bumped_to > done.revision:
+        beyond = "" if bump_revision else ", beyond all in the archive"
         session.streams.line(
-            f"The new cluster begins at revision {done.bumped_to}, beyond all that clients have "
-            "seen; older revisions count as compacted"
+            f"The new cluster begins at revision {done.bumped_to}{beyond}; older revisions count "
+            "as compacted"
         )
 
 

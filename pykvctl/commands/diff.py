@@ -12,9 +12,10 @@ from pykvctl.connection.ranges import key_range
 from pykvctl.errors import BadArgumentsError
 from pykvctl.options.command import command, flag
 from pykvctl.options.values import BOOL
-from pykvctl.output.json import to_json
+from pykvctl.output.json import dumps, to_json
 from pykvctl.session import Session
 from pykvctl.terminal.fancy import present
+from pykvctl.terminal.streams import encode
 from pykvd.gotext.numbers import parse_int
 from pykvd.gotext.quoting import quote
 from pykvd.pb import kv_pb2 as kvpb
@@ -40,10 +41,10 @@ class Difference:
             return "+"
         return "-" if self.after is None else "~"
 
-    def cells(self) -> list[str]:
+    def cells(self, *, keys_only: bool = False) -> list[str]:
         """Sign, key, and the values there are."""
         present_pairs = [pair for pair in (self.before, self.after) if pair is not None]
-        values = [quote(pair.value) for pair in present_pairs]
+        values = [quote(pair.value) for pair in present_pairs if not keys_only]
         return [self.sign, quote(present_pairs[0].key), *values]
 
 
@@ -95,38 +96,48 @@ def diff(session: Session, args: list[str], prefix: bool, from_key: bool) -> Non
 
 
 def show_differences(
-    session: Session, found: Iterable[Difference], heads: Mapping[str, object]
+    session: Session,
+    found: Iterable[Difference],
+    heads: Mapping[str, object],
+    *,
+    keys_only: bool = False,
 ) -> None:
-    """Print them, with `heads` where the output is a value for programs."""
+    """Print them as they come, with `heads` where the output is a value for programs."""
+    rows = (each.cells(keys_only=keys_only) for each in found)
+    values = (_value(each, keys_only=keys_only) for each in found)
+    if session.printer.name == "json":
+        session.streams.write(dumps({**heads, "changes": []}).removesuffix("]}").encode())
+        for number, value in enumerate(values):
+            session.streams.write(encode("," * bool(number) + dumps(value)))
+        session.streams.line("]}")
+        return
     present(
         session,
-        lines=lambda: ("\t".join(each.cells()) for each in found),
-        value=lambda: {**heads, "changes": [_value(each) for each in found]},
-        draw=lambda console: _draw(console, found),
+        lines=lambda: map("\t".join, rows),
+        value=lambda: {**heads, "changes": list(values)},
+        draw=lambda console: _draw(console, rows),
     )
 
 
-def _value(difference: Difference) -> object:
+def _value(difference: Difference, *, keys_only: bool) -> object:
+    def shown(pair: kvpb.KeyValue | None) -> object:
+        return to_json(kvpb.KeyValue(key=pair.key) if keys_only else pair) if pair else None
+
     return {
         "type": _NAMES[difference.sign],
-        "before": to_json(difference.before) if difference.before else None,
-        "after": to_json(difference.after) if difference.after else None,
+        "before": shown(difference.before),
+        "after": shown(difference.after),
     }
 
 
-def _draw(console: "Console", found: Iterable[Difference]) -> None:
+def _draw(console: "Console", rows: Iterable[list[str]]) -> None:
     from rich.text import Text  # noqa: PLC0415
 
-    for each in found:
-        sign, key, *values = each.cells()
+    for sign, key, *values in rows:
         style = _STYLES[sign]
-        text = Text.assemble((f"{sign} {key}", f"bold {style}"), "  ", (values[0], style))
+        text = Text.assemble((f"{sign} {key}", f"bold {style}"))
         if len(values) > 1:
-            text = Text.assemble(
-                (f"{sign} {key}", f"bold {style}"),
-                "  ",
-                (values[0], "red"),
-                " -> ",
-                (values[1], "green"),
-            )
+            text = Text.assemble(text, "  ", (values[0], "red"), " -> ", (values[1], "green"))
+        elif values:
+            text = Text.assemble(text, "  ", (values[0], style))
         console.print(text, soft_wrap=True)

@@ -1,13 +1,16 @@
 """The archive of a cluster: its objects, their names and their format.
 
-`names` and `catalog` find out from a listing what can be restored, `retention` what may be removed;
-`container` and `changes` are the formats of objects; `stores` reads and writes them. This package
-does not use a server: `pykvd.upkeep.archiver` fills an archive, `pykvd.backup` lists and restores.
+`names`, `line` and `catalog` find out from a listing what can be restored, `labels` which times can
+be trusted, `retention` what may be removed. `container` and `changes` are the formats of objects;
+`stores` and `object_store` read and write them. This package does not use a server:
+`pykvd.upkeep.archiver` fills an archive, `pykvd.backup` lists and restores.
 """
 
 from pykvd import formats
 
 FORMAT = formats.BACKUP
+#: In the table `meta` of a restored store: the number of the history that it replaces, in hex.
+PARENT_KEY = b"backup_parent"
 
 
 class ArchiveError(Exception):
@@ -26,3 +29,7 @@ class NewerArchiveError(ArchiveError):
 
 class StoreError(ArchiveError):
     """An operation on the archive's place failed, perhaps only for now."""
+
+
+class MissingError(ArchiveError):
+    """An object that was listed is no longer there."""

@@ -1,6 +1,6 @@
 """The format of an archived object: a head, compressed blocks, a checksum; encrypted with a key.
 
-    "pykvd archive 1", end of line
+    "pykvd archive ", the number of the format, end of line
     length of the head (4 bytes), head (JSON)
     blocks: length (4 bytes; the highest bit marks the last block, the next one a block that is not
     compressed), content
@@ -81,12 +81,17 @@ def _parse_key(text: bytes) -> bytes:
 
 
 def pack(
-    blocks: Iterable[bytes], name: str, key: bytes | None = None, *, compress: bool = True
+    blocks: Iterable[bytes],
+    name: str,
+    key: bytes | None = None,
+    *,
+    compress: bool = True,
+    version: int = FORMAT,
 ) -> Iterator[Data]:
     """Encode the object `name`; `blocks` are pieces of any size."""
     salt = os.urandom(KEY_BYTES) if key else b""
     content = json.dumps({"name": name, "salt": salt.hex()}).encode()
-    head = b"%b%d\n%b%b" % (MAGIC, FORMAT, _LENGTH.pack(len(content)), content)
+    head = b"%b%d\n%b%b" % (MAGIC, version, _LENGTH.pack(len(content)), content)
     cipher = _Cipher(key, salt, head) if key else None
     digest = blake2b(head, digest_size=DIGEST_BYTES)
     yield head

@@ -11,9 +11,9 @@ ArchiveError, and RestoreError for a target that cannot be made.
 """
 
 from pykvd.archive import ArchiveError, StoreError
-from pykvd.archive.catalog import Stretch
+from pykvd.archive.catalog import BUMP_REVISION
+from pykvd.archive.line import Stretch
 from pykvd.backup.verbs import (
-    BUMP_REVISION,
     Restored,
     Verified,
     list,  # noqa: A004 - the verb

@@ -1,34 +1,38 @@
 """Rebuilds a store's file from an archive: a snapshot, then the changes up to a chosen point."""
 
-from collections.abc import Callable, Iterator
+import os
+from bisect import bisect_left
+from collections.abc import Callable
+from itertools import islice
 from pathlib import Path
-from struct import Struct
 from typing import NamedTuple
 
-from pykvd.archive import ArchiveError
-from pykvd.archive.catalog import Plan, paths_of, show_time
-from pykvd.archive.changes import TABLES, Changes
+import google_crc32c
+
+from pykvd.archive.changes import Changes, sampled_revision
 from pykvd.archive.container import damaged
+from pykvd.archive.line import Plan
 from pykvd.archive.names import Name
-from pykvd.archive.place import Archive
+from pykvd.archive.place import Archive, BadObjectError
+from pykvd.backup.replay import Entries, Replay, ReplayOfFormat1
 from pykvd.mvcc.backend import DIGEST_KEY
 from pykvd.mvcc.digest import Digest
 from pykvd.mvcc.environment import Environment
-from pykvd.mvcc.errors import UncertainTimeError
 from pykvd.mvcc.record import LEASED, MAIN_SHIFT, key_of, parse
-from pykvd.mvcc.tables import LEASE, LEASE_ID
+from pykvd.mvcc.tables import ALARM, LEASE, LEASE_ID
 from pykvd.mvcc.timeline import TABLE as TIME_TABLE
-from pykvd.mvcc.timeline import Timeline
 from pykvd.offline.snapshot_file import opened
 from pykvd.offline.snapshot_file import revision_of as store_revision
+from pykvd.pb.rpc_pb2 import NOSPACE
 
 #: Records that are removed from a store in one transaction.
 REMOVED_AT_ONCE = 10_000
-#: The TTL, in seconds, for a lease that is missing in the archive because it was short.
+#: The TTL, in seconds, for a lease that a key needs and that the archive does not have.
 SHORT_TTL = 60
 _END = (1 << 96) - 1
-_U64 = Struct(">Q")
-_VAGUE = 1 << 63
+
+Progress = Callable[[int, int], object]
+"""Called with the number of objects done, and of all objects."""
 
 
 class Rebuilt(NamedTuple):
@@ -37,34 +41,40 @@ class Rebuilt(NamedTuple):
     revision: int
     time_ns: int
     """When that revision was written, at most a second too early; 0 if it is unknown."""
+    inexact: bool
+    """Whether users, roles and leases may be those of a later moment."""
 
 
 def rebuild(
-    archive: Archive,
-    plan: Plan,
-    directory: Path,
-    progress: Callable[[int, int], object] = lambda _done, _total: None,
+    archive: Archive, plan: Plan, directory: Path, progress: Progress = lambda _done, _total: None
 ) -> Rebuilt:
-    """Make the data file in `directory`; `progress` is called with the objects done and in all.
+    """Make the data file in `directory`.
 
-    Raises ArchiveError, RestoreError, OSError.
+    Raises BadObjectError, other ArchiveErrors, RestoreError, OSError.
     """
-    total = len(list(paths_of(plan)))
+    total = 1 + len(plan.logs)
     file = directory / "data.mdb"
     with file.open("xb") as copy:
         for block in archive.read(plan.snapshot):
             copy.write(block)
+        copy.flush()
+        os.fsync(copy.fileno())
     progress(1, total)
     with opened(directory, file.stat().st_size) as environment:
         builder = _Builder(environment, plan)
         for number, name in enumerate(plan.logs, 2):
-            try:
-                changes = Changes.decode(b"".join(archive.read(name)))
-            except ValueError:
-                raise damaged(str(name)) from None
-            builder.apply(name, changes)
+            if not builder.apply(name, read_log(archive, name)):
+                break
             progress(number, total)
         return builder.finish()
+
+
+def read_log(archive: Archive, name: Name) -> Changes:
+    """Read a log object. Raises BadObjectError, StoreError."""
+    try:
+        return Changes.decode(b"".join(archive.read(name)), name.history.format)
+    except ValueError:
+        raise BadObjectError(name, str(damaged(str(name)))) from None
 
 
 class _Builder:
@@ -76,114 +86,75 @@ class _Builder:
         self._at = store_revision(environment)
         meta = dict(environment.table("meta"))
         self._digest = Digest.decode(meta[DIGEST_KEY]) if DIGEST_KEY in meta else Digest()
+        kind = Replay if plan.snapshot.history.format > 1 else ReplayOfFormat1
+        self._replay = kind(environment, plan)
         #: All leases in the archive, for keys that need one.
         self._leases = dict(environment.table("lease"))
-        #: All samples of the times of revisions, including those that a compaction dropped.
-        self._samples = dict(environment.table(TIME_TABLE))
-        self._end_ns = plan.snapshot.until
-        self._changed = False
 
-    def apply(self, name: Name, changes: Changes) -> None:
-        """Apply a log object, as far as the plan goes. Raises ArchiveError."""
-        self._end_ns = name.until
-        limit = self._plan.revision
-        for _, table, key, value in changes.tables:
-            if table == TIME_TABLE and value:
-                self._samples[key] = value
-        if self._plan.time_ns is not None and name.until > self._plan.time_ns:
-            limit = self._revision_at(self._plan.time_ns, name.last)
-        limit = name.last if limit is None else min(limit, name.last)
-        start, end = (self._at + 1) << MAIN_SHIFT, (limit + 1) << MAIN_SHIFT
-        chosen = [
-            item
-            for item in zip(changes.ids, changes.records, strict=True)
-            if start <= item[0] < end
-        ]
-        if chosen:
-            self._digest.extend([each for each, _ in chosen], [record for _, record in chosen])
-        if limit == name.last and self._digest.newest.crc != name.crc:
-            raise ArchiveError(f"{name} does not continue the objects before it")
-        entries = dict(self._entries(changes, limit))
-        entries["meta", DIGEST_KEY] = self._digest.encode()
-        self._environment.write(chosen, [], entries)
-        self._at = max(self._at, limit)
-        self._changed = True
-
-    def _entries(
-        self, changes: Changes, limit: int
-    ) -> Iterator[tuple[tuple[str, bytes], bytes | None]]:
-        """The entries of the small tables to write; later ones replace earlier ones."""
-        if changes.complete:
-            for table in TABLES:
-                yield from (((table, key), None) for key, _ in self._environment.table(table))
-        for revision, table, key, value in changes.tables:
-            if table == "lease" and value:
-                self._leases[key] = value
-            if table == TIME_TABLE and value:
-                # A sample has the time of the change after its revision.
-                wanted = _U64.unpack(value)[0] & ~_VAGUE < limit
-            else:
-                wanted = revision <= limit
-            if wanted:
-                yield (table, key), value
-
-    def _revision_at(self, time_ns: int, newest: int) -> int:
-        """The newest revision at a time. Raises ArchiveError."""
-        timeline = Timeline()
-        timeline.load(self._samples.items())
-        try:
-            revision = timeline.revision_at(time_ns, newest, self._end_ns)
-        except UncertainTimeError:
-            raise ArchiveError(
-                f"the members' clocks disagreed about {show_time(time_ns)}: name a revision instead"
-            ) from None
-        if revision is None:
-            raise ArchiveError(f"{show_time(time_ns)} is older than the history of the archive")
-        return revision
+    def apply(self, name: Name, changes: Changes) -> bool:
+        """Apply a log as far as the plan goes; returns whether it goes on. Raises ArchiveError."""
+        first = bisect_left(changes.ids, (self._at + 1) << MAIN_SHIFT)
+        crc = self._digest.newest.crc
+        for record in changes.records[first:]:
+            crc = google_crc32c.extend(crc, record)
+        if name.last >= self._at and crc != name.crc:
+            raise BadObjectError(name, f"{name} does not continue the objects before it")
+        revision, entries, is_last = self._replay.take(name, changes, self._at)
+        end = bisect_left(changes.ids, (revision + 1) << MAIN_SHIFT)
+        ids, records = changes.ids[first:end], changes.records[first:end]
+        if ids:
+            self._digest.extend(ids, records)
+            entries["meta", DIGEST_KEY] = self._digest.encode()
+        self._leases.update((e.key, e.value) for e in changes.tables if e[1] == "lease" and e.value)
+        self._environment.write(list(zip(ids, records, strict=True)), [], entries)
+        self._at = max(self._at, revision)
+        return not is_last
 
     def finish(self) -> Rebuilt:
-        """Remove what is newer than the plan's end, and restore leases that the rest refers to."""
-        revision, time_ns = self._plan.revision, self._plan.time_ns
-        if not self._plan.logs and time_ns is not None and time_ns < self._end_ns:
-            revision = self._revision_at(time_ns, self._at)
+        """Remove what is newer than the plan's end, and what belongs to the old members."""
+        plan, replay = self._plan, self._replay
+        revision = plan.revision
+        if plan.time_ns is not None and plan.time_ns < plan.snapshot.until and plan.keys_only:
+            revision = replay.revision_at(plan.time_ns, self._at)
         if revision is not None and revision < self._at:
-            self._cut(revision)
-        if self._changed:
-            self._complete_leases()
-        timeline = Timeline()
-        timeline.load(self._samples.items())
-        return Rebuilt(self._at, timeline.time_of(self._at, self._end_ns) or 0)
+            self._cut(max(revision, plan.snapshot.first))
+        leases = dict(self._environment.table("lease"))
+        if replay.inexact:
+            short = LEASE.pack(SHORT_TTL, 0)
+            leases |= {key: self._leases.get(key, short) for key in self._attached() - set(leases)}
+        entries: Entries = {
+            ("lease", key): LEASE.pack(LEASE.unpack(value)[0], 0) for key, value in leases.items()
+        }
+        for key, _ in self._environment.table("alarm"):
+            if ALARM.unpack(key)[1] == NOSPACE:
+                entries["alarm", key] = None
+        self._environment.write([], [], entries)
+        time_ns = replay.timeline().time_of(self._at, replay.end_ns) or 0
+        return Rebuilt(self._at, time_ns, replay.inexact)
 
     def _cut(self, revision: int) -> None:
         """Remove everything newer than `revision`."""
-        first = (revision + 1) << MAIN_SHIFT
-        samples = self._environment.table(TIME_TABLE)
-        late = [key for key, value in samples if _U64.unpack(value)[0] & ~_VAGUE >= revision]
-        entries: dict[tuple[str, bytes], bytes | None] = {(TIME_TABLE, key): None for key in late}
+        environment, first = self._environment, (revision + 1) << MAIN_SHIFT
+        while ids := [each for each, _ in islice(environment.scan(first, _END), REMOVED_AT_ONCE)]:
+            environment.write([], ids, {})
+        entries: Entries = {
+            (TIME_TABLE, key): None
+            for key, value in environment.table(TIME_TABLE)
+            if sampled_revision(value) >= revision
+        }
         # The checksum of the remaining records is unknown; the next change begins a new one.
         entries["meta", DIGEST_KEY] = None
-        ids: list[int] = []
-        for record_id, _ in self._environment.scan(first, _END):
-            ids.append(record_id)
-        for start in range(0, len(ids), REMOVED_AT_ONCE):
-            self._environment.write([], ids[start : start + REMOVED_AT_ONCE], {})
-        self._environment.write([], [], entries)
-        self._at, self._changed = revision, True
+        environment.write([], [], entries)
+        self._at = revision
 
-    def _complete_leases(self) -> None:
-        """Restore leases to which live keys refer but which ended later."""
+    def _attached(self) -> set[bytes]:
+        """The leases of the live keys."""
         lease_of: dict[bytes, int] = {}
-        for record_id, framed in self._environment.scan(0, _END):
-            if record_id & LEASED:
-                pair = parse(framed)
-                lease_of[pair.key] = pair.lease
-            elif lease_of:
-                lease_of.pop(key_of(framed), None)
-        there = {key for key, _ in self._environment.table("lease")}
-        needed = {LEASE_ID.pack(each) for each in lease_of.values()} - there
-        short = LEASE.pack(SHORT_TTL, 0)
-        entries: dict[tuple[str, bytes], bytes | None] = {
-            ("lease", key): self._leases.get(key, short) for key in needed
-        }
-        if entries:
-            self._environment.write([], [], entries)
+        for ids, records in self._environment.slices(1):
+            for record_id, framed in zip(ids, records, strict=True):
+                if record_id & LEASED:
+                    pair = parse(framed)
+                    lease_of[pair.key] = pair.lease
+                elif lease_of:
+                    lease_of.pop(key_of(framed), None)
+        return {LEASE_ID.pack(each) for each in lease_of.values()}

@@ -3,35 +3,31 @@
 import builtins
 import tempfile
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
 from dataclasses import dataclass
 from datetime import datetime
 from pathlib import Path
 from typing import Any
 
-from pykvd.archive import FORMAT, ArchiveError, NewerArchiveError
-from pykvd.archive.catalog import Catalog, Plan, Stretch, show_time
-from pykvd.archive.changes import Changes
-from pykvd.archive.container import damaged
-from pykvd.archive.names import Kind, Name
-from pykvd.archive.place import Archive
+from pykvd.archive import FORMAT, PARENT_KEY, ArchiveError, NewerArchiveError
+from pykvd.archive.catalog import BUMP_REVISION, Catalog
+from pykvd.archive.line import Line, Plan, Stretch
+from pykvd.archive.names import History, Kind, Name, show_time
+from pykvd.archive.place import Archive, BadObjectError
 from pykvd.archive.retention import to_remove
-from pykvd.backup.rebuilding import Rebuilt, rebuild
+from pykvd.backup.rebuilding import SHORT_TTL, Progress, Rebuilt, read_log, rebuild
+from pykvd.backup.selection import Selection, selected
 from pykvd.client.requests import span
 from pykvd.config.backup import Keep
+from pykvd.config.urls import parse_members
+from pykvd.mvcc.environment import Environment
 from pykvd.offline.restore import Target, make_member
-from pykvd.offline.snapshot_range import snapshot_range
 from pykvd.offline.store_check import check_store
 from pykvd.pb.kv_pb2 import KeyValue
-from pykvd.pb.rpc_pb2 import RangeRequest
+from pykvd.server.founding import new_cluster
 
-#: The least distance between the highest revision that clients may have seen and the first one of
-#: the restored cluster.
-BUMP_REVISION = 1_000_000_000
 _NS = 10**9
-
-Progress = Callable[[int, int], object]
-"""Called with the number of objects done, and of all objects."""
 
 
 def _ignore(_done: int, _total: int) -> None:
@@ -47,65 +43,140 @@ class Restored:
     """The result of a restore.
 
     `revision` and `time_ns` are those of the newest restored change; `bumped_to` is the revision
-    from which the new cluster starts, equal to `revision` with `exact`.
+    from which the new cluster starts, equal to `revision` with `exact`. `warnings` name objects
+    that could not be used, and anything that is not as it was at that moment.
     """
 
     revision: int
     time_ns: int
     bumped_to: int
+    history: History | None = None
+    warnings: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True)
 class Verified:
-    """The result of `verify`: objects and bytes read, and the newest revision restored."""
+    """The result of `verify`: objects and bytes read, and the newest revision restored.
+
+    `stretches` is as `list` returns it, but without what the problems have made unrestorable.
+    """
 
     objects: int
     size: int
     revision: int
     problems: tuple[str, ...]
+    stretches: tuple[Stretch, ...] = ()
 
 
-def list(place: str) -> builtins.list[Stretch]:  # noqa: A001 - the verb
-    """List what can be restored, and the gaps, in the order of time. Raises ArchiveError."""
-    return _catalog(Archive.open(place), place).stretches()
+def list(place: str, *, past: bool = False) -> builtins.list[Stretch]:  # noqa: A001 - the verb
+    """List what can be restored, and the gaps: a cluster at a time, in order.
+
+    `past` adds the revisions before a history's oldest snapshot, of which only the keys are known.
+    Raises ArchiveError.
+    """
+    return _stretches(_catalog(Archive.open(place), place), past=past)
 
 
-def _catalog(archive: Archive, place: str) -> Catalog:
+def _stretches(catalog: Catalog, *, past: bool = False) -> builtins.list[Stretch]:
+    found = catalog.stretches()
+    oldest = {each.history: each for each in reversed(found)}
+    return [each for each in found if past or not (each.keys_only and oldest[each.history] is each)]
+
+
+def _catalog(archive: Archive, place: str, history: str = "") -> Catalog:
     """Read the catalog; raises ArchiveError if it is empty, as the place is probably wrong.
 
-    Also if a newer pykvd wrote a part of it, because the newest state would be missing.
+    Also if a part of it cannot be read, because the newest state may be there.
     """
     catalog = archive.catalog()
     if catalog.format > FORMAT:
         raise NewerArchiveError(place, catalog.format)
+    if catalog.unreadable and not history:
+        raise ArchiveError(f"list {place}/{catalog.unreadable[0]}: permission denied")
     if not catalog.lines:
         raise ArchiveError(f"there are no backups at {place}")
     return catalog
 
 
-def choose(
-    catalog: Catalog,
-    *,
-    revision: int | None = None,
-    at: datetime | int | None = None,
-    history: str = "",
-) -> Plan:
-    """Plan the restore of a revision or a time, or else of the newest state.
+@dataclass(frozen=True)
+class Moment:
+    """A revision or a time, or else the newest state, of the cluster that is meant.
 
-    A time is a datetime or nanoseconds since the epoch. Raises ArchiveError.
+    A time is a datetime or nanoseconds since the epoch. Among several clusters `history` chooses,
+    or else `cluster_id`.
     """
-    if revision is not None and at is not None:
-        raise ArchiveError("give a revision or a time, not both")
-    if history:
-        catalog = catalog.only(history)
-    if revision is not None:
-        return catalog.plan_revision(revision)
-    if at is not None:
-        time_ns = at if isinstance(at, int) else int(at.timestamp() * _NS)
-        if time_ns > time.time_ns():
+
+    revision: int | None = None
+    at: datetime | int | None = None
+    history: str = ""
+    cluster_id: int = 0
+
+    def plan(self, catalog: Catalog) -> Plan:
+        """What to read. Raises ArchiveError."""
+        if self.revision is not None and self.at is not None:
+            raise ArchiveError("give a revision or a time, not both")
+        time_ns = int(self.at.timestamp() * _NS) if isinstance(self.at, datetime) else self.at
+        if time_ns is not None and time_ns > catalog.now_ns:
             raise ArchiveError(f"{show_time(time_ns)} is in the future")
-        return catalog.plan_time(time_ns)
-    return catalog.plan_newest()
+        chosen = catalog.only(self.history) if self.history else catalog
+        return chosen.plan(self.revision, time_ns, self.cluster_id)
+
+
+def rebuild_moment(
+    archive: Archive,
+    catalog: Catalog,
+    moment: Moment,
+    directory: Path,
+    *,
+    whole: bool = True,
+    progress: Progress = _ignore,
+) -> Restored:
+    """Make the data file of a moment in `directory`, going around objects that cannot be read.
+
+    Unless it must be `whole`, users, roles and leases may be those of a later moment. Raises
+    ArchiveError, RestoreError, OSError.
+    """
+    bad: dict[Name, str] = {}
+    while True:
+        try:
+            plan = moment.plan(catalog.without(bad) if bad else catalog)
+            if plan.keys_only and whole:
+                raise _inexact(plan, None)
+            found = rebuild(archive, plan, directory, progress)
+            if found.inexact and whole:
+                raise _inexact(plan, found)
+        except BadObjectError as error:
+            bad[error.name] = str(error)
+            for file in directory.iterdir():
+                file.unlink()
+        except ArchiveError as error:
+            if not bad:
+                raise
+            raise ArchiveError(f"{next(iter(bad.values()))}; without it, {error}") from None
+        else:
+            warnings = [f"{text}; other objects were used instead" for text in bad.values()]
+            warnings += [_INEXACT] if found.inexact else []
+            history = plan.snapshot.history
+            return Restored(found.revision, found.time_ns, found.revision, history, (*warnings,))
+
+
+_INEXACT = (
+    "users, roles and leases may be those of a later moment; a lease that is unknown has a TTL of "
+    f"{SHORT_TTL} seconds"
+)
+
+
+def _inexact(plan: Plan, found: Rebuilt | None) -> ArchiveError:
+    """The refusal of a moment of which only the keys are known."""
+    what = f"revision {plan.revision}" if plan.time_ns is None else show_time(plan.time_ns)
+    known = max(each.last for each in (plan.snapshot, *plan.logs))
+    if found and plan.time_ns is not None:
+        known = max(found.revision, plan.snapshot.last)
+    return ArchiveError(
+        f"the archive has the keys of {what}, but not the users, roles and leases of that moment: "
+        f"restore --revision {known}, write keys back with --into, or accept those of a later "
+        "moment with --later-auth"
+    )
 
 
 def restore(
@@ -116,6 +187,8 @@ def restore(
     at: datetime | int | None = None,
     history: str = "",
     exact: bool = False,
+    later_auth: bool = False,
+    bump_revision: int = 0,
     key_file: str | Path = "",
     progress: Progress = _ignore,
     report: Callable[..., Any] = _silent,
@@ -123,30 +196,87 @@ def restore(
     """Make the data directory of one member of a new cluster.
 
     Each member is restored in the same way, with the same revision or time. Unless `exact` is set,
-    the revision is raised above all that clients may have seen, and the history counts as
-    compacted. Raises ArchiveError, RestoreError, OSError.
+    the revision is raised above all in the archive, or by `bump_revision`, and the history counts
+    as compacted. With `later_auth` a moment of which only the keys are known gets the users, roles
+    and leases of a later one. Raises ArchiveError, RestoreError, OSError.
     """
-    archive = Archive.open(place, key_file)
-    catalog = _catalog(archive, place)
-    plan = choose(catalog, revision=revision, at=at, history=history)
-    found: builtins.list[Rebuilt] = []
-    bump = 0 if exact else _bump(catalog, plan)
+    if exact and bump_revision:
+        raise ArchiveError("an exact restore keeps the revision: give no bump")
+    archive, moment = Archive.open(place, key_file), Moment(revision, at, history)
+    catalog = _catalog(archive, place, history)
+    plan = moment.plan(catalog)
+    bump = 0 if exact else bump_revision or _bump(catalog, plan)
+    found: builtins.list[Restored] = []
+
+    def fill(store: Path) -> None:
+        done = rebuild_moment(
+            archive, catalog, moment, store, whole=not later_auth, progress=progress
+        )
+        if not (exact or bump_revision):
+            _check_not_started(catalog, target, done.revision)
+        environment = Environment(store)
+        environment.write([], [], {("meta", PARENT_KEY): _replaced(catalog, plan).short.encode()})
+        environment.close()
+        found.append(done)
+
     make_member(
-        target,
-        lambda store: found.append(rebuild(archive, plan, store, progress)),
-        source=place,
-        bump_revision=bump,
-        mark_compacted=bump > 0,
-        report=report,
+        target, fill, source=place, bump_revision=bump, mark_compacted=bump > 0, report=report
     )
-    return Restored(*found[0], bumped_to=found[0].revision + bump)
+    (done,) = found
+    return Restored(done.revision, done.time_ns, done.revision + bump, done.history, done.warnings)
 
 
 def _bump(catalog: Catalog, plan: Plan) -> int:
-    """How far to raise the revision, as a round number, to exceed all of the restored history."""
-    line = next(each for each in catalog.lines if each.history == plan.snapshot.history)
-    lost = line.newest.last - plan.snapshot.last
-    return BUMP_REVISION * (1 + max(0, lost) // BUMP_REVISION)
+    """How far to raise the revision to exceed all in the archive by at least half a bump.
+
+    It is a round number, so that all members get the same one while the archive grows.
+    """
+    lost = max(line.newest.last for line in catalog.lines) - (plan.revision or plan.snapshot.last)
+    return BUMP_REVISION * (1 + (max(0, lost) + BUMP_REVISION // 2) // BUMP_REVISION)
+
+
+def _replaced(catalog: Catalog, plan: Plan) -> History:
+    """The newest history of the cluster that is restored."""
+    source = plan.snapshot.history
+    lineages = (each for each in catalog.lineages()[::-1] if any(e.history == source for e in each))
+    return next(lineages)[-1].history
+
+
+def _check_not_started(catalog: Catalog, target: Target, revision: int) -> None:
+    """Refuse what may be a late member of a restored cluster: it would get a higher revision."""
+    members = parse_members(target.initial_cluster)
+    cluster_id = new_cluster(target.name, members, target.initial_cluster_token).identity.cluster_id
+    for line in catalog.lines if len(members) > 1 else ():
+        bump = line.objects[0].name.first - revision
+        if line.history.cluster_id == cluster_id and bump > 0 and bump % BUMP_REVISION == 0:
+            raise ArchiveError(
+                f"a cluster with these members and this token was restored from revision "
+                f"{revision} and has run (history {line.history.short}): for a late member of it "
+                f"add --bump-revision {bump}, for a new cluster use another --initial-cluster-token"
+            )
+
+
+@contextmanager
+def reading(
+    place: str,
+    selection: Selection,
+    moment: Moment,
+    *,
+    key_file: str | Path = "",
+    progress: Progress = _ignore,
+) -> Iterator[tuple[Restored, Iterator[KeyValue]]]:
+    """As `read`, with an iterator over the pairs, which wait in a file below TMPDIR."""
+    archive = Archive.open(place, key_file)
+    catalog = _catalog(archive, place, moment.history)
+    with tempfile.TemporaryDirectory(prefix="pykvd-read-") as name:
+        scratch = Path(name)
+        done = rebuild_moment(archive, catalog, moment, scratch, whole=False, progress=progress)
+        warnings = tuple(each for each in done.warnings if each != _INEXACT)
+        with selected(scratch / "data.mdb", selection) as pairs:
+            yield (
+                Restored(done.revision, done.time_ns, done.revision, done.history, warnings),
+                pairs,
+            )
 
 
 def read(
@@ -163,14 +293,10 @@ def read(
 
     Raises ArchiveError, RestoreError, OSError.
     """
-    archive = Archive.open(place, key_file)
-    plan = choose(_catalog(archive, place), revision=revision, at=at, history=history)
-    with tempfile.TemporaryDirectory(prefix="pykvd-read-") as scratch:
-        found = rebuild(archive, plan, Path(scratch), progress)
-        key, end = span(prefix, None, prefix=True)
-        request = RangeRequest(key=key, range_end=end)
-        answer = snapshot_range(Path(scratch) / "data.mdb", request)
-    return Restored(*found, bumped_to=found.revision), answer.kvs
+    selection = Selection([span(prefix, None, prefix=True)[0]] if prefix else ())
+    moment = Moment(revision, at, history)
+    with reading(place, selection, moment, key_file=key_file, progress=progress) as (done, pairs):
+        return done, [*pairs]
 
 
 def verify(place: str, *, key_file: str | Path = "", progress: Progress = _ignore) -> Verified:
@@ -179,56 +305,81 @@ def verify(place: str, *, key_file: str | Path = "", progress: Progress = _ignor
     Raises ArchiveError if the archive cannot be read at all.
     """
     archive = Archive.open(place, key_file)
-    catalog = _catalog(archive, place)
-    objects = [each for line in catalog.lines for each in line.objects]
-    problems = []
-    for number, (name, _) in enumerate(objects, 1):
+    catalog, problems = survey(archive, _catalog(archive, place), progress)
+    revision = 0
+    for line in catalog.lines:
+        revision, found = _try_newest(archive, line)
+        problems += [f"history {line.history.short}: {each}" for each in found]
+    sizes = [each.size for line in catalog.lines for each in line.objects]
+    return Verified(len(sizes), sum(sizes), revision, (*problems,), (*_stretches(catalog),))
+
+
+def survey(
+    archive: Archive, catalog: Catalog, progress: Progress = _ignore
+) -> tuple[Catalog, builtins.list[str]]:
+    """Read every object; returns the catalog without the bad ones, and the problems."""
+    names = [each.name for line in catalog.lines for each in line.objects]
+    bad: dict[Name, str] = {}
+    for number, name in enumerate(names, 1):
         try:
             _read_through(archive, name)
-        except ArchiveError as error:
-            problems.append(str(error))
-        progress(number, len(objects))
-    revision = 0
-    for line in catalog.lines if not problems else ():
-        plan = line.plan_newest()
-        if plan is None:
-            problems.append(f"history {line.history} has no snapshot")
-            continue
-        with tempfile.TemporaryDirectory(prefix="pykvd-verify-") as scratch:
-            try:
-                revision = rebuild(archive, plan, Path(scratch)).revision
-            except ArchiveError as error:
-                problems.append(str(error))
-                continue
-            _, findings = check_store(Path(scratch) / "data.mdb")
-            problems += [f"history {line.history}: {each.text}" for each in findings]
-    return Verified(len(objects), sum(each.size for each in objects), revision, tuple(problems))
+        except BadObjectError as error:
+            bad[name] = str(error)
+        progress(number, len(names))
+    if bad:
+        # The leader may have pruned them meanwhile.
+        read = set(names)
+        listed = (each for line in archive.catalog().lines for each in line.objects)
+        catalog = Catalog(((str(n), size) for n, size in listed if n in read), catalog.now_ns)
+        bad = {n: bad[n] for line in catalog.lines for n, _ in line.objects if n in bad}
+    holes = (each for line in catalog.lines for each in line.orphans())
+    problems = [*bad.values(), *(f"the object before {each} is missing" for each in holes)]
+    return catalog.without(bad), problems
 
 
 def _read_through(archive: Archive, name: Name) -> None:
-    """Read an object; raises ArchiveError if it is damaged."""
-    blocks = archive.read(name)
-    if name.kind is Kind.SNAPSHOT:
-        for _ in blocks:
+    if name.kind is Kind.LOG:
+        read_log(archive, name)
+    else:
+        for _ in archive.read(name):
             pass
-        return
-    try:
-        Changes.decode(b"".join(blocks))
-    except ValueError:
-        raise damaged(str(name)) from None
 
 
-def prune(place: str, keep: str, *, dry_run: bool = False) -> builtins.list[tuple[str, int]]:
+def _try_newest(archive: Archive, line: Line) -> tuple[int, Sequence[str]]:
+    """Restore a history's newest state and check its records; returns revision and problems."""
+    plan = line.plan_newest()
+    if plan is None:
+        return 0, [f"its newest state, revision {line.newest.last}, cannot be restored"]
+    with tempfile.TemporaryDirectory(prefix="pykvd-verify-") as scratch:
+        try:
+            revision = rebuild(archive, plan, Path(scratch)).revision
+        except BadObjectError as error:
+            return 0, [str(error)]
+        return revision, [each.text for each in check_store(Path(scratch) / "data.mdb")[1]]
+
+
+def prune(
+    place: str,
+    keep: str,
+    *,
+    history: str = "",
+    dry_run: bool = False,
+    locked: Callable[[int], object] = lambda _count: None,
+) -> builtins.list[tuple[str, int]]:
     """Remove what `keep` (as `--backup-keep`) does not keep; returns paths and sizes.
 
-    Raises ArchiveError.
+    It applies to every cluster in the place, or to the one with `history`. `locked` is called with
+    the number of objects that the store refuses to remove. Raises ArchiveError.
     """
     try:
         rule = Keep.parse(keep)
     except ValueError as error:
         raise ArchiveError(str(error)) from None
     archive = Archive.open(place)
-    found = to_remove(_catalog(archive, place), rule, time.time_ns())
-    if not dry_run:
-        archive.remove(name for name, _ in found)
-    return [(str(name), size) for name, size in found]
+    catalog = _catalog(archive, place, history)
+    chosen = map(catalog.lineage, catalog.only(history).lines) if history else catalog.lineages()
+    old = [*dict.fromkeys(e for each in chosen for e in to_remove(each, rule, time.time_ns()))]
+    removed = old if dry_run else archive.remove(old)
+    if len(removed) < len(old):
+        locked(len(old) - len(removed))
+    return [(str(name), size) for name, size in removed]

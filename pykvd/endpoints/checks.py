@@ -84,11 +84,12 @@ class HealthChecks:
         state = self._backups
         if state is None:
             return None
-        if not state.since:
-            return {"archives": False}
+        if not state.archives:
+            return {"archives": False, **({"error": state.error} if state.error else {})}
         return {
             "archives": True,
             "snapshot_age_seconds": round(state.snapshot_age, 3),
+            "restorable_age_seconds": round(state.restorable_age, 3),
             "lag_seconds": round(state.lag, 3),
             "error": state.error,
         }

@@ -1,380 +1,384 @@
 """Archives the cluster while this member leads it: snapshots, and every change between them.
 
-Only committed changes are archived. So if two members both believe to be the leader they write the
-same history, under different object names. A new leader continues the newest history that its own
-store continues, which the running checksum proves, or begins a new one.
-
-Changes are read from the store, whose compaction waits for that, so they take no memory. Uploads
-run in threads and are retried with growing pauses.
+This module decides when to do what; `archive_writer` writes. The leader also checks that the newest
+moment can be restored and removes old backups, and the other members check that they see what the
+leader writes. Blocking work runs in threads and is retried with growing pauses.
 """
 
 import asyncio
-import time
-from collections.abc import Awaitable, Callable, Iterator
-from dataclasses import dataclass
+import math
+from collections.abc import Callable, Coroutine
 from functools import partial
-from typing import TYPE_CHECKING, Any, BinaryIO
+from typing import TYPE_CHECKING
 
-import google_crc32c
-
-from pykvd.archive import StoreError
 from pykvd.archive.catalog import Catalog
-from pykvd.archive.changes import encode_changes, revision_of
-from pykvd.archive.names import History, Kind, Name
 from pykvd.archive.place import Archive
 from pykvd.archive.retention import to_remove
 from pykvd.config.backup import Keep
 from pykvd.logs import get_logger
-from pykvd.mvcc.backend import DIGEST_KEY
-from pykvd.mvcc.digest import Digest
-from pykvd.mvcc.store import COMPACT_KEY
+from pykvd.mvcc.timeline import TOLERANCE_NS
 from pykvd.node.node import Node
+from pykvd.upkeep import archive_writer
+from pykvd.upkeep.archive_check import Inspector, Verdict
 from pykvd.upkeep.archive_state import ArchiveState, Attempts
+from pykvd.upkeep.archive_writer import Parts, Run, Writer, history_of, own_lines
 from pykvd.upkeep.change_feed import ChangeFeed
+from pykvd.upkeep.change_journal import Journal
 from pykvd.upkeep.threads import in_thread
 
 if TYPE_CHECKING:
+    from pykvd.archive.names import Name
     from pykvd.config import Config
 
-#: Seconds that a stopping member may spend on archiving the last changes.
+#: Seconds that a member may spend on archiving the last changes when it stops, or stops leading.
 FINISH_S = 5.0
-#: Part of the lag that may pass before changes are read; the rest is for their upload.
+#: Part of the lag that may pass until changes are archived; the rest is for a slower upload.
 LAG_SHARE = 0.8
-#: Seconds between two checks whether this member leads.
-LOOK_S = 1.0
-#: A log object is written once it has this many bytes of records. If that is before the lag is
-#: over, the load is high and the changes are not compressed.
-LOG_BYTES = 8 << 20
-#: The place may also have the archive of another cluster with the same ID.
-HISTORIES_TRIED = 3
-_READ_BYTES = 1 << 20
-_FIRST_REVISION = 1
+#: Most seconds between two looks at what is due.
+LOOK_S = 0.25
+#: Seconds for which the archive may delay a sweep that is needed at once.
+GRACE_S = 2.0
+#: The time between two checks of the archive as a multiple of the lag, and its bounds in seconds.
+CHECK_LAGS = 3
+CHECK_MIN_S, CHECK_MAX_S = 1.0, 60.0
+#: Least seconds for which every member remembers changes, in case it becomes the leader.
+JOURNAL_S = 60.0
+UNSHARED = "this member does not see the leader's backups: do all members share --backup-to?"
+_BROKEN = "restore"
+_UNSEEN = "see"
+_LEAST_S = 0.001
+_NS = 10**9
 
 _log = get_logger("backup")
 
 
-@dataclass
-class _Session:
-    """The state of the history that the leader writes.
-
-    `revision`, `crc` and `since` (a time) say where the archived history ends; revision is None
-    before the first snapshot. `complete`: the next log object has all entries of the small tables.
-    `feed` is None if only snapshots are archived.
-    """
-
-    history: History
-    feed: ChangeFeed | None
-    revision: int | None = None
-    crc: int = 0
-    since: int = 0
-    complete: bool = False
-    compress: bool = True
-
-
 class Archiver:
-    """Archives a cluster from its leader. `run` runs blocking work; the simulation has its own."""
+    """Make it before the node starts. `run` runs blocking work; the simulation has its own."""
 
     def __init__(
-        self,
-        node: Node,
-        config: "Config",
-        archive: Archive,
-        *,
-        run: Callable[[Callable[[], Any]], Awaitable[Any]] = in_thread,
+        self, node: Node, config: "Config", archive: Archive, *, run: Run = in_thread
     ) -> None:
-        self.state = ArchiveState(node.machine.time_ns)
-        self._node = node
-        self._store = node.store
-        self._backend = node.store.backend
-        self._archive = archive
-        self._keep = Keep.parse(config.backup_keep)
-        self._every = config.backup_every
-        self._with_log = config.backup_log
-        self._interval = config.backup_lag * LAG_SHARE
-        self._run = run
-        self._session: _Session | None = None
-        self._task: asyncio.Task[None] | None = None
-        self._snapshot: asyncio.Task[None] | None = None
-        self._clock = asyncio.get_running_loop().time
-        self._log_due = 0.0
-        self._log_attempts = Attempts("changes", self.state, self._clock)
-        self._snapshot_attempts = Attempts("a snapshot", self.state, self._clock)
+        self._node, self._config, self._archive, self._run = node, config, archive, run
+        lag = config.backup_lag
+        self.state = ArchiveState(self._clock, lag if config.backup_log else config.backup_every)
+        self._journal = Journal(node, max(JOURNAL_S, 2 * CHECK_LAGS * lag))
+        self._check_s = min(max(CHECK_LAGS * lag, CHECK_MIN_S), CHECK_MAX_S)
+        self._inspector = Inspector(archive, self._check_s)
+        self._writer: Writer | None = None
+        #: The newest snapshot of this cluster that this member knows of, and since when.
+        self._base: Name | None = None
+        self._base_seen = 0.0
+        self._main: asyncio.Task[None] | None = None
+        self._tasks: dict[str, asyncio.Task[None]] = {}
+        self._log_due = self._check_due = self._snapshot_due = self._rest_until = 0.0
+        self._in_the_way_since = math.inf
+        #: For a follower: its revision at the last checks, the oldest first.
+        self._seen: list[int] = []
+        self._logs = Attempts("archive changes", "archiving changes", self.state)
+        self._snapshots = Attempts("archive a snapshot", "archiving a snapshot", self.state)
+        self._checks = Attempts("check the archive", "checking the archive", self.state)
+
+    def _clock(self) -> float:
+        return self._node.machine.elapsed_ns() / _NS
 
     def start(self) -> None:
         """Begin the background work."""
-        self._task = asyncio.get_running_loop().create_task(self._work())
+        self._main = asyncio.get_running_loop().create_task(self._work())
 
     def stop(self) -> None:
         """Stop at once; the next leader archives the rest."""
-        if self._task:
-            self._task.cancel()
+        if self._main:
+            self._main.cancel()
         self._leave()
+        self._journal.close()
 
     async def finish(self) -> None:
-        """Stop, after archiving the last changes if no other member will."""
-        if self._task:
-            self._task.cancel()
-            await asyncio.wait([self._task])
+        """Stop, after archiving the last changes: all members may be stopping."""
         try:
-            if self._node.keeps_leases and not self.state.error:
-                async with asyncio.timeout(FINISH_S):
-                    await self._archive_the_rest()
-        except Exception as error:  # noqa: BLE001 - the member stops all the same
-            _log.warn("stopping before everything is archived", error=str(error) or "timed out")
+            if self._main:
+                self._main.cancel()
+                await asyncio.wait([self._main])
+                await self._archive_the_rest()
         finally:
-            self._leave()
-
-    async def _archive_the_rest(self) -> None:
-        await self._archive_changes()
-        session = self._session
-        lacking = session and (session.revision is None or not self.state.last_snapshot)
-        if session and lacking and not self._snapshot:
-            self._snapshot = asyncio.create_task(self._take_snapshot(session))
-        if self._snapshot:
-            await self._snapshot
-            await self._archive_changes()
+            self.stop()
 
     async def _work(self) -> None:
+        look = min(LOOK_S, self._config.backup_lag / 4)
         while True:
-            if self._node.keeps_leases:
-                self.state.leads()
-                await self._do_what_is_due()
-            else:
-                self._leave()
-                self.state.follows()
-            await asyncio.sleep(min(self._interval, LOOK_S))
+            writer = self._writer
+            self._journal.trim(self._clock(), writer.tip.entry if writer and writer.tip else None)
+            if writer and not (self._node.keeps_leases and writer.is_current):
+                self._spawn("leave", self._hand_over)
+            elif self._node.keeps_leases and "leave" not in self._tasks:
+                self._lead()
+            elif not writer:
+                self._follow()
+            if writer:
+                self._protect_the_store(writer)
+            wait = self._log_due - self._clock()
+            await asyncio.sleep(max(wait, _LEAST_S) if 0 < wait < look else look)
+
+    def _spawn(self, job: str, work: Callable[[], Coroutine[None, None, None]]) -> None:
+        """Start a job, unless it is running."""
+        if job not in self._tasks:
+            task = self._tasks[job] = asyncio.get_running_loop().create_task(work())
+            task.add_done_callback(lambda _: self._tasks.get(job) is task and self._tasks.pop(job))
 
     def _leave(self) -> None:
-        """End the session: another member leads, or this one stops."""
-        if self._snapshot:
-            self._snapshot.cancel()
-            self._snapshot = None
-        if self._session and self._session.feed:
-            self._session.feed.close()
-        self._session = None
+        """End all jobs: another member leads, or this one stops."""
+        for task in self._tasks.values():
+            task.cancel()
+        self._tasks.clear()
+        if self._writer:
+            self._writer.drop()
+        self._writer = None
+        self._seen.clear()
+        self.state.follows()
 
-    async def _do_what_is_due(self) -> None:
-        if self._log_attempts.is_due and self._log_is_due():
-            try:
-                await self._archive_changes()
-            except Exception as error:  # noqa: BLE001 - no fault may end all later backups
-                self._log_attempts.failed(error)
+    def _make_writer(self) -> Writer:
+        config = self._config
+        feed = ChangeFeed(self._node, config.quota_backend_bytes) if config.backup_log else None
+        return Writer(Parts(self._node, self._archive, self._journal, self.state, self._run), feed)
+
+    # The leader
+
+    def _lead(self) -> None:
+        """Start the jobs that are due."""
+        if self._writer is None:
+            self._leave()
+            self._writer = self._make_writer()
+            self._log_due = self._rest_until = 0.0
+            self.state.leads()
+        writer, now = self._writer, self._clock()
+        if self._snapshots.is_due and now >= self._rest_until and self._needs_snapshot(writer):
+            self._spawn("snapshot", partial(self._take_snapshot, writer))
+        if not writer.joined:
+            return
+        if (feed := writer.feed) and writer.tip and self._logs.is_due:
+            much = feed.waiting_bytes >= archive_writer.LOG_BYTES or feed.pressure >= 0.5
+            if now >= self._log_due or much or feed.is_in_the_way:
+                self._spawn("log", partial(self._archive_changes, writer))
+        if self._base and now >= self._check_due:
+            self._spawn("check", partial(self._check, writer))
+
+    def _needs_snapshot(self, writer: Writer) -> bool:
+        lacks_base = not writer.joined or (writer.feed is not None and writer.tip is None)
+        return lacks_base or _BROKEN in self.state.errors or self._clock() >= self._snapshot_due
+
+    def _protect_the_store(self, writer: Writer) -> None:
+        """Give up changes and snapshots that would fill the store; the archive gets a gap."""
+        feed, now, quota = writer.feed, self._clock(), self._config.quota_backend_bytes
+        if feed:
+            in_the_way = feed.is_in_the_way
+            self._in_the_way_since = min(self._in_the_way_since, now) if in_the_way else math.inf
+            if feed.pressure >= 1 or now >= self._in_the_way_since + GRACE_S:
+                _log.warn("compaction cannot wait for the archive, which will have a gap")
+                writer.drop()
+        # Pages that an export reads cannot be reused.
+        if (export := writer.export) and quota > 0:
+            backend = self._node.store.backend
+            unused = (backend.size - backend.size_in_use) - (export.total - export.size)
+            if min(backend.size - export.total, unused) > max(0, quota - export.total) / 2:
+                export.end("the upload is too slow: the store would grow beyond its quota")
+
+    async def _join(self, writer: Writer) -> None:
+        catalog = await self._own_catalog()
+        line = await writer.join(catalog)
+        self._base, self._snapshot_due = None, 0.0
+        if line and line.snapshots:
+            base = self._base = line.snapshots[-1].name
+            self._base_seen, self._check_due = self._clock(), 0.0
+            self.state.last_snapshot = self._moment(base.until)
+            self.state.archived_until = self.state.restorable_until = self._moment(line.until)
+            if base.until <= self._node.machine.time_ns() + TOLERANCE_NS:
+                self._snapshot_due = self.state.last_snapshot + self._config.backup_every
+
+    async def _own_catalog(self) -> Catalog:
+        """The end of this cluster's history if that is known and sound, else the whole place."""
+        base, own = self._base, history_of(self._node)
+        if base and own.identity and base.history.identity == own.identity:
+            end: Catalog = await self._run(partial(self._archive.catalog, since=base))
+            if end.lines and end.lines[-1].runs:
+                return end
+        whole: Catalog = await self._run(self._archive.catalog)
+        return whole
+
+    def _moment(self, time_ns: int) -> float:
+        """A time of day on the monotonic clock; now, if it is in the future."""
+        return self._clock() - max(0, self._node.machine.time_ns() - time_ns) / _NS
+
+    def _archived(self, moment: float) -> None:
+        """Note that everything up to a moment is written."""
+        state = self.state
+        state.archived_until = max(moment, state.archived_until or moment)
+        if _BROKEN not in state.errors and not self._checks.failing:
+            state.restorable_until = state.archived_until
+
+    async def _archive_changes(self, writer: Writer) -> None:
+        started = self._clock()
+        try:
+            if writer.has_news:
+                await writer.write_log()
+                if self._logs.failing:
+                    self._check_due = 0.0  # a store that is back may have lost objects
             else:
-                self._log_attempts.succeeded()
-                self._log_due = self._clock() + self._interval
-        session = self._session
-        if session and self._snapshot_is_due():
-            self._snapshot = asyncio.create_task(self._take_snapshot(session))
-        feed = self._session.feed if self._session else None
-        if self.state.error and feed and feed.waits_too_much:
-            _log.warn("too many changes wait for the archive; continuing with a new snapshot")
-            self._leave()
-
-    async def _archive_changes(self) -> None:
-        """Archive new changes, if a history exists and changes are archived at all."""
-        if self._session and self._log_attempts.failing:
-            # An archive that is reachable again may have lost objects.
-            catalog = await self._run(self._archive.catalog)
-            if self._session and not self._holds(catalog, self._session):
-                self._leave()
-        session = self._session or await self._enter()
-        if session.feed and session.revision is not None:
-            await self._archive_log(session, session.feed)
-
-    def _holds(self, catalog: Catalog, session: _Session) -> bool:
-        """Whether the archive still has the objects that the session's next changes build on."""
-        lines = [line for line in catalog.lines if line.history == session.history]
-        return session.revision is None or any(line.snapshots for line in lines)
-
-    def _log_is_due(self) -> bool:
-        feed = self._session.feed if self._session else None
-        much = feed is not None and feed.waiting_bytes >= LOG_BYTES
-        return much or self._session is None or self._clock() >= self._log_due
-
-    def _snapshot_is_due(self) -> bool:
-        if self._snapshot or not self._snapshot_attempts.is_due:
-            return False
-        return not self.state.last_snapshot or self.state.snapshot_age >= self._every
-
-    # Which history
-
-    async def _enter(self) -> _Session:
-        """Find the history that this store continues, or begin one."""
-        catalog = await self._run(self._archive.catalog)
-        history = History(self._node.cluster_id, self._node.machine.rng.getrandbits(32))
-        feed = ChangeFeed(self._node) if self._with_log else None
-        self._session = session = _Session(history, feed)
-        try:
-            await self._join(session, catalog)
-        except BaseException:
-            self._leave()
-            raise
-        _log.info(
-            "archiving this cluster",
-            history=str(session.history),
-            from_revision=session.revision or self._store.revision,
-        )
-        return session
-
-    async def _join(self, session: _Session, catalog: Catalog) -> None:
-        """Continue the newest history that leads to this store's state, if there is one.
-
-        Without archived changes nothing proves that, so each leader begins a new history.
-        """
-        cluster_id, feed = self._node.cluster_id, session.feed
-        lines = [e for e in catalog.lines if e.history.cluster_id == cluster_id and e.snapshots]
-        newest_snapshot = lines[-1].snapshots[-1].name.until if lines else 0
-        self.state.last_snapshot = 0.0 if feed else newest_snapshot / 1e9
-        for line in reversed(lines[-HISTORIES_TRIED:]):
-            newest = line.newest
-            if feed and await feed.leads_on_from(newest.last, newest.crc):
-                await feed.add_all_tables(newest.last)
-                session.history, session.complete = newest.history, True
-                session.revision, session.crc, session.since = newest.last, newest.crc, newest.until
-                snapshot = line.snapshots[-1].name
-                # Nothing that follows objects of an unknown key could be restored: a snapshot is
-                # made at once.
-                known = await self._run(partial(self._archive.opens, snapshot, newest))
-                self.state.last_snapshot = snapshot.until / 1e9 if known else 0.0
-                return
-
-    # The log
-
-    async def _archive_log(self, session: _Session, feed: ChangeFeed) -> None:
-        """Archive all changes up to now, in objects of a bounded size."""
-        assert session.revision is not None
-        target, until = self._store.revision, self._node.machine.time_ns()
-        session.compress = feed.waiting_bytes < LOG_BYTES
-        ids: list[int] = []
-        records: list[bytes] = []
-        async for piece in feed.read(session.revision, target):
-            size = sum(map(len, records))
-            if size >= LOG_BYTES and revision_of(piece.ids[0]) > revision_of(ids[-1]):
-                last = revision_of(ids[-1])
-                reached = max(session.since, self._newest_until(last))
-                await self._write_log(session, feed, last, reached, ids, records)
-                ids, records = [], []
-            ids += piece.ids
-            records.append(piece.records)
-        if feed.tables or target > session.revision:
-            await self._write_log(session, feed, target, until, ids, records)
-        session.since = until
-        self.state.archived_until = until / 1e9
-        feed.hold(session.revision)
-
-    async def _write_log(
-        self,
-        session: _Session,
-        feed: ChangeFeed,
-        last: int,
-        until: int,
-        ids: list[int],
-        records: list[bytes],
-    ) -> None:
-        """Archive records up to revision `last`, and the changes of tables up to there."""
-        assert session.revision is not None
-        tables = [each for each in feed.tables if each.revision <= last]
-        crc = session.crc
-        for each in records:
-            crc = google_crc32c.extend(crc, each)
-        name = self._name(session, Kind.LOG, session.revision, last, session.since, until, crc)
-        content = encode_changes(ids, records, tables, complete=session.complete)
-        await self._write(name, content, compress=session.compress)
-        session.revision, session.crc, session.since = last, crc, until
-        session.complete = False
-        del feed.tables[: len(tables)]
-
-    # Snapshots
-
-    async def _take_snapshot(self, session: _Session) -> None:
-        """Archive a snapshot, then remove backups that the retention does not keep."""
-        started = time.monotonic()
-        try:
-            name, size = await self._write_snapshot(session)
+                writer.note_quiet()
         except Exception as error:  # noqa: BLE001 - no fault may end all later backups
-            self._snapshot_attempts.failed(error)
+            self._logs.failed(error)
+            self._spawn("prune", partial(self._prune, writer))
         else:
-            self._snapshot_attempts.succeeded()
-            took = f"{time.monotonic() - started:.3f}s"
-            _log.info("archived a snapshot", revision=name.last, bytes=size, took=took)
-            await self._prune()
-        finally:
-            if self._snapshot is asyncio.current_task():
-                self._snapshot = None
+            self._logs.succeeded()
+            self._archived(started)
+            self._in_the_way_since = math.inf
+            period = self._config.backup_lag * LAG_SHARE
+            self._log_due = started + max(period - (self._clock() - started), period / 4)
 
-    async def _write_snapshot(self, session: _Session) -> tuple[Name, int]:
-        """Archive a snapshot; returns its name and size."""
-        await self._node.committer.flush()
-        async with self._backend.export() as export:
-            meta = export.table("meta")
-            crc = Digest.decode(meta[DIGEST_KEY]).newest.crc if DIGEST_KEY in meta else 0
-            first = max(int(meta.get(COMPACT_KEY, b"0")), _FIRST_REVISION)
-            newest = revision_of(export.newest())
-            last = max(newest, first)
-            until = self._newest_until(last)
-            # A restored store that was raised to a higher revision has no past.
-            since = until if newest < first - 1 else self._known_since(first, until)
-            name = self._name(session, Kind.SNAPSHOT, first, last, since, until, crc)
-            size = await self._write(name, _blocks(export.open(), export.size))
-        if session.revision is None:
-            session.revision, session.crc, session.since = last, crc, until
-        self.state.last_snapshot = until / 1e9
-        return name, size
+    async def _take_snapshot(self, writer: Writer) -> None:
+        """Archive a snapshot; a new leader first finds out whether one is needed."""
+        started = self._clock()
+        try:
+            # The state is taken first, so that no change of a new cluster precedes its snapshot.
+            async with writer.exporting() as upload:
+                if not writer.joined:
+                    await self._join(writer)
+                    _log.info("archiving this cluster", history=str(writer.history))
+                if not self._needs_snapshot(writer):
+                    self._snapshots.succeeded()
+                    return
+                name, size = await upload()
+        except Exception as error:  # noqa: BLE001 - as above
+            self._snapshots.failed(error)
+        else:
+            now = self._clock()
+            _log.info(
+                "archived a snapshot", revision=name.last, bytes=size, took=f"{now - started:.3f}s"
+            )
+            self._snapshots.succeeded()
+            self.state.errors.pop(_BROKEN, None)
+            self._base, self._base_seen, self.state.last_snapshot = name, now, started
+            self._archived(started)
+            self._snapshot_due = started + self._config.backup_every
+            self._rest_until, self._check_due = now + (now - started), now + self._check_s
+        # Also after a failure: the store may be full.
+        self._spawn("prune", partial(self._prune, writer))
 
-    def _newest_until(self, revision: int) -> int:
-        """A time at which a revision was the newest, to the second."""
-        now_ns = self._node.machine.time_ns()
-        if revision >= self._store.revision:
-            return now_ns
-        return min(now_ns, self._node.applier.timeline.time_of(revision + 1, now_ns) or now_ns)
+    async def _check(self, writer: Writer) -> None:
+        """Check that the newest moment can be restored; if not, a snapshot is due."""
+        base, tip = self._base, writer.tip
+        assert base
+        reached = base.span[1]
+        if tip and writer.feed:
+            reached = max(reached, tip.entry if base.history.format > 1 else tip.revision)
+        self._check_due = self._clock() + self._check_s
+        try:
+            verdict: Verdict = await self._run(partial(self._inspector.check, base, reached))
+        except Exception as error:  # noqa: BLE001 - as above
+            self._checks.failed(error)
+            return
+        self._checks.succeeded()
+        if verdict.problem and base is self._base:
+            if _BROKEN not in self.state.errors:
+                _log.warn("the newest backup cannot be restored", error=verdict.problem)
+                self.state.failures += 1
+            self.state.errors[_BROKEN] = verdict.problem
+            self.state.restorable_until = self._moment(verdict.until_ns)
 
-    def _known_since(self, revision: int, now_ns: int) -> int:
-        """The time of the store's oldest revision, from which on its history is complete."""
-        timeline = self._node.applier.timeline
-        oldest = revision + 1 if revision == _FIRST_REVISION else revision
-        found = timeline.time_of(oldest, now_ns) if oldest <= self._store.revision else None
-        return min(now_ns, found or now_ns)
+    async def _prune(self, writer: Writer) -> None:
+        """Remove this cluster's backups that the retention does not keep."""
+        now_ns, keep = self._node.machine.time_ns(), Keep.parse(self._config.backup_keep)
+        every_ns = int(self._config.backup_every * _NS)
+        base, waited_ns = self._base, int((self._clock() - self._base_seen) * _NS)
 
-    async def _prune(self) -> None:
-        """Remove backups that the retention does not keep; a failure is retried next time."""
-        now_ns, cluster_id = self._node.machine.time_ns(), self._node.cluster_id
-
-        def work() -> int:
+        def work() -> tuple[int, int]:
             catalog = self._archive.catalog()
-            # Leave another cluster's objects alone.
-            catalog.lines = [e for e in catalog.lines if e.history.cluster_id == cluster_id]
-            names = [each.name for each in to_remove(catalog, self._keep, now_ns)]
-            self._archive.remove(names)
-            return len(names)
+            line = catalog.line(writer.history)
+            if line is None or not line.snapshots:
+                return 0, 0
+            waited = waited_ns if line.snapshots[-1].name == base else 0
+            old = to_remove(
+                catalog.lineage(line), keep, now_ns, every_ns=every_ns, waited_ns=waited
+            )
+            return len(old), len(self._archive.remove(old))
 
         try:
-            removed = await self._run(work)
+            expired, removed = await self._run(work) if base else (0, 0)
+        except Exception as error:  # noqa: BLE001 - it is tried again after the next snapshot
+            if not self.state.errors:
+                _log.warn("failed to remove old backups", error=str(error))
+            return
+        if expired:
+            _log.info("removed old backups", objects=removed, locked=expired - removed)
+        if removed:
+            self._logs.hurry()
+            self._snapshots.hurry()
+
+    # The end of leadership
+
+    async def _hand_over(self) -> None:
+        await self._archive_the_rest()
+        del self._tasks["leave"]
+        self._leave()
+
+    async def _archive_the_rest(self) -> None:
+        try:
+            async with asyncio.timeout(FINISH_S):
+                await self._flush()
+        except Exception as error:  # noqa: BLE001 - the next leader does it
+            _log.warn("could not archive the last changes", error=str(error) or "timed out")
+
+    async def _flush(self) -> None:
+        """Archive what this member has and the archive lacks."""
+        if self._tasks.get("leave") not in (None, asyncio.current_task()):
+            self._tasks.pop("leave").cancel()
+        led = self._writer is not None or self._node.keeps_leases
+        # In format 1 the tables of a follower would replace newer ones.
+        recent = history_of(self._node).format > 1 and self._journal.steps(0, self._journal.index)
+        if not (led or (recent and self._config.backup_log)):
+            return
+        writer = self._writer = self._writer or self._make_writer()
+        await self._wait_for("log")
+        if not writer.tip:
+            await self._wait_for("snapshot")
+        if not led:
+            await writer.join(await self._own_catalog(), leads=False)
+        elif not writer.joined or not self._base or (writer.feed and not writer.tip):
+            await self._take_snapshot(writer)
+        tip = writer.tip
+        # Entries without an effect count too: the next process does not know that they had none.
+        if writer.feed and tip and (writer.has_news or (led and writer.is_behind)):
+            await writer.write_log()
+        if _BROKEN in self.state.errors:
+            self._spawn("snapshot", partial(self._take_snapshot, writer))
+        await self._wait_for("snapshot")
+
+    async def _wait_for(self, job: str) -> None:
+        if task := self._tasks.get(job):
+            await asyncio.wait([task])
+
+    # Followers
+
+    def _follow(self) -> None:
+        if self._clock() >= self._check_due:
+            self._check_due = self._clock() + self._check_s
+            self._spawn("look", self._look_for_backups)
+
+    async def _look_for_backups(self) -> None:
+        """Warn if the place lacks what this member had applied two checks ago."""
+        self._seen = [*self._seen[-2:], self._node.store.revision] if self._node.leader else []
+        try:
+            lines = own_lines(await self._own_catalog(), self._node)
         except Exception as error:  # noqa: BLE001 - as above
-            _log.warn("failed to remove old backups", error=str(error))
-        else:
-            if removed:
-                _log.info("removed old backups", objects=removed)
-
-    def _name(
-        self, session: _Session, kind: Kind, first: int, last: int, since: int, until: int, crc: int
-    ) -> Name:
-        """A name that no other writer uses."""
-        writer = self._node.machine.rng.getrandbits(32)
-        return Name(session.history, kind, first, last, since, until, crc, writer)
-
-    async def _write(self, name: Name, content: Iterator[bytes], *, compress: bool = True) -> int:
-        """Write an object; returns its size."""
-        size: int = await self._run(lambda: self._archive.write(name, content, compress=compress))
-        self.state.bytes += size
-        self.state.objects += 1
-        return size
-
-
-def _blocks(file: BinaryIO, size: int) -> Iterator[bytes]:
-    """The bytes of an export. Raises StoreError when it ends early."""
-    while size:
-        block = file.read(min(_READ_BYTES, size))
-        if not block:
-            raise StoreError("the store ends early")
-        size -= len(block)
-        yield block
+            self._checks.failed(error)
+            return
+        self._checks.succeeded()
+        if lines and lines[0].snapshots:
+            self._base = lines[0].snapshots[-1].name
+        if len(self._seen) < 3:
+            return
+        # A leader archives within the lag, which may be longer than two checks.
+        wanted = self._seen[0] if self.state.allowed_age < self._check_s else 0
+        if any(each.newest.last >= wanted for each in lines):
+            self.state.errors.pop(_UNSEEN, None)
+        elif _UNSEEN not in self.state.errors:
+            self.state.errors[_UNSEEN] = UNSHARED
+            _log.warn(UNSHARED, backup_to=self._config.backup_to)

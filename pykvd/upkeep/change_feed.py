@@ -1,7 +1,7 @@
-"""Reads the changes of a member's store after a revision, for the archiver.
+"""Reads the records of a member's store after a revision, for the archiver.
 
-Records come from the store itself, whose compaction waits for that; changes of the small tables are
-collected as they are made.
+They take no memory, because the sweep of a compaction waits for them: for as long as the store has
+room. The cluster comes before its backup.
 """
 
 import asyncio
@@ -12,16 +12,17 @@ from typing import NamedTuple
 
 import google_crc32c
 
-from pykvd.archive.changes import TABLES, TableChange, is_kept
-from pykvd.mvcc.environment import Environment
+from pykvd.archive import ArchiveError
 from pykvd.mvcc.record import MAIN_SHIFT
 from pykvd.node.node import Node
+from pykvd.upkeep.space import SHORT
 
 #: Records read from the store in one turn of the loop: about half a millisecond.
 TURN_RECORDS = 500
-#: Bytes of waiting changes above which compaction should no longer wait for them.
+TURN_BYTES = 1 << 20
+#: Waiting changes may delay a sweep up to this many bytes, and this part of what the quota leaves.
 WAITING_BYTES_MAX = 256 << 20
-WAITING_TABLE_CHANGES_MAX = 200_000
+ROOM_SHARE = 0.25
 
 
 class Piece(NamedTuple):
@@ -32,36 +33,31 @@ class Piece(NamedTuple):
 
 
 class ChangeFeed:
-    """The changes after a revision, which `hold` advances; call `close` in the end."""
+    """The records after a revision, which `hold` advances; `release` it in the end."""
 
-    def __init__(self, node: Node) -> None:
-        """Begin to collect changes now."""
+    def __init__(self, node: Node, quota: int) -> None:
+        """`quota` is the limit of the store in bytes; 0 or less is none."""
         self._node = node
         self._store = node.store
         self._backend = node.store.backend
-        self._held = ExitStack()
+        self._quota = quota
+        self._holding = ExitStack()
         self._written = 0
-        #: Collected changes of the small tables, in order.
-        self.tables: list[TableChange] = []
-        self.hold(self._store.revision)
-        self._backend.observer = self._observe
-
-    def _observe(self, table: str, key: bytes, value: bytes | None) -> None:
-        if is_kept(table, key):
-            self.tables.append(TableChange(self._store.revision, table, key, value))
+        #: The revision after which records are kept.
+        self.held: int | None = None
 
     def hold(self, revision: int) -> None:
         """Stop compaction from removing records newer than `revision`."""
-        held = ExitStack()
-        held.enter_context(self._store.holding(revision))
-        self._held.close()
-        self._held = held
+        holding = ExitStack()
+        holding.enter_context(self._store.holding(revision))
+        self._holding.close()
+        self._holding, self.held = holding, revision
         self._written = self._all_written
 
-    def close(self) -> None:
-        """Release compaction."""
-        self._held.close()
-        self._backend.observer = None
+    def release(self) -> None:
+        """Let compaction go on."""
+        self._holding.close()
+        self.held = None
 
     @property
     def _all_written(self) -> int:
@@ -73,55 +69,64 @@ class ChangeFeed:
         return self._all_written - self._written
 
     @property
-    def waits_too_much(self) -> bool:
-        """Whether the waiting changes take too much space in the store or in memory."""
-        return (
-            self.waiting_bytes > WAITING_BYTES_MAX or len(self.tables) > WAITING_TABLE_CHANGES_MAX
+    def _delays_sweep(self) -> bool:
+        return self.held is not None and self.held < self._store.compact_revision
+
+    @property
+    def pressure(self) -> float:
+        """How much of their allowed space the changes use that delay a sweep; 1 is all."""
+        if not self._delays_sweep:
+            return 0.0
+        room = self._quota - self._backend.size_in_use
+        allowed = (
+            min(WAITING_BYTES_MAX, ROOM_SHARE * room) if self._quota > 0 else WAITING_BYTES_MAX
         )
+        return self.waiting_bytes / max(allowed, 1)
 
-    async def read(self, revision: int, last: int) -> AsyncIterator[Piece]:
-        """Yield the records after `revision` up to `last`; a piece may end within a revision.
+    @property
+    def is_in_the_way(self) -> bool:
+        """Whether it delays a sweep that a client waits for, or that a nearly full store needs."""
+        is_short = 0 < SHORT * self._quota < self._backend.size
+        return self._delays_sweep and (is_short or self._node.sweeper.waiting > 0)
 
-        The loop runs other work between two pieces.
+    async def read(self, revision: int, last: int, after: int = 0) -> AsyncIterator[Piece]:
+        """Yield the records after `revision` up to `last`, with ids above `after`.
+
+        A piece may end within a revision; the loop runs other work between two. Raises ArchiveError
+        if some are gone.
         """
-        first, end = (revision + 1) << MAIN_SHIFT, (last + 1) << MAIN_SHIFT
+        first, end = max((revision + 1) << MAIN_SHIFT, after + 1), (last + 1) << MAIN_SHIFT
+        count = 8
         while first < end:
-            ids, records = self._backend.slice_since(first, TURN_RECORDS)
+            if self._store.swept_revision > revision:
+                raise ArchiveError("compaction has removed changes that were not archived")
+            ids, records = self._backend.slice_since(first, count)
             if ids and ids[-1] >= end:
                 ids = ids[: bisect_left(ids, end)]
             if not ids:
                 return
-            yield Piece(ids, b"".join(records[: len(ids)]))
+            joined = b"".join(records[: len(ids)])
+            count = max(1, min(TURN_RECORDS, TURN_BYTES * len(ids) // len(joined)))
+            yield Piece(ids, joined)
             first = ids[-1] + 1
             await asyncio.sleep(0)
 
-    async def leads_on_from(self, revision: int, crc: int) -> bool:
-        """Whether the store has all changes after `revision`, at which its checksum was `crc`.
+    async def leads_on_from(self, revision: int, crc: int) -> bool | None:
+        """Whether the store once had a revision with the checksum `crc`; None if that is unknown.
 
-        If so, compaction keeps them from now on. The store's running checksum (`pykvd.mvcc.digest`)
-        is compared with the one computed from `crc` and the records after the revision.
+        The store's running checksum (`pykvd.mvcc.digest`) is compared with the one computed from
+        `crc` and the records after the revision.
         """
-        if not self._store.compact_revision <= revision <= self._store.revision:
+        if revision > self._store.revision:
             return False
-        self.hold(revision)
-        await self._node.committer.flush()
-        end = self._backend.digest.newest
-        size = 0
-        async for _, records in self.read(revision, end.revision):
-            crc, size = google_crc32c.extend(crc, records), size + len(records)
-            if size > WAITING_BYTES_MAX:
-                return False
+        if revision < self._store.swept_revision:
+            return None
+        with self._store.holding(revision):
+            await self._node.committer.flush()
+            end = self._backend.digest.newest
+            size = 0
+            async for _, records in self.read(revision, end.revision):
+                crc, size = google_crc32c.extend(crc, records), size + len(records)
+                if size > WAITING_BYTES_MAX:
+                    return None
         return crc == end.crc
-
-    async def add_all_tables(self, revision: int) -> None:
-        """Start the collected changes with all present entries, as if made at `revision`."""
-        await self._node.committer.flush()
-
-        def read(environment: Environment) -> list[TableChange]:
-            return [
-                TableChange(revision, table, key, value)
-                for table in TABLES
-                for key, value in environment.table(table)
-            ]
-
-        self.tables[:0] = await self._backend.read(read)

@@ -1,93 +1,115 @@
-"""Leaders come and go, members crash, the store fails: what is archived is what happened."""
+"""Leaders, clocks and the backup store fail: a restore is what happened, or is refused."""
 
 from __future__ import annotations
 
-import asyncio
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 import pytest
 
-from pykvd.archive import StoreError
-from pykvd.archive.place import Archive
-from pykvd.backup.rebuilding import rebuild
-from pykvd.config import Config
-from pykvd.offline.snapshot_range import snapshot_range
-from pykvd.pb import rpc_pb2 as rpc
-from pykvd.upkeep.archiver import Archiver
-from tests.simulation import world as worlds
-from tests.simulation.member import Process
-from tests.simulation.run import run_world
-from tests.unit.archive.cluster import MemoryStore
+from pykvd.archive import retention
+from pykvd.archive.catalog import Catalog
+from pykvd.archive.names import Kind, Name
+from pykvd.backup.replay import Part, Replay
+from pykvd.upkeep.archive_check import Inspector, Verdict
+from tests.simulation.archive_world import LAG_SECONDS, ArchiveWorld, archiving, run_archive
+from tests.simulation.run import SeedFailed, run_world
 
 if TYPE_CHECKING:
     from collections.abc import Callable
-    from pathlib import Path
 
-LAG_SECONDS = 4.0
-CONFIG = Config(backup_to="memory", backup_lag=LAG_SECONDS, backup_every=4.0)
-STORE = MemoryStore()
+    from pykvd.archive.changes import Changes
+    from pykvd.archive.line import Line
 
 
-class ArchivingProcess(Process):
-    """A member that archives while it leads; a third of the store's answers are lost."""
-
-    async def _serve(self) -> None:
-        await super()._serve()
-        rng = self.world.rng_for(f"archive {self.id} {self.life}")
-
-        async def run(work: Callable[[], Any]) -> object:
-            await asyncio.sleep(rng.uniform(0.0, 0.5))
-            is_lost, is_unanswered = rng.random() < 0.1, rng.random() < 0.2
-            if is_lost and not self.world.healed:
-                raise StoreError("no connection")
-            outcome = work()
-            await asyncio.sleep(rng.uniform(0.0, 0.2))
-            if is_unanswered and not self.world.healed:
-                raise StoreError("no answer")
-            return outcome
-
-        Archiver(self.node, CONFIG, Archive(STORE), run=run).start()
+def _seeds(quick: int, long: int) -> list[object]:
+    return [*range(quick), *(pytest.param(e, marks=pytest.mark.long) for e in range(quick, long))]
 
 
-LONG = [pytest.param(seed, marks=pytest.mark.long) for seed in range(2, 100)]
+@pytest.mark.parametrize("seed", _seeds(3, 200))
+def test_every_restore_equals_the_model_or_is_refused(seed: int) -> None:
+    assert run_archive(seed).counts["restored"]
 
 
-def restorable() -> set[int]:
-    """The revisions that the archive has now."""
-    return {
-        revision
-        for each in Archive(STORE).catalog().stretches()
-        if not each.gap
-        for revision in range(each.first, each.last + 1)
-    }
+@pytest.mark.parametrize("seed", _seeds(1, 60))
+def test_also_in_format_1(seed: int) -> None:
+    assert run_archive(seed, old_format=True).counts["restored"]
 
 
-@pytest.mark.parametrize("seed", [0, 1, *LONG])
-def test_what_is_archived_is_what_happened(
-    seed: int, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+def test_every_change_is_archived_within_the_lag() -> None:
+    with archiving():
+        world = ArchiveWorld(0, calm=True)
+        run_world(world)
+    written = world.store.written
+    late = [each for each in world.model.versions if each.applied > written[0][0]]
+    assert len(late) > 10
+    for version in late:
+        archived = min(when for when, revision in written if revision >= version.revision)
+        assert archived - version.applied <= LAG_SECONDS * 10**9
+
+
+def _auth_is_lost(patch: pytest.MonkeyPatch) -> None:
+    """A time within the first log of a new leader gets no users, and auth off."""
+    take = Replay.take
+
+    def forgetful(self: Replay, name: Name, changes: Changes, at: int) -> Part:
+        part = take(self, name, changes, at)
+        if part.is_last and name.term != self._plan.snapshot.term:
+            part.entries.update(dict.fromkeys([("auth", b"enabled"), ("user", b"root")]))
+        return part
+
+    patch.setattr(Replay, "take", forgetful)
+
+
+def _holes_are_not_seen(patch: pytest.MonkeyPatch) -> None:
+    """Every log counts as the successor of the one before."""
+    span = Name.span.fget
+
+    def from_the_start(name: Name) -> tuple[int, int]:
+        return (0, name.end) if name.kind is Kind.LOG else span(name)
+
+    patch.setattr(Name, "span", property(from_the_start))
+
+
+def _the_leader_does_not_check(patch: pytest.MonkeyPatch) -> None:
+    patch.setattr(Inspector, "check", lambda *_: Verdict())
+
+
+def _a_cluster_is_guessed(patch: pytest.MonkeyPatch) -> None:
+    """The history that ended first is restored without a question."""
+    patch.setattr(Catalog, "_only_lineage", lambda self, _: self.lineages()[0])
+
+
+def _all_histories_are_pruned(patch: pytest.MonkeyPatch) -> None:
+    def everything(self: Catalog, line: Line) -> list[Line]:
+        return [*(each for each in self.lines if each is not line), line]
+
+    patch.setattr(Catalog, "lineage", everything)
+
+
+def _the_clock_is_believed(patch: pytest.MonkeyPatch) -> None:
+    def ages(snapshots: list[Name], now_ns: int, *_: int) -> list[tuple[Name, int]]:
+        return [(each, now_ns - each.until) for each in reversed(snapshots)]
+
+    patch.setattr(retention, "_ages", ages)
+
+
+PLANTED = (
+    _auth_is_lost,
+    _holes_are_not_seen,
+    _the_leader_does_not_check,
+    _a_cluster_is_guessed,
+    _all_histories_are_pruned,
+    _the_clock_is_believed,
+)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("plant", PLANTED, ids=lambda each: each.__name__.strip("_"))
+def test_a_planted_fault_is_found(
+    plant: Callable[[pytest.MonkeyPatch], None], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(worlds, "Process", ArchivingProcess)
-    STORE.objects.clear()
-    world = worlds.World(seed)
-    truth = world.checks.truth
-    due: list[int] = []
-    early: set[int] = set()
-    end = world.plan.seconds + world.plan.quiet_seconds
-    world.scheduler.at(world.plan.seconds, lambda: early.update(restorable()))
-    world.scheduler.at(end - LAG_SECONDS, lambda: due.append(truth.revision))
-    run_world(world)
-    found_revisions = restorable()
-    assert max(found_revisions) >= due[0]
-    assert early <= found_revisions
-    # Only compaction takes what was not archived yet, where a leader is lost or the store fails.
-    missing = set(range(1, due[0])) - found_revisions
-    assert all(revision < truth.compacted for revision in missing)
-    catalog = Archive(STORE).catalog()
-    for revision in sorted(found_revisions)[:: 1 + len(found_revisions) // 20]:
-        directory = tmp_path / str(revision)
-        directory.mkdir()
-        found = rebuild(Archive(STORE), catalog.plan_revision(revision), directory)
-        assert found.revision == revision
-        everything = rpc.RangeRequest(key=b"\0", range_end=b"\0")
-        answer = snapshot_range(directory / "data.mdb", everything)
-        assert list(answer.kvs) == list(truth.state(revision))
+    plant(monkeypatch)
+    with pytest.raises(SeedFailed, match="Violation") as found:  # noqa: PT012
+        for seed in range(200):
+            run_archive(seed)
+    print(str(found.value).splitlines()[0][:200])

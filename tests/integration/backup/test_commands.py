@@ -7,7 +7,10 @@ from pathlib import Path
 
 import pytest
 
+import pykvd
+from pykvctl.commands import backup_into
 from pykvd.archive.place import Archive
+from pykvd.backup.write_back import Change, transaction
 from tests.harness import PYKVD, Server, running, wait_until
 from tests.integration.pykvctl.conftest import environment
 from tests.integration.pykvctl.runner import run_cli
@@ -103,6 +106,58 @@ def test_a_prefix_is_brought_back(backups: Backups) -> None:
     assert backups(*command, "--dry-run") == ""
 
 
+def test_a_namespace_is_brought_back_by_one_command(backups: Backups) -> None:
+    shop = ["/r/namespaces/shop", "/r/pods/shop/a,b", "/r/x.io/things/shop/c"]
+    for key in (*shop, "/r/pods/shop/edited", "/r/pods/shops/d", "/s/pods/shop/e"):
+        backups("put", key, "old")
+    revision = str(backups.archived())
+    backups("del", "/", "--prefix")
+    for key in ("/r/pods/shop/edited", "/r/pods/shop/added"):
+        backups("put", key, "new")
+    command = (
+        *("backup", "restore", backups.place, "--into", backups.server.endpoint),
+        *("--revision", revision, "--only-missing", "--keys-only"),
+    )
+    globs = ("--match", "/r/*/shop/*", "--match", "/r/namespaces/shop")
+    listed = "".join(f'+\t"{key}"\n' for key in shop)
+    assert backups(*command, *globs, "--dry-run") == listed
+    prefixes = [f"--prefix={each}" for each in ("/r/x.io/", "/r/pods/shop/a,", "/r/n", "/r/na")]
+    assert backups(*command, *prefixes, "--dry-run") == listed
+    shown = json.loads(backups(*command, "--prefix=/s/", "--match=*e", "--dry-run", "-w", "json"))
+    assert [list(each["after"]) for each in shown["changes"]] == [["key"]]
+    assert backups(*command, *globs).startswith(f"{listed}3 keys were written")
+    found = backups("get", "/", "--prefix").split()
+    kept = dict.fromkeys(("/r/pods/shop/edited", "/r/pods/shop/added"), "new")
+    assert dict(zip(found[::2], found[1::2], strict=True)) == dict.fromkeys(shop, "old") | kept
+    backups("del", "/", "--prefix")
+
+
+def test_large_and_busy_keys_do_not_keep_others_back(
+    backups: Backups, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    values = {"big/a": 500_000, "big/b": 1_200_000, "big/busy": 1, "big/c": 1, "big/d": 1}
+    with pykvd.Client(backups.server.endpoint) as client:
+        for key, size in values.items():
+            client.put(key, bytes(size))
+        revision = backups.archived()
+        client.delete("big/", prefix=True)
+
+        def interfering(batch: list[Change]) -> object:
+            client.put("big/busy", "meanwhile")
+            return transaction(batch)
+
+        monkeypatch.setattr(backup_into, "transaction", interfering)
+        into = ("--into", backups.server.endpoint, "--prefix=big/", f"--revision={revision}")
+        out, err, status = backups.run("backup", "restore", backups.place, *into, "--keys-only")
+        assert (err, status) == ('Warning: "big/busy" has changed meanwhile and is left alone\n', 0)
+        assert out.endswith(
+            f"4 keys were written, as they were at revision {revision}; 1 had changed meanwhile\n"
+        )
+        found = {each.key.decode(): len(each.value) for each in client.range("big/", prefix=True)}
+        assert found == values | {"big/busy": len("meanwhile")}
+        client.delete("big/", prefix=True)
+
+
 @pytest.mark.parametrize(
     ("words", "error"),
     [
@@ -119,6 +174,9 @@ def test_a_prefix_is_brought_back(backups: Backups) -> None:
         ("restore PLACE --latest --prefix x", "--prefix and --dry-run need --into"),
         ("restore PLACE --latest --into x:1", "--into goes with --prefix"),
         ("restore PLACE --latest --key-file /nowhere", "read the key file /nowhere: no such file"),
+        ("restore PLACE --latest --only-missing", "--only-missing and --keys-only need --into"),
+        ("restore PLACE --latest --exact --bump-revision 5", "give no bump"),
+        ("prune PLACE --keep=1d --history abc", "no history 'abc'"),
         ("prune PLACE", "needs --keep"),
         ("prune PLACE --keep=0", "keeps nothing"),
         ("list s3://me:secret@bucket", "credentials come from variables"),

@@ -60,6 +60,7 @@ CONSTANT = {
     "process_max_fds",
     "etcd_server_id",
     "pykvd_backup_interval_seconds",
+    "pykvd_backup_allowed_age_seconds",
     "pykvd_certificate_expiry_timestamp_seconds",
 }
 

@@ -64,7 +64,7 @@ def test_errors_say_what_to_do() -> None:
     with pytest.raises(ArchiveError, match="was renamed"):
         list(unpack([packed()], "other"))
     with pytest.raises(ArchiveError, match="use a newer one"):
-        list(unpack([packed().replace(b"archive 1", b"archive 2", 1)], "name"))
+        list(unpack([packed().replace(b"archive 2", b"archive 3", 1)], "name"))
     with pytest.raises(ArchiveError, match="not an object of an archive"):
         list(unpack([b"something else entirely"], "name"))
 

@@ -3,7 +3,7 @@
 from pathlib import Path
 from random import Random
 
-from pykvd.archive.catalog import Plan
+from pykvd.archive.line import Plan
 from pykvd.archive.place import Archive
 from pykvd.backup.rebuilding import rebuild
 from pykvd.mvcc.environment import Environment
@@ -45,8 +45,8 @@ class Story:
         action = self.rng.choice(["put"] * 5 + ["delete", "grant", "leased", "revoke", "compact"])
         revision = await getattr(self, action)()
         self.at[revision] = dict(self.pairs)
-        self.times.append((self.member.now_ns + 1_500_000_000, revision))
-        self.member.now_ns += 3_000_000_000
+        self.times.append((self.member.time_ns(), revision))
+        self.member.skip(3)
 
     async def put(self, lease: int = 0) -> int:
         key, value = self.rng.choice(KEYS), self.rng.randbytes(3)
@@ -89,15 +89,16 @@ async def test_every_moment_comes_back(tmp_path: Path) -> None:
             if rng.random() < 0.2:
                 await member.archived()
             if number % 20 == 19:
+                await member.archiver.finish()
                 member.hand_over()
         await member.archived()
     catalog = member.archive.catalog()
     assert [stretch.gap for stretch in catalog.stretches()] == [False]
     assert len(catalog.lines[-1].snapshots) > 2
     for revision, pairs in story.at.items():
-        plan = catalog.plan_revision(revision)
+        plan = catalog.plan(revision)
         assert restored(member.archive, plan, tmp_path / f"r{revision}") == (revision, pairs)
     for time_ns, revision in story.times[:-1:5]:
-        plan = catalog.plan_time(time_ns)
+        plan = catalog.plan(time_ns=time_ns)
         found, pairs = restored(member.archive, plan, tmp_path / f"t{time_ns}")
         assert (found, pairs) == (revision, story.at[revision])

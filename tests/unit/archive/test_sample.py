@@ -1,4 +1,7 @@
-"""An archive that the first version wrote is restored by every later one."""
+"""Archives of each format are restored by every later version.
+
+`archive_2` has the changes and the key of `archive_1`, from the same script.
+"""
 
 import json
 from pathlib import Path
@@ -12,15 +15,17 @@ from pykvd.pb.auth_pb2 import User
 
 FILES = Path(__file__).parents[2] / "data" / "archive_1"
 EXPECTED = json.loads((FILES / "expected.json").read_text())
-PLACES = [("plain", ""), ("encrypted", FILES / "key")]
+PLACES = [("plain", ""), ("encrypted", FILES / "key"), ("../archive_2/encrypted", FILES / "key")]
 
 
-@pytest.mark.parametrize(("place", "key_file"), PLACES, ids=lambda each: Path(each).name)
+@pytest.mark.parametrize(
+    ("place", "key_file"), PLACES, ids=["1 plain", "1 encrypted", "2 encrypted"]
+)
 def test_the_sample_is_restored(place: str, key_file: str | Path, tmp_path: Path) -> None:
     where = str(FILES / place)
     (stretch,) = pykvd.backup.list(where)
     assert (stretch.first, stretch.last, stretch.gap) == (1, 7, False)
-    if key_file:  # once is enough: it starts a process
+    if place == "encrypted":  # once is enough: it starts a process
         assert pykvd.backup.verify(where, key_file=key_file).problems == ()
     for revision, pairs in EXPECTED.items():
         _, found = pykvd.backup.read(where, revision=int(revision), key_file=key_file)

@@ -123,8 +123,8 @@ def test_a_snapshot_of_a_newer_version_is_no_damage(tmp_path: Path) -> None:
 
 
 def test_a_backup_of_a_newer_version_is_told_as_such(tmp_path: Path) -> None:
-    history = tmp_path / f"2-{1:016x}-{2:08x}"
+    history = tmp_path / f"3-{1:016x}-{2:08x}"
     history.mkdir()
     (history / "of a form that nobody knows").touch()
-    with pytest.raises(ArchiveError, match="was written by a newer pykvd, version 2"):
+    with pytest.raises(ArchiveError, match="was written by a newer pykvd, version 3"):
         backup.list(str(tmp_path))

@@ -1,11 +1,10 @@
-"""Restores the keys of one prefix in a running cluster, by ordinary writes.
+"""Restores selected keys in a running cluster, by ordinary writes.
 
 Keys with a lease are left alone, in the archive and in the cluster: they describe present clients,
 and would stay for ever without their leases.
 """
 
-from collections.abc import Iterable, Iterator
-from itertools import islice
+from collections.abc import Iterable, Iterator, Sequence
 from typing import NamedTuple
 
 from pykvd.pb import rpc_pb2 as rpc
@@ -29,6 +28,11 @@ class Change(NamedTuple):
         assert pair
         return pair.key
 
+    @property
+    def is_leased(self) -> bool:
+        """Whether the key has a lease, now or in the archive."""
+        return any(pair is not None and pair.lease for pair in self)
+
 
 def changes(present: Iterable[KeyValue], archived: Iterable[KeyValue]) -> Iterator[Change]:
     """Compare two lists of pairs in the order of keys; equal values need no write."""
@@ -41,12 +45,8 @@ def changes(present: Iterable[KeyValue], archived: Iterable[KeyValue]) -> Iterat
             change, old = Change(None, old), next(then, None)
         else:
             change, new, old = Change(new, old), next(now, None), next(then, None)
-        if not _is_leased(change) and not _is_equal(change):
+        if not _is_equal(change):
             yield change
-
-
-def _is_leased(change: Change) -> bool:
-    return any(pair is not None and pair.lease for pair in change)
 
 
 def _is_equal(change: Change) -> bool:
@@ -54,31 +54,35 @@ def _is_equal(change: Change) -> bool:
     return bool(present and archived and present.value == archived.value)
 
 
-def transactions(wanted: Iterable[Change]) -> Iterator[rpc.TxnRequest]:
-    """The writes, each of which does nothing if one of its keys was changed since it was read."""
-    rest = iter(wanted)
-    while batch := list(_limited(rest)):
-        yield rpc.TxnRequest(
-            compare=[
-                rpc.Compare(
-                    key=each.key,
-                    target=rpc.Compare.MOD,
-                    result=rpc.Compare.EQUAL,
-                    mod_revision=each.present.mod_revision if each.present else 0,
-                )
-                for each in batch
-            ],
-            success=[_write(each) for each in batch],
-        )
+def batches(wanted: Iterable[Change]) -> Iterator[list[Change]]:
+    """The changes in groups that fit into a request; a large one is alone."""
+    batch: list[Change] = []
+    total = 0
+    for each in wanted:
+        size = 2 * len(each.key) + (len(each.archived.value) if each.archived else 0)
+        if batch and (len(batch) == KEYS_AT_ONCE or total + size > BYTES_AT_ONCE):
+            yield batch
+            batch, total = [], 0
+        batch.append(each)
+        total += size
+    if batch:
+        yield batch
 
 
-def _limited(rest: Iterator[Change]) -> Iterator[Change]:
-    size = 0
-    for each in islice(rest, KEYS_AT_ONCE):
-        yield each
-        size += each.archived.ByteSize() if each.archived else 0
-        if size > BYTES_AT_ONCE:
-            return
+def transaction(batch: Sequence[Change]) -> rpc.TxnRequest:
+    """The writes of a batch, which do nothing if one of its keys was changed since it was read."""
+    return rpc.TxnRequest(
+        compare=[
+            rpc.Compare(
+                key=each.key,
+                target=rpc.Compare.MOD,
+                result=rpc.Compare.EQUAL,
+                mod_revision=each.present.mod_revision if each.present else 0,
+            )
+            for each in batch
+        ],
+        success=[_write(each) for each in batch],
+    )
 
 
 def _write(change: Change) -> rpc.RequestOp:

@@ -1,0 +1,54 @@
+"""Selects keys by prefixes and patterns, and reads them from a store's file in bounded memory."""
+
+import fnmatch
+import re
+import sqlite3
+from collections.abc import Iterator, Sequence
+from contextlib import closing, contextmanager
+from pathlib import Path
+
+from pykvd.archive import ArchiveError
+from pykvd.mvcc.pages import read_records
+from pykvd.mvcc.record import TOMBSTONE, keys_of, parse
+from pykvd.pb.kv_pb2 import KeyValue
+
+
+class Selection:
+    """The keys below one of the prefixes that match one of the patterns; none of either means any.
+
+    Patterns are those of the shell, but `*` also matches `/`.
+    """
+
+    def __init__(self, prefixes: Sequence[bytes] = (), patterns: Sequence[bytes] = ()) -> None:
+        wanted = prefixes or [re.split(rb"[*?\[]", each)[0] for each in patterns] or [b""]
+        #: Prefixes that cover all selected keys, in order, none within another.
+        self.prefixes: tuple[bytes, ...] = ()
+        for each in sorted(wanted):
+            self.prefixes += () if each.startswith(self.prefixes) else (each,)
+        translated = (fnmatch.translate(each.decode("latin-1")) for each in patterns)
+        self._pattern = re.compile("|".join(translated).encode("latin-1"))
+
+    def __contains__(self, key: bytes) -> bool:
+        return key.startswith(self.prefixes) and self._pattern.match(key) is not None
+
+
+@contextmanager
+def selected(file: Path, selection: Selection) -> Iterator[Iterator[KeyValue]]:
+    """The selected live pairs of a data file in the order of keys, sorted in a file beside it."""
+    try:
+        with closing(sqlite3.connect(file.with_name("selected.sqlite"))) as database:
+            database.executescript(
+                "PRAGMA journal_mode = OFF; PRAGMA synchronous = OFF;"
+                "CREATE TABLE pairs (key BLOB PRIMARY KEY, record BLOB)"
+            )
+            for ids, records in read_records(file, 1):
+                rows = [
+                    (key, None if record_id & TOMBSTONE else record)
+                    for record_id, key, record in zip(ids, keys_of(records), records, strict=True)
+                    if key in selection
+                ]
+                database.executemany("REPLACE INTO pairs VALUES (?, ?)", rows)
+            found = database.execute("SELECT record FROM pairs WHERE record NOTNULL ORDER BY key")
+            yield (parse(record) for (record,) in found)
+    except sqlite3.Error as error:
+        raise ArchiveError(f"sort the keys in {file.parent}: {error}") from None

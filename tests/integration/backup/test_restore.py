@@ -1,0 +1,176 @@
+"""Servers archive to a directory, and what is restored from it is started and looked at."""
+
+import time
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+import pykvd
+import pykvd.backup
+from pykvd.archive.place import Archive
+from pykvd.backup import BUMP_REVISION, ArchiveError, Restored, Target
+from pykvd.config.urls import parse_members
+from pykvd.offline.restore import restore as restore_snapshot
+from pykvd.server.founding import new_cluster
+from tests.harness import wait_until
+from tests.integration.pykvctl.runner import run_cli
+
+
+class Site:
+    """Data directories by name, and one archive."""
+
+    def __init__(self, home: Path) -> None:
+        self.home = home
+        self.place = str(home / "archive")
+
+    @contextmanager
+    def serving(self, name: str, **options: Any) -> Iterator[pykvd.Client]:
+        """A server that has archived its first snapshot, if it archives."""
+        config = pykvd.Config(**{"backup_to": self.place, "backup_lag": 0.05, **options})
+        is_new, before = not (self.home / name / "served").exists(), set(self.objects("snapshot"))
+        with pykvd.serve(config, data_dir=self.home / name, port=0) as server:
+            if config.backup_to and is_new:
+                wait_until(lambda: set(self.objects("snapshot")) - before, "a snapshot")
+                (self.home / name / "served").touch()
+            self.endpoint = server.endpoint
+            with server.client() as client:
+                yield client
+
+    def objects(self, kind: str) -> list[Path]:
+        return sorted(Path(self.place).glob(f"*/0*-{kind}-*"))
+
+    def archived(self, revision: int) -> int:
+        archive = Archive.open(self.place)
+        wait_until(lambda: archive.catalog().lines[-1].newest.last >= revision, "the archive")
+        return revision
+
+    def restore(self, name: str, member: dict[str, str] | None = None, **moment: Any) -> Restored:
+        target = Target(data_dir=self.home / name, **member or {})
+        return pykvd.backup.restore(self.place, target, **moment)
+
+
+@pytest.fixture
+def site(tmp_path: Path) -> Site:
+    return Site(tmp_path)
+
+
+def test_a_time_has_its_own_roles_and_leases_also_before_a_restart(site: Site) -> None:
+    with site.serving("one") as client:
+        client.auth.add_role("early")
+        lease = client.lease(3600)
+        client.put("key", "then", lease=lease)
+        at = time.time_ns()
+        client.auth.add_role("late")
+        lease.revoke()
+    stopped = time.time_ns()
+    with site.serving("one") as client:
+        client.auth.delete_role("early")
+    site.restore("two", at=at)
+    site.restore("three", at=stopped)
+    with site.serving("two", backup_to="") as client:
+        assert (client.auth.roles(), client.get("key").value) == (["early"], b"then")
+        assert client.existing_lease(lease.id).ttl == 3600
+    with site.serving("three", backup_to="") as client:
+        assert (client.auth.roles(), client.get("key")) == (["early", "late"], None)
+
+
+def test_before_the_first_snapshot_only_keys_are_known(site: Site) -> None:
+    with site.serving("one", backup_to="") as client:
+        revision = client.put("key", "old").revision
+        client.put("key", "new")
+    with site.serving("one"):
+        pass
+    assert [(e.first, e.last, e.keys_only) for e in pykvd.backup.list(site.place, past=True)] == [
+        (1, 3, True),
+        (3, 3, False),
+    ]
+    assert pykvd.backup.read(site.place, revision=revision)[1][0].value == b"old"
+    with pytest.raises(ArchiveError, match=r"restore --revision 3, .* --later-auth"):
+        site.restore("two", revision=revision)
+    assert "may be those of a later" in site.restore("two", revision=2, later_auth=True).warnings[0]
+
+
+def test_every_restore_begins_beyond_all_revisions_before(site: Site) -> None:
+    with site.serving("one") as client:
+        for number in range(5):
+            client.put("key", str(number))
+    three = {
+        "name": "a",
+        "initial_cluster": "a=http://127.0.0.1:1,b=http://127.0.0.1:2",
+        "initial_advertise_peer_urls": "http://127.0.0.1:1",
+    }
+    assert site.restore("two", revision=5).bumped_to == BUMP_REVISION + 5
+    with site.serving("two") as client:
+        seen = client.put("key", "later").revision
+    assert site.restore("latest").revision == seen
+    assert site.restore("three", three, revision=6).bumped_to == 2 * BUMP_REVISION + 6
+    # Had the members of that cluster begun to archive, a late one would get another revision.
+    archive = Archive.open(site.place)
+    name = archive.catalog().lines[-1].snapshots[0].name
+    members = parse_members(three["initial_cluster"])
+    history = name.history._replace(
+        cluster_id=new_cluster("a", members, "etcd-cluster").identity.cluster_id, number=7
+    )
+    begun = 2 * BUMP_REVISION + 6
+    archive.write(name._replace(history=history, first=begun, last=begun), [b""])
+    source = archive.catalog().lines[0].history.short
+    with pytest.raises(ArchiveError, match=f"late member of it add --bump-revision {begun - 6}"):
+        site.restore("four", three, revision=6, history=source)
+    late = site.restore("four", three, revision=6, history=source, bump_revision=begun - 6)
+    assert late.bumped_to == begun
+
+
+def test_a_damaged_snapshot_is_replaced_and_a_missing_log_is_not(site: Site) -> None:
+    with site.serving("one", backup_every=0.2) as client:
+        while len(site.objects("snapshot")) < 3 or len(site.objects("log")) < 3:
+            newest = site.archived(client.put("key", "value").revision)
+    for path in site.objects("snapshot")[1:]:
+        path.write_bytes(path.read_bytes()[:-1])
+    done = site.restore("two")
+    assert done.revision == newest
+    assert "is damaged: it was cut short or altered; other objects were used" in done.warnings[0]
+    for path in (*site.objects("snapshot")[1:], site.objects("log")[1]):
+        path.unlink()
+    assert pykvd.backup.list(site.place)[-1].gap
+    assert "is missing" in pykvd.backup.verify(site.place).problems[0]
+    with pytest.raises(ArchiveError, match=f"revision {newest}, cannot be restored"):
+        site.restore("three")
+    assert not (site.home / "three").exists()
+
+
+@pytest.mark.parametrize("source", ["archive", "snapshot"])
+def test_the_alarm_of_a_member_that_is_gone_ends(site: Site, source: str) -> None:
+    file = site.home / "snapshot.db"
+    with site.serving("one", initial_cluster_token="old", quota_backend_bytes=1 << 20) as client:
+        with suppress(pykvd.client.EtcdError):
+            client.put("key", bytes(1 << 20))
+        wait_until(client.maintenance.alarms, "the alarm")
+        assert run_cli(["--endpoints", site.endpoint, "snapshot", "save", str(file)], {})[2] == 0
+    if source == "archive":
+        site.restore("two")
+    else:
+        restore_snapshot(file, Target(data_dir=site.home / "two"))
+    with site.serving("two", backup_to="") as client:
+        wait_until(lambda: not client.maintenance.alarms(), "the end of the alarm")
+
+
+def test_clusters_in_one_place_are_not_mixed_up(site: Site) -> None:
+    for name in ("one", "two"):
+        with site.serving(name, initial_cluster_token=name) as client:
+            client.put("who", name)
+    with pytest.raises(ArchiveError, match="several clusters: choose with --history"):
+        site.restore("three")
+    with site.serving("one") as client:
+        client.delete("who")
+        words = ["backup", "restore", site.place, "--revision=2", "--prefix=who"]
+        assert run_cli([*words, "--into", site.endpoint], {})[2] == 0
+        assert client.get("who").value == b"one"
+    before = set(site.objects("*"))
+    with site.serving("one", backup_every=0.05, backup_keep="1ms"):
+        wait_until(lambda: before - set(site.objects("*")), "pruning")
+    assert len({each.parent for each in before - set(site.objects("*"))}) == 1
+    (other,) = [each for each in pykvd.backup.list(site.place) if each.first == 1]
+    assert pykvd.backup.read(site.place, history=other.history.short)[1][0].value == b"two"
