@@ -13,6 +13,7 @@ blocks can be neither changed nor moved nor left out. Objects of several keys ca
 """
 
 import binascii
+import codecs
 import json
 import os
 import zlib
@@ -50,8 +51,8 @@ _BLOCK_MAX = 2 * BLOCK_BYTES
 def read_keys(path: Path) -> tuple[bytes, ...]:
     """Read a key file: one key a line, in hex or base64, or a single one as its 32 bytes.
 
-    The first one is for new objects, the others for what was archived with them. Raises
-    ArchiveError.
+    The first one is for new objects, the others for what was archived with them. `#` begins a
+    comment. Raises ArchiveError.
     """
     try:
         data = path.read_bytes()
@@ -59,13 +60,19 @@ def read_keys(path: Path) -> tuple[bytes, ...]:
         raise ArchiveError(f"read the key file {path}: {reason(error)}") from None
     if len(data) == KEY_BYTES:
         return (data,)
-    with suppress(ValueError):
-        if keys := tuple(map(_parse_key, data.split())):
-            return keys
-    raise ArchiveError(
-        f"a line of {path} is not a key of {KEY_BYTES} bytes: make one with "
-        f"`openssl rand -hex {KEY_BYTES}`"
-    )
+    is_utf16 = data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
+    text = data.decode("utf-16" if is_utf16 else "utf-8-sig", errors="replace")
+    advice = f"make one with `openssl rand -hex {KEY_BYTES}`"
+    keys: list[bytes] = []
+    for number, line in enumerate(text.splitlines(), 1):
+        try:
+            keys += map(_parse_key, line.partition("#")[0].encode().split())
+        except ValueError:
+            problem = f"{path}, line {number}: not a key of {KEY_BYTES} bytes"
+            raise ArchiveError(f"{problem}: {advice}") from None
+    if not keys:
+        raise ArchiveError(f"{path} holds no key: {advice}")
+    return tuple(keys)
 
 
 def _parse_key(text: bytes) -> bytes:

@@ -77,6 +77,19 @@ def test_a_key_file_holds_bytes_hex_or_base64(text: bytes, tmp_path: Path) -> No
     assert read_keys(tmp_path / "key") == (KEY,)
 
 
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
+def test_a_key_file_may_have_a_bom_and_comments(encoding: str, tmp_path: Path) -> None:
+    path = tmp_path / "key"
+    path.write_text(f"# Schlüssel\r\n\r\n{KEY.hex()}  # since May\r\nnone\r\n", encoding)
+    assert read_keys(path) == (KEY, b"")
+    path.write_text(f"# new\n{KEY.hex()[2:]}\n", encoding)
+    with pytest.raises(ArchiveError, match="key, line 2: not a key of 32 bytes"):
+        read_keys(path)
+    path.write_text("# to do\n", encoding)
+    with pytest.raises(ArchiveError, match="holds no key"):
+        read_keys(path)
+
+
 def test_objects_of_earlier_keys_are_read_too(tmp_path: Path) -> None:
     new, old = KEY.hex().encode(), b"a" * 32
     (tmp_path / "key").write_bytes(new + b"\n" + old.hex().encode() + b"\nnone\n")
