@@ -116,10 +116,23 @@ class Session:
     @cached_property
     def client(self) -> "Client":
         """A client that is ready to call; made at the first use."""
+        return self._connect_to_own(login=True)
+
+    @cached_property
+    def anonymous_client(self) -> "Client":
+        """A client that does not log in, which would take a leader."""
+        return self._connect_to_own(login=False)
+
+    @cached_property
+    def credentials(self) -> tuple[str, str] | None:
+        """The user's name and password; asks for the password if necessary."""
+        return self._credentials(self.flags, "Password: ")
+
+    def _connect_to_own(self, *, login: bool) -> "Client":
         for name in ("cert", "key", "cacert"):
             if self.given.get(name) == "":
                 raise BadArgumentsError(f"empty string is passed to --{name} option")
-        credentials = self._credentials(self.flags, "Password: ")
+        credentials = self.credentials if login else None
         assert self.printer is not None
         return self._connect(self.endpoints, self.flags, credentials)
 

@@ -43,6 +43,7 @@ ROOT = Group(
         "diff": f"{_PACKAGE}.diff:diff",
         "undo": f"{_PACKAGE}.undo:undo",
         "tree": f"{_PACKAGE}.tree:tree",
+        "doctor": f"{_PACKAGE}.doctor:doctor",
         "top": f"{_PACKAGE}.top:top",
         "backup": f"{_PACKAGE}.backup:backup",
         "ui": f"{_PACKAGE}.ui:ui",

@@ -12,7 +12,7 @@ import click
 from pykvctl.connection.cluster import addressed_endpoints
 from pykvctl.connection.dialing import reason_of
 from pykvctl.connection.endpoints import Endpoint
-from pykvctl.connection.metrics import fetch_metrics, label_of, parse_metrics
+from pykvctl.connection.metrics import fetch_metrics
 from pykvctl.errors import BadArgumentsError, RequestError
 from pykvctl.options.command import command, flag
 from pykvctl.options.values import BOOL, DURATION, INT
@@ -20,6 +20,7 @@ from pykvctl.output.rows import yes_no
 from pykvctl.session import Session
 from pykvctl.terminal.fancy import console_on, is_fancy
 from pykvctl.terminal.interrupts import interruptible
+from pykvd.doctor.samples import Samples
 from pykvd.gotext.durations import SECOND
 from pykvd.gotext.numbers import human_bytes
 from pykvd.gotext.quoting import visible
@@ -66,14 +67,14 @@ class Release:
     holds_level: bool
 
     @classmethod
-    def of(cls, metrics: str, sums: dict[str, float]) -> "Release | None":
-        """Read it from the text of /metrics and its sums; None for another server."""
-        version = label_of(metrics, "pykvd_version", "version")
+    def of(cls, metrics: Samples, sums: dict[str, float]) -> "Release | None":
+        """Read it from /metrics and their sums; None for another server."""
+        version = metrics.label("pykvd_version", "version")
         if not version:
             return None
         return cls(
             version,
-            label_of(metrics, "pykvd_build_info", "build"),
+            metrics.label("pykvd_build_info", "build"),
             int(sums.get("pykvd_feature_level", 1)),
             int(sums.get("pykvd_feature_level_highest", 1)),
             bool(sums.get("pykvd_feature_level_held")),
@@ -234,8 +235,8 @@ def _read_one(session: Session, endpoint: Endpoint) -> Reading:
         status = client.unary(STATUS, rpc.StatusRequest(), timeout_s, quiet=True)
     except RequestError as error:
         return Reading(endpoint.text, time.monotonic(), None, None, reason_of(error.details))
-    metrics = fetch_metrics(endpoint, session.flags, timeout_s)
-    sums = parse_metrics(metrics)
+    metrics = Samples(fetch_metrics(endpoint, session.flags, timeout_s))
+    sums = metrics.sums()
     release = Release.of(metrics, sums)
     return Reading(endpoint.text, time.monotonic(), status, sums.get(REQUESTS), "", release)
 

@@ -9,6 +9,7 @@ from pykvctl.errors import BadArgumentsError, CommandError
 from pykvctl.options.command import command, flag
 from pykvctl.options.values import BOOL, INT
 from pykvctl.session import Session
+from pykvctl.tasks.examination import Examination
 from pykvd.oserrors import reason
 
 
@@ -34,8 +35,11 @@ def ui(session: Session, args: list[str], port: int, no_browser: bool) -> None:
 async def _serve(session: Session, port: int, *, browse: bool) -> None:
     from pykvctl.tasks.console import LocalConsole  # noqa: PLC0415  # slow to import, for this alone
 
-    transports = session.client.transports()
-    console = LocalConsole(transports)
+    client = session.anonymous_client
+    transports = client.transports()
+    console = LocalConsole(
+        transports, lambda token: Examination(client, session.flags, token).collect()
+    )
     try:
         try:
             address = await console.listen(port)

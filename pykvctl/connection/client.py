@@ -24,7 +24,7 @@ from pykvd.client.errors import EtcdError
 from pykvd.client.pool import Pool
 from pykvd.client.steps import Plan, Send
 from pykvd.client.sync.runner import Runner
-from pykvd.client.transport import CallError, decode
+from pykvd.client.transport import CallError, Metadata, decode
 from pykvd.gotext.durations import SECOND
 from pykvd.methods import AUTHENTICATE, Method, Req, Resp
 from pykvd.pb import rpc_pb2 as rpc
@@ -55,7 +55,7 @@ class Client:
         on_waiting: Tell,
     ) -> None:
         self.endpoints = endpoints
-        self._flags = flags
+        self.flags = flags
         self._files = files = read_tls_files(flags)
         self._credentials = credentials
         self._on_failure = on_failure
@@ -82,7 +82,7 @@ class Client:
 
     def _wait(self) -> Waiting:
         addresses = {endpoint.address for endpoint in self.endpoints}
-        return Waiting(len(addresses), self._flags.dial_timeout / SECOND, self._on_waiting)
+        return Waiting(len(addresses), self.flags.dial_timeout / SECOND, self._on_waiting)
 
     def asynchronous(self, max_request_bytes: int = MAX_REQUEST_BYTES) -> "AsyncClient":
         """A client of the same endpoints for an event loop: for thousands of calls a second.
@@ -94,8 +94,8 @@ class Client:
         user, password = self._credentials or (None, None)
         try:
             return AsyncClient(
-                map(self._url, self.endpoints),
-                tls=tls_settings(self._flags),
+                map(self.url, self.endpoints),
+                tls=tls_settings(self.flags),
                 user=user,
                 password=password,
                 max_request_bytes=max_request_bytes,
@@ -108,15 +108,16 @@ class Client:
         from pykvd.client.settings import locate  # noqa: PLC0415  # seldom used
         from pykvd.client.wire.asynchronous import AsyncioTransport  # noqa: PLC0415
 
-        tls = tls_settings(self._flags)
+        tls = tls_settings(self.flags)
         try:
-            found = [locate(self._url(endpoint), tls) for endpoint in self.endpoints]
+            found = [locate(self.url(endpoint), tls) for endpoint in self.endpoints]
         except ValueError as error:
             raise CommandError(str(error)) from None
         return [AsyncioTransport(*place) for place in found]
 
-    def _url(self, endpoint: Endpoint) -> str:
-        secure = uses_tls(endpoint, self._flags, self._files)
+    def url(self, endpoint: Endpoint) -> str:
+        """The endpoint with the scheme that the flags imply."""
+        secure = uses_tls(endpoint, self.flags, self._files)
         if endpoint.target.startswith("unix:"):
             return f"{'unixs' if secure else 'unix'}:{endpoint.address}"
         return f"{'https' if secure else 'http'}://{endpoint.target}"
@@ -160,13 +161,15 @@ class Client:
             _check_answer(request, answer)
             return answer
 
-    def ask_once(self, method: Method[Req, Resp], request: Req, timeout_s: float) -> Resp:
+    def ask_once(
+        self, method: Method[Req, Resp], request: Req, timeout_s: float, extra: Metadata = ()
+    ) -> Resp:
         """Try the first endpoint once; raises RequestError, which is not logged."""
         endpoint = self.endpoints[0].text
         deadline = self.engine.deadline(seconds(timeout_s))
 
         def ask() -> Plan[Resp]:
-            metadata = yield from self.engine.metadata(deadline)
+            metadata = (yield from self.engine.metadata(deadline)) + extra
             data = request.SerializeToString()
             return decode(
                 method.response, (yield Send(endpoint, method.path, data, deadline, metadata))

@@ -5,7 +5,7 @@ from typing import TYPE_CHECKING
 import click
 
 from pykvctl.connection.endpoints import Endpoint, parse_endpoints
-from pykvctl.errors import CommandError, RequestError
+from pykvctl.errors import CommandError, ReportedError, RequestError
 from pykvctl.options.values import BOOL
 from pykvctl.session import Session
 from pykvd.methods import MEMBER_LIST
@@ -33,6 +33,8 @@ def fall_back(session: Session, error: str) -> "Leaderless":
         raise CommandError(error) from None
     session.streams.error_line(f"Error: {error}")
     session.streams.error_line(found.text)
+    if not found.members.members:
+        raise ReportedError from None
     session.streams.error_line(f"What follows comes from {found.source} alone and may be old.")
     return found
 

@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from pykvctl.connection.client import Client
 from pykvctl.connection.dialing import reason_of
 from pykvctl.connection.endpoints import parse_endpoint
+from pykvctl.connection.metrics import read_health
 from pykvctl.errors import RequestError
 from pykvd.gotext.quoting import visible
 from pykvd.methods import MEMBER_LIST, STATUS
@@ -19,7 +20,10 @@ PARALLEL = 16
 
 @dataclass(frozen=True)
 class Leaderless:
-    """A cluster without a leader; `members` is the list of the member that `client` reaches."""
+    """A cluster without a leader; `members` is the list of the member that `client` reaches.
+
+    Without a login, which takes a leader, the list may be empty.
+    """
 
     client: Client
     members: rpc.MemberListResponse
@@ -34,13 +38,13 @@ class Leaderless:
 
 
 def find_out(client: Client) -> Leaderless | None:
-    """Ask all members; returns None if there is a leader, or if no member lists the others."""
+    """Ask all members; returns None if there is a leader, or if none answers."""
     with ThreadPoolExecutor(PARALLEL) as pool:
         clients = [client.only(endpoint) for endpoint in client.endpoints]
         told = zip(clients, pool.map(_list, clients), strict=True)
         source, known = next((each for each in told if each[1]), (client, None))
         if known is None:
-            return None
+            return _from_health(client)
         members = sorted(known.members, key=lambda member: member.name)
         answers = list(pool.map(lambda member: _probe(client, member), members))
     if any(answer.leader for answer in answers if isinstance(answer, rpc.StatusResponse)):
@@ -50,6 +54,18 @@ def find_out(client: Client) -> Leaderless | None:
     verb = "answers" if count == 1 else "answer"
     text = f"no leader: {count} of {len(answers)} members {verb}"
     return Leaderless(source, known, "; ".join([text, *silent]))
+
+
+def _from_health(client: Client) -> Leaderless | None:
+    """Read the reason from /health, which takes no login."""
+    with ThreadPoolExecutor(PARALLEL) as pool:
+        answers = pool.map(lambda each: read_health(each, client.flags, PROBE_S), client.endpoints)
+    for answer in answers:
+        if answer.get("reason") == "RAFT NO LEADER":
+            return Leaderless(
+                client, rpc.MemberListResponse(), visible(str(answer.get("detail") or "no leader"))
+            )
+    return None
 
 
 def _list(client: Client) -> rpc.MemberListResponse | None:

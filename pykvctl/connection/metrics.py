@@ -1,6 +1,6 @@
 """Reads a member's /metrics and other HTTP pages, for values that the gRPC API does not have."""
 
-import re
+import json
 import socket
 import ssl
 from http.client import HTTPConnection, HTTPException, HTTPSConnection
@@ -8,25 +8,21 @@ from http.client import HTTPConnection, HTTPException, HTTPSConnection
 from pykvctl.connection.endpoints import Endpoint
 from pykvctl.options.global_flags import GlobalFlags
 from pykvd.client.wire.tls import verifying_context
-
-_SAMPLE = re.compile(r"^([A-Za-z_:][A-Za-z0-9_:]*)(?:\{.*\})? (\S+)", re.MULTILINE)
-
-
-def label_of(text: str, metric: str, label: str) -> str:
-    """The value of a label in the first sample of a metric; empty if there is none."""
-    found = re.search(rf'^{metric}\{{(?:.*,)?{label}="([^"]*)"', text, re.MULTILINE)
-    return found[1] if found else ""
+from pykvd.doctor.samples import Samples
 
 
 def parse_metrics(text: str) -> dict[str, float]:
     """The sum of each metric over its labels, from the Prometheus text format."""
-    sums: dict[str, float] = {}
-    for name, value in _SAMPLE.findall(text):
-        try:
-            sums[name] = sums.get(name, 0.0) + float(value)
-        except ValueError:
-            continue
-    return sums
+    return Samples(text).sums()
+
+
+def read_health(endpoint: Endpoint, flags: GlobalFlags, timeout_s: float) -> dict[str, object]:
+    """The answer of `/health?verbose`; empty if it cannot be read."""
+    try:
+        answer = json.loads(http_get(endpoint, flags, timeout_s, "/health?verbose")[1])
+    except ValueError:
+        return {}
+    return answer if isinstance(answer, dict) and "health" in answer else {}
 
 
 def read_metrics(endpoint: Endpoint, flags: GlobalFlags, timeout_s: float) -> dict[str, float]:

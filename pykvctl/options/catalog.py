@@ -58,6 +58,7 @@ CATALOG: dict[str, Entry] = {
     "endpoint health": Entry(CLUSTER, "pykvctl endpoint health --cluster"),
     "endpoint status": Entry(CLUSTER, "pykvctl endpoint status --cluster -w table"),
     "endpoint hashkv": Entry(CLUSTER, "pykvctl endpoint hashkv --cluster"),
+    "doctor": Entry(CLUSTER, "pykvctl doctor"),
     "top": Entry(CLUSTER, "pykvctl top"),
     "ui": Entry(CLUSTER, "pykvctl --endpoints etcd.example:2379 ui"),
     "downgrade validate": Entry(CLUSTER, "pykvctl downgrade validate 3.5"),

@@ -8,6 +8,7 @@ certificate. Users log in on the page; the user of the command line is not used.
 from __future__ import annotations
 
 import asyncio
+import json
 import secrets
 import time
 from dataclasses import replace
@@ -18,20 +19,24 @@ from pykvd.client.transport import CallError
 from pykvd.config.sizes import json_bytes
 from pykvd.console import ROOT, Hosts, console_routes
 from pykvd.console.hosts import LOCALHOST
+from pykvd.doctor.verdict import judge
 from pykvd.gateway import Gateway
 from pykvd.gateway.errors import error_response
 from pykvd.gateway.routes import ROUTES, find_method
 from pykvd.http import Application, Exchange, Handler, Head, HttpLimits, HttpServer, Response
+from pykvd.http.message import JSON, method_not_allowed
+from pykvd.http.tasks import async_handler
 from pykvd.status import Code
 from pykvd.transport import AsyncStream, Call, StreamHandler, UnaryHandler, async_stream
 from pykvd.transport import Server as Listener
 from pykvd.transport.statistics import Counters
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping, Sequence
+    from collections.abc import Callable, Mapping, Sequence
 
     from pykvd.client.transport import AsyncStream as FarStream
     from pykvd.client.transport import AsyncTransport, Metadata
+    from pykvd.doctor.facts import Facts
 
 HOST: Final = "127.0.0.1"
 #: Longest time that a unary call may take, in seconds; a defragmentation may take as long.
@@ -110,15 +115,21 @@ def _metadata(given: Mapping[str, str | bytes]) -> Metadata:
 
 
 class LocalConsole:
-    """Serves the console on a port of this machine until it is closed."""
+    """Serves the console on a port of this machine until it is closed.
 
-    def __init__(self, transports: Sequence[AsyncTransport]) -> None:
+    `examine` collects the facts for `/doctor` with a token, which may be empty; it blocks.
+    """
+
+    def __init__(
+        self, transports: Sequence[AsyncTransport], examine: Callable[[str], Facts]
+    ) -> None:
         relay = Relay(transports)
         secret = f"/{secrets.token_urlsafe(16)}"
         self._gateway = Gateway(
             relay.unary, relay.streams, max_message_bytes=MESSAGE_BYTES, counters=Counters()
         )
         served = self._gateway.routes() | console_routes(Hosts(local=True))
+        served["/doctor"] = async_handler(partial(_doctor, examine))
         routes = {secret + path: _below(secret, handler) for path, handler in served.items()}
         limits = HttpLimits(max_body_bytes=json_bytes(MESSAGE_BYTES))
         self._http = HttpServer(Application(routes, hosts=(HOST, LOCALHOST)), _refusal, limits)
@@ -135,6 +146,14 @@ class LocalConsole:
         await self._listener.close()
         await self._http.close()
         self._gateway.close()
+
+
+async def _doctor(examine: Callable[[str], Facts], exchange: Exchange) -> Response:
+    if exchange.head.method != "GET":
+        return method_not_allowed("GET")
+    facts = await asyncio.to_thread(examine, exchange.head.headers.get("authorization", ""))
+    body = json.dumps(judge(facts).value()).encode()
+    return Response(200, (("Content-Type", JSON), ("Cache-Control", "no-store")), body)
 
 
 def _below(root: str, handler: Handler) -> Handler:

@@ -24,6 +24,8 @@ STATUS: Final = "status"
 STORY: Final = "story"
 #: The kind of call by which it asks the leader to hand over.
 LEAD: Final = "lead"
+#: The kind of call by which it asks another for its metrics and health.
+EXAMINE: Final = "examine"
 #: Seconds that a member may take to answer.
 PATIENCE_S: Final = 2.0
 #: Seconds that a leader may take to hand over.
@@ -78,7 +80,7 @@ class OverviewService:
     async def _ask(self, member: Member) -> pb.MemberStatus:
         found = pb.MemberStatus()
         try:
-            found.ParseFromString(await self._question(member, STATUS))
+            found.ParseFromString(await ask_member(self._node, member, STATUS))
         except RpcError as error:
             network = self._node.network
             found.error = (network.failure(member.id) if network else "") or error.message
@@ -88,13 +90,6 @@ class OverviewService:
             found.level = found.highest_level = Level.BASE
         found.member.CopyFrom(message_of(member))
         return found
-
-    async def _question(self, member: Member, name: str) -> bytes:
-        """Call a member, which may be this one. Raises RpcError."""
-        if member.id == self._node.member_id:
-            return await self._node.answers[name](b"")
-        assert self._node.network
-        return await self._node.network.call(member.id, name, b"", PATIENCE_S)
 
     async def _tell(self, _payload: bytes) -> bytes:
         lines = self._node.story.lines
@@ -121,7 +116,7 @@ class OverviewService:
         """Add a member's lines to the response."""
         name = self._node.story.name_of(member.id)
         try:
-            said = pb.LogResponse.FromString(await self._question(member, STORY))
+            said = pb.LogResponse.FromString(await ask_member(self._node, member, STORY))
         except RpcError:  # perhaps an older member, which does not know this call
             response.silent.append(name)
             return
@@ -167,6 +162,14 @@ class OverviewService:
                 term=election.term,
             )
         return self._node.header(self._node.store.revision) + response.SerializeToString()
+
+
+async def ask_member(node: Node, member: Member, name: str) -> bytes:
+    """Call a member, which may be this one. Raises RpcError."""
+    if member.id == node.member_id:
+        return await node.answers[name](b"")
+    assert node.network
+    return await node.network.call(member.id, name, b"", PATIENCE_S)
 
 
 def _message(load: Load) -> pb.Load:

@@ -10,6 +10,7 @@ import asyncio
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
+from pykvd.api.overview import EXAMINE
 from pykvd.listening import by_address
 from pykvd.logs import get_logger
 from pykvd.transport import Limits
@@ -65,6 +66,7 @@ class Endpoints:
         self.clients = LateHttp(lambda: self._made().clients)
         self._metrics = LateHttp(lambda: self._made().metrics)
         self.peers = LateHttp(lambda: self._made().peers)
+        node.answers[EXAMINE] = lambda _: self._made().doctor.report()
 
     def _made(self) -> HttpServers:
         if self._servers is None:

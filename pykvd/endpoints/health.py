@@ -12,7 +12,7 @@ from pykvd.http.message import TEXT, method_not_allowed, not_found, text_respons
 from pykvd.http.tasks import async_handler
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable
+    from collections.abc import Awaitable, Callable, Mapping
 
     from pykvd.metrics import HealthCounts
 
@@ -43,31 +43,39 @@ async def _health(
     head = exchange.head
     if head.method != "GET":
         return method_not_allowed("GET")
-    reason = await _reason(checks, head)
-    counts.answered(healthy=not reason)
+    answer = await health_report(checks, head.parameters, warning())
+    counts.answered(healthy=not answer["reason"])
+    body = json.dumps(answer, separators=(",", ":"))
+    if answer["reason"]:
+        return text_response(503, body + "\n")
+    return Response(200, (("Content-Type", TEXT),), body.encode())
+
+
+async def health_report(
+    checks: HealthChecks, parameters: Mapping[str, list[str]], warning: str = ""
+) -> dict[str, object]:
+    """The answer of `/health` to a query with these parameters."""
+    reason = await _reason(checks, parameters)
     answer: dict[str, object] = {"health": "false" if reason else "true", "reason": reason}
     if reason == NO_LEADER:
         answer["detail"] = checks.leaderless()
-    if text := warning():
-        answer["warning"] = text
-    if "verbose" in head.parameters:
+    if warning:
+        answer["warning"] = warning
+    if "verbose" in parameters:
         answer["advice"] = [
             ADVICE[name].format(member=member) for member, name in checks.alarms() if name in ADVICE
         ]
         if backups := checks.backups():
             answer["backups"] = backups
-    body = json.dumps(answer, separators=(",", ":"))
-    if reason:
-        return text_response(503, body + "\n")
-    return Response(200, (("Content-Type", TEXT),), body.encode())
+    return answer
 
 
-async def _reason(checks: HealthChecks, head: Head) -> str:
+async def _reason(checks: HealthChecks, parameters: Mapping[str, list[str]]) -> str:
     """The first problem, in etcd's order of checks, or an empty text."""
-    alarms = checks.alarms(exclude=head.parameters.get("exclude", ()))
+    alarms = checks.alarms(exclude=parameters.get("exclude", ()))
     if alarms:
         return f"ALARM {alarms[0][1]}"
-    local = head.parameters.get("serializable", [""])[0] == "true"
+    local = parameters.get("serializable", [""])[0] == "true"
     if not local and not checks.has_leader:
         return NO_LEADER
     try:

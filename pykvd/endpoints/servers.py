@@ -9,12 +9,14 @@ from pykvd.console import Hosts, console_routes
 from pykvd.console.hosts import is_loopback
 from pykvd.endpoints import about
 from pykvd.endpoints.checks import HealthChecks
+from pykvd.endpoints.doctor import Doctor
 from pykvd.endpoints.health import health_routes
 from pykvd.endpoints.peers import peer_routes
 from pykvd.endpoints.pprof import pprof_routes
 from pykvd.gateway import Gateway
 from pykvd.gateway.errors import error_response
 from pykvd.http import Application, Exchange, Handler, Head, HttpLimits, HttpServer, Response
+from pykvd.http.tasks import async_handler
 from pykvd.status import Code
 from pykvd.transport.statistics import Counters
 from pykvd.v2.routes import v2_routes, without_v2
@@ -55,7 +57,9 @@ class HttpServers:
         watching = health_routes(checks, metrics.health, warning)
         watching["/metrics"] = about.metrics(metrics.render)
         routes = watching | {"/version": about.get_only(about.version)}
+        self.doctor = Doctor(node, config, checks, metrics.render)
         if not config.discovery_only:
+            routes["/doctor"] = async_handler(self.doctor.answer)
             routes["/debug/vars"] = about.get_only(about.variables(node))
             routes |= v2_routes(v2, services) if v2 else without_v2()
         if v2 and config.discovery_service:

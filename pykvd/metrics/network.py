@@ -97,6 +97,12 @@ def _connections(node: Node, network: PeerNetwork) -> Iterator[Family]:
         "Whether a member accepts our messages.",
         ((pairs[peer], int(up[peer])) for peer in peers),
     )
+    away = node.story.unreachable_seconds()
+    yield gauges(
+        "pykvd_peer_unreachable_seconds",
+        "For how long a member has been unreachable.",
+        ((labels(To=f"{peer:x}"), 0 if up[peer] else away.get(peer, 0)) for peer in peers),
+    )
     yield counters(
         "etcd_network_disconnected_peers_total",
         "Connections to a member that were lost.",

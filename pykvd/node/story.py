@@ -130,6 +130,10 @@ class Story:
             texts.append(MAJORITY_LOST)
         return "; ".join(texts)
 
+    def unreachable_seconds(self) -> dict[int, float]:
+        """For how long each unreachable member has been so, at most since this member's start."""
+        return {member: self._clock() - since for member, since in self._missing.items()}
+
     def _is_majority_lost(self, network: Network) -> bool:
         voters = self._membership.voters
         emptied = sum(each.started and network.failure(each.id) == NO_DATA for each in voters)

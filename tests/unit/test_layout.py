@@ -26,10 +26,10 @@ FLOORS = (
     "datadir watch transport archive",
     "tls cluster auth mvcc autopilot",
     "errors listening",
-    "config lease wal methods pure contest shield pem keyusage interpreter levels",
+    "doctor config lease wal methods pure contest shield pem keyusage interpreter levels",
     "logs raft pb histogram status oserrors version nesting bolt damage formats gotext keyrange",
 )
-PURE = ("raft", "lease", "cluster", "apply", "autopilot")
+PURE = ("doctor", "raft", "lease", "cluster", "apply", "autopilot")
 IMPURE_MODULES = {"asyncio", "os", "pathlib", "random", "secrets", "socket", "threading", "time"}
 
 

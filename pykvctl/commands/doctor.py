@@ -1,0 +1,75 @@
+"""doctor: whether the cluster is well, and what to do if it is not."""
+
+from collections.abc import Iterator
+from typing import TYPE_CHECKING
+
+import click
+
+from pykvctl.errors import BadArgumentsError, ExitCode, ReportedError
+from pykvctl.options.command import command
+from pykvctl.session import Session
+from pykvctl.tasks.examination import Examination
+from pykvctl.terminal.fancy import present
+from pykvd.doctor.checks import Severity
+from pykvd.doctor.verdict import Verdict, judge
+from pykvd.gotext.quoting import visible
+
+if TYPE_CHECKING:
+    from rich.console import Console
+
+STYLES = {
+    Severity.OK: "green",
+    Severity.NOTE: "cyan",
+    Severity.WARNING: "yellow",
+    Severity.CRITICAL: "bold red",
+}
+#: Exit statuses, as monitoring plugins have them.
+STATUSES = {Severity.WARNING: ExitCode.ERROR, Severity.CRITICAL: ExitCode.BAD_CONNECTION}
+
+
+@command(
+    "doctor",
+    usage="doctor",
+    short_help="Says whether the cluster is well, and what to do if not",
+    help="Works without a leader, and as far as /health and /metrics allow without a login. The\n"
+    "exit status is 0 if all is well, 1 with warnings, and 2 if something is critical.",
+)
+@click.pass_obj
+def doctor(session: Session, args: list[str]) -> None:
+    """Examine all members and print the verdict."""
+    if args:
+        raise BadArgumentsError("doctor command accepts no arguments")
+    examination = Examination(session.anonymous_client, session.flags)
+    verdict = judge(examination.collect(session.credentials))
+    present(
+        session,
+        lines=lambda: ("\t".join(row).rstrip() for _, row in _rows(verdict)),
+        value=verdict.value,
+        draw=lambda console: _draw(console, verdict),
+    )
+    if verdict.status in STATUSES:
+        raise ReportedError(STATUSES[verdict.status])
+
+
+def _rows(verdict: Verdict) -> Iterator[tuple[Severity, tuple[str, str, str, str]]]:
+    """Severity, check, text and advice; the summary comes first."""
+    yield verdict.status, (verdict.status.name.lower(), "cluster", visible(verdict.summary), "")
+    for check, (severity, text, advice) in verdict.findings:
+        yield severity, (severity.name.lower(), check, visible(text), visible(advice))
+
+
+def _draw(console: "Console", verdict: Verdict) -> None:
+    from rich.table import Table  # noqa: PLC0415
+    from rich.text import Text  # noqa: PLC0415
+
+    table = Table.grid(padding=(0, 2))
+    table.add_column(no_wrap=True)
+    table.add_column(overflow="fold")
+    for severity, (word, check, text, advice) in _rows(verdict):
+        style = "bold" if check == "cluster" else ""
+        table.add_row(Text(word.upper(), STYLES[severity]), Text(text, style))
+        if advice:
+            line = Text(f"-> {advice}")
+            line.highlight_regex("`[^`]*`", "cyan")
+            table.add_row("", line)
+    console.print(table)

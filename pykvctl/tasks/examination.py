@@ -1,0 +1,137 @@
+"""Collects the facts for a verdict from any server, with or without a leader or a login."""
+
+import time
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+from dataclasses import replace
+
+from pykvctl.connection.client import Client
+from pykvctl.connection.dialing import reason_of
+from pykvctl.connection.endpoints import Endpoint, parse_endpoint
+from pykvctl.connection.metrics import fetch_metrics, http_get, read_health
+from pykvctl.errors import RequestError
+from pykvctl.options.global_flags import GlobalFlags
+from pykvd.doctor.facts import Facts, MemberFacts, member_id, with_peers
+from pykvd.doctor.samples import Samples
+from pykvd.gotext.durations import SECOND
+from pykvd.methods import AUTH_STATUS, AUTHENTICATE, MEMBER_LIST, RANGE, STATUS, Method, Req, Resp
+from pykvd.pb import rpc_pb2 as rpc
+
+PARALLEL = 16
+UNREACHED = frozenset({"Unavailable", "DeadlineExceeded"})
+NO_USER = "etcdserver: user name is empty"
+
+
+class Examination:
+    """Asks every member once, each call within the dial timeout. `client` must not log in."""
+
+    def __init__(self, client: Client, flags: GlobalFlags, token: str = "") -> None:
+        self._client = client
+        self._flags = flags
+        self._timeout_s = flags.dial_timeout / SECOND
+        self._token = token
+        self._obstacle = ""
+
+    def collect(self, credentials: tuple[str, str] | None = None) -> Facts:
+        """Ask the client's endpoints, then the other members that they list."""
+        given = self._client.endpoints
+        with ThreadPoolExecutor(PARALLEL) as pool:
+            if credentials:
+                self._log_in(pool, *credentials)
+            asked = list(pool.map(self._examine, given))
+            reached = [e for e, facts in zip(given, asked, strict=True) if facts.answers]
+            listed = next(filter(None, map(self._list, reached)), None)
+            if listed is None:
+                members = with_peers([each for each in asked if each.answers])
+            else:
+                members = list(pool.map(lambda member: self._complete(member, asked), listed))
+        advertised = {parse_endpoint(url).address for m in listed or () for url in m.clientURLs}
+        silent = {
+            endpoint.text: facts.error
+            for endpoint, facts in zip(given, asked, strict=True)
+            if not facts.answers and endpoint.address not in advertised
+        }
+        return Facts(
+            members,
+            time.time(),
+            listed=listed is not None,
+            protected=self._is_protected(reached[0]) if reached else None,
+            urls=[self._client.url(endpoint) for endpoint in reached],
+            obstacle=self._obstacle,
+            silent=silent,
+        )
+
+    def _ask(self, endpoint: Endpoint, method: Method[Req, Resp], request: Req) -> Resp:
+        metadata = (("token", self._token),) if self._token else ()
+        return self._client.only(endpoint).ask_once(method, request, self._timeout_s, metadata)
+
+    def _log_in(self, pool: ThreadPoolExecutor, name: str, password: str) -> None:
+        request = rpc.AuthenticateRequest(name=name, password=password)
+        endpoints = self._client.endpoints
+        for login in [pool.submit(self._ask, each, AUTHENTICATE, request) for each in endpoints]:
+            try:
+                self._token = login.result().token
+            except RequestError as error:
+                self._obstacle = f"the login failed ({error})"
+            else:
+                self._obstacle = ""
+                return
+
+    def _list(self, endpoint: Endpoint) -> list[rpc.Member]:
+        try:
+            answer = self._ask(endpoint, MEMBER_LIST, rpc.MemberListRequest(linearizable=False))
+        except RequestError as error:
+            why = "the others take a login" if error.details == NO_USER else str(error)
+            self._obstacle = self._obstacle or why
+            return []
+        return sorted(answer.members, key=lambda member: member.name)
+
+    def _examine(self, endpoint: Endpoint) -> MemberFacts:
+        """Ask one endpoint, which also names the member until the member list does."""
+        status, error = None, ""
+        try:
+            status = self._ask(endpoint, STATUS, rpc.StatusRequest())
+        except RequestError as failure:
+            error = reason_of(failure.details).rpartition("connect: ")[2]
+            if failure.code == "DeadlineExceeded":
+                error = f"silent for {self._timeout_s:g}s"
+                return MemberFacts(rpc.Member(name=endpoint.text), error=error)
+        health = read_health(endpoint, self._flags, self._timeout_s)
+        metrics = Samples(fetch_metrics(endpoint, self._flags, self._timeout_s))
+        own = member_id(metrics.label("etcd_server_id", "server_id"))
+        member = rpc.Member(ID=status.header.member_id if status else own, name=endpoint.text)
+        facts = MemberFacts(member, status, metrics, health)
+        return facts if facts.answers else replace(facts, error=error)
+
+    def _complete(self, member: rpc.Member, asked: list[MemberFacts]) -> MemberFacts:
+        """The facts of a listed member: from a given endpoint, or from its advertised URLs."""
+        known = {each.member.name: each for each in asked}
+        error = ""
+        for url in (
+            *(e.member.name for e in asked if e.member.ID == member.ID),
+            *member.clientURLs,
+        ):
+            facts = known.get(url) or self._examine(parse_endpoint(url))
+            if facts.answers and facts.member.ID in {0, member.ID}:
+                return replace(facts, member=member)
+            error = f"{url}: {facts.error or 'another member answers there'}"
+        return MemberFacts(member, error=error)
+
+    def _is_protected(self, endpoint: Endpoint) -> bool | None:
+        """Whether a client without a login and a certificate is refused; None if unknown."""
+        flags = self._flags
+        if flags.cert and self._client.url(endpoint).startswith("https"):
+            bare = flags._replace(cert="", key="")
+            if not http_get(endpoint, bare, self._timeout_s, "/version")[0]:
+                return True
+        client = self._client.only(endpoint)
+        request = rpc.RangeRequest(key=b"health", serializable=True, count_only=True)
+        try:
+            client.ask_once(RANGE, request, self._timeout_s)
+        except RequestError as error:
+            return None if error.code in UNREACHED else True
+        if not (flags.cert or flags.auth_jwt_token):
+            return False
+        with suppress(RequestError):  # the read was not anonymous
+            return client.ask_once(AUTH_STATUS, rpc.AuthStatusRequest(), self._timeout_s).enabled
+        return None
