@@ -23,8 +23,10 @@ class Config(AllOptions):
 
     Values are ready for use: durations are float seconds, except `heartbeat_interval` and
     `election_timeout`, which are milliseconds; a 0 that means "the default" is replaced by it; an
-    empty `data_dir` becomes `<name>.etcd`. The fields are in the base classes, by subject. Only
-    `validate()` checks them.
+    empty `data_dir` becomes `<name>.etcd`. The fields are in the base classes, by subject.
+
+    Each takes its type or the text of its flag. Anything else raises TypeError, and a text that
+    cannot be parsed ConfigError, with the field's name. `validate()` checks the rest.
     """
 
     @classmethod

@@ -11,6 +11,7 @@ from functools import partial
 from inspect import Parameter, Signature
 from typing import TYPE_CHECKING, Any, Generic, NamedTuple, NoReturn, TypeVar, dataclass_transform
 
+from pykvd.config.arguments import checked
 from pykvd.config.urls import URL, format_urls, parse_urls
 from pykvd.config.values import format_duration, parse_bool, parse_duration, parse_integer
 from pykvd.gotext.numbers import NumberError, parse_uint
@@ -181,7 +182,11 @@ class Options:
     def __init__(self, **given: Any) -> None:
         values = vars(self)
         for each in fields(self):
-            values[each.name] = given.pop(each.name, each.default)
+            value = given.pop(each.name, each.default)
+            if value is not each.default:
+                kind = each.metadata[_METADATA_KEY].keywords["kind"]
+                value = checked(each.name, kind, each.default, value)
+            values[each.name] = value
         if given:
             name = type(self).__name__
             raise TypeError(f"{name}() got an unexpected keyword argument {min(given)!r}")
