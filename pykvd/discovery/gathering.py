@@ -96,7 +96,15 @@ class _Running(NamedTuple):
 class Gathering:
     """Looks for the cluster until it is found; `lobby` answers the other members."""
 
-    def __init__(self, config: Config, lobby: Lobby, tls: TlsClient | None) -> None:
+    def __init__(
+        self,
+        config: Config,
+        lobby: Lobby,
+        tls: TlsClient | None,
+        on_wait: Callable[[str], None] = lambda _: None,
+    ) -> None:
+        """`on_wait` gets what it is waiting for, after every round."""
+        self._on_wait = on_wait
         self._config = config
         self._lobby = lobby
         self._tls = tls
@@ -315,6 +323,9 @@ class Gathering:
     def _tell(self) -> None:
         """Log at growing intervals what this member is waiting for."""
         now, expected = asyncio.get_running_loop().time(), self._config.bootstrap_expect
+        silent = "".join(f"; {url}: {reason}" for url, reason in self._reasons.items())
+        wanted = f"{expected} members, of which {len(self._here)} are here" if expected else ""
+        self._on_wait(f"waiting for {wanted or 'a cluster to join'}{silent}")
         waited = now - self._begun
         if not self._reasons and len(self._here) >= expected and waited < USUAL:
             return

@@ -37,8 +37,9 @@ class BackgroundServer:
     logging; the only trace in the process is the thread, which ends with `stop`.
     """
 
-    def __init__(self, server: Server) -> None:
+    def __init__(self, server: Server, timeout: float | None = None) -> None:
         self._server = server
+        self._timeout = timeout
         self._owner = os.getpid()
         self._life: _Life | None = None
         self._lock = threading.Lock()
@@ -129,7 +130,8 @@ class BackgroundServer:
     def start(self) -> None:
         """Start, and return when the server is serving; does nothing if it is running.
 
-        Raises what `Server.start` raises, and ForkedError in a fork of the process that made it.
+        Raises what `Server.start` raises, TimeoutError, and ForkedError in a fork of the process
+        that made it.
         """
         self.begin()
         with self._lock:
@@ -141,7 +143,7 @@ class BackgroundServer:
         self._check_process()
         with self._lock:
             if not self.running:
-                self._life = _Life(self._server)
+                self._life = _Life(self._server, self._timeout)
 
     def stop(self, grace: float = GRACE) -> None:
         """Stop, and return when its thread has ended; does nothing if it is not running.
@@ -181,7 +183,8 @@ class BackgroundServer:
 class _Life:
     """One run of a server: its thread and its loop."""
 
-    def __init__(self, server: Server) -> None:
+    def __init__(self, server: Server, timeout: float | None) -> None:
+        self._timeout = timeout
         self.started = threading.Event()
         self.failure: BaseException | None = None
         self._server = server
@@ -224,8 +227,11 @@ class _Life:
         asked = loop.create_task(self._asked.wait())
         failing = loop.create_task(self._server.wait_failed())
         starting = loop.create_task(self._server.start())
-        await asyncio.wait((starting, asked, failing), return_when=asyncio.FIRST_COMPLETED)
-        if starting.done():
+        done, _ = await asyncio.wait(
+            (starting, asked, failing), timeout=self._timeout, return_when=asyncio.FIRST_COMPLETED
+        )
+        late = "" if done else self._server.waiting_for
+        if starting in done:
             starting.result()
             self.started.set()
             await asyncio.wait((asked, failing), return_when=asyncio.FIRST_COMPLETED)
@@ -235,6 +241,8 @@ class _Life:
             task.cancel()
         await asyncio.wait((starting, asked, failing))
         await self._ending()
+        if not done:
+            raise TimeoutError(f"the server is not serving after {self._timeout:g} s: {late}")
 
 
 def serve(
@@ -242,6 +250,7 @@ def serve(
     *,
     data_dir: PathLike | None = None,
     port: int | EllipsisType | None = ...,
+    timeout: float | None = None,
 ) -> BackgroundServer:
     """A server in a thread of this process; use it with `with`, or call `start` and `close`.
 
@@ -253,9 +262,15 @@ def serve(
         data_dir: A directory to keep the data in, synced as by the command.
         port: The port of 127.0.0.1 to listen on; 0 for a free one; None for none, so that only
             `server.client()` can connect.
+        timeout: Seconds that a start may wait for other members. Then it stops the server and
+            raises TimeoutError, which names them.
 
     Raises:
         TypeError, ValueError: an argument cannot be used; the text names it.
 
     """
-    return BackgroundServer(Server(config, data_dir=data_dir, port=port))
+    if timeout is not None:
+        from pykvd.client.arguments import seconds  # noqa: PLC0415 - servers run without it
+
+        seconds("timeout", timeout)
+    return BackgroundServer(Server(config, data_dir=data_dir, port=port), timeout)

@@ -90,11 +90,15 @@ def has_data(config: Config) -> bool:
 
 
 async def found_member(
-    config: Config, tls: TlsClient | None = None, answering: Answering | None = None
+    config: Config,
+    tls: TlsClient | None = None,
+    answering: Answering | None = None,
+    on_wait: Callable[[str], None] = lambda _: None,
 ) -> Founding | None:
     """Decide what a member without data starts from; returns None if there is data.
 
-    `answering` is a context that serves calls on the peer port, which --join needs.
+    `answering` is a context that serves calls on the peer port, which --join needs; `on_wait` gets
+    what that waits for.
     Raises BootstrapError, or RpcError if the cluster to join does not answer.
     """
     if advice := conversion_advice(config):
@@ -111,7 +115,7 @@ async def found_member(
         )
     if config.join:
         assert answering
-        return await _gather(config, tls, answering)
+        return await _gather(config, tls, answering, on_wait)
     initial = await _initial(config)
     named = initial.named
     own = named.get(config.name, ())
@@ -127,7 +131,9 @@ async def found_member(
     return founding
 
 
-async def _gather(config: Config, tls: TlsClient | None, answering: Answering) -> Founding:
+async def _gather(
+    config: Config, tls: TlsClient | None, answering: Answering, on_wait: Callable[[str], None]
+) -> Founding:
     """Join the cluster that --join leads to, or found one with others."""
     from pykvd.discovery.gathering import Founded, Gathering  # noqa: PLC0415 - as below
     from pykvd.discovery.lobby import Lobby  # noqa: PLC0415
@@ -138,7 +144,7 @@ async def _gather(config: Config, tls: TlsClient | None, answering: Answering) -
     if was_set_aside(config):
         lobby.sighting.note("it was a member, and has set its data aside")
     async with answering({wire.MEET: lobby.serve}, {wire.STREAM: lobby.refuse_stream}):
-        outcome = await Gathering(config, lobby, tls).run()
+        outcome = await Gathering(config, lobby, tls, on_wait).run()
     if isinstance(outcome, Founded):
         named = {each.name: [URL.parse(url) for url in each.urls] for each in outcome.founders}
         founding = new_cluster(config.name, named, config.initial_cluster_token)

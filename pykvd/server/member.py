@@ -110,6 +110,7 @@ class Server:
         self._tls: MemberTls | None = None
         self._failure: BaseException | None = None
         self._ended = asyncio.Event()
+        self._waiting_for = "looking for the other members"
 
     async def __aenter__(self) -> Self:
         await self.start()
@@ -164,6 +165,17 @@ class Server:
         """Corruption that the running member knows of, and continues with."""
         text = self._node.corruption if self._node else ""
         return DamagedError(text) if text else None
+
+    @property
+    def waiting_for(self) -> str:
+        """What a start that has not finished is waiting for."""
+        node = self._node
+        if node is None:
+            return self._waiting_for
+        return "catching up with the leader" if node.leader else node.story.leaderless(node.network)
+
+    def _note_wait(self, text: str) -> None:
+        self._waiting_for = text
 
     def campaign(self) -> None:
         """Start an election now if this member knows no leader and no election is in progress."""
@@ -223,7 +235,7 @@ class Server:
             # discovery service.
             check_free((*config.listen_peer_urls, *config.listen_client_urls))
         dialler = self._tls.dialler if self._tls else None
-        founding = await found_member(config, dialler, self._answering)
+        founding = await found_member(config, dialler, self._answering, self._note_wait)
         storage = open_storage(
             Path(config.data_dir),
             directory_of(config).wal,

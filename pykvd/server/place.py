@@ -80,7 +80,7 @@ class EmbeddedSettings:
         self.config = config
 
     def _listen(self, config: Config, port: int | None) -> Config:
-        chosen = config.initial_cluster_is_chosen or config.discovers
+        chosen = config.initial_cluster_is_chosen or config.discovers or config.join
         lone = not chosen and config.initial_cluster_state == "new"
         if lone and config.listen_peer_urls == DEFAULT_PEER_URLS:
             config = replace(config, listen_peer_urls=())

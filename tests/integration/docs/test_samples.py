@@ -24,6 +24,10 @@ def name(page: Path) -> str:
     return str(page.relative_to(ROOT))
 
 
+def has_tests(page: Path) -> bool:
+    return any(title.startswith("test_") for title in files(page))
+
+
 def run(
     command: list[str], directory: Path, **environment: str
 ) -> "subprocess.CompletedProcess[str]":
@@ -71,7 +75,7 @@ def test_the_tutorial_can_be_pasted_into_the_prompt() -> None:
     assert "Error" not in done.stderr
 
 
-@pytest.mark.parametrize("page", [page for page in PAGES if files(page)], ids=name)
+@pytest.mark.parametrize("page", [page for page in PAGES if has_tests(page)], ids=name)
 def test_files_pass(page: Path, tmp_path: Path) -> None:
     for title, text in files(page).items():
         (tmp_path / title).write_text(text)

@@ -1,0 +1,54 @@
+"""Processes of an application that form a cluster, and a start that waits for them in vain."""
+
+import subprocess
+import sys
+from contextlib import ExitStack
+
+import pytest
+
+import pykvd
+from tests.harness import free_port, wait_until
+from tests.integration.docs.samples import ROOT, files
+
+
+def peer_urls():
+    return [f"http://127.0.0.1:{free_port()}" for _ in range(3)]
+
+
+def test_the_sample_of_the_manual(tmp_path):
+    (tmp_path / "app.py").write_text(files(ROOT / "docs" / "embedding.md")["app.py"])
+    urls = peer_urls()
+    pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "text": True, "cwd": tmp_path}
+    with ExitStack() as exits:
+        processes = []
+        for name, url in zip("abc", urls, strict=True):
+            command = [sys.executable, "app.py", name, url, *urls]
+            processes.append(exits.enter_context(subprocess.Popen(command, **pipes)))
+            exits.callback(processes[-1].kill)
+
+        def seen_by(process):
+            print(file=process.stdin, flush=True)
+            return process.stdout.readline().split()
+
+        wait_until(lambda: all(seen_by(each) == list("abc") for each in processes), "all three")
+        processes[0].stdin.close()
+        assert processes[0].wait(60) == 0
+        wait_until(lambda: seen_by(processes[1]) == list("bc"), "the first to be gone")
+
+
+@pytest.mark.parametrize("by_join", [True, False])
+def test_a_start_with_a_timeout_says_for_whom_it_waits(tmp_path, by_join):
+    urls = peer_urls()
+    listed = ",".join(f"{name}={url}" for name, url in zip("abc", urls, strict=True))
+    config = pykvd.Config(
+        name="a",
+        listen_peer_urls=urls[0],
+        initial_advertise_peer_urls=urls[0],
+        **({"join": urls, "bootstrap_expect": 3} if by_join else {"initial_cluster": listed}),
+    )
+    server = pykvd.serve(config, data_dir=tmp_path, port=None, timeout=3)
+    with pytest.raises(TimeoutError, match="not serving after 3 s") as caught, server:
+        pass
+    assert urls[1] in str(caught.value)
+    assert urls[2] in str(caught.value)
+    assert not server.running
