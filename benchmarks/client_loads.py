@@ -12,6 +12,7 @@ import contextlib
 import importlib
 import json
 import queue
+import statistics
 import subprocess
 import sys
 import threading
@@ -334,11 +335,25 @@ def import_ms(modules: str) -> float:
     return float(done.stdout) * 1000
 
 
+def first_call_ratio(port: int, rounds: int = 15) -> float:
+    """The time of a program that makes one call, as a multiple of an empty program's."""
+    call = f"import pykvd.client as c; c.Client('127.0.0.1:{port}').get('k')"
+    seconds: dict[str, list[float]] = {"pass": [], call: []}
+    for _ in range(rounds):
+        for program, times in seconds.items():
+            begun = time.perf_counter()
+            subprocess.run([sys.executable, "-c", program], check=True)
+            times.append(time.perf_counter() - begun)
+    return statistics.median(seconds[call]) / statistics.median(seconds["pass"])
+
+
 def main() -> None:
     """The loads of the client that the command line names."""
     name, port, calls = sys.argv[1], int(sys.argv[2]), int(sys.argv[3])
     modules, load = LOADS[name]
     figures = {"import ms": import_ms(modules)}
+    if name == "Client":
+        figures["first call x"] = first_call_ratio(port)
     result = load(port, calls)
     if asyncio.iscoroutine(result):
         result = asyncio.run(result)

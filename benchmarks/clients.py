@@ -19,7 +19,16 @@ from benchmarks.client_loads import LOADS
 from benchmarks.machine import describe
 from benchmarks.servers import fresh_server, server_name
 
-ROWS = ("import ms", "put 1", "put 100", "get 1", "get 100", "put 100 cpu us", "watch events")
+ROWS = (
+    "import ms",
+    "first call x",
+    "put 1",
+    "put 100",
+    "get 1",
+    "get 100",
+    "put 100 cpu us",
+    "watch events",
+)
 
 
 def measure(name: str, port: int, calls: int) -> dict[str, float]:

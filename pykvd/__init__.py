@@ -75,6 +75,21 @@ def _load(name: str) -> object:
     return value
 
 
+def _refuse_both_distributions() -> None:
+    """They own the same files: installing one mixes releases, and removing one breaks the other."""
+    package = os.path.dirname(__file__)
+    if not os.path.exists(os.path.join(package, "server", "member.py")):
+        return
+    installed = (name.partition("-") for name in os.listdir(os.path.dirname(package)))
+    if {"pykvd", "pykvd_client"} <= {name for name, _, rest in installed if rest.endswith("-info")}:
+        raise ImportError(
+            "both pykvd and pykvd-client are installed, and own the same files: run `pip uninstall "
+            "pykvd pykvd-client`, then install one of them. pykvd includes the client"
+        )
+
+
+_refuse_both_distributions()
+
 if os.environ.get("PYKVD_PURE") == "1":
     import pykvd.pure as _pure  # noqa: F401 - it does its work when it is loaded
 

@@ -11,7 +11,7 @@ from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[1]
 SESSION = """
-import subprocess, sys
+import json, subprocess, sys, urllib.request
 import pykvd
 
 with pykvd.serve() as server, pykvd.Client(server.endpoint) as client:
@@ -24,15 +24,23 @@ with pykvd.serve() as server, pykvd.Client(server.endpoint) as client:
     tool = [sys.prefix + "/bin/pykvctl", "--endpoints", server.endpoint]
     subprocess.run([*tool, "get", "k"], check=True)
     subprocess.run([*tool, "endpoint", "status", "-w", "table"], check=True)
+    subprocess.run([*tool, "member", "list", "-w", "json"], check=True)
+    subprocess.run([*tool, "snapshot", "save", "snapshot.db"], check=True)
+    assert dict(client.namespace("k").mirror("")) == {}
+    web = urllib.request.build_opener(urllib.request.ProxyHandler({}))
+    txn = {"success": [{"request_range": {"key": "aw=="}}]}
+    url = f"http://{server.endpoint}"
+    assert b"dg==" in web.open(f"{url}/v3/kv/txn", json.dumps(txn).encode()).read()
+    assert json.load(web.open(f"{url}/openapi.json"))["paths"]
 """
 
 
 def lowest(requirement: str) -> str:
-    """Pin a requirement `name>=version[,...]` to its lower bound."""
-    found = re.fullmatch(r"([\w.-]+)>=([\w.]+)(,.*)?", requirement)
+    """Pin a requirement `name>=version[,...][; marker]` to its lower bound."""
+    found = re.fullmatch(r"([\w.-]+)>=([\w.]+)(,[^;]*)?(;.*)?", requirement)
     if not found:
         raise SystemExit(f"{requirement!r} has no lower bound")
-    return f"{found[1]}=={found[2]}"
+    return f"{found[1]}=={found[2]}{found[4] or ''}"
 
 
 def main() -> None:

@@ -2,7 +2,8 @@
 
 `python scripts/protos.py [OUT]`: OUT defaults to the package's own folder; the staleness test
 passes a temporary one. The generated modules are moved to a descriptor pool of their own and to
-package-relative imports; nothing else is changed.
+package-relative imports, and lose the check for a runtime as new as the generator: `make lowest`
+proves the oldest one that they run on.
 """
 
 import re
@@ -16,6 +17,10 @@ ROOT = Path(__file__).resolve().parent.parent
 PROTOS = ROOT / "protos"
 DEFAULT_POOL = "_descriptor_pool.Default()"
 POOL_IMPORT = "from google.protobuf import descriptor_pool as _descriptor_pool"
+VERSION_CHECK = re.compile(
+    r"^from google.protobuf import runtime_version.*\n|^_runtime_version.Validate[^)]*\)\n",
+    re.MULTILINE,
+)
 
 
 def generate(out: Path) -> None:
@@ -31,7 +36,7 @@ def generate(out: Path) -> None:
         text = text.replace(DEFAULT_POOL, "_POOL")
         text = text.replace(POOL_IMPORT, "from pykvd.pb._pool import POOL as _POOL")
         text = re.sub(r"^import (\w+_pb2)", r"from pykvd.pb import \1", text, flags=re.MULTILINE)
-        path.write_text(text)
+        path.write_text(VERSION_CHECK.sub("", text))
 
 
 if __name__ == "__main__":

@@ -24,6 +24,7 @@ from pykvd.gotext.numbers import human_bytes
 from pykvd.gotext.quoting import quote
 from pykvd.methods import SNAPSHOT
 from pykvd.pb import rpc_pb2 as rpc
+from pykvd.system import sync_file
 
 if TYPE_CHECKING:
     from pykvctl.connection.client import Client
@@ -96,7 +97,7 @@ def _save_file(session: Session, path: str, wanted: str) -> str:
             _log(session, "created temporary db file", path=part)
             version = fetch(session, session.client, file)
             file.flush()
-            os.fsync(descriptor)
+            sync_file(descriptor)
         if wanted:
             _convert(session, part, wanted)
         with _worded(

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any
 
 from pykvctl.output.printer import EndpointHash, EndpointHealth, EndpointStatus, Printer
 from pykvd.gotext.durations import format_duration
+from pykvd.pb.fields import is_repeated
 
 if TYPE_CHECKING:
     from google.protobuf.message import Message
@@ -47,7 +48,7 @@ def to_json(message: "Message") -> Json:
             value = getattr(message, field.name)
             if not value:
                 continue
-            if field.is_repeated:
+            if is_repeated(field):
                 value = [_scalar(field, item) for item in value]
             else:
                 value = _scalar(field, value)

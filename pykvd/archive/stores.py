@@ -17,6 +17,7 @@ from pykvd.archive import MissingError, StoreError
 from pykvd.archive.names import History
 from pykvd.mvcc.environment import fsync_directory
 from pykvd.oserrors import reason
+from pykvd.system import sync_file
 
 READ_BYTES = 1 << 20
 #: In a listing: the size of a history's directory that this user may not read.
@@ -108,7 +109,7 @@ class DirectoryStore:
                     for piece in pieces:
                         size += file.write(piece)
                     file.flush()
-                    os.fsync(file.fileno())
+                    sync_file(file.fileno())
                 part.rename(target)
             except BaseException:
                 part.unlink(missing_ok=True)

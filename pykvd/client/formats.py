@@ -1,8 +1,7 @@
-"""Values as text and as JSON."""
+"""Values as text and as JSON; `json` is imported late, so that other programs start sooner."""
 
 from __future__ import annotations
 
-import json
 from typing import TYPE_CHECKING, Any, TypeVar
 
 if TYPE_CHECKING:
@@ -23,6 +22,8 @@ def text_of(found: KeyValue | None, default: T) -> str | T:
 
 def json_of(found: KeyValue | None, default: Any) -> Any:
     """The value as JSON; raises ValueError with the key."""
+    import json  # noqa: PLC0415
+
     if found is None:
         return default
     try:
@@ -33,6 +34,8 @@ def json_of(found: KeyValue | None, default: Any) -> Any:
 
 def as_json(value: object) -> bytes:
     """JSON that other languages read too, so without NaN; raises TypeError or ValueError."""
+    import json  # noqa: PLC0415
+
     try:
         return json.dumps(value, ensure_ascii=False, allow_nan=False).encode()
     except TypeError as error:

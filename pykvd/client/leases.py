@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import math
-import secrets
+import os
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
@@ -87,7 +87,7 @@ def _grant_new(
 
 
 def _new_id() -> int:
-    return secrets.randbelow(arguments.INT64_MAX) + 1
+    return int.from_bytes(os.urandom(8)) % arguments.INT64_MAX + 1
 
 
 def _revoke_late(engine: Engine, lease_ids: list[int]) -> Plan[None]:

@@ -12,6 +12,8 @@ from pathlib import Path
 
 import lmdb
 
+from pykvd.system import allocate
+
 #: Bytes to allocate as a test for free space: more than a failed write could leave over.
 PROBE_BYTES = 1 << 20
 
@@ -43,7 +45,7 @@ def _room(directory: Path) -> str:
     """The system's error when a little space is allocated as a test; empty if that works."""
     try:
         with tempfile.TemporaryFile(dir=directory) as file:
-            os.posix_fallocate(file.fileno(), 0, PROBE_BYTES)
+            allocate(file.fileno(), PROBE_BYTES)
     except OSError as error:
         return _words(error.errno or errno.EIO)
     return ""

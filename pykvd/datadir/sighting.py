@@ -1,9 +1,9 @@
 """Remembers that a member without data has met a cluster with data, so that it starts no second."""
 
-import os
 from pathlib import Path
 
 from pykvd.mvcc.environment import fsync_directory
+from pykvd.system import sync_file
 
 FILE_NAME = "cluster-seen"
 
@@ -15,7 +15,7 @@ def write_durably(path: Path, content: bytes) -> None:
     with new.open("wb") as file:
         file.write(content)
         file.flush()
-        os.fsync(file.fileno())
+        sync_file(file.fileno())
     new.replace(path)
     fsync_directory(path.parent)
 

@@ -25,6 +25,7 @@ from pykvd.mvcc.seal import SEAL_KEY
 from pykvd.mvcc.store import COMPACT_KEY, Store
 from pykvd.mvcc.tables import FORMAT_KEY, IDENTITY_KEY, SNAPSHOT_KEY
 from pykvd.raft import ConfState, HardState
+from pykvd.system import check_machine
 from pykvd.wal import SEGMENT_BYTES, DataDirLock, Replay, ReplayError, Snapshot, Wal, WalNotFound
 from pykvd.wal import HardState as HardStateRecord
 from pykvd.wal.filesystem import FileSystem
@@ -127,6 +128,7 @@ def open_storage(
     damaged log or store, StorageMismatchError if a part is missing or does not fit the other, and
     NewerFormatError. Nothing has been changed then.
     """
+    check_machine()
     named = Directory.of(data_dir, wal_dir)
     directory = replace(named, log_files=log_files) if log_files else named
     directory.member.mkdir(parents=True, exist_ok=True, mode=0o700)

@@ -4,7 +4,6 @@ Records are copied byte by byte, so that revisions, versions and HashKV stay the
 """
 
 import json
-import os
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from struct import Struct
@@ -24,6 +23,7 @@ from pykvd.pb.auth_pb2 import Role, User
 from pykvd.pb.etcd_files_pb2 import Lease
 from pykvd.pb.rpc_pb2 import AlarmMember
 from pykvd.raft import ConfState
+from pykvd.system import sync_file
 
 Progress = Callable[[int], object]
 """Called with the number of bytes of records copied so far."""
@@ -67,7 +67,7 @@ def fill_store(database: EtcdDatabase, directory: Path, progress: Progress) -> N
     finally:
         environment.close()
     with (directory / "data.mdb").open("rb") as file:
-        os.fsync(file.fileno())
+        sync_file(file.fileno())
 
 
 def write_database(

@@ -22,6 +22,7 @@ from google.protobuf import message_factory
 from google.protobuf.descriptor import FieldDescriptor
 
 from pykvd.nesting import MAX_MESSAGE_DEPTH
+from pykvd.pb.fields import is_repeated
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Sequence
@@ -237,9 +238,9 @@ def _refuse(kind: str, name: str, value: object) -> NoReturn:
 def _parser(field: FieldDescriptor) -> Callable[..., Any]:
     """Reads a value of the field; for a message field it also gets the depth."""
     if field.type == FieldDescriptor.TYPE_MESSAGE:
-        return partial(_parse_messages if field.is_repeated else _parse_message, field)
+        return partial(_parse_messages if is_repeated(field) else _parse_message, field)
     parse = _single_parser(field)
-    return partial(_parse_list, field.name, parse) if field.is_repeated else parse
+    return partial(_parse_list, field.name, parse) if is_repeated(field) else parse
 
 
 def _single_parser(field: FieldDescriptor) -> Callable[[Any], Any]:
@@ -347,7 +348,7 @@ def _parse_unusual_bytes(name: str, value: str) -> bytes:
 
 def _writer(field: FieldDescriptor) -> Callable[[Any], str]:
     write = _single_writer(field)
-    if not field.is_repeated:
+    if not is_repeated(field):
         return write
     return lambda items: "[" + ",".join([write(item) for item in items]) + "]"
 

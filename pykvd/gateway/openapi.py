@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any, Final
 from google.protobuf.descriptor import FieldDescriptor
 
 from pykvd.gateway.routes import PREFIX, ROUTES, find_method
+from pykvd.pb.fields import is_repeated
 from pykvd.version import API_VERSION
 
 if TYPE_CHECKING:
@@ -165,7 +166,7 @@ def _message_schema(
 
 def _field_schema(field: FieldDescriptor, outputs: dict[str, Descriptor], *, reply: bool) -> Schema:
     schema = _value_schema(field, outputs, reply=reply)
-    return {"type": "array", "items": schema} if field.is_repeated else schema
+    return {"type": "array", "items": schema} if is_repeated(field) else schema
 
 
 def _value_schema(field: FieldDescriptor, outputs: dict[str, Descriptor], *, reply: bool) -> Schema:

@@ -27,6 +27,7 @@ from pykvd.mvcc.export import Export, measure
 from pykvd.mvcc.pages import read_records
 from pykvd.mvcc.record import ID_BYTES
 from pykvd.mvcc.tables import FORMAT_KEY
+from pykvd.system import check_machine, sync_file
 
 TABLES = ("kv", "meta", "lease", "alarm", "member", "removed", "time", "auth", "user", "role")
 #: py-lmdb 3 can write two formats; older versions read only the first.
@@ -51,7 +52,7 @@ def fsync_directory(path: Path) -> None:
     """Make renames and new files of a directory durable."""
     descriptor = os.open(path, os.O_RDONLY | os.O_DIRECTORY)
     try:
-        os.fsync(descriptor)
+        sync_file(descriptor)
     finally:
         os.close(descriptor)
 
@@ -69,6 +70,7 @@ def data_file(path: Path) -> Path:
 
 def _open(path: Path, **options: Any) -> lmdb.Environment:
     """Open a file with address space to grow, or with little if that is limited."""
+    check_machine()
     file = data_file(path)
     size = file.stat().st_size if file.exists() else 0
     wanted = MAP_BYTES_MIN if _limited() else MAP_BYTES
@@ -297,7 +299,7 @@ class Environment:
         path.mkdir()
         self._env.copy(str(path), compact=True)
         with (path / "data.mdb").open("rb") as file:
-            os.fsync(file.fileno())
+            sync_file(file.fileno())
         fsync_directory(path)
 
     def adopt(self, file: Path, path: Path) -> None:
@@ -305,7 +307,7 @@ class Environment:
         path.mkdir()
         file.rename(path / "data.mdb")
         with (path / "data.mdb").open("rb") as moved:
-            os.fsync(moved.fileno())
+            sync_file(moved.fileno())
         fsync_directory(path)
 
     def successor(

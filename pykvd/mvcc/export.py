@@ -5,7 +5,6 @@ while a slow reader reads. `Backend` ends an export that takes too much space.
 """
 
 import asyncio
-import fcntl
 import os
 import shutil
 from collections.abc import (
@@ -26,6 +25,7 @@ import lmdb
 
 from pykvd.histogram import Histogram, timing
 from pykvd.shield import shield
+from pykvd.system import widen_pipe
 
 #: The first pages of a file, which do not belong to a table.
 META_PAGES = 2
@@ -104,8 +104,7 @@ class Export:
         """A file with `size` bytes; it ends early if the store cannot be read."""
         self._stop()
         reading, writing = os.pipe()
-        with suppress(OSError):  # The system may allow less.
-            fcntl.fcntl(writing, fcntl.F_SETPIPE_SZ, PIPE_BYTES)
+        widen_pipe(writing, PIPE_BYTES)
         self._reader = os.fdopen(reading, "rb", buffering=PIPE_BYTES)
         self._thread = Thread(target=self._write, args=(writing,), name="pykvd-export", daemon=True)
         self._thread.start()

@@ -19,6 +19,7 @@ from typing import Final, NamedTuple
 
 from pykvd.mvcc.errors import StoreDamagedError
 from pykvd.mvcc.record import ID_BYTES
+from pykvd.system import check_machine
 
 _PAGE: Final = Struct("<QHHHH")  # number, padding, kind, end of the pointers, begin of the nodes
 _NODE: Final = Struct("<IHH")  # size of the data, flags, size of the key
@@ -135,6 +136,7 @@ class _Walk:
     """One pass over the trees of a file."""
 
     def __init__(self, file: Path, descriptor: int, size: int | None) -> None:
+        check_machine()  # or a sound file would be called damaged
         self._file = file
         self._descriptor = descriptor
         self._size = os.fstat(descriptor).st_size if size is None else size

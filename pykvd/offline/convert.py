@@ -11,6 +11,7 @@ from pykvd.etcdfiles.database import is_etcd
 from pykvd.mvcc.environment import fsync_directory
 from pykvd.offline.snapshot_file import RestoreError, check_digest, digest_of, opened, opened_etcd
 from pykvd.oserrors import reason
+from pykvd.system import sync_file
 
 Progress = Callable[[int, int], object]
 """Called with the number of bytes done, and of all bytes."""
@@ -55,7 +56,7 @@ def _appearing(target: Path) -> Iterator[Path]:
             with part.open("r+b") as file:
                 file.write(digest_of(file, part.stat().st_size))
                 file.flush()
-                os.fsync(file.fileno())
+                sync_file(file.fileno())
             part.rename(target)
             fsync_directory(target.parent)
     except OSError as error:

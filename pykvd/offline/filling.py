@@ -1,6 +1,5 @@
 """Fills a new store from a snapshot file, or from the directory of a stopped etcd."""
 
-import os
 from collections.abc import Callable
 from pathlib import Path
 from typing import Protocol
@@ -21,6 +20,7 @@ from pykvd.offline.snapshot_file import (
 )
 from pykvd.offline.v2_import import V2ImportError, import_v2
 from pykvd.oserrors import opening, reason
+from pykvd.system import sync_file
 
 _WAY_OUT = (
     "way out: use the data directory of another member, or only what the database holds: "
@@ -62,7 +62,7 @@ def fill_from_snapshot(
             with (directory / "data.mdb").open("xb") as copy:
                 found = digest_of(source, size, copy.write)
                 copy.flush()
-                os.fsync(copy.fileno())
+                sync_file(copy.fileno())
         if digest and not skip_hash_check and found != digest:
             raise RestoreError(mismatch(digest, found))
     if is_etcd(snapshot):

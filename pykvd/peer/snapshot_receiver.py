@@ -22,6 +22,7 @@ from pykvd.peer.blocking import off_loop
 from pykvd.peer.handler import peer_fields
 from pykvd.raft import MessageKind
 from pykvd.shield import shield
+from pykvd.system import sync_file
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -118,7 +119,7 @@ class SnapshotReceiver:
             await stream.send(wire.encode_resume(partial.size))
             await self._receive_chunks(stream, partial, offer.size)
             with timing(self.fsync_seconds):
-                await off_loop(os.fsync, partial.descriptor)
+                await off_loop(sync_file, partial.descriptor)
         except RpcError as error:
             if error.code == Code.ABORTED:  # the digest is wrong, so every part is suspect
                 await off_loop(_remove, path)

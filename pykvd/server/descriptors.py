@@ -10,6 +10,7 @@ from typing import NamedTuple
 RESERVED = 150
 _MOST_CLIENTS = 20_000
 _MOST_PEERS = 1024
+_OPEN_MAX = 10_240
 
 
 class Connections(NamedTuple):
@@ -22,8 +23,10 @@ class Connections(NamedTuple):
 def raise_limit() -> None:
     """Use all descriptors that the system allows the process, as Go's programs do."""
     _, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
+    # macOS reports no hard limit, and refuses a soft one above OPEN_MAX.
+    soft = _OPEN_MAX if hard == resource.RLIM_INFINITY else hard
     with contextlib.suppress(OSError, ValueError):
-        resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))
+        resource.setrlimit(resource.RLIMIT_NOFILE, (soft, hard))
 
 
 def connections() -> Connections:

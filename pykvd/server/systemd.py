@@ -19,7 +19,7 @@ def notify(state: str) -> bool:
     if address.startswith("@"):  # the abstract namespace
         address = "\0" + address[1:]
     try:
-        with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM | socket.SOCK_CLOEXEC) as sender:
+        with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as sender:
             sender.connect(address)
             sender.sendall(state.encode())
     except OSError as error:

@@ -14,6 +14,7 @@ from ipaddress import ip_address
 from typing import TYPE_CHECKING
 
 from pykvd.logs import get_logger
+from pykvd.system import sync_file
 from pykvd.tls.certificate import parse_address
 from pykvd.tls.errors import TlsError
 
@@ -147,7 +148,7 @@ def _write(path: str, data: bytes, mode: int) -> None:
     with open(os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_EXCL, mode), "wb") as file:
         file.write(data)
         file.flush()
-        os.fsync(file.fileno())
+        sync_file(file.fileno())
     os.replace(temporary, path)
     _sync(os.path.dirname(path))
 
@@ -155,6 +156,6 @@ def _write(path: str, data: bytes, mode: int) -> None:
 def _sync(directory: Path | str) -> None:
     descriptor = os.open(directory, os.O_RDONLY)
     try:
-        os.fsync(descriptor)
+        sync_file(descriptor)
     finally:
         os.close(descriptor)

@@ -11,6 +11,8 @@ import os
 from pathlib import Path
 from typing import TYPE_CHECKING, Protocol
 
+from pykvd.system import sync_data, sync_file
+
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
@@ -128,7 +130,7 @@ class OsFileSystem:
                 self._heeds_flag = False
         written = os.pwritev(fd, buffers, offset)
         if durable:
-            os.fdatasync(fd)
+            sync_data(fd)
         return written
 
     def truncate(self, fd: int, size: int) -> None:
@@ -137,7 +139,7 @@ class OsFileSystem:
 
     def fdatasync(self, fd: int) -> None:
         """See `FileSystem`."""
-        os.fdatasync(fd)
+        sync_data(fd)
 
     def close(self, fd: int) -> None:
         """See `FileSystem`."""
@@ -155,6 +157,6 @@ class OsFileSystem:
         """See `FileSystem`."""
         fd = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
         try:
-            os.fsync(fd)
+            sync_file(fd)
         finally:
             os.close(fd)

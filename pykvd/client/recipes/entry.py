@@ -10,7 +10,7 @@ vanishes with the lease.
 
 from __future__ import annotations
 
-import secrets
+import os
 from typing import TYPE_CHECKING
 
 from pykvd.client import errors
@@ -29,7 +29,7 @@ if TYPE_CHECKING:
 
 def new_token() -> bytes:
     """Text that no other attempt uses."""
-    return b"%016x" % secrets.randbelow(1 << 64)
+    return os.urandom(8).hex().encode()
 
 
 class Entry:

@@ -6,7 +6,6 @@ import contextlib
 import threading
 import time
 from collections import deque
-from concurrent.futures import Future
 from typing import TYPE_CHECKING, Final, TypeVar, cast
 
 from pykvd.client.errors import ClientClosed, EtcdError
@@ -166,6 +165,8 @@ class Runner(PerProcess):
 
     def _finish(self, plan: Plan[T], deadline: float) -> T:
         """Run a plan in a thread, which can continue without the caller."""
+        from concurrent.futures import Future  # noqa: PLC0415 - it imports logging
+
         done: Future[T] = Future()
 
         def work() -> None:

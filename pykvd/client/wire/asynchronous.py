@@ -21,7 +21,7 @@ from pykvd.client.wire.limits import (
     SILENT,
     Times,
 )
-from pykvd.client.wire.tls import dial_reason, reason
+from pykvd.client.wire.reasons import dial_reason, reason
 from pykvd.shield import shield
 from pykvd.status import Code
 from pykvd.transport.client_call import Call, no_listener, timeout_text

@@ -3,22 +3,21 @@
 from __future__ import annotations
 
 import socket
-import ssl
 import threading
 import time
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 from pykvd.client.transport import CallError
 from pykvd.client.wire.endpoint import nothing_listens
 from pykvd.client.wire.limits import CLOSED, DEADLINE, READ_BYTES, Times
+from pykvd.client.wire.reasons import dial_reason
 from pykvd.client.wire.shared import Connection, opened, over
-from pykvd.client.wire.tls import TlsSession, dial_reason
 from pykvd.status import Code
 
 if TYPE_CHECKING:
     from pykvd.client.transport import Metadata
     from pykvd.client.wire.endpoint import Endpoint
-    from pykvd.client.wire.tls import TLS
+    from pykvd.client.wire.tls import TLS, TlsSession
     from pykvd.transport.client_call import Call
 
 
@@ -104,7 +103,7 @@ class BlockingTransport:
             if self._closed:  # meanwhile
                 connection.close(CLOSED)
             return connection
-        except (OSError, ssl.CertificateError) as error:
+        except OSError as error:  # also TimeoutError and ssl.SSLError
             why = dial_reason(error, secure=self._tls is not None)
             text = f"cannot connect to {self._endpoint.text}: {why}"
             # A wait that the caller cut short says less than an earlier failure.
@@ -174,7 +173,9 @@ def dial(endpoint: Endpoint, tls: TLS | None, times: Times, deadline: float) -> 
 
 def _connect(endpoint: Endpoint, seconds: float) -> socket.socket:
     if not endpoint.path:
-        sock = socket.create_connection((endpoint.host, endpoint.port), seconds)
+        # As bytes, since a text makes Python import its codec for international names.
+        host: Any = endpoint.host.encode() if endpoint.host.isascii() else endpoint.host
+        sock = socket.create_connection((host, endpoint.port), seconds)
         sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         return sock
     sock = socket.socket(socket.AF_UNIX)
@@ -188,6 +189,8 @@ def _connect(endpoint: Endpoint, seconds: float) -> socket.socket:
 
 
 def _secure(sock: socket.socket, endpoint: Endpoint, tls: TLS, deadline: float) -> TlsSession:
+    from pykvd.client.wire.tls import TlsSession  # noqa: PLC0415 - others start sooner
+
     session = TlsSession(tls.context, tls.server_name or endpoint.host or "localhost")
     data, done = b"", False
     while True:

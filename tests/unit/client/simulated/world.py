@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import asyncio
+import os
 import random
-import secrets
 import time
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, Any, TypeVar
@@ -69,7 +69,7 @@ class World:
         with pytest.MonkeyPatch.context() as patch:
             patch.setattr(time, "monotonic", self.loop.time)
             patch.setattr(time, "time_ns", self.time_ns)
-            patch.setattr(secrets, "randbelow", self.rng.randrange)
+            patch.setattr(os, "urandom", self.rng.randbytes)
             patch.setattr(client_module, "AsyncioTransport", dial)
             yield
 

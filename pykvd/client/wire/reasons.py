@@ -1,0 +1,46 @@
+"""Why a connection failed, in words. It does without `ssl`, which takes long to import."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from pykvd.client.wire.limits import GONE
+
+_REFUSALS: Final = {
+    "CERTIFICATE_EXPIRED": "it has expired",
+    "CERTIFICATE_REVOKED": "it is revoked",
+    "UNKNOWN_CA": "unknown authority",
+    "BAD_CERTIFICATE": "bad certificate",
+    "CERTIFICATE_UNKNOWN": "bad certificate",
+    "UNSUPPORTED_CERTIFICATE": "unsupported certificate",
+    "ACCESS_DENIED": "access denied",
+    "CERTIFICATE_REQUIRED": "",
+}
+"""What a server's alert says about our certificate, by the end of OpenSSL's name for it."""
+#: OpenSSL's names for an answer that is no TLS record.
+_NOT_TLS: Final = ("WRONG_VERSION_NUMBER", "RECORD_LAYER_FAILURE", "PACKET_LENGTH_TOO_LONG")
+
+
+def reason(error: BaseException) -> str:
+    """Say why a connection failed, never with an empty text."""
+    name = getattr(error, "reason", None)  # of an ssl.SSLError
+    if isinstance(name, str) and "_ALERT_" in name:
+        words = _REFUSALS.get(name.partition("_ALERT_")[2])
+        if words == "":
+            return "the server asks for a client certificate"
+        if words is not None:
+            return f"the server refused our certificate: {words}"
+    if isinstance(error, TimeoutError) and not error.args:
+        return "no answer in time"
+    return str(error) or type(error).__name__
+
+
+def dial_reason(error: BaseException, *, secure: bool) -> str:
+    """The same for a new connection; servers hang up on the wrong protocol without a word."""
+    if secure and (
+        isinstance(error, ConnectionResetError) or getattr(error, "reason", "") in _NOT_TLS
+    ):
+        return "no TLS handshake; if this is a plain-text port, use http:// or leave out tls"
+    if not secure and str(error).startswith(GONE):
+        return f"{GONE} at once; if this is a TLS port, use https:// or tls=TLS(...)"
+    return reason(error)

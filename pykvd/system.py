@@ -1,0 +1,61 @@
+"""What differs between Linux and macOS, and which machines the files' layout fits."""
+
+import errno
+import fcntl
+import os
+import struct
+import sys
+from contextlib import suppress
+
+#: Errors of file systems that have no F_FULLFSYNC, such as SMB.
+_UNSUPPORTED = {errno.ENOTSUP, errno.EINVAL, errno.ENOTTY}
+
+
+class UnsupportedMachineError(OSError):
+    """The store cannot be used on this machine."""
+
+
+def check_machine() -> None:
+    """Raise UnsupportedMachineError unless LMDB's pages have the layout that pykvd reads."""
+    bits = 8 * struct.calcsize("P")
+    if bits != 64 or sys.byteorder != "little":
+        raise UnsupportedMachineError(
+            f"this is a {bits}-bit {sys.byteorder}-endian machine: pykvd's store needs a 64-bit "
+            "little-endian one, such as x86-64 or arm64. The client library runs here"
+        )
+
+
+def sync_file(descriptor: int) -> None:
+    """Make a file or a directory durable. Raises OSError."""
+    # On macOS fsync(2) leaves the data in the drive's cache.
+    if full := getattr(fcntl, "F_FULLFSYNC", 0):
+        try:
+            fcntl.fcntl(descriptor, full)
+        except OSError as error:
+            if error.errno not in _UNSUPPORTED:
+                raise
+        else:
+            return
+    os.fsync(descriptor)  # noqa: TID251 - the one place
+
+
+def sync_data(descriptor: int) -> None:
+    """Make the content and the size of a file durable. Raises OSError."""
+    if hasattr(os, "fdatasync"):
+        os.fdatasync(descriptor)  # noqa: TID251 - the one place
+    else:
+        sync_file(descriptor)
+
+
+def allocate(descriptor: int, size: int) -> None:
+    """Give an empty file `size` bytes of the disk. Raises OSError."""
+    if hasattr(os, "posix_fallocate"):
+        os.posix_fallocate(descriptor, 0, size)
+    else:
+        os.pwrite(descriptor, bytes(size), 0)
+
+
+def widen_pipe(descriptor: int, size: int) -> None:
+    """Let a pipe hold `size` bytes, where the system allows that."""
+    with suppress(AttributeError, OSError):
+        fcntl.fcntl(descriptor, fcntl.F_SETPIPE_SZ, size)

@@ -1,0 +1,71 @@
+"""macOS, by taking Linux's names away; machines with another layout; both distributions."""
+
+import subprocess
+import sys
+
+import pytest
+
+import pykvd
+from pykvd.offline.restore import snapshot_status
+
+AS_ON_MACOS = """
+import fcntl, os, socket, sys
+from pathlib import Path
+import uvloop  # compiled for Linux
+
+del os.fdatasync, os.RWF_DSYNC, os.posix_fallocate, fcntl.F_SETPIPE_SZ
+del socket.SOCK_CLOEXEC, socket.TCP_USER_TIMEOUT
+fcntl.F_FULLFSYNC, synced = 51, set()
+fsync, os.fsync = os.fsync, None
+
+def full_fsync(descriptor, command):
+    assert command == 51
+    fsync(descriptor)
+    synced.add(Path(os.readlink(f"/proc/self/fd/{descriptor}")).suffix)
+
+fcntl.fcntl = full_fsync
+
+import pykvd
+from pykvd.datadir.disk_errors import _room
+from pykvd.server.systemd import READY, notify
+
+with pykvd.serve(data_dir="data") as server, server.client() as client:
+    synced.clear()
+    client.put("k", "v")
+    assert ".wal" in synced, synced
+    client.maintenance.defragment()
+    assert b"".join(client.maintenance.snapshot())
+    server.restart()
+    assert client.get_text("k") == "v"
+assert _room(Path("data")) == ""
+os.environ["NOTIFY_SOCKET"] = "/nowhere"
+assert not notify(READY)
+"""
+
+
+def test_a_durable_server_without_the_names_of_linux(tmp_path):
+    command = [sys.executable, "-c", AS_ON_MACOS]
+    done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=False)
+    assert done.returncode == 0, done.stderr
+
+
+def test_a_big_endian_machine_is_refused_by_name(tmp_path, monkeypatch):
+    with pykvd.serve(data_dir=tmp_path / "data") as server, server.client() as client:
+        (tmp_path / "snapshot").write_bytes(b"".join(client.maintenance.snapshot()))
+    monkeypatch.setattr("pykvd.system.sys", type("sys", (), {"byteorder": "big"}))
+    with pytest.raises(Exception, match="64-bit big-endian machine"):
+        snapshot_status(tmp_path / "snapshot")
+    for name in ("data", "new"):
+        refused = pytest.raises(OSError, match="64-bit big-endian machine")
+        with refused, pykvd.serve(data_dir=tmp_path / name):
+            pass
+    assert not (tmp_path / "new").exists()
+
+
+def test_both_distributions_at_once_are_refused(tmp_path):
+    (tmp_path / "pykvd").symlink_to(pykvd.__path__[0])
+    for name in ("pykvd-0.3.0.dist-info", "pykvd_client-0.2.0.dist-info"):
+        (tmp_path / name).mkdir()
+    command = [sys.executable, "-c", "import sys; sys.path.insert(0, ''); import pykvd"]
+    done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=False)
+    assert "both pykvd and pykvd-client are installed" in done.stderr
