@@ -79,14 +79,18 @@ class Catalog:
         heads = [each for each in lines if not any(_replaces(other, each) for other in lines)]
         return [self.lineage(each) for each in heads]
 
-    def stretches(self) -> list[Stretch]:
-        """What can be restored, with the gaps: a lineage at a time, in order."""
+    def stretches(self, *, past: bool = True) -> list[Stretch]:
+        """What can be restored, with the gaps: a lineage at a time, in order.
+
+        `past` includes the keys from before a lineage's oldest snapshot.
+        """
         found: list[Stretch] = []
         listed: set[History] = set()
         for lineage in self.lineages():
             lines = [each for each in lineage if each.history not in listed]
             listed.update(each.history for each in lines)
-            found += _with_gaps(lines)
+            own = list(_with_gaps(lines))
+            found += own[1:] if own[0].keys_only and not past else own
         return found
 
     def plan(
@@ -188,6 +192,10 @@ def _with_gaps(lines: list[Line]) -> Iterator[Stretch]:
             first, since = (own[-1].last, own[-1].until) if own else (0, line.begin)
             first = first or line.objects[0].name.first
             own.append(Stretch(line.history, first, line.newest.last, since, line.until, gap=True))
+        if stretches and own[0].keys_only and own[0].first <= stretches[-1].last:
+            # The history before has more than the keys of this past.
+            past = own[0]._replace(first=stretches[-1].last, since=stretches[-1].until)
+            own[:1] = [past] if past.first < past.last else []
         stretches += own
     yield from stretches[:1]
     for before, after in pairwise(stretches):

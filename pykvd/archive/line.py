@@ -157,7 +157,9 @@ class Line:
             if name.kind is Kind.LOG and name.span[0] > reach and name not in restorable:
                 found.append(name)
             reach = max(reach, name.span[1])
-        return found
+        # The retention of 0.2.0 leaves the logs that end at a snapshot's revision.
+        left = {each.name.last for each in self.snapshots if self.history.format == 1}
+        return [each for each in found if each.last not in left]
 
     def stretches(self) -> Iterator[Stretch]:
         """What can be restored, whole or keys only, in order."""

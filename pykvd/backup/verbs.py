@@ -71,16 +71,10 @@ class Verified:
 def list(place: str, *, past: bool = False) -> builtins.list[Stretch]:  # noqa: A001 - the verb
     """List what can be restored, and the gaps: a cluster at a time, in order.
 
-    `past` adds the revisions before a history's oldest snapshot, of which only the keys are known.
+    `past` adds the revisions before a cluster's oldest snapshot, of which only the keys are known.
     Raises ArchiveError.
     """
-    return _stretches(_catalog(Archive.open(place), place), past=past)
-
-
-def _stretches(catalog: Catalog, *, past: bool = False) -> builtins.list[Stretch]:
-    found = catalog.stretches()
-    oldest = {each.history: each for each in reversed(found)}
-    return [each for each in found if past or not (each.keys_only and oldest[each.history] is each)]
+    return _catalog(Archive.open(place), place).stretches(past=past)
 
 
 def _catalog(archive: Archive, place: str, history: str = "") -> Catalog:
@@ -311,7 +305,9 @@ def verify(place: str, *, key_file: str | Path = "", progress: Progress = _ignor
         revision, found = _try_newest(archive, line)
         problems += [f"history {line.history.short}: {each}" for each in found]
     sizes = [each.size for line in catalog.lines for each in line.objects]
-    return Verified(len(sizes), sum(sizes), revision, (*problems,), (*_stretches(catalog),))
+    return Verified(
+        len(sizes), sum(sizes), revision, (*problems,), (*catalog.stretches(past=False),)
+    )
 
 
 def survey(

@@ -227,9 +227,9 @@ class Writer:
         tip, journal = self.tip, self._journal
         if tip is None:
             return False
-        return self._store.revision > tip.revision or bool(
-            self._complete or journal.steps(tip.entry, journal.index)
-        )
+        if self._store.revision > tip.revision or not journal.covers(tip.entry):
+            return True
+        return bool(self._complete or journal.steps(tip.entry, journal.index))
 
     @property
     def is_behind(self) -> bool:
@@ -242,12 +242,11 @@ class Writer:
         confirmed = await self._confirmed_time()
         now = self._journal.index, self._store.revision
         compress = self.feed.waiting_bytes < LOG_BYTES
-        end = None
+        tip, end = self._checked(self.tip), None
         while end != now:
-            tip = self._checked_tip()
             end, content = await self._read(self.feed, tip, now)
             at_least_ns = confirmed if end == now else 0
-            await self._write_changes(tip, *end, at_least_ns, content, compress=compress)
+            tip = await self._write_changes(tip, *end, at_least_ns, content, compress=compress)
 
     async def _read(
         self, feed: ChangeFeed, tip: Tip, end: tuple[int, int]
@@ -269,11 +268,13 @@ class Writer:
                 records.append(piece.records)
         return end, (ids, records)
 
-    def _checked_tip(self) -> Tip:
-        if self.tip is None or not self._journal.covers(self.tip.entry):
+    def _checked(self, tip: Tip | None) -> Tip:
+        """Raise ArchiveError unless a tip is still the tip, and all that follows it is known."""
+        if self.tip and not self._journal.covers(self.tip.entry):
             self.drop()
+        if tip is None or tip is not self.tip:
             raise ArchiveError("the changes since the last backup are no longer known")
-        return self.tip
+        return tip
 
     async def _write_changes(
         self,
@@ -284,10 +285,9 @@ class Writer:
         content: tuple[list[int], list[bytes]],
         *,
         compress: bool,
-    ) -> None:
+    ) -> Tip:
         """Write the log from the tip to an entry, after which the store had `revision`."""
-        self._checked_tip()
-        crc = tip.crc
+        crc = self._checked(tip).crc
         for each in content[1]:
             crc = google_crc32c.extend(crc, each)
         steps, origin = self._journal.steps(tip.entry, entry), self._origin()
@@ -304,6 +304,7 @@ class Writer:
         await self._write(name, changes.encode(self.history.format), compress=compress)
         if self.tip is tip:
             self._advance(end, origin)
+        return end
 
     def note_quiet(self) -> None:
         """Note that nothing has changed until now; only so does format 1 date table changes."""

@@ -197,11 +197,20 @@ class Archiver:
         """The end of this cluster's history if that is known and sound, else the whole place."""
         base, own = self._base, history_of(self._node)
         if base and own.identity and base.history.identity == own.identity:
-            end: Catalog = await self._run(partial(self._archive.catalog, since=base))
+            end = await self._list(base)
             if end.lines and end.lines[-1].runs:
                 return end
-        whole: Catalog = await self._run(self._archive.catalog)
-        return whole
+        return await self._list(None)
+
+    async def _list(self, since: "Name | None") -> Catalog:
+        def work() -> Catalog:
+            catalog = self._archive.catalog(since)
+            for line in catalog.lines:
+                _ = line.runs  # computed here, because a week of logs would block the loop
+            return catalog
+
+        catalog: Catalog = await self._run(work)
+        return catalog
 
     def _moment(self, time_ns: int) -> float:
         """A time of day on the monotonic clock; now, if it is in the future."""
@@ -365,20 +374,25 @@ class Archiver:
     async def _look_for_backups(self) -> None:
         """Warn if the place lacks what this member had applied two checks ago."""
         self._seen = [*self._seen[-2:], self._node.store.revision] if self._node.leader else []
+        # A leader archives within the lag, which may be longer than two checks.
+        wanted = self._seen[0] if self._seen and self.state.allowed_age < self._check_s else 0
         try:
-            lines = own_lines(await self._own_catalog(), self._node)
+            found = self._base and await self._sees(wanted, self._base)
+            found = found or await self._sees(wanted, None)
         except Exception as error:  # noqa: BLE001 - as above
             self._checks.failed(error)
             return
         self._checks.succeeded()
-        if lines and lines[0].snapshots:
-            self._base = lines[0].snapshots[-1].name
-        if len(self._seen) < 3:
-            return
-        # A leader archives within the lag, which may be longer than two checks.
-        wanted = self._seen[0] if self.state.allowed_age < self._check_s else 0
-        if any(each.newest.last >= wanted for each in lines):
+        if found:
             self.state.errors.pop(_UNSEEN, None)
-        elif _UNSEEN not in self.state.errors:
+        elif len(self._seen) == 3 and _UNSEEN not in self.state.errors:
             self.state.errors[_UNSEEN] = UNSHARED
             _log.warn(UNSHARED, backup_to=self._config.backup_to)
+
+    async def _sees(self, revision: int, since: "Name | None") -> bool:
+        """Whether a history of this cluster has reached a revision."""
+        for line in own_lines(await self._list(since), self._node):
+            if line.snapshots and line.newest.last >= revision:
+                self._base = line.snapshots[-1].name
+                return True
+        return False

@@ -122,7 +122,8 @@ class Journal:
         """Drop old steps, except those after the entry `needed`; `now` is monotonic."""
         too_long = len(self._steps) > STEP * STEPS_MAX or len(self._tables) > TABLE_CHANGES_MAX
         if too_long or self._store.index is not self._keys:
-            self._start_over(self.index)
+            # The applied index follows a replaced store only some turns later.
+            self._start_over(self._node.raft.status().commit)
         if self._marks and now < self._marks[-1][0] + TRIM_S:
             return
         self._marks.append((now, self.index))

@@ -127,6 +127,15 @@ def test_two_live_clusters_at_one_place_are_told_apart() -> None:
     assert found.plan(12, cluster_id=1).snapshot.history == ONE
 
 
+def test_a_history_after_an_upgrade_continues_that_of_format_1() -> None:
+    left_by_pruning = log(5, 10, 90, 95)
+    old = [left_by_pruning, snapshot(10, 100), log(10, 20, 100, 110)]
+    found = catalog(*old, snapshot(20, 120, first=1, since=50, line=A))
+    assert spans(found) == [(10, 20, False), (20, 20, False)]
+    assert (found.plan(15).snapshot.history, found.plan().snapshot.history) == (ONE, A)
+    assert found.lines[0].orphans() == []
+
+
 def test_nothing_there() -> None:
     with pytest.raises(ArchiveError, match="holds no snapshot"):
         catalog().plan()
