@@ -6,10 +6,11 @@
     compressed), content
 
 A block is up to a mebibyte of the object's data, compressed by zlib unless the writer was busy. The
-last one is the BLAKE2b digest, 32 bytes, of the head and all data. With a key, each block is
-encrypted by AES-256-GCM: the key of an object is derived from the given one and a random salt in
-the head, the nonce is the block's number, and head, position and marks are authenticated, so that
-blocks can be neither changed nor moved nor left out. Objects of several keys can be read at once.
+last one is the digest, 32 bytes, of the head and all data: SHA-256, or BLAKE2b in format 1. With a
+key, each block is encrypted by AES-256-GCM: the key of an object is derived from the given one and
+a random salt in the head, the nonce is the block's number, and head, position and marks are
+authenticated, so that blocks can be neither changed nor moved nor left out. Objects of several keys
+can be read at once.
 """
 
 import binascii
@@ -22,6 +23,7 @@ from contextlib import suppress
 from hashlib import blake2b, sha256
 from pathlib import Path
 from struct import Struct
+from typing import Protocol
 
 from cryptography.exceptions import InvalidTag
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
@@ -100,7 +102,7 @@ def pack(
     content = json.dumps({"name": name, "salt": salt.hex()}).encode()
     head = b"%b%d\n%b%b" % (MAGIC, version, _LENGTH.pack(len(content)), content)
     cipher = _Cipher(key, salt, head) if key else None
-    digest = blake2b(head, digest_size=DIGEST_BYTES)
+    digest = _digest(head, version)
     yield head
     number = 0
     for block in _cut(blocks):
@@ -111,6 +113,16 @@ def pack(
         yield from _framed(block, number, cipher, 0 if compress else _PLAIN)
         number += 1
     yield from _framed([digest.digest()], number, cipher, _LAST)
+
+
+class _Digest(Protocol):
+    def update(self, data: Data, /) -> None: ...
+    def digest(self) -> bytes: ...
+
+
+def _digest(head: bytes, version: int) -> _Digest:
+    """CPUs have instructions for SHA-256, which make it three times as fast as BLAKE2b."""
+    return sha256(head) if version > 1 else blake2b(head, digest_size=DIGEST_BYTES)
 
 
 def _cut(pieces: Iterable[bytes]) -> Iterator[list[Data]]:
@@ -169,7 +181,7 @@ def unpack(pieces: Iterable[bytes], name: str, keys: Sequence[bytes] = ()) -> It
             "`none` to the key file"
         )
     ciphers = [_Cipher(key, salt, head) for key in keys if key and salt]
-    yield from _blocks(reader, ciphers, blake2b(head, digest_size=DIGEST_BYTES), name)
+    yield from _blocks(reader, ciphers, _digest(head, int(number)), name)
 
 
 def damaged(name: str) -> ArchiveError:
@@ -190,7 +202,7 @@ def _check_head(content: bytes, name: str) -> bytes:
 
 
 def _blocks(
-    reader: "_Reader", ciphers: list["_Cipher"], digest: blake2b, name: str
+    reader: "_Reader", ciphers: list["_Cipher"], digest: "_Digest", name: str
 ) -> Iterator[bytes]:
     number = 0
     while True:
