@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import hashlib
 from typing import TYPE_CHECKING
 
 from pykvd.client import methods
@@ -28,6 +27,8 @@ class Snapshot:
         self._timeout = timeout
         self._start = engine.download(methods.SNAPSHOT, rpc.SnapshotRequest(), timeout, endpoint)
         self._stream: Stream | AsyncStream | None = None
+        import hashlib  # noqa: PLC0415 - other programs start sooner
+
         self._digest = hashlib.sha256()
         self._complete = False
         self.closed = False

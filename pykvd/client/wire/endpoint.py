@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
+import re
 from errno import ECONNREFUSED
 from typing import NamedTuple
-from urllib.parse import urlsplit
 
 DEFAULT_PORT = 2379
 _UNIX = ("unix", "unixs")
+_HOST_AND_PORT = re.compile(r"([a-z0-9.-]+):([1-9][0-9]{0,4})")
 
 
 def nothing_listens(error: BaseException) -> bool:
@@ -45,6 +46,11 @@ class Endpoint(NamedTuple):
             if not path:
                 raise ValueError(f"endpoint {text!r} has no path")
             return cls(text, path=path, secure=scheme == "unixs")
+        plain = _HOST_AND_PORT.fullmatch(text)
+        if plain and int(plain[2]) < 1 << 16:
+            return cls(text, host=plain[1], port=int(plain[2]))
+        from urllib.parse import urlsplit  # noqa: PLC0415 - host:port starts sooner without
+
         parts = urlsplit(text if "://" in text else f"//{text}")
         if parts.scheme not in {"", "http", "https"}:
             raise ValueError(f"endpoint {text!r} has an unknown scheme")
