@@ -16,6 +16,7 @@ from pykvd.mvcc.environment import Environment
 from pykvd.wal import WalError
 from tests.simulation.backend import HUNG_LOOK_SECONDS, simulated_backend
 from tests.simulation.files import LossyFiles
+from tests.simulation.raft_checks import Violation
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
@@ -36,6 +37,7 @@ ERRORS = (
     (errno.ENOSPC, ("store",)),
     (errno.EIO, ("write",)),
     (errno.EIO, ("sync",)),
+    (errno.ENOSPC, ("sync",)),
     (errno.EIO, ("store",)),
 )
 
@@ -69,8 +71,8 @@ class Disk:
     """The files, "log" and "store", whose writes do not finish."""
     error: tuple[int, tuple[str, ...]] | None = None
     """An errno, and the operations that get it: those of `LossyFiles.check`, and "store"."""
-    failed: bool = False
-    """Whether the present process has got that error."""
+    failed: str = ""
+    """The operation at which the present process got that error last, if any."""
     _number: int = 0
 
     def __post_init__(self) -> None:
@@ -83,12 +85,12 @@ class Disk:
     def check(self, operation: str) -> None:
         """Raise the error, if the operation gets it."""
         if self.error and operation in self.error[1]:
-            self.failed = True
+            self.failed = operation
             raise OSError(self.error[0], os.strerror(self.error[0]))
 
     def open(self, loop: ProcessLoop) -> Storage:
         """Open the directory, for a process on this loop."""
-        self.failed = False
+        self.failed = ""
         storage = self.storage = open_storage(
             self.directory,
             None,
@@ -274,6 +276,8 @@ class SimulatedWalWriter:
         return True
 
     def _report(self, batch: list[tuple[Sequence[Record], Callable[[], None]]]) -> None:
+        if batch and self._disk.failed not in ("", "store"):
+            raise Violation(f"records count as durable after a failed {self._disk.failed}")
         for records, done in batch:
             self._observer.reported(records)
             done()

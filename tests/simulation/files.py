@@ -34,6 +34,8 @@ class LossyFiles(OsFileSystem):
         super().__init__()
         self._paths: dict[int, Path] = {}
         self._unsynced: dict[Path, _Unsynced] = {}
+        #: Sectors whose sync failed. As on Linux, later syncs skip them until they are rewritten.
+        self._dropped: dict[Path, dict[int, bytes]] = {}
         #: How to take back each change of a name since the last `fsync_dir`.
         self._names: list[Callable[[], object]] = []
         #: Called with "write", "sync" or "name" before such an operation; it may raise OSError.
@@ -47,6 +49,10 @@ class LossyFiles(OsFileSystem):
         for path in sorted(self._unsynced):
             _tear(path, self._unsynced[path], rng)
         self._unsynced.clear()
+        for path, sectors in sorted(self._dropped.items()):
+            if path.exists():
+                _tear(path, _Unsynced(path.stat().st_size, sectors), rng)
+        self._dropped.clear()
         lost = len(self._names) - rng.randint(0, len(self._names))
         for _ in range(lost):
             self._names.pop()()
@@ -55,6 +61,7 @@ class LossyFiles(OsFileSystem):
     def forget(self) -> None:
         """Close all files and take nothing back: the directory is about to be replaced."""
         self._unsynced.clear()
+        self._dropped.clear()
         self._names.clear()
         for fd in self._paths:
             os.close(fd)
@@ -98,14 +105,24 @@ class LossyFiles(OsFileSystem):
 
     def _remember(self, fd: int, start: int, end: int) -> None:
         unsynced = self._unsynced.setdefault(self._paths[fd], _Unsynced(os.fstat(fd).st_size, {}))
+        dropped = self._dropped.get(self._paths[fd], {})
         for sector in range(start // SECTOR_BYTES, -(-end // SECTOR_BYTES)):
-            if sector not in unsynced.sectors:
+            if sector in dropped:
+                unsynced.sectors[sector] = dropped.pop(sector)
+            elif sector not in unsynced.sectors:
                 unsynced.sectors[sector] = os.pread(fd, SECTOR_BYTES, sector * SECTOR_BYTES)
 
     def fdatasync(self, fd: int) -> None:
         """See `FileSystem`."""
-        self.check("sync")
-        self._unsynced.pop(self._paths[fd], None)
+        path = self._paths[fd]
+        try:
+            self.check("sync")
+        except OSError:
+            if unsynced := self._unsynced.get(path):
+                self._dropped.setdefault(path, {}).update(unsynced.sectors)
+                unsynced.sectors.clear()
+            raise
+        self._unsynced.pop(path, None)
 
     def rename(self, source: Path, target: Path) -> None:
         """See `FileSystem`."""
@@ -113,6 +130,8 @@ class LossyFiles(OsFileSystem):
         super().rename(source, target)
         if source in self._unsynced:
             self._unsynced[target] = self._unsynced.pop(source)
+        if source in self._dropped:
+            self._dropped[target] = self._dropped.pop(source)
         self._paths = {fd: target if at == source else at for fd, at in self._paths.items()}
         self._names.append(lambda: target.rename(source))
 
@@ -121,6 +140,7 @@ class LossyFiles(OsFileSystem):
         content = path.read_bytes()
         super().unlink(path)
         self._unsynced.pop(path, None)
+        self._dropped.pop(path, None)
         self._names.append(lambda: path.write_bytes(content))
 
     def fsync_dir(self, path: Path) -> None:

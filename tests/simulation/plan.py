@@ -184,7 +184,9 @@ def draw_plan(rng: Random) -> Plan:
         plan.size = rng.choice((2, 4))
         plan.wrong_clock *= plan.size > 2  # of two clocks neither is a majority
     if rng.random() < DISK_FAULTS_SHARE:
-        plan.faults += DISK_FAULTS
+        # Among many kinds a failed write is rarely followed by a loss of power.
+        others = ("failing disk", "crash all") if plan.fault_interval == 1.0 else plan.faults
+        plan.faults = (*others, *DISK_FAULTS)
     if plan.autopilot:
         plan.max_learners = rng.choice((1, 1, 2))
         plan.learner_losses = rng.choice((0.0, 0.7, 0.7))

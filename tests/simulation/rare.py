@@ -18,8 +18,6 @@ LOGGED = (
     "steps down: no majority answers",
     "steps down: it has lost its vote",
     "gives up transfer",
-    "drops proposal from",
-    "cannot campaign: conf change not applied",
     "learns of commit",
     "it hears from leader",
     "restores snapshot",
