@@ -2,7 +2,14 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+
+import pytest
+
+from tests.simulation.archive_world import ArchiveWorld, archiving
+from tests.simulation.planted import FAULTS
 from tests.simulation.rot import KEY, RIGHT
+from tests.simulation.run import SeedFailed, run_world
 from tests.simulation.script import Script
 
 
@@ -22,3 +29,26 @@ def test_a_corrupt_leader_hands_over_instead_of_sending_its_store() -> None:
         assert script.leader is healthy
         assert RIGHT in behind.node.store.get(KEY)
         assert corrupt.node.corruption
+
+
+def archive_from_a_corrupt_leader() -> ArchiveWorld:
+    """A run whose restores are all compared with the model."""
+    with archiving():
+        world = ArchiveWorld(0, calm=True)
+        world.plan.rot, world.plan.seconds = True, 8.0
+        world.config = replace(world.config, backup_every=2.0)
+        run_world(world)
+    return world
+
+
+def test_no_backup_has_the_changed_value() -> None:
+    counts = archive_from_a_corrupt_leader().counts
+    assert counts["value changed"]
+    assert counts["restored"]
+
+
+@pytest.mark.long
+def test_a_backup_with_it_would_be_noticed(monkeypatch: pytest.MonkeyPatch) -> None:
+    FAULTS["corruption spreads"][1](monkeypatch)
+    with pytest.raises(SeedFailed, match="has other keys than revision"):
+        archive_from_a_corrupt_leader()
