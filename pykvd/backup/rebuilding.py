@@ -1,6 +1,5 @@
 """Rebuilds a store's file from an archive: a snapshot, then the changes up to a chosen point."""
 
-import os
 from bisect import bisect_left
 from collections.abc import Callable
 from itertools import islice
@@ -24,6 +23,7 @@ from pykvd.mvcc.timeline import TABLE as TIME_TABLE
 from pykvd.offline.snapshot_file import opened
 from pykvd.offline.snapshot_file import revision_of as store_revision
 from pykvd.pb.rpc_pb2 import NOSPACE
+from pykvd.system import sync_file
 
 #: Records that are removed from a store in one transaction.
 REMOVED_AT_ONCE = 10_000
@@ -58,7 +58,7 @@ def rebuild(
         for block in archive.read(plan.snapshot):
             copy.write(block)
         copy.flush()
-        os.fsync(copy.fileno())
+        sync_file(copy.fileno())
     progress(1, total)
     with opened(directory, file.stat().st_size) as environment:
         builder = _Builder(environment, plan)
