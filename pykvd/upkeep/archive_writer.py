@@ -96,6 +96,8 @@ class Writer:
         self._parent = 0
         #: Format 1: all entries of the small tables, for the first log of a new leader.
         self._complete: list[TableChange] | None = None
+        #: Format 1: when they were read. The journal does not date the changes before that.
+        self._joined_ns = 0
         self._clock_origin = self._origin()
 
     @property
@@ -170,6 +172,7 @@ class Writer:
                 return False
             feed.hold(name.last)
         self.tip = Tip(entry, name.last, name.crc, name.until)
+        self._joined_ns = self._machine.time_ns() if self.history.format == 1 else 0
         return True
 
     async def _all_tables(self, revision: int) -> list[TableChange]:
@@ -260,7 +263,9 @@ class Writer:
             records.append(piece.records)
             size += len(piece.records)
             if size >= LOG_BYTES:
-                end = min(end, self._journal.boundary(revision_of(ids[-1])) or end)
+                boundary = self._journal.boundary(revision_of(ids[-1]))
+                # The complete tables of format 1 must not be in a log that ends before their time.
+                end = min(end, boundary) if boundary and boundary[0] >= tip.entry else end
                 break
         if size >= LOG_BYTES:
             async for piece in feed.read(tip.revision, end[1], after=ids[-1]):
@@ -291,7 +296,7 @@ class Writer:
         for each in content[1]:
             crc = google_crc32c.extend(crc, each)
         steps, origin = self._journal.steps(tip.entry, entry), self._origin()
-        until = self._label(confirmed or tip.time_ns, steps)
+        until = self._label(confirmed or max(tip.time_ns, self._joined_ns), steps)
         times = steps[1::STEP] or [until]
         dated = self.history.format == 1 or (
             abs(origin - self._clock_origin) <= TOLERANCE_NS
