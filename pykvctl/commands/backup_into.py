@@ -9,8 +9,9 @@ from pykvctl.connection.endpoints import parse_endpoints
 from pykvctl.connection.ranges import key_range
 from pykvctl.errors import CommandError, RequestError
 from pykvctl.session import Session
+from pykvd.backup.moments import Moment
 from pykvd.backup.selection import Selection
-from pykvd.backup.verbs import Moment, reading
+from pykvd.backup.verbs import reading
 from pykvd.backup.write_back import Change, batches, changes, transaction
 from pykvd.gotext.quoting import quote
 from pykvd.methods import RANGE, TXN

@@ -91,8 +91,8 @@ def restore(
             )
         # The server's parts take a while to import.
         from pykvctl.commands.backup_into import WriteBack  # noqa: PLC0415
+        from pykvd.backup.moments import Moment  # noqa: PLC0415
         from pykvd.backup.selection import Selection  # noqa: PLC0415
-        from pykvd.backup.verbs import Moment  # noqa: PLC0415
 
         selection = Selection([*map(os.fsencode, prefix)], [*map(os.fsencode, match)])
         chosen = Moment(revision or None, time_ns, history)

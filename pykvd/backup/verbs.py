@@ -13,10 +13,11 @@ from typing import Any
 from pykvd.archive import FORMAT, PARENT_KEY, ArchiveError, NewerArchiveError
 from pykvd.archive.catalog import BUMP_REVISION, Catalog
 from pykvd.archive.line import Line, Plan, Stretch
-from pykvd.archive.names import History, Kind, Name, show_time
+from pykvd.archive.names import History, Kind, Name
 from pykvd.archive.place import Archive, BadObjectError
 from pykvd.archive.retention import to_remove
-from pykvd.backup.rebuilding import SHORT_TTL, Progress, Rebuilt, read_log, rebuild
+from pykvd.backup.moments import INEXACT, Moment, Restored, no_progress, rebuild_moment
+from pykvd.backup.rebuilding import Progress, read_log, rebuild
 from pykvd.backup.selection import Selection, selected
 from pykvd.client.requests import span
 from pykvd.config.backup import Keep
@@ -27,31 +28,9 @@ from pykvd.offline.store_check import check_store
 from pykvd.pb.kv_pb2 import KeyValue
 from pykvd.server.founding import new_cluster
 
-_NS = 10**9
-
-
-def _ignore(_done: int, _total: int) -> None:
-    pass
-
 
 def _silent(_message: str, **_fields: object) -> None:
     pass
-
-
-@dataclass(frozen=True)
-class Restored:
-    """The result of a restore.
-
-    `revision` and `time_ns` are those of the newest restored change; `bumped_to` is the revision
-    from which the new cluster starts, equal to `revision` with `exact`. `warnings` name objects
-    that could not be used, and anything that is not as it was at that moment.
-    """
-
-    revision: int
-    time_ns: int
-    bumped_to: int
-    history: History | None = None
-    warnings: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True)
@@ -92,87 +71,6 @@ def _catalog(archive: Archive, place: str, history: str = "") -> Catalog:
     return catalog
 
 
-@dataclass(frozen=True)
-class Moment:
-    """A revision or a time, or else the newest state, of the cluster that is meant.
-
-    A time is a datetime or nanoseconds since the epoch. Among several clusters `history` chooses,
-    or else `cluster_id`.
-    """
-
-    revision: int | None = None
-    at: datetime | int | None = None
-    history: str = ""
-    cluster_id: int = 0
-
-    def plan(self, catalog: Catalog) -> Plan:
-        """What to read. Raises ArchiveError."""
-        if self.revision is not None and self.at is not None:
-            raise ArchiveError("give a revision or a time, not both")
-        time_ns = int(self.at.timestamp() * _NS) if isinstance(self.at, datetime) else self.at
-        if time_ns is not None and time_ns > catalog.now_ns:
-            raise ArchiveError(f"{show_time(time_ns)} is in the future")
-        chosen = catalog.only(self.history) if self.history else catalog
-        return chosen.plan(self.revision, time_ns, self.cluster_id)
-
-
-def rebuild_moment(
-    archive: Archive,
-    catalog: Catalog,
-    moment: Moment,
-    directory: Path,
-    *,
-    whole: bool = True,
-    progress: Progress = _ignore,
-) -> Restored:
-    """Make the data file of a moment in `directory`, going around objects that cannot be read.
-
-    Unless it must be `whole`, users, roles and leases may be those of a later moment. Raises
-    ArchiveError, RestoreError, OSError.
-    """
-    bad: dict[Name, str] = {}
-    while True:
-        try:
-            plan = moment.plan(catalog.without(bad) if bad else catalog)
-            if plan.keys_only and whole:
-                raise _inexact(plan, None)
-            found = rebuild(archive, plan, directory, progress)
-            if found.inexact and whole:
-                raise _inexact(plan, found)
-        except BadObjectError as error:
-            bad[error.name] = str(error)
-            for file in directory.iterdir():
-                file.unlink()
-        except ArchiveError as error:
-            if not bad:
-                raise
-            raise ArchiveError(f"{next(iter(bad.values()))}; without it, {error}") from None
-        else:
-            warnings = [f"{text}; other objects were used instead" for text in bad.values()]
-            warnings += [_INEXACT] if found.inexact else []
-            history = plan.snapshot.history
-            return Restored(found.revision, found.time_ns, found.revision, history, (*warnings,))
-
-
-_INEXACT = (
-    "users, roles and leases may be those of a later moment; a lease that is unknown has a TTL of "
-    f"{SHORT_TTL} seconds"
-)
-
-
-def _inexact(plan: Plan, found: Rebuilt | None) -> ArchiveError:
-    """The refusal of a moment of which only the keys are known."""
-    what = f"revision {plan.revision}" if plan.time_ns is None else show_time(plan.time_ns)
-    known = max(each.last for each in (plan.snapshot, *plan.logs))
-    if found and plan.time_ns is not None:
-        known = max(found.revision, plan.snapshot.last)
-    return ArchiveError(
-        f"the archive has the keys of {what}, but not the users, roles and leases of that moment: "
-        f"restore --revision {known}, write keys back with --into, or accept those of a later "
-        "moment with --later-auth"
-    )
-
-
 def restore(
     place: str,
     target: Target,
@@ -184,7 +82,7 @@ def restore(
     later_auth: bool = False,
     bump_revision: int = 0,
     key_file: str | Path = "",
-    progress: Progress = _ignore,
+    progress: Progress = no_progress,
     report: Callable[..., Any] = _silent,
 ) -> Restored:
     """Make the data directory of one member of a new cluster.
@@ -257,7 +155,7 @@ def reading(
     moment: Moment,
     *,
     key_file: str | Path = "",
-    progress: Progress = _ignore,
+    progress: Progress = no_progress,
 ) -> Iterator[tuple[Restored, Iterator[KeyValue]]]:
     """As `read`, with an iterator over the pairs, which wait in a file below TMPDIR."""
     archive = Archive.open(place, key_file)
@@ -265,7 +163,7 @@ def reading(
     with tempfile.TemporaryDirectory(prefix="pykvd-read-") as name:
         scratch = Path(name)
         done = rebuild_moment(archive, catalog, moment, scratch, whole=False, progress=progress)
-        warnings = tuple(each for each in done.warnings if each != _INEXACT)
+        warnings = tuple(each for each in done.warnings if each != INEXACT)
         with selected(scratch / "data.mdb", selection) as pairs:
             yield (
                 Restored(done.revision, done.time_ns, done.revision, done.history, warnings),
@@ -281,7 +179,7 @@ def read(
     at: datetime | int | None = None,
     history: str = "",
     key_file: str | Path = "",
-    progress: Progress = _ignore,
+    progress: Progress = no_progress,
 ) -> tuple[Restored, Sequence[KeyValue]]:
     """Read the pairs below a prefix as of a moment, in the order of keys, without a server.
 
@@ -293,7 +191,7 @@ def read(
         return done, [*pairs]
 
 
-def verify(place: str, *, key_file: str | Path = "", progress: Progress = _ignore) -> Verified:
+def verify(place: str, *, key_file: str | Path = "", progress: Progress = no_progress) -> Verified:
     """Read every object, and restore the newest state of each history to a temporary directory.
 
     Raises ArchiveError if the archive cannot be read at all.
@@ -311,7 +209,7 @@ def verify(place: str, *, key_file: str | Path = "", progress: Progress = _ignor
 
 
 def survey(
-    archive: Archive, catalog: Catalog, progress: Progress = _ignore
+    archive: Archive, catalog: Catalog, progress: Progress = no_progress
 ) -> tuple[Catalog, builtins.list[str]]:
     """Read every object; returns the catalog without the bad ones, and the problems."""
     names = [each.name for line in catalog.lines for each in line.objects]

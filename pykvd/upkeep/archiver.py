@@ -11,7 +11,6 @@ from collections.abc import Callable, Coroutine
 from functools import partial
 from typing import TYPE_CHECKING
 
-from pykvd.archive.catalog import Catalog
 from pykvd.archive.place import Archive
 from pykvd.archive.retention import to_remove
 from pykvd.config.backup import Keep
@@ -20,8 +19,9 @@ from pykvd.mvcc.timeline import TOLERANCE_NS
 from pykvd.node.node import Node
 from pykvd.upkeep import archive_writer
 from pykvd.upkeep.archive_check import Inspector, Verdict
+from pykvd.upkeep.archive_lookout import Lookout
 from pykvd.upkeep.archive_state import ArchiveState, Attempts
-from pykvd.upkeep.archive_writer import Parts, Run, Writer, history_of, own_lines
+from pykvd.upkeep.archive_writer import Parts, Run, Writer, history_of
 from pykvd.upkeep.change_feed import ChangeFeed
 from pykvd.upkeep.change_journal import Journal
 from pykvd.upkeep.threads import in_thread
@@ -43,9 +43,7 @@ CHECK_LAGS = 3
 CHECK_MIN_S, CHECK_MAX_S = 1.0, 60.0
 #: Least seconds for which every member remembers changes, in case it becomes the leader.
 JOURNAL_S = 60.0
-UNSHARED = "this member does not see the leader's backups: do all members share --backup-to?"
 _BROKEN = "restore"
-_UNSEEN = "see"
 _LEAST_S = 0.001
 _NS = 10**9
 
@@ -64,6 +62,8 @@ class Archiver:
         self._journal = Journal(node, max(JOURNAL_S, 2 * CHECK_LAGS * lag))
         self._check_s = min(max(CHECK_LAGS * lag, CHECK_MIN_S), CHECK_MAX_S)
         self._inspector = Inspector(archive, self._check_s)
+        self._parts = Parts(node, archive, self._journal, self.state, run)
+        self._lookout = Lookout(self._parts, self._check_s)
         self._writer: Writer | None = None
         #: The newest snapshot of this cluster that this member knows of, and since when.
         self._base: Name | None = None
@@ -72,8 +72,6 @@ class Archiver:
         self._tasks: dict[str, asyncio.Task[None]] = {}
         self._log_due = self._check_due = self._snapshot_due = self._rest_until = 0.0
         self._in_the_way_since = math.inf
-        #: For a follower: its revision at the last checks, the oldest first.
-        self._seen: list[int] = []
         self._logs = Attempts("archive changes", "archiving changes", self.state)
         self._snapshots = Attempts("archive a snapshot", "archiving a snapshot", self.state)
         self._checks = Attempts("check the archive", "checking the archive", self.state)
@@ -132,13 +130,13 @@ class Archiver:
         if self._writer:
             self._writer.drop()
         self._writer = None
-        self._seen.clear()
+        self._lookout.start_over()
         self.state.follows()
 
     def _make_writer(self) -> Writer:
         config = self._config
         feed = ChangeFeed(self._node, config.quota_backend_bytes) if config.backup_log else None
-        return Writer(Parts(self._node, self._archive, self._journal, self.state, self._run), feed)
+        return Writer(self._parts, feed)
 
     # The leader
 
@@ -182,7 +180,7 @@ class Archiver:
                 export.end("the upload is too slow: the store would grow beyond its quota")
 
     async def _join(self, writer: Writer) -> None:
-        catalog = await self._own_catalog()
+        catalog = await self._lookout.own_catalog(self._base)
         line = await writer.join(catalog)
         self._base, self._snapshot_due = None, 0.0
         if line and line.snapshots:
@@ -192,25 +190,6 @@ class Archiver:
             self.state.archived_until = self.state.restorable_until = self._moment(line.until)
             if base.until <= self._node.machine.time_ns() + TOLERANCE_NS:
                 self._snapshot_due = self.state.last_snapshot + self._config.backup_every
-
-    async def _own_catalog(self) -> Catalog:
-        """The end of this cluster's history if that is known and sound, else the whole place."""
-        base, own = self._base, history_of(self._node)
-        if base and own.identity and base.history.identity == own.identity:
-            end = await self._list(base)
-            if end.lines and end.lines[-1].runs:
-                return end
-        return await self._list(None)
-
-    async def _list(self, since: "Name | None") -> Catalog:
-        def work() -> Catalog:
-            catalog = self._archive.catalog(since)
-            for line in catalog.lines:
-                _ = line.runs  # computed here, because a week of logs would block the loop
-            return catalog
-
-        catalog: Catalog = await self._run(work)
-        return catalog
 
     def _moment(self, time_ns: int) -> float:
         """A time of day on the monotonic clock; now, if it is in the future."""
@@ -349,7 +328,7 @@ class Archiver:
         if not writer.tip:
             await self._wait_for("snapshot")
         if not led:
-            await writer.join(await self._own_catalog(), leads=False)
+            await writer.join(await self._lookout.own_catalog(self._base), leads=False)
         elif not writer.joined or not self._base or (writer.feed and not writer.tip):
             await self._take_snapshot(writer)
         tip = writer.tip
@@ -372,27 +351,9 @@ class Archiver:
             self._spawn("look", self._look_for_backups)
 
     async def _look_for_backups(self) -> None:
-        """Warn if the place lacks what this member had applied two checks ago."""
-        self._seen = [*self._seen[-2:], self._node.store.revision] if self._node.leader else []
-        # A leader archives within the lag, which may be longer than two checks.
-        wanted = self._seen[0] if self._seen and self.state.allowed_age < self._check_s else 0
         try:
-            found = self._base and await self._sees(wanted, self._base)
-            found = found or await self._sees(wanted, None)
+            self._base = await self._lookout.look(self._base)
         except Exception as error:  # noqa: BLE001 - as above
             self._checks.failed(error)
-            return
-        self._checks.succeeded()
-        if found:
-            self.state.errors.pop(_UNSEEN, None)
-        elif len(self._seen) == 3 and _UNSEEN not in self.state.errors:
-            self.state.errors[_UNSEEN] = UNSHARED
-            _log.warn(UNSHARED, backup_to=self._config.backup_to)
-
-    async def _sees(self, revision: int, since: "Name | None") -> bool:
-        """Whether a history of this cluster has reached a revision."""
-        for line in own_lines(await self._list(since), self._node):
-            if line.snapshots and line.newest.last >= revision:
-                self._base = line.snapshots[-1].name
-                return True
-        return False
+        else:
+            self._checks.succeeded()

@@ -19,9 +19,10 @@ from pykvd.archive import ArchiveError, StoreError
 from pykvd.archive.catalog import Catalog
 from pykvd.archive.names import History, Name
 from pykvd.archive.place import Archive
-from pykvd.backup.verbs import Moment, rebuild_moment, survey
+from pykvd.backup.moments import Moment, rebuild_moment
+from pykvd.backup.verbs import survey
 from pykvd.config import Config
-from pykvd.upkeep import archive_writer, archiver
+from pykvd.upkeep import archive_lookout, archive_writer, archiver
 from tests.simulation import world as worlds
 from tests.simulation.archive_model import Model, Version, read_store
 from tests.simulation.clocks import COMPARING_NS, right_time
@@ -306,7 +307,7 @@ def archiving(*, old_format: bool = False) -> Iterator[None]:
     """Have the members of new worlds archive; in format 1, as below feature level 2."""
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(worlds, "Process", ArchivingProcess)
-        for module in (archiver, archive_writer) if old_format else ():
+        for module in (archiver, archive_lookout, archive_writer) if old_format else ():
             patch.setattr(module, "history_of", lambda node: History(node.cluster_id, 0, 1))
         yield
 

@@ -8,8 +8,8 @@ import pytest
 
 from pykvd.archive import ArchiveError
 from pykvd.archive.names import Name
+from pykvd.backup.moments import Moment, rebuild_moment
 from pykvd.backup.rebuilding import read_log
-from pykvd.backup.verbs import Moment, rebuild_moment
 from pykvd.mvcc.environment import Environment
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.pb.auth_pb2 import Role
