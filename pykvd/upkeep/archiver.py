@@ -148,7 +148,7 @@ class Archiver:
             self._log_due = self._rest_until = 0.0
             self.state.leads()
         writer, now = self._writer, self._clock()
-        if self._snapshots.is_due and now >= self._rest_until and self._needs_snapshot(writer):
+        if self._snapshots.is_due and self._needs_snapshot(writer):
             self._spawn("snapshot", partial(self._take_snapshot, writer))
         if not writer.joined:
             return
@@ -160,8 +160,11 @@ class Archiver:
             self._spawn("check", partial(self._check, writer))
 
     def _needs_snapshot(self, writer: Writer) -> bool:
-        lacks_base = not writer.joined or (writer.feed is not None and writer.tip is None)
-        return lacks_base or _BROKEN in self.state.errors or self._clock() >= self._snapshot_due
+        now = self._clock()
+        # Gaps may follow each other: snapshots for them take half of the time at most.
+        has_gap = writer.feed is not None and writer.tip is None and now >= self._rest_until
+        is_broken = _BROKEN in self.state.errors
+        return not writer.joined or has_gap or is_broken or now >= self._snapshot_due
 
     def _protect_the_store(self, writer: Writer) -> None:
         """Give up changes and snapshots that would fill the store; the archive gets a gap."""
@@ -330,6 +333,7 @@ class Archiver:
         if not led:
             await writer.join(await self._lookout.own_catalog(self._base), leads=False)
         elif not writer.joined or not self._base or (writer.feed and not writer.tip):
+            self._rest_until = 0.0
             await self._take_snapshot(writer)
         tip = writer.tip
         # Entries without an effect count too: the next process does not know that they had none.
