@@ -6,6 +6,8 @@ once the lease has run out.
 
 from __future__ import annotations
 
+import os
+import socket
 from typing import TYPE_CHECKING, Generic
 
 from pykvd.client.recipes.entry import Entry, new_token
@@ -19,6 +21,11 @@ if TYPE_CHECKING:
     from pykvd.client.recipes.session import Session
     from pykvd.client.steps import Plan
     from pykvd.client.txn import Condition
+
+
+def _holder() -> bytes:
+    """The value of a lock's key: host and process for operators, and a token for this attempt."""
+    return b"%b pid %d %b" % (os.fsencode(socket.gethostname()), os.getpid(), new_token())
 
 
 class Mutex(Generic[L]):
@@ -60,7 +67,7 @@ class Mutex(Generic[L]):
                 self._engine,
                 self._name,
                 self._prefix + b"%x" % lease.id,
-                new_token(),
+                _holder(),
                 lease.id,
                 shared=self._session.given,
             )
