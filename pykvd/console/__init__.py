@@ -5,7 +5,7 @@ permissions of the user who is logged in. `files` has the answers, `hosts` check
 browser calls the server, and `static` is the program in the browser.
 """
 
-from pykvd.console.files import ROOT, console_routes
+from pykvd.console.files import ROOT, console_routes, disabled_routes
 from pykvd.console.hosts import Hosts
 
-__all__ = ["ROOT", "Hosts", "console_routes"]
+__all__ = ["ROOT", "Hosts", "console_routes", "disabled_routes"]

@@ -44,6 +44,10 @@ _LOCAL: Final = """\
 The console is for browsers on the server's own machine, at a loopback address. With --enable-ui the
 server has it here too; pykvctl ui shows it from another machine.
 """
+_DISABLED: Final = """\
+The console is turned off on this server. Start the server with {flag} to serve it here,
+or run pykvctl ui, which serves it on your own machine.
+"""
 
 
 class _File(NamedTuple):
@@ -56,6 +60,12 @@ class _File(NamedTuple):
 def console_routes(hosts: Hosts) -> dict[str, Handler]:
     """The console below `/ui/`, for browsers that call the server by one of `hosts`."""
     return {ROOT: partial(_serve, hosts)}
+
+
+def disabled_routes(flag: str) -> dict[str, Handler]:
+    """A 404 in place of the console, which names the `flag` that turns it on."""
+    answer = text_response(404, _DISABLED.format(flag=flag))
+    return {ROOT: lambda exchange: exchange.respond(answer)}
 
 
 def _serve(hosts: Hosts, exchange: Exchange) -> None:

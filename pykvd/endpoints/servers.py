@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 from pykvd.config.sizes import json_bytes, message_bytes
-from pykvd.console import Hosts, console_routes
+from pykvd.console import ROOT, Hosts, console_routes, disabled_routes
 from pykvd.console.hosts import is_loopback
 from pykvd.endpoints import about
 from pykvd.endpoints.checks import HealthChecks
@@ -76,10 +76,11 @@ class HttpServers:
             )
             routes |= self._gateway.routes()
             routes["/openapi.json"] = about.get_only(about.openapi)
+        if not config.discovery_only:
             routes |= _console(config)
         if config.enable_pprof or config.log_level == "debug":
             routes |= pprof_routes()
-        clients = Application(routes, cors=config.cors, hosts=config.host_whitelist)
+        clients = Application(routes, cors=config.cors, hosts=config.host_whitelist, home=ROOT)
         limits = HttpLimits(max_body_bytes=json_bytes(config.max_request_bytes))
         self.clients = HttpServer(clients, _refusal, limits, budget)
         self.metrics = HttpServer(Application(watching), _refusal, None, budget)
@@ -106,13 +107,16 @@ class HttpServers:
 
 
 def _console(config: Config) -> dict[str, Handler]:
-    """The console, if it is enabled; it needs the gateway."""
+    """The console, or a page that names the flags that it needs."""
     urls = config.listen_client_http_urls or config.listen_client_urls
     asked = config.enable_ui
-    if asked is None and not any(is_loopback(url.host) for url in urls if not url.is_unix):
-        return {}
-    if asked is False:
-        return {}
+    local = any(is_loopback(url.host) for url in urls if not url.is_unix)
+    needed = {
+        "--enable-ui": local if asked is None else asked,
+        "--enable-grpc-gateway": config.enable_grpc_gateway,
+    }
+    if missing := [flag for flag, given in needed.items() if not given]:
+        return disabled_routes(" and ".join(missing))
     names = (*config.host_whitelist, *(url.host for url in config.advertise_client_urls))
     return console_routes(Hosts(names, local=asked is None))
 

@@ -29,7 +29,8 @@ class Application:
 
     `routes` maps whole paths, and prefixes that end in a slash, to handlers; the longest prefix
     wins. `cors` are the origins that may read answers, None for a listener without CORS; `hosts`
-    are the names by which plain HTTP may address the server (against DNS rebinding).
+    are the names by which plain HTTP may address the server (against DNS rebinding). Browsers
+    that ask for `/` are redirected to `home`, if that is one of the routes.
     """
 
     def __init__(
@@ -38,7 +39,9 @@ class Application:
         *,
         cors: Sequence[str] | None = None,
         hosts: Sequence[str] = (ANY,),
+        home: str = "",
     ) -> None:
+        self._home = home
         self._routes = dict(routes)
         self._prefixes = sorted((path for path in routes if path.endswith("/")), key=len)[::-1]
         self._origins = None if cors is None else frozenset(cors or (ANY,))
@@ -97,6 +100,9 @@ class Application:
     def _elsewhere(self, head: Head) -> Response:
         """The redirection for a path without a handler: its clean form, a prefix, or none."""
         path = _clean(head.path)
+        is_browser = head.method == "GET" and "text/html" in head.headers.get("accept", "")
+        if path == "/" and is_browser and self._home in self._routes:
+            return _moved(head, self._home)
         if path == head.path and path + "/" not in self._routes:
             return not_found()
         if path + "/" in self._routes and path not in self._routes:

@@ -90,7 +90,22 @@ def test_the_names_of_this_machine_are_good(endpoint: str, host: str) -> None:
 
 def test_it_is_off_where_other_machines_come_in() -> None:
     with pykvd.serve(everywhere()) as server:
-        assert get(f"127.0.0.1:{server.port}", "/ui/").status == 404
+        endpoint = f"127.0.0.1:{server.port}"
+        assert get(endpoint, "/ui").headers["location"] == "/ui/"
+        answer = get(endpoint, "/ui/")
+        assert answer.status == 404
+        assert b"with --enable-ui to" in answer.body
+
+
+def test_without_the_gateway_its_flag_is_named() -> None:
+    with pykvd.serve(Config(enable_grpc_gateway=False), port=0) as server:
+        assert b"with --enable-grpc-gateway to" in get(server.endpoint, "/ui/").body
+
+
+def test_the_root_leads_only_browsers_there(endpoint: str) -> None:
+    assert get(endpoint, "/", Accept="text/html,*/*;q=0.8").headers["location"] == "/ui/"
+    assert get(endpoint, "/", Accept="*/*").status == 404
+    assert get(endpoint, "/other", Accept="text/html").status == 404
 
 
 def test_it_can_be_asked_for_everywhere() -> None:
