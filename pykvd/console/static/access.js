@@ -106,16 +106,16 @@ export function mount(root) {
         "div",
         { class: "line" },
         h("p", {}, "Users have to log in, and may do what their roles allow."),
-        admin && button("Turn it off …", () => ask("Let everyone do everything?", [], "Turn it off", () => call("auth/disable"), ["Users and roles stay, but no client has to log in any more."]).then(again)),
+        admin && button("Disable authentication …", () => ask("Disable authentication?", [], "Disable", () => call("auth/disable"), ["Users and roles stay, but no client has to log in any more."]).then(again)),
       );
     }
     const ready = (users.get("root") ?? []).includes("root");
     return h(
       "div",
       {},
-      h("p", {}, "Logins are off: every client that reaches the server may do everything."),
+      h("p", {}, "Authentication is disabled: every client that reaches the server may do everything."),
       ready
-        ? button("Have users log in …", () => ask("Have users log in?", [], "Turn it on", () => call("auth/enable"), ["From now on every client needs a name and a password, this page too. Be sure that you know the password of root."]).then(again))
+        ? button("Enable authentication …", () => ask("Enable authentication?", [], "Enable", () => call("auth/enable"), ["From now on every client needs a name and a password, this page too. Be sure that you know the password of root."]).then(again))
         : h("p", { class: "note" }, "To change that, add a user root and give it the role root first."),
     );
   }

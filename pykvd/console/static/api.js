@@ -18,9 +18,16 @@ export class ApiError extends Error {
 
 const NO_USER = "etcdserver: user name is empty";
 const NO_TOKEN = "etcdserver: invalid auth token";
+const DENIED = "etcdserver: permission denied";
+
+/** Whether a call failed because the user's roles do not allow it. */
+export const isDenied = (error) => error instanceof ApiError && error.status === 403;
 
 /** Whether a call failed because the server is a real etcd, which has no such route. */
 export const isLacking = (error) => error instanceof ApiError && (error.status === 404 || error.status === 501);
+
+/** Whether a request or its response exceeded a limit of the server, so that a smaller one may work. */
+export const isTooLarge = (error) => /too many operations|too large|larger than max/.test(error.message);
 
 /** `ask` is called when the server asks for a login; it resolves when the login is done. */
 export const session = {
@@ -101,6 +108,7 @@ function refusal(response, text) {
   } catch {
     // Not JSON: the text is the message.
   }
+  if (message === DENIED) message = `The roles of ${user || "this user"} do not allow this. The page Access shows what they allow.`;
   return new ApiError(response.status, code, message);
 }
 
@@ -142,6 +150,15 @@ export async function stream(path, requests, receive, signal) {
       await receive(message.result);
     }
   }
+}
+
+/** The verdict of `pykvctl doctor`. It needs neither a leader nor a login, but tells more with one. */
+export async function verdict() {
+  const headers = token ? { Authorization: token } : {};
+  const options = { headers, cache: "no-store", credentials: "omit", signal: AbortSignal.timeout(PATIENCE_MS) };
+  const response = await fetch(new URL("../doctor", ROOT), options);
+  if (!response.ok) throw refusal(response, await response.text());
+  return response.json();
 }
 
 /** A pair of the API with bytes and numbers in place of texts. Leases stay texts: they are 64 bits. */

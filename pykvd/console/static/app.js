@@ -6,6 +6,7 @@ import * as keys from "./keys.js";
 import "./login.js";
 import { routeOf } from "./route.js";
 import { arrive } from "./start.js";
+import { showVerdict } from "./verdict.js";
 
 /** Name in addresses, title, module; pages other than the first are loaded when they are opened. */
 const PAGES = [
@@ -84,3 +85,4 @@ document.addEventListener("contact", ({ detail: why }) => {
 
 addEventListener("hashchange", show);
 show();
+showVerdict(document.querySelector("#verdict"));

@@ -65,6 +65,9 @@ export function prefixEnd(prefix) {
   return new Uint8Array(1);
 }
 
+/** The range of all keys with a prefix, as `[start, end]`; the empty prefix stands for all keys. */
+export const prefixRange = (prefix) => [prefix.length ? prefix : new Uint8Array(1), prefixEnd(prefix)];
+
 /** The smallest key behind `key`. */
 export const after = (key) => concat(key, new Uint8Array(1));
 
@@ -83,6 +86,10 @@ export function show(bytes) {
     byte >= 0x20 && byte < 0x7f ? String.fromCharCode(byte) : `\\x${hex(byte)}`,
   ).join("");
 }
+
+/** The bytes of a text in which \xNN stands for a byte. */
+export const fromShown = (text) =>
+  concat(...text.split(/\\x([0-9a-f]{2})/i).map((part, at) => (at % 2 ? Uint8Array.of(parseInt(part, 16)) : fromText(part))));
 
 const PLAIN = /[A-Za-z0-9\-._~/:@!$'()*+,;=]/;
 

@@ -1,8 +1,8 @@
 // The cluster: who is in it, how each member is, how the last hour was, and what can be done.
 
 import { call, isLacking, session } from "./api.js";
-import { button, failure, h, replace } from "./dom.js";
-import { count, counted, hour, seconds, size, time } from "./format.js";
+import { button, failure, h, icon, replace } from "./dom.js";
+import { count, hex, hour, seconds, size, time } from "./format.js";
 import { plot } from "./plot.js";
 import { rights } from "./rights.js";
 import * as upkeep from "./upkeep.js";
@@ -10,8 +10,6 @@ import * as upkeep from "./upkeep.js";
 const LOOK_MS = 3000;
 const PLOT_MS = 10000;
 const LINES = 100;
-
-const hex = (id) => BigInt(id ?? 0).toString(16);
 
 /** The status of each member; with a real etcd, only that of the member that answers. */
 async function members(signal) {
@@ -53,7 +51,7 @@ export function mount(root) {
       tools,
       h("h2", {}, "The last hour"),
       plots,
-      h("h2", {}, "Log of elections and members"),
+      h("h2", {}, "Cluster events"),
       log,
     ),
   );
@@ -84,7 +82,7 @@ export function mount(root) {
     const leader = known.map((status) => status.leader).find((id) => id && id !== "0");
     const name = (id) => all.find(({ member }) => member.ID === id)?.member.name || hex(id);
     const furthest = Math.max(0, ...known.map((status) => Number(status.raftIndex)));
-    summary.textContent = `${hex(found.header.cluster_id)} · ${leader ? `led by ${name(leader)}` : "no leader, so nothing can be written"} · this page comes from ${name(here)}`;
+    summary.textContent = `Cluster ID ${hex(found.header.cluster_id)} · ${leader ? `leader: ${name(leader)}` : "no leader, so nothing can be written"}`;
     const again = () => look();
     // Keep the elements that are in use, so that focus and open menus stay.
     const focused = document.activeElement?.closest(".card")?.dataset.member;
@@ -98,7 +96,7 @@ export function mount(root) {
         button("Compact …", () => upkeep.compact(again), { disabled: !admin }),
         button("Defragment …", () => upkeep.defragment(name(here), again), { disabled: !admin }),
         button("Take a snapshot …", () => upkeep.snapshot(), { disabled: !admin }),
-        !admin && h("span", { class: "note" }, `${session.user} does not have the role root, which this takes.`),
+        !admin && h("span", { class: "note" }, `These need the role root, which ${session.user} does not have.`),
       );
     }
   }
@@ -136,7 +134,7 @@ export function mount(root) {
       reply = await call("overview/recent", {}, { signal });
     } catch (error) {
       if (!isLacking(error)) throw error;
-      replace(plots, h("p", { class: "note" }, "This server keeps no figures of the last hour; pykvd does. Ask its /metrics."));
+      replace(plots, h("p", { class: "note" }, "This server keeps no metrics of the last hour; pykvd does. See its /metrics."));
       return;
     }
     const samples = (reply.samples ?? []).slice(1);
@@ -145,7 +143,7 @@ export function mount(root) {
       text: each.leader ? `${each.name || hex(each.leader)} was elected in term ${each.term}` : `the leader was lost in term ${each.term ?? 0}`,
     }));
     if (samples.length < 2) {
-      replace(plots, h("p", { class: "note" }, "The figures begin half a minute after the member starts."));
+      replace(plots, h("p", { class: "note" }, "The metrics begin half a minute after the member starts."));
       return;
     }
     const moments = samples.map((each) => Number(each.time_ns) / 1e6);
@@ -153,20 +151,20 @@ export function mount(root) {
     const of = (kind, field, scale) => samples.map((each) => Number(each[kind]?.[field] ?? 0) * scale);
     // An interval without requests has no latency.
     const durations = (kind) => {
-      const [half, most] = [of(kind, "median_us", 1e-6), of(kind, "slowest_us", 1e-6)];
+      const [median, slowest] = [of(kind, "median_us", 1e-6), of(kind, "slowest_us", 1e-6)];
       const there = (values) => values.map((value, at) => (Number(samples[at][kind]?.requests ?? 0) ? value : null));
-      return [{ name: "half within", values: there(half) }, { name: "99 % within", values: there(most) }];
+      return [{ name: "p50", values: there(median) }, { name: "p99", values: there(slowest) }];
     };
     const wait = { write: (value) => (value ? seconds(value) : "0"), marks: elections };
     replace(
       plots,
-      plot("Requests a second", moments, [{ name: "reads", values: of("reads", "requests", 1 / step) }, { name: "writes", values: of("writes", "requests", 1 / step) }], {
+      plot("Requests per second", moments, [{ name: "reads", values: of("reads", "requests", 1 / step) }, { name: "writes", values: of("writes", "requests", 1 / step) }], {
         write: (value) => count(value < 10 ? Math.round(value * 10) / 10 : Math.round(value)),
         marks: elections,
       }),
-      plot("Time of a write", moments, durations("writes"), wait),
-      plot("Time of a read", moments, durations("reads"), wait),
-      plot("Size of the store", moments, [{ name: "file", values: samples.map((each) => Number(each.db_size ?? 0)) }], { write: size, base: 2 }),
+      plot("Write latency", moments, durations("writes"), wait),
+      plot("Read latency", moments, durations("reads"), wait),
+      plot("Database size", moments, [{ name: "file", values: samples.map((each) => Number(each.db_size ?? 0)) }], { write: size, base: 2 }),
     );
   }
 
@@ -187,27 +185,28 @@ function featureLevel({ level, highest_level: highest, holds_level: holds }) {
 
 function card({ member, status, version, build, error, ...levels }, { here, leader, furthest, admin, whole, again }) {
   const leads = member.ID === leader;
-  const role = leads ? "leader" : member.isLearner ? "learner, without a vote" : "follower";
+  const role = leads ? "leader" : member.isLearner ? "learner (non-voting)" : "follower";
   // Followers of a real etcd do not forward this request to the leader.
   const deaf = !whole && leader !== here;
-  const behind = status ? furthest - Number(status.raftAppliedIndex) : 0;
+  const lag = status ? Math.max(0, furthest - Number(status.raftAppliedIndex)) : 0;
+  const down = whole && !status;
   const quota = Number(status?.dbSizeQuota ?? 0);
   const used = Number(status?.dbSize ?? 0);
   const name = member.name || hex(member.ID);
   const url = member.clientURLs?.[0];
   return h(
     "section",
-    { class: `card ${status ? "" : "lost"}`, "data-member": member.ID, "aria-label": name },
-    h("h3", {}, name, member.ID === here && h("span", { class: "badge" }, "this one")),
-    h("p", { class: leads ? "role leads" : "role" }, status || !whole ? role : "does not answer"),
+    { class: `card ${down ? "down" : ""}`, "data-member": member.ID, "aria-label": name },
+    h("h3", {}, name, member.ID === here && h("span", { class: "badge" }, "serves this page")),
+    down ? h("p", { class: "state" }, icon("warning"), "Down: does not answer") : h("p", { class: leads ? "role leads" : "role" }, role),
     status
       ? [
           h("dl", { class: "facts" }, [
             ["Version", version ? `pykvd ${version}${build ? `, ${build}` : ""}` : status.version],
             ...(levels.level ? [["Feature level", featureLevel(levels)]] : []),
-            ["Behind", behind > 0 ? counted(behind, "change") : "nothing"],
-            ["Store", quota ? `${size(used)} of ${size(quota)}` : size(used)],
-            ["Unused in it", size(Math.max(0, used - Number(status.dbSizeInUse ?? 0)))],
+            ["Lag", `${count(lag)} ${lag === 1 ? "entry" : "entries"}`],
+            ["Database size", quota ? `${size(used)} of ${size(quota)}` : size(used)],
+            ["Free in file", size(Math.max(0, used - Number(status.dbSizeInUse ?? 0)))],
           ].map(([term, value]) => h("div", {}, h("dt", {}, term), h("dd", {}, value)))),
           quota > 0 && h("meter", { min: 0, max: quota, high: quota * 0.8, value: used, "aria-label": "Part of the quota that is used" }),
         ]
@@ -216,9 +215,9 @@ function card({ member, status, version, build, error, ...levels }, { here, lead
     h(
       "div",
       { class: "actions" },
-      whole && status && url && member.ID !== here && /^https?:/.test(url) && h("a", { href: `${url}/ui/#/cluster` }, "Its console"),
+      whole && status && url && member.ID !== here && /^https?:/.test(url) && h("a", { href: `${url}/ui/#/cluster` }, "Open its console"),
       admin && member.isLearner && button("Promote …", () => upkeep.promote(member, again)),
-      admin && leader && !member.isLearner && !leads && (status || !whole) && button("Make it lead …", () => upkeep.lead(member, again), deaf && { disabled: true, title: "etcd's leader alone can hand over: open this page for it" }),
+      admin && leader && !member.isLearner && !leads && (status || !whole) && button("Make leader …", () => upkeep.lead(member, again), deaf && { disabled: true, title: "etcd's leader alone can hand over: open this page for it" }),
       admin && button("Remove …", () => upkeep.remove(member, again)),
     ),
   );

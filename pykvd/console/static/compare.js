@@ -30,7 +30,7 @@ function differences(old, now) {
 export function showComparison(root, prefix, { from, to, signal, query }) {
   const list = h("ul", { class: "links differences" });
   const state = h("p", { class: "note", role: "status" });
-  const more = button("Look on", () => read().catch(fail));
+  const more = button("Continue comparing", () => read().catch(fail));
   const title = h("span", {}, `revision ${from}`);
   const bounds = below(prefix);
   let next = prefix.length ? prefix : new Uint8Array(1);

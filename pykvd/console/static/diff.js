@@ -138,7 +138,7 @@ export function sideBySide(before, after, [left, right] = ["Before", "After"]) {
         {},
         rows(steps).map((row) =>
           row
-            ? h("tr", {}, cells(row[0], "removed"), cells(row[1], "added"))
+            ? h("tr", { class: row[0]?.[2] === " " && "same" }, cells(row[0], "removed"), cells(row[1], "added"))
             : h("tr", { class: "gap" }, h("td", { colspan: 4 }, "⋯")),
         ),
       ),

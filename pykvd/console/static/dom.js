@@ -36,6 +36,10 @@ const SHAPES = {
   refresh: "M12.5 8a4.5 4.5 0 1 1-1.3-3.2M12.5 2.5v3h-3",
   back: "M7 4L3 8l4 4M3 8h10",
   eye: "M1.8 8S4 4 8 4s6.2 4 6.2 4S12 12 8 12 1.8 8 1.8 8zM8 6.3a1.7 1.7 0 1 0 0 3.4 1.7 1.7 0 0 0 0-3.4z",
+  warning: "M8 2.2l6.3 11.3H1.7zM8 6.5v3.3M8 11.6v.1",
+  check: "M3 8.5l3.2 3.2L13 4.8",
+  download: "M8 2.5v8M4.8 7.5L8 10.7l3.2-3.2M3 13.5h10",
+  upload: "M8 11V3M4.8 6L8 2.8 11.2 6M3 13.5h10",
   star: "M8 2.5l1.7 3.5 3.8.5-2.8 2.6.7 3.8L8 11.1l-3.4 1.8.7-3.8L2.5 6.500l3.800-.5z",
 };
 
@@ -95,8 +99,27 @@ export function tell(text, ...actions) {
 /** An error in the words of the API. */
 export const failure = (error) => h("p", { class: "failure", role: "alert" }, error.message ?? String(error));
 
-/** A modal dialog with a title; resolves when it is closed. `body` gets a function that closes it. */
-export function dialog(title, body, { wide = false } = {}) {
+/** Save `parts` as a file in the browser's downloads. */
+export function download(name, parts) {
+  // Without this type browsers add an extension of their own choice.
+  const address = URL.createObjectURL(new Blob(parts, { type: "application/octet-stream" }));
+  h("a", { href: address, download: name }).click();
+  setTimeout(() => URL.revokeObjectURL(address), 60000);
+}
+
+/** A table that scrolls on its own; on a phone each row becomes a block. */
+export const table = (label, kind, columns, rows) =>
+  h(
+    "div",
+    { class: `scroll ${kind}`, tabindex: 0, role: "region", "aria-label": label },
+    h("table", { class: "events" }, h("thead", {}, h("tr", {}, columns.map((name) => h(name ? "th" : "td", {}, name)))), rows),
+  );
+
+/**
+ * A modal dialog with a title; resolves when it is closed. `body` gets two functions: `close(result)`,
+ * and `cancel()`, which like Escape asks first while `unsaved()` is true.
+ */
+export function dialog(title, body, { wide = false, unsaved = () => false } = {}) {
   return new Promise((resolve) => {
     const element = h("dialog", { class: wide ? "wide" : "", "aria-label": title });
     const close = (result) => {
@@ -104,10 +127,18 @@ export function dialog(title, body, { wide = false } = {}) {
       resolve(result);
       element.close();
     };
+    const cancel = async (event) => {
+      event?.preventDefault();
+      if (!unsaved() || (await mayDiscard())) close();
+    };
     element.append(
-      h("header", {}, h("h2", {}, title), button("Close", () => close(), { symbol: "close", quiet: true })),
-      ...[body(close)].flat(),
+      h("header", {}, h("h2", {}, title), button("Close", cancel, { symbol: "close", quiet: true })),
+      ...[body(close, cancel)].flat(),
     );
+    // Browsers ignore a refusal of "cancel" at the second Escape in a row, so the key is handled too.
+    element.addEventListener("keydown", (event) => event.key === "Escape" && cancel(event));
+    // A file input sends "cancel" too, when its picker is closed.
+    element.addEventListener("cancel", (event) => event.target === element && cancel(event));
     element.addEventListener("close", () => {
       resolve();
       element.remove();
@@ -117,3 +148,9 @@ export function dialog(title, body, { wide = false } = {}) {
     element.querySelector("[autofocus]")?.focus();
   });
 }
+
+const mayDiscard = () =>
+  dialog("Discard your changes?", (close) => [
+    h("p", {}, "They are not saved."),
+    h("footer", {}, button("Keep editing", () => close(false), { autofocus: true }), button("Discard", () => close(true), { kind: "danger" })),
+  ]);

@@ -1,15 +1,16 @@
 // Writes keys. Every change is one transaction that does nothing if the key is not as it was shown.
 
 import { below, call, range } from "./api.js";
-import { compare, equal, fromHex, fromText, prefixEnd, show, toBase64, toHex, toText } from "./bytes.js";
+import { fromText, show, toBase64, toText } from "./bytes.js";
 import { sideBySide } from "./diff.js";
 import { button, dialog, failure, h, replace, tell } from "./dom.js";
+import { editor } from "./editor.js";
 import { counted } from "./format.js";
-import { comparable, formatJson, jsonFault } from "./value.js";
+import { comparable } from "./value.js";
 
 export class ChangedError extends Error {}
 
-const unchanged = (key, modified) => ({
+export const unchanged = (key, modified) => ({
   key: toBase64(key),
   target: "MOD",
   result: "EQUAL",
@@ -27,21 +28,21 @@ export const putting = (key, value, more = {}) => ({
   request_put: { key: toBase64(key), value: toBase64(value), ...more },
 });
 
-const deleting = (key) => ({ request_delete_range: { key: toBase64(key) } });
+export const deleting = (key) => ({ request_delete_range: { key: toBase64(key) } });
 
 /** The choice of a lease: as it is, none, or a new one. `choice()` gives the fields of the put. */
 function leases(pair) {
-  const seconds = h("input", { type: "number", min: 1, value: 60, "aria-label": "Seconds", class: "short" });
+  const seconds = h("input", { type: "number", min: 1, value: 60, "aria-label": "TTL in seconds", class: "short" });
   const select = h(
     "select",
     { onchange: () => (seconds.hidden = select.value !== "new") },
-    pair && pair.lease !== "0" && h("option", { value: "keep" }, "as it is, with its lease"),
-    h("option", { value: "none" }, "until it is deleted"),
-    h("option", { value: "new" }, "for so many seconds"),
+    pair && pair.lease !== "0" && h("option", { value: "keep" }, "keep the current one"),
+    h("option", { value: "none" }, "none"),
+    h("option", { value: "new" }, "new, with a TTL in seconds"),
   );
   seconds.hidden = true;
   return {
-    element: h("div", { class: "line" }, h("label", {}, "Keep it ", select), seconds),
+    element: h("div", { class: "line" }, h("label", {}, "Lease ", select), seconds),
     async choice() {
       if (select.value === "keep") return { ignore_lease: true };
       if (select.value === "none") return {};
@@ -51,55 +52,16 @@ function leases(pair) {
   };
 }
 
-/** A field for a value: text where it is text, pairs of digits otherwise. */
-function valueField(bytes) {
-  const text = toText(bytes);
-  const isText = text !== null && !text.includes("\0");
-  const wasJson = isText && /^\s*[[{]/.test(text) && !jsonFault(text);
-  const area = h("textarea", {
-    rows: 14,
-    spellcheck: "false",
-    value: isText ? text : toHex(bytes),
-    "aria-label": isText ? "Value" : "Value in hexadecimal",
-  });
-  const state = h("span", { class: "note", role: "status" });
-  const look = () => {
-    if (!isText) {
-      state.textContent = fromHex(area.value) ? "" : "This is not hexadecimal.";
-    } else if (wasJson || /^\s*[[{]/.test(area.value)) {
-      const fault = jsonFault(area.value);
-      state.textContent = fault ? `Not JSON: ${fault}` : "Valid JSON";
-    } else state.textContent = "";
-  };
-  area.addEventListener("input", look);
-  look();
-  const format = button("Format", () => {
-    if (!jsonFault(area.value)) area.value = formatJson(area.value);
-    look();
-  });
-  return {
-    area,
-    element: h("div", {}, area, h("div", { class: "line" }, isText && format, state)),
-    /** What must be confirmed before it is saved. */
-    doubt: () => (wasJson && jsonFault(area.value) ? "The value was JSON and is not any more." : ""),
-    /** The bytes; null if the text is not valid hexadecimal. */
-    read: () => {
-      if (!isText) return fromHex(area.value);
-      // Browsers write line ends as \n; values that had \r\n keep them.
-      const typed = text.includes("\r\n") ? area.value.replaceAll("\n", "\r\n") : area.value;
-      return fromText(typed);
-    },
-  };
-}
-
 /** Edit the value of `pair`, or of a new key below `prefix`. Resolves to the key that was written. */
-export function edit({ pair = null, prefix = new Uint8Array(), value = null }) {
+export function edit({ pair = null, prefix = new Uint8Array() }) {
   const title = pair ? `Edit ${show(pair.key)}` : "New key";
+  const suggested = toText(prefix) ?? "";
+  const name = pair ? null : h("input", { value: suggested, autofocus: true, spellcheck: "false" });
+  const field = editor(pair?.value ?? new Uint8Array(), show(pair?.key ?? prefix));
+  const unsaved = () => field.changed() || (!pair && name.value !== suggested);
   return dialog(
     title,
-    (close) => {
-      const name = pair ? null : h("input", { value: toText(prefix) ?? "", autofocus: true, spellcheck: "false" });
-      const field = valueField(value ?? pair?.value ?? new Uint8Array());
+    (close, cancel) => {
       if (pair) field.area.setAttribute("autofocus", "");
       const lease = leases(pair);
       const form = h("div", {});
@@ -110,11 +72,11 @@ export function edit({ pair = null, prefix = new Uint8Array(), value = null }) {
           name && h("label", { class: "field" }, "Key", name),
           h("div", { class: "field" }, field.element),
           lease.element,
-          h("footer", {}, button("Cancel", () => close()), button("Review", review, { kind: "primary" })),
+          h("footer", {}, button("Cancel", cancel), button("Review", review, { kind: "primary" })),
         );
         (name ?? field.area).focus();
       };
-      const review = () => {
+      const review = async () => {
         const bytes = field.read();
         const key = pair?.key ?? fromText(name.value);
         const notes = [];
@@ -125,13 +87,13 @@ export function edit({ pair = null, prefix = new Uint8Array(), value = null }) {
           form.prepend(failure({ message: notes.join(" ") }));
           return;
         }
-        const doubt = field.doubt();
-        const save = button(doubt ? "Save it all the same" : "Save", () => store(key, bytes), { kind: "primary" });
+        const doubt = await field.doubt();
+        const save = button(doubt ? "Save anyway" : "Save", () => store(key, bytes), { kind: "primary" });
         replace(
           form,
           doubt && failure({ message: doubt }),
           h("p", {}, base ? "This is what changes:" : `This makes the key ${show(key)}:`),
-          sideBySide(comparable(base?.value ?? new Uint8Array()), comparable(bytes), ["Now", "Then"]),
+          sideBySide(comparable(base?.value ?? new Uint8Array()), comparable(bytes), ["Current", "New"]),
           h("footer", {}, button("Back", write), save),
         );
         save.focus();
@@ -149,7 +111,7 @@ export function edit({ pair = null, prefix = new Uint8Array(), value = null }) {
           }
           // Show the other change, and compare with that from now on.
           [base] = (await range({ key: toBase64(key) })).pairs;
-          review();
+          await review();
           form.prepend(
             failure({
               message: base
@@ -162,7 +124,7 @@ export function edit({ pair = null, prefix = new Uint8Array(), value = null }) {
       write();
       return form;
     },
-    { wide: true },
+    { wide: true, unsaved },
   );
 }
 
@@ -232,12 +194,3 @@ export function removeAll(prefix) {
     return form;
   });
 }
-
-/** Whether `key` lies in a range of the API, as bytes. */
-export function inRange(key, start, end) {
-  if (!end.length) return equal(key, start);
-  const open = end.length === 1 && end[0] === 0;
-  return compare(key, start) >= 0 && (open || compare(key, end) < 0);
-}
-
-export const prefixRange = (prefix) => [prefix, prefixEnd(prefix)];

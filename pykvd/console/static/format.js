@@ -14,6 +14,9 @@ export const count = (value) => number.format(value);
 export const counted = (value, noun) =>
   `${number.format(value)} ${noun}${plural.select(Number(value)) === "one" ? "" : "s"}`;
 
+/** The ID of a lease or member, as pykvctl prints it. */
+export const hex = (id) => BigInt.asUintN(64, BigInt(id ?? 0)).toString(16);
+
 export function size(bytes) {
   const units = ["bytes", "KiB", "MiB", "GiB", "TiB"];
   let value = Number(bytes);

@@ -1,24 +1,21 @@
 // The page of keys: the tree, and beside it the key or folder that is chosen.
 
-import { below, call, counts, isPlain, range, times } from "./api.js";
-import { fromText, prefixEnd, show, toBase64, toText } from "./bytes.js";
-import { button, failure, h, icon, only, replace, since, tell } from "./dom.js";
-import { edit, putting, guarded, remove, removeAll } from "./edit.js";
-import { count, counted, seconds, size } from "./format.js";
+import { call, range, times } from "./api.js";
+import { EMPTY, fromText, prefixRange, show, toBase64, toText } from "./bytes.js";
+import { button, download, failure, h, icon, replace, since, tell } from "./dom.js";
+import { edit, putting, guarded, remove } from "./edit.js";
+import { showFolder } from "./folder.js";
+import { count, hex, seconds, size } from "./format.js";
 import { foldersOf } from "./level.js";
 import { Live } from "./live.js";
 import { may, readable, rights } from "./rights.js";
 import { askMoment } from "./moment.js";
-import { momentOf, showDeleted, showHistory } from "./past.js";
-import { showComparison } from "./compare.js";
+import { momentOf, showHistory } from "./past.js";
 import { addressOf } from "./route.js";
 import { search } from "./search.js";
+import { fileName, relocate, upload } from "./transfer.js";
 import { Tree } from "./tree.js";
 import { views } from "./value.js";
-
-const EMPTY = new Uint8Array();
-/** All keys, as a range. */
-const WHOLE = [new Uint8Array(1), new Uint8Array(1)];
 
 export function mount(root, route, { go }) {
   const pane = h("section", { class: "pane", "aria-label": "Chosen key", tabindex: -1 });
@@ -120,7 +117,7 @@ export function mount(root, route, { go }) {
     let roots = null;
     try {
       const allowed = await rights();
-      if (!may(allowed, "read", ...WHOLE)) {
+      if (!may(allowed, "read", ...prefixRange(EMPTY))) {
         roots = readable(allowed);
       }
     } catch {
@@ -133,20 +130,22 @@ export function mount(root, route, { go }) {
 
   function update(next) {
     const before = given;
-    const { find, ...query } = next.query;
-    route = { ...next, query };
+    // Links to other keys carry the query, but neither a search nor a page of the table.
+    const { find, start = "", value: text = "", ...query } = next.query;
+    route = { ...next, query, listing: { start, text } };
     if (find !== undefined) box.value = searched = find;
     route.revision = Number(route.query.rev ?? 0);
     separator.value = route.query.sep ?? "/";
     warn();
     given = `${separator.value} ${route.revision}`;
     shown?.stop();
-    // Where there is room for one pane only, a folder is shown above its tree.
+    // Where there is room for one pane only, a folder is shown below the tree.
     page.classList.toggle("chosen", route.chosen && (!route.folder || Boolean(route.query.tab)));
     if (!tree || given !== before) planted = plant();
     // The pane reads at the same time; neither waits for the other.
     if (route.chosen) planted.then((made) => made === tree && made.reveal(route.path, route.folder));
-    shown = route.folder ? showFolder(pane, route, go) : showKey(pane, route, go);
+    const heading = route.path.length > 0 && [backTo(EMPTY, route.query), path(route)];
+    shown = route.folder ? showFolder(pane, heading, route, go) : showKey(pane, route, go);
     // Opening a search result keeps the list of results.
     if (!find && box.value && !found.contains(document.activeElement)) box.value = searched = "";
     look();
@@ -187,71 +186,6 @@ const facts = (pairs) =>
     { class: "facts" },
     pairs.filter(Boolean).map(([name, value, more]) => h("div", { title: more }, h("dt", {}, name), h("dd", {}, value))),
   );
-
-function showFolder(pane, route, go) {
-  const controller = new AbortController();
-  const { signal } = controller;
-  const { path: prefix, query, revision } = route;
-  const number = h("span", {}, "…");
-  const tools = h("div", { class: "actions" });
-  const body = h("div", {});
-  const at = (more) => addressOf(prefix, true, { ...query, tab: "", from: "", ...more });
-  replace(
-    pane,
-    prefix.length ? [backTo(EMPTY, query), path(route)] : null,
-    h("h1", { class: "key" }, show(prefix) || "All keys"),
-    !revision && facts([["Keys", number]]),
-    tools,
-    body,
-  );
-  const compare = async () => {
-    const from = await askMoment("Show what has changed since");
-    if (!from) return;
-    const [first, last] = [from, revision || Infinity].toSorted((a, b) => a - b);
-    go(at({ tab: "changes", from: first, rev: last === Infinity ? "" : last }));
-  };
-  const read = async () => {
-    const [allowed, plain] = await Promise.all([rights(), isPlain()]);
-    const whole = prefix.length ? [prefix, prefixEnd(prefix)] : WHOLE;
-    if (!may(allowed, "read", ...whole)) {
-      number.closest(".facts")?.remove();
-      replace(body, h("p", { class: "note" }, prefix.length ? "Your roles do not let you read all keys here." : "These are the keys that your roles let you read."));
-      return;
-    }
-    const writes = !revision && may(allowed, "write", ...whole);
-    const keys = revision ? 0 : (await counts([below(prefix)], 0, { signal }))[0];
-    number.textContent = count(keys);
-    const create = async () => {
-      const key = await edit({ prefix });
-      if (key) go(addressOf(key, false, query));
-    };
-    const empty = async () => {
-      if (await removeAll(prefix)) read();
-    };
-    replace(
-      tools,
-      writes && button("New key", create, { symbol: "plus", kind: "primary" }),
-      revision
-        ? [
-            button("Compare with now", () => go(at({ rev: "", tab: "changes", from: revision })), { symbol: "clock" }),
-            button("Compare with another time …", compare, { symbol: "clock" }),
-          ]
-        : button("What has changed …", compare, { symbol: "clock" }),
-      !revision && button("Deleted keys", () => go(at({ tab: "deleted" })), { symbol: "refresh", ...only(!plain, "etcd does not tell which keys were deleted; pykvd does") }),
-      writes && keys > 0 && button(`Delete ${counted(keys, "key")} …`, empty, { symbol: "trash" }),
-    );
-    if (!prefix.length && !revision && !query.tab) {
-      const hint = keys
-        ? ["Choose a key to see its value and its history.", h("span", { class: "keyboard" }, " The key / searches.")]
-        : "The store is empty. Make a first key here, or write one with pykvctl put.";
-      replace(body, h("p", { class: "note" }, hint));
-    }
-  };
-  read().catch((error) => signal.aborted || pane.append(failure(error)));
-  if (query.tab === "deleted") showDeleted(body, prefix, { signal, query });
-  if (query.tab === "changes") showComparison(body, prefix, { from: Number(query.from), to: revision, signal, query });
-  return { stop: () => controller.abort() };
-}
 
 /** The way back to the tree, where there is room for one pane only. */
 const backTo = (folder, query) =>
@@ -320,18 +254,21 @@ function showKey(pane, route, go) {
     replace(
       body,
       facts([
-        ["Changed", written],
+        ["Modified", written],
         ["Created", made],
         ["Version", count(pair.version), "Writes since it was created"],
         ["Size", size(pair.value.length)],
-        pair.lease !== "0" && ["Expires", left, `Lease ${BigInt(pair.lease).toString(16)}`],
+        pair.lease !== "0" && ["Expires", left, `Lease ${hex(pair.lease)}`],
       ]),
       h(
         "div",
         { class: "actions" },
         writes && button("Edit", () => edit({ pair }), { symbol: "edit", kind: "primary", "aria-keyshortcuts": "e" }),
+        writes && button("Upload …", () => upload(key, { folder: false }), { symbol: "upload" }),
+        button("Download", () => download(fileName(key), [pair.value]), { symbol: "download" }),
+        !route.revision && (allowed.root || allowed.write.length > 0) && button("Copy …", () => move(false), { symbol: "copy" }),
+        writes && button("Rename …", () => move(true), { symbol: "edit" }),
         writes && button("Delete …", () => remove(pair, restore), { symbol: "trash" }),
-        button("Copy the value", () => copy(toText(pair.value) ?? ""), { symbol: "copy", disabled: toText(pair.value) === null }),
       ),
       viewsOf(pair.value, route.query.as, (name) => go(addressOf(key, false, { ...route.query, as: name }), { quiet: true })),
     );
@@ -358,6 +295,11 @@ function showKey(pane, route, go) {
     };
     ask();
     timer = setInterval(() => ((ticks += 1) % 5 ? tick() : ask()), 1000);
+  }
+
+  async function move(renames) {
+    const target = await relocate(key, { folder: false, renames });
+    if (target) go(addressOf(target, false, query));
   }
 
   async function restore(pair) {
@@ -405,7 +347,9 @@ export function viewsOf(value, chosen, choose = () => {}) {
     if (told) choose(name);
   }
   pick(names.includes(chosen) ? chosen : names[0], false);
-  return h("div", { class: "views" }, list, panel);
+  const text = toText(value);
+  const clip = text !== null && button("Copy the value to the clipboard", () => copy(text), { symbol: "copy", quiet: true });
+  return h("div", { class: "views" }, list, clip, panel);
 }
 
 async function copy(text) {

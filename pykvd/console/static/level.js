@@ -2,7 +2,7 @@
 // etcd the page reads keys and skips the contents of each folder.
 
 import { below, call, isLacking, range } from "./api.js";
-import { after, compare, fromBase64, prefixEnd, startsWith, toBase64 } from "./bytes.js";
+import { after, compare, equal, fromBase64, prefixEnd, startsWith, toBase64 } from "./bytes.js";
 
 const ROWS = 100;
 const KEYS = 100;
@@ -130,4 +130,31 @@ export async function page(prefix, { separator, from = null, revision = 0, signa
     if (!isEnd(end) && compare(next, end) >= 0) return { rows, next: null, revision: newest };
   }
   return { rows, next, revision: newest };
+}
+
+/**
+ * Up to a hundred rows before the key `before`: `{rows, from}`; `from` is where they start, null if
+ * that is the start of the level.
+ */
+export async function pageBefore(prefix, { separator, before, revision = 0, signal }) {
+  const rows = [];
+  let end = before;
+  for (let size = KEYS; ; ) {
+    const body = { key: toBase64(after(prefix)), range_end: toBase64(end), limit: size, keys_only: true, revision };
+    const { pairs } = await range({ ...body, sort_order: "DESCEND", sort_target: "KEY" }, { signal });
+    const known = rows.length;
+    for (const pair of pairs) {
+      const row = rowOf(pair, prefix, separator);
+      const [first] = rows;
+      const same = first && equal(first.path, row.path);
+      if (same && row.folder) continue;
+      // A key with the name of a folder stays on the page of that folder.
+      if (!same && rows.length >= ROWS) return { rows, from: first.path };
+      rows.unshift(row);
+    }
+    if (pairs.length < size) return { rows, from: null };
+    // Continue before the first folder, however many keys it holds.
+    end = rows[0].folder ? after(rows[0].path) : rows[0].path;
+    size = rows.length - known > 1 ? KEYS : FEW;
+  }
 }

@@ -2,7 +2,7 @@
 // The server decides all the same.
 
 import { call, session } from "./api.js";
-import { compare, equal, fromBase64, startsWith } from "./bytes.js";
+import { after, compare, equal, fromBase64, prefixRange, startsWith } from "./bytes.js";
 
 const ALL = { root: true, read: [], write: [] };
 
@@ -53,6 +53,25 @@ export function readable({ read }) {
   for (const [path, end] of read.toSorted(([a], [b]) => compare(a, b))) {
     if (found.some((row) => (row.folder ? startsWith(path, row.path) : !end.length && equal(path, row.path)))) continue;
     found.push(end.length ? { folder: true, path } : { folder: false, path, pair: { key: path, modified: 0, lease: "0" } });
+  }
+  return found;
+}
+
+/** The parts of a prefix that a user may read, as sorted ranges `[start, end]` that do not overlap. */
+export function readableBelow({ root, read }, prefix) {
+  const whole = prefixRange(prefix);
+  if (root) return [whole];
+  const before = (key, end) => ending(end) || compare(key, end) < 0;
+  const endsFirst = (a, b) => !ending(a) && before(a, b);
+  const found = [];
+  for (const [from, to] of read.toSorted(([a], [b]) => compare(a, b))) {
+    const start = compare(from, whole[0]) > 0 ? from : whole[0];
+    const own = to.length ? to : after(from);
+    const end = endsFirst(own, whole[1]) ? own : whole[1];
+    if (!before(start, end)) continue;
+    const last = found.at(-1);
+    if (!last || !before(start, last[1])) found.push([start, end]);
+    else if (endsFirst(last[1], end)) last[1] = end;
   }
   return found;
 }

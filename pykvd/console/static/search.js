@@ -37,7 +37,7 @@ async function holding(root, text, within, revision, signal, query) {
   const needle = toText(text).toLowerCase();
   const state = h("p", { class: "note", role: "status" });
   const list = h("ul", { class: "links" });
-  const more = button("Search on", () => read().catch((error) => signal.aborted || replace(root, failure(error))));
+  const more = button("Continue searching", () => read().catch((error) => signal.aborted || replace(root, failure(error))));
   const bounds = below(within);
   const place = within.length ? `below ${show(within)}` : "in all keys";
   let next = within.length ? within : new Uint8Array(1);

@@ -4,7 +4,7 @@ import { below, counts } from "./api.js";
 import { after, compare, equal, prefixEnd, show, toBase64 } from "./bytes.js";
 import { failure, h, icon } from "./dom.js";
 import { count, counted } from "./format.js";
-import { foldersOf, page, rowOf } from "./level.js";
+import { foldersOf, page, pageBefore, rowOf } from "./level.js";
 import { Live } from "./live.js";
 
 /** How often folders are counted; that also finds what the stream of changes has missed. */
@@ -95,49 +95,68 @@ class Level {
     this.from = null;
     this.next = null;
     this.revision = 0;
-    this.more = h(
-      "li",
-      { role: "treeitem", class: "more", tabindex: -1, "aria-level": depth, "aria-selected": "false" },
-      h("div", { class: "row" }, "More keys …"),
-    );
-    this.more.level = this;
+    this.more = this.pager("More keys …", () => this.load());
+    this.earlier = this.pager("Earlier keys …", () => this.run(() => this.readEarlier()));
+  }
+
+  /** An item that stands for the rows that are not read yet. */
+  pager(text, load) {
+    const attributes = { role: "treeitem", class: "more", tabindex: -1, "aria-level": this.depth, "aria-selected": "false" };
+    return Object.assign(h("li", attributes, h("div", { class: "row" }, text)), { load });
   }
 
   /** Read the next page; from `from` on, if given, in place of what is shown. */
-  async load(from = null) {
+  load(from = null) {
+    return this.run(() => this.read(from));
+  }
+
+  /** Run one read at a time, and show its error in the list. */
+  async run(read) {
     await this.refreshing?.catch(() => {});
-    if (this.loading) return this.loading;
-    this.loading = this.read(from).finally(() => {
-      this.loading = null;
-    });
-    return this.loading;
+    this.list.setAttribute("aria-busy", "true");
+    this.loading ??= read()
+      .catch((error) => this.tree.signal.aborted || this.list.append(h("li", { role: "none" }, failure(error))))
+      .finally(() => {
+        this.loading = null;
+        this.list.removeAttribute("aria-busy");
+      });
+    await this.loading;
   }
 
   async read(from) {
     const { separator, revision, signal } = this.tree;
-    this.list.setAttribute("aria-busy", "true");
-    try {
-      const found = await page(this.prefix, { separator, revision, signal, from: from ?? this.next });
-      if (from) {
-        this.rows = [];
-        this.from = from;
-        this.list.replaceChildren();
-      }
-      const rows = found.rows.map((each) => new Row(this, each));
-      this.more.remove();
-      this.rows.push(...rows);
-      this.next = found.next;
-      this.revision ||= found.revision;
-      this.list.append(...rows.map((row) => row.element));
-      if (found.next) this.list.append(this.more);
-      this.tell();
-      this.tree.changed();
-      await this.count(rows.filter((row) => !row.keys));
-    } catch (error) {
-      if (!signal.aborted) this.list.append(h("li", { role: "none" }, failure(error)));
-    } finally {
-      this.list.removeAttribute("aria-busy");
+    const found = await page(this.prefix, { separator, revision, signal, from: from ?? this.next });
+    if (from) {
+      this.rows = [];
+      this.from = from;
+      this.list.replaceChildren(this.earlier);
     }
+    const rows = found.rows.map((each) => new Row(this, each));
+    this.more.remove();
+    this.rows.push(...rows);
+    this.next = found.next;
+    this.revision ||= found.revision;
+    this.list.append(...rows.map((row) => row.element));
+    if (found.next) this.list.append(this.more);
+    await this.added(rows);
+  }
+
+  async readEarlier() {
+    const { separator, revision, signal } = this.tree;
+    const found = await pageBefore(this.prefix, { separator, revision, signal, before: this.from });
+    const rows = found.rows.map((each) => new Row(this, each));
+    this.rows.unshift(...rows);
+    this.from = found.from;
+    this.earlier.after(...rows.map((row) => row.element));
+    if (!found.from) this.earlier.remove();
+    rows.at(-1)?.line.scrollIntoView({ block: "center" });
+    await this.added(rows);
+  }
+
+  async added(rows) {
+    this.tell();
+    this.tree.changed();
+    await this.count(rows.filter((row) => !row.keys));
   }
 
   /** Ask how many keys the folders hold. What the user may not count stays without a number. */
@@ -210,15 +229,13 @@ class Level {
       before = row.element;
     }
     for (const row of added) row.flash();
-    this.tell();
-    this.tree.changed();
-    await this.count(added.filter((row) => !row.keys));
+    await this.added(added);
   }
 
   /** Show a notice if the level is empty. */
   tell() {
     this.list.querySelector(":scope > .empty")?.remove();
-    if (!this.rows.length) this.list.append(h("li", { role: "none", class: "empty" }, "No keys here"));
+    if (!this.rows.length && !this.from) this.list.append(h("li", { role: "none", class: "empty" }, "No keys here"));
   }
 
   remove(row) {
@@ -412,7 +429,8 @@ export class Tree {
         if (isFolder) continue;
         return;
       }
-      if (!row && level.next && compare(each, level.next) >= 0) {
+      const unread = (level.next && compare(each, level.next) >= 0) || (level.from && compare(each, level.from) < 0);
+      if (!row && unread) {
         await level.load(each);
         row = find();
       }
@@ -467,8 +485,8 @@ export class Tree {
   click(event) {
     const item = event.target.closest('[role="treeitem"]');
     if (!item || !this.element.contains(item)) return;
-    if (item.level) {
-      item.level.load();
+    if (item.load) {
+      item.load();
       return;
     }
     const row = item.row;
@@ -495,8 +513,8 @@ export class Tree {
         if (row?.open) this.collapse(row);
         else this.step(item.parentElement.closest('[role="treeitem"]') ?? item, 0);
       },
-      Enter: () => (item.level ? this.loadMore(item) : this.choose(row)),
-      " ": () => (item.level ? this.loadMore(item) : this.choose(row)),
+      Enter: () => (item.load ? this.loadMore(item) : this.choose(row)),
+      " ": () => (item.load ? this.loadMore(item) : this.choose(row)),
     };
     if (!moves[event.key]) return;
     event.preventDefault();
@@ -510,8 +528,9 @@ export class Tree {
   }
 
   async loadMore(item) {
-    const previous = item.previousElementSibling;
-    await item.level.load();
-    this.step(previous, 1);
+    const [previous, next] = [item.previousElementSibling, item.nextElementSibling];
+    await item.load();
+    if (previous) this.step(previous, 1);
+    else this.step(next, -1);
   }
 }

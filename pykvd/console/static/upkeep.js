@@ -2,11 +2,10 @@
 
 import { call, isLacking, isPlain, stream } from "./api.js";
 import { fromBase64 } from "./bytes.js";
-import { button, dialog, failure, h, replace, tell } from "./dom.js";
-import { size } from "./format.js";
+import { button, dialog, download, failure, h, replace, tell } from "./dom.js";
+import { hex, size } from "./format.js";
 import { revisionAt } from "./past.js";
 
-const hex = (id) => BigInt(id ?? 0).toString(16);
 const nameOf = (member) => member.name || hex(member.ID);
 
 /** Ask for confirmation, run the action, and show the result. `act` gets the dialog's place for progress. */
@@ -49,7 +48,7 @@ export const remove = (member, again) =>
 
 export const promote = (member, again) =>
   confirm(
-    `Give ${nameOf(member)} a vote?`,
+    `Promote ${nameOf(member)}?`,
     ["The learner becomes a full member: it votes, may lead, and counts for the majority. It must have caught up before."],
     "Promote",
     () => call("cluster/member/promote", { ID: member.ID }),
@@ -60,7 +59,7 @@ export const lead = (member, again) =>
   confirm(
     `Make ${nameOf(member)} the leader?`,
     ["The present leader hands over. Writes wait for a moment, and none is lost."],
-    "Hand over",
+    "Transfer leadership",
     async () => {
       const target = { targetID: member.ID };
       try {
@@ -92,8 +91,8 @@ export function add(again) {
     },
     {
       fields: [
-        h("label", { class: "field" }, "Address for the other members", url),
-        h("label", {}, learner, " Without a vote until it has caught up (recommended)"),
+        h("label", { class: "field" }, "Peer URL", url),
+        h("label", {}, learner, " As a learner, which does not vote until it is promoted (recommended)"),
       ],
       again,
     },
@@ -155,11 +154,7 @@ async function target(name) {
   return {
     write: (data) => parts.push(data),
     drop() {},
-    close() {
-      const address = URL.createObjectURL(new Blob(parts));
-      h("a", { href: address, download: name }).click();
-      setTimeout(() => URL.revokeObjectURL(address), 60000);
-    },
+    close: () => download(name, parts),
   };
 }
 

@@ -1,23 +1,13 @@
 // A value as people read it: JSON, YAML, text, hexadecimal, or what Kubernetes stores.
 
-import { hexDump, startsWith, toText } from "./bytes.js";
+import { fromText, hexDump, show, startsWith, toText } from "./bytes.js";
 import { button, h } from "./dom.js";
 import { size } from "./format.js";
-import { arrive } from "./start.js";
+import { highlight, jsonFault, languageOf, TOKENS, yamlFault, yamlLibrary } from "./syntax.js";
 
 const PIECE = 64 * 1024;
-const TOKENS = /"(?:[^"\\]|\\.)*"|[{}[\],:]|[^\s{}[\],:"]+/g;
+const PREVIEW = 200;
 const KUBERNETES = new Uint8Array([0x6b, 0x38, 0x73, 0]);
-
-/** Why a text is not valid JSON; empty if it is valid. */
-export function jsonFault(text) {
-  try {
-    JSON.parse(text);
-    return "";
-  } catch (error) {
-    return error.message;
-  }
-}
 
 /** JSON with one member a line. Its tokens stay as they are, so that long numbers keep their digits. */
 export function formatJson(text) {
@@ -98,26 +88,6 @@ export function kubernetes(bytes) {
   };
 }
 
-const CLASSES = [
-  [/^".*"$/s, "string"],
-  [/^-?\d/, "number"],
-  [/^(true|false|null)$/, "word"],
-];
-
-function coloured(text) {
-  const parts = [];
-  let at = 0;
-  for (const match of text.matchAll(TOKENS)) {
-    const [token] = match;
-    const found = CLASSES.find(([pattern]) => pattern.test(token));
-    if (!found) continue;
-    const name = found[1] === "string" && text[match.index + token.length] === ":" ? "member" : found[1];
-    parts.push(text.slice(at, match.index), h("span", { class: `json-${name}` }, token));
-    at = match.index + token.length;
-  }
-  return [...parts, text.slice(at)];
-}
-
 /** A long text a piece at a time: browsers are slow with megabytes at once. */
 function pieces(text, paint = (piece) => piece, unit = 1) {
   const block = h("pre", { class: "value", tabindex: 0, "aria-label": "Value" });
@@ -139,14 +109,20 @@ function pieces(text, paint = (piece) => piece, unit = 1) {
 }
 
 async function yaml(text) {
-  const { dump, load } = await arrive(() => import("./vendor/js-yaml.js"));
-  if (isStructured(text)) return pieces(dump(JSON.parse(text), { lineWidth: 100 }));
-  try {
-    load(text);
-    return pieces(text);
-  } catch (error) {
-    return h("div", {}, h("p", { class: "note" }, `Not valid YAML: ${error.reason ?? error.message}`), pieces(text));
-  }
+  const paint = (piece) => highlight(piece, "YAML");
+  if (isStructured(text)) return pieces((await yamlLibrary()).dump(JSON.parse(text), { lineWidth: 100 }), paint);
+  const fault = await yamlFault(text);
+  return h("div", {}, fault && h("p", { class: "note" }, `Not valid YAML: ${fault}`), pieces(text, paint));
+}
+
+/** A value in one short line. */
+export function preview(bytes) {
+  const found = kubernetes(bytes);
+  if (found) return `${found.kind} ${[found.namespace, found.name].filter(Boolean).join("/")}`;
+  // The cut may fall inside a character, which has up to four bytes.
+  const text = [0, 1, 2, 3].map((less) => toText(bytes.subarray(0, PREVIEW - less))).find((each) => each !== null);
+  const line = show(text === undefined ? bytes.subarray(0, PREVIEW) : fromText(text.replace(/\s+/g, " ")));
+  return bytes.length > PREVIEW ? `${line} …` : line;
 }
 
 function object(found) {
@@ -167,7 +143,8 @@ export function views(bytes) {
   if (found) all.Object = () => object(found);
   if (text !== null && !text.includes("\0")) {
     const structured = isStructured(text);
-    if (structured) all.JSON = () => pieces(formatJson(text), coloured);
+    if (structured) all.JSON = () => pieces(formatJson(text), (piece) => highlight(piece, "JSON"));
+    if (languageOf(text) === "YAML") all.YAML = () => yaml(text);
     all.Text = () => pieces(text);
     if (structured || text.includes(":")) all.YAML = () => yaml(text);
   }

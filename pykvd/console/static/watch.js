@@ -1,18 +1,14 @@
 // Any prefix as a live table.
 
-import { below, pair, stream } from "./api.js";
-import { fromText, show, toText } from "./bytes.js";
-import { button, failure, h, replace } from "./dom.js";
+import { isDenied, pair, range, stream } from "./api.js";
+import { fromText, prefixRange, show, toAddress, toBase64, toText } from "./bytes.js";
+import { button, failure, h, replace, table } from "./dom.js";
 import { count, counted, exact, time } from "./format.js";
+import { may, readable, readableBelow, rights } from "./rights.js";
 import { addressOf } from "./route.js";
+import { preview } from "./value.js";
 
 const ROWS = 300;
-const PREVIEW = 200;
-
-function preview(bytes) {
-  const text = toText(bytes.subarray(0, PREVIEW)) ?? show(bytes.subarray(0, PREVIEW));
-  return bytes.length > PREVIEW ? `${text} …` : text;
-}
 
 export function mount(root, route, { go }) {
   let controller = new AbortController();
@@ -20,6 +16,7 @@ export function mount(root, route, { go }) {
   let paused = false;
   const held = [];
   const state = h("p", { class: "note", role: "status" });
+  const limits = h("p", { class: "note limits" });
   const rows = h("tbody", {});
   const prefix = h("input", { "aria-keyshortcuts": "/", "aria-label": "Prefix", placeholder: "all keys", spellcheck: "false" });
   const pause = button("Pause", () => {
@@ -34,7 +31,7 @@ export function mount(root, route, { go }) {
       class: "line",
       onsubmit: (event) => {
         event.preventDefault();
-        go(`#/watch/${addressOf(fromText(prefix.value), true).slice("#/keys/".length)}`);
+        go(`#/watch/${toAddress(fromText(prefix.value))}`);
       },
     },
     h("label", {}, "Keys that begin with ", prefix),
@@ -49,12 +46,9 @@ export function mount(root, route, { go }) {
       { class: "sheet" },
       h("h1", {}, "Watch"),
       form,
+      limits,
       state,
-      h(
-        "div",
-        { class: "scroll", tabindex: 0, role: "region", "aria-label": "Changes" },
-        h("table", { class: "events changes" }, h("thead", {}, h("tr", {}, ["Time", "Change", "Key", "Value", "Revision"].map((name) => h("th", {}, name)))), rows),
-      ),
+      table("Changes", "changes", ["Time", "Change", "Key", "Value", "Revision"], rows),
     ),
   );
 
@@ -71,46 +65,61 @@ export function mount(root, route, { go }) {
         { class: kind },
         h("td", { title: time(at) }, exact(at)),
         h("td", {}, kind),
-        h("td", {}, h("a", { href: addressOf(kv.key, false, type === "DELETE" ? { tab: "history" } : {}) }, show(kv.key))),
-        h("td", {}, preview(kv.value)),
-        h("td", {}, kv.modified),
+        h("td", { class: "name" }, h("a", { href: addressOf(kv.key, false, type === "DELETE" ? { tab: "history" } : {}) }, show(kv.key))),
+        h("td", { class: "content" }, preview(kv.value)),
+        h("td", { "data-label": "Revision" }, kv.modified),
       ),
     );
     while (rows.childElementCount > ROWS) rows.lastChild.remove();
   }
 
-  async function follow() {
-    const { signal } = controller;
-    let from = 0;
-    while (!signal.aborted) {
-      try {
-        await stream(
-          "watch",
-          [{ create_request: { ...below(route.path), start_revision: from } }],
-          (message) => {
-            if (message.created && !message.canceled) {
-              // After an interruption resume from this revision, even if no event has arrived.
-              from ||= Number(message.header.revision) + 1;
-              told();
-            }
-            if (message.canceled) {
-              from = Number(message.compact_revision ?? 0);
-              throw new Error(from ? "Changes were missed: their history is compacted." : message.cancel_reason);
-            }
-            for (const event of message.events ?? []) {
-              const change = { type: event.type ?? "PUT", kv: pair(event.kv), at: Date.now() };
-              from = change.kv.modified + 1;
-              seen += 1;
-              if (!paused) add(change);
-              else if (held.push(change) > ROWS) held.shift();
-            }
-            if (message.events) told();
-          },
-          signal,
-        );
-      } catch (error) {
-        if (!signal.aborted) replace(state, failure(error));
+  /** The ranges of the prefix that the user may watch; says so if that is not all of it. */
+  async function permitted(signal) {
+    // A watch does not ask for a login; a read does.
+    await range({ key: "AA==", count_only: true, serializable: true }, { signal }).catch((error) => isDenied(error) || Promise.reject(error));
+    const allowed = await rights();
+    signal.throwIfAborted();
+    const ranges = readableBelow(allowed, route.path);
+    const links = readable(allowed).map(({ path }) => h("a", { href: `#/watch/${toAddress(path)}` }, show(path)));
+    const text = ranges.length ? "Only the keys that your roles let you read are shown." : "Your roles do not let you read these keys.";
+    replace(limits, !may(allowed, "read", ...prefixRange(route.path)) && [text, links.length > 0 && [" You can watch:", links]]);
+    return ranges.map(([key, end]) => ({ key: toBase64(key), range_end: toBase64(end), start_revision: 0 }));
+  }
+
+  /** Follow the ranges until the stream ends. Each keeps the revision from which it resumes. */
+  function watch(ranges, signal) {
+    const watchers = new Map();
+    const receive = (message) => {
+      const id = message.watch_id ?? "0";
+      if (message.created && !message.canceled) {
+        watchers.set(id, ranges[watchers.size]);
+        watchers.get(id).start_revision ||= Number(message.header.revision) + 1;
       }
+      if (message.canceled) {
+        const compacted = Number(message.compact_revision ?? 0);
+        if (!compacted) throw new Error(message.cancel_reason);
+        for (const each of ranges) each.start_revision = Math.max(each.start_revision, compacted);
+        throw new Error("Changes were missed: their history is compacted.");
+      }
+      for (const event of message.events ?? []) {
+        const change = { type: event.type ?? "PUT", kv: pair(event.kv), at: Date.now() };
+        watchers.get(id).start_revision = change.kv.modified + 1;
+        seen += 1;
+        if (!paused) add(change);
+        else if (held.push(change) > ROWS) held.shift();
+      }
+      if (watchers.size === ranges.length) told();
+    };
+    return stream("watch", ranges.map((each) => ({ create_request: each })), receive, signal);
+  }
+
+  async function follow({ signal }) {
+    const fail = (error) => signal.aborted || replace(state, failure(error));
+    const ranges = await permitted(signal).catch((error) => void fail(error));
+    while (ranges?.length && !signal.aborted) {
+      const attempt = new AbortController();
+      await watch(ranges, AbortSignal.any([signal, attempt.signal])).catch(fail);
+      attempt.abort();
       await new Promise((resolve) => setTimeout(resolve, 2000));
     }
   }
@@ -122,9 +131,18 @@ export function mount(root, route, { go }) {
     prefix.value = toText(route.path) ?? show(route.path);
     seen = 0;
     rows.replaceChildren();
-    follow();
+    replace(state);
+    follow(controller);
   }
 
+  const again = () => update(route);
+  document.addEventListener("session", again);
   update(route);
-  return { update, stop: () => controller.abort() };
+  return {
+    update,
+    stop() {
+      document.removeEventListener("session", again);
+      controller.abort();
+    },
+  };
 }

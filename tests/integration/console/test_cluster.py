@@ -22,20 +22,24 @@ def test_a_member_is_killed_under_the_page(browser: Browser) -> None:
         with console(browser, here.url) as tab:
             page = tab.open("#/cluster")
             card = page.get_by_role("region", name=lost.name, exact=True)
-            card.get_by_text("nothing").wait_for()
+            card.get_by_text("0 entries", exact=True).wait_for()
             lost.kill()
-            card.get_by_text("does not answer").wait_for()
+            card.get_by_text("Down: does not answer").wait_for()
+            banner = page.locator("#verdict")
+            banner.get_by_role("status").filter(has_text="<b>n2 is down").click()
+            banner.locator("code", has_text="pykvctl member remove").wait_for()
             page.get_by_role("listitem").filter(has_text="<b>n2 does not answer").wait_for()
             lost.start()
-            card.get_by_text("nothing").wait_for()
+            card.get_by_text("0 entries", exact=True).wait_for()
+            banner.get_by_text("3 of 3 members are up").wait_for()
             for member in cluster:
                 said = f"{member.name} elected leader {cluster.leader().name} ("
                 page.get_by_role("listitem").filter(has_text=said).first.wait_for()
             for _ in range(2):  # once at least the page comes from a member that does not lead
                 target = next(member for member in cluster if member is not cluster.leader())
                 card = page.get_by_role("region", name=target.name, exact=True)
-                card.get_by_role("button", name="Make it lead").click()
-                page.get_by_role("button", name="Hand over").click()
+                card.get_by_role("button", name="Make leader").click()
+                page.get_by_role("button", name="Transfer leadership").click()
                 page.get_by_text(f"{target.name} leads now").wait_for()
                 card.get_by_text("leader", exact=True).wait_for()
                 assert cluster.leader() is target

@@ -27,6 +27,61 @@ def test_the_tree_opens_level_by_level(tab: Console, client: Client) -> None:
     page.get_by_role("treeitem", name="199").wait_for()
 
 
+@pytest.mark.long
+def test_a_link_offers_the_keys_before_it(tab: Console, client: Client) -> None:
+    names = [f"{number:03}" for number in range(250)]
+    for name in names:
+        client.put(f"/deep/{name}", "x")
+    for number in range(120):
+        client.put(f"/deep/100/{number}", "x")
+    page = tab.open("#/key//deep/240")
+    page.reload()  # closes the folders of other tests
+    page.get_by_role("treeitem", name="240", selected=True).wait_for()
+    for first in ("140", "041", "000"):
+        page.get_by_text("Earlier keys").click()
+        page.get_by_role("treeitem", name=first, exact=True).wait_for()
+    assert page.locator("[role=group] .name").all_inner_texts() == sorted([*names, "100/"])
+    assert page.get_by_text("Earlier keys").count() == 0
+    page.reload()
+    page.get_by_role("treeitem", name="240", selected=True).wait_for()
+    tab.open("#/key//deep/005").get_by_role("treeitem", name="005", selected=True).wait_for()
+
+
+@pytest.mark.long
+def test_the_editor_highlights_and_checks_yaml(tab: Console, client: Client) -> None:
+    text = 'port: 80 # http\nscript: |\n  a: b\nname: "x # y"\nref: !Ref z\n'
+    client.put("/edit/yaml", text)
+    page = tab.open("#/key//edit/yaml")
+    page.get_by_role("button", name="Edit").click()
+    dialog = page.get_by_role("dialog")
+    dialog.get_by_text("Valid YAML", exact=True).wait_for()
+    assert dialog.locator(".token-member").all_inner_texts() == ["port", "script", "name", "ref"]
+    assert dialog.locator(".token-comment").all_text_contents() == [" # http\n"]
+    assert dialog.locator(".editor pre").text_content() == text + "\n"
+    dialog.get_by_role("textbox").fill("port: 80\n  name: x\n")
+    dialog.get_by_text("Not valid YAML: line 2").wait_for()
+    dialog.get_by_role("button", name="Review").click()
+    dialog.get_by_role("button", name="Save anyway").click()
+    page.get_by_text("/edit/yaml is saved").wait_for()
+
+
+def test_escape_asks_before_it_discards(tab: Console, client: Client) -> None:
+    client.put("/edit/kept", '{"a": 1}')
+    page = tab.open("#/key//edit/kept")
+    page.get_by_role("button", name="Edit").click()
+    value = page.get_by_role("textbox", name="Value")
+    value.fill('{"b": 2}')
+    assert page.locator(".editor .token-member").inner_text() == '"b"'
+    question = page.get_by_role("dialog", name="Discard your changes?")
+    for state in ("visible", "detached", "visible", "detached", "visible"):
+        page.keyboard.press("Escape")
+        question.wait_for(state=state)
+    assert value.input_value() == '{"b": 2}'
+    question.get_by_role("button", name="Discard").click()
+    value.wait_for(state="detached")
+    assert client.get("/edit/kept").value == b'{"a": 1}'
+
+
 def test_keys_and_values_stay_text(tab: Console, client: Client) -> None:
     client.put(HOSTILE, "<script>alert(2)</script>")
     page = tab.open()
@@ -61,7 +116,7 @@ def test_the_keyboard_is_enough(tab: Console, client: Client) -> None:
 def test_a_search_finds_what_stands_inside(tab: Console, client: Client) -> None:
     client.put("/find/the/Needle/here", "x")
     page = tab.open("#/keys//find/")
-    page.get_by_role("searchbox").fill("needle")
+    page.get_by_label("Search keys").fill("needle")
     page.get_by_role("link", name="/find/the/Needle/here").wait_for()
     page.reload()  # the search has an address too
     page.get_by_role("link", name="/find/the/Needle/here").click()

@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+import os
+import socket
 from typing import TYPE_CHECKING, Any
 
 import pytest
 
 from pykvd.version import VERSION, build
 from tests.integration.console.browser import console
+from tests.integration.http.serving import get
 
 if TYPE_CHECKING:
     from playwright.sync_api import Browser
@@ -24,6 +27,7 @@ ADDRESSES = [
     "#/keys//all/?tab=deleted",
     "#/keys//all/?tab=changes&from=2",
     "#/keys//all/?rev=3",
+    "#/keys//all/?value=true",
     "#/keys?find=json",
     "#/key//all/json",
     "#/key//all/json?tab=history",
@@ -32,6 +36,11 @@ ADDRESSES = [
     "#/cluster",
     "#/access",
 ]
+
+#: The elements that reach beyond the right edge of the window.
+CUT_OFF = """[...document.querySelectorAll("body *")]
+    .filter((each) => each.getBoundingClientRect().right > innerWidth)
+    .map((each) => each.outerHTML.slice(0, 80))"""
 
 
 @pytest.fixture(scope="module", autouse=True)
@@ -67,8 +76,22 @@ def test_every_page_fits_a_phone(browser: Browser, server: Server) -> None:
         for address in ADDRESSES:
             page = tab.open(address)
             settle(page)
-            width = page.evaluate("document.documentElement.scrollWidth")
-            assert width <= 360, address
+            assert page.evaluate(CUT_OFF) == [], address
+        page = tab.open("#/key//all/json?tab=history")
+        page.locator(".diff").wait_for()
+        assert page.evaluate(CUT_OFF) == []
+
+
+def test_every_page_has_the_verdict(tab: Console) -> None:
+    for address in ADDRESSES:
+        banner = tab.open(address).locator("#verdict")
+        banner.get_by_text("default leads").wait_for()
+    banner.click()
+    findings = get(tab.url.split("/")[2], "/doctor").json["findings"]
+    assert banner.locator("li strong").all_inner_texts() == [each["severity"] for each in findings]
+    tab.page.route("**/doctor", lambda route: route.abort())
+    banner.get_by_text("Health unknown").wait_for()
+    tab.page.unroute("**/doctor")
 
 
 def test_a_watch_is_a_live_table(tab: Console, client: Client) -> None:
@@ -90,12 +113,17 @@ def test_who_holds_a_lock_and_who_waits(tab: Console, client: Client) -> None:
         card = page.get_by_role("region", name="build/main/")
         card.get_by_text("Held by").wait_for()
         card.get_by_text("1 other waits").wait_for()
+        holder = f"{socket.gethostname()} pid {os.getpid()}"
+        assert card.get_by_role("link").all_inner_texts() == [holder, "Unnamed client"]
+        client.put("services/builder-2", "", lease=lease)
+        card.get_by_role("link", name="Owner of services/builder-2").wait_for()
 
 
 def test_the_cluster_says_how_it_is(tab: Console) -> None:
     page = tab.open("#/cluster")
     member = page.get_by_role("region", name="default")
     member.get_by_text("leader").wait_for()
+    assert {"Lag", "Free in file"} <= set(member.locator("dt").all_inner_texts())
     member.get_by_text(f"pykvd {VERSION}, {build()}").wait_for()
     member.locator("dt:text-is('Feature level') + dd:text-is('2')").wait_for()
     page.get_by_role("listitem").filter(has_text="elected leader default (").wait_for()
@@ -116,6 +144,9 @@ def test_users_log_in_and_see_what_they_may(browser: Browser, server: Server) ->
         client.auth.grant_role("alice", "app")
         client.auth.grant_permission("app", "read", "/all/", prefix=True)
         client.auth.grant_permission("app", "read", "/one")
+        client.auth.grant_permission("app", "read", "/all/json")
+        for key in ("/all/leased", "/other/leased"):
+            client.put(key, "", lease=client.lease(600))
         client.auth.enable()
         try:
             page = tab.open("#/key//all/json")
@@ -132,11 +163,24 @@ def test_users_log_in_and_see_what_they_may(browser: Browser, server: Server) ->
             stored = page.evaluate("[localStorage.length, sessionStorage.length, document.cookie]")
             assert stored == [0, 0, ""]
             page = tab.open("#/key//other/k")
-            page.get_by_text("permission denied").wait_for()
+            page.get_by_text("The roles of alice do not allow this").wait_for()
             page = tab.open("#/keys")
             page.get_by_text("your roles let you read").wait_for()
             page.get_by_role("treeitem", name="/one", exact=True).wait_for()
             assert page.get_by_text("permission denied").count() == 0
+            page = tab.open("#/leases")
+            page.get_by_role("link", name="/all/leased").wait_for()
+            assert page.locator("tbody tr").count() == 1
+            assert page.get_by_role("button", name="Revoke").count() == 0
+            page = tab.open("#/watch/other")
+            page.get_by_text("Your roles do not let you read these keys").wait_for()
+            page = tab.open("#/watch")
+            page.get_by_text("Waiting for changes").wait_for()
+            with Client(server.endpoint, user="root", password="secret") as root:
+                for key in ("/other/k", "/all/json", "/one"):
+                    root.put(key, "{}")
+            page.get_by_text("2 changes seen").wait_for()
+            assert sorted(page.locator("tbody a").all_inner_texts()) == ["/all/json", "/one"]
             page = tab.open("#/access")
             page.get_by_label("Key").fill("/all/x")
             page.get_by_text("alice may read it (by app) and may not write it.").wait_for()

@@ -17,65 +17,70 @@ from tests.integration.cluster.cluster import clustered
 from tests.integration.console.browser import console
 
 if TYPE_CHECKING:
-    from playwright.sync_api import Browser
-
-    from tests.harness import Server
+    from playwright.sync_api import Browser, Page
 
 pytestmark = pytest.mark.long
 
 PAGE = Path(__file__).parents[3] / "docs" / "console.md"
-#: Name of the picture, address, what has to be there, and the colours.
-PICTURES = [
-    ("keys", "#/key//shop/config/limits", "pre.value", "light"),
-    ("history", "#/key//shop/config/limits?tab=history", ".diff", "light"),
-]
+SIZE = {"width": 1200, "height": 720}
+GATEWAY = """\
+listen: 0.0.0.0:8443
+timeout: 30  # seconds
+routes:
+  - path: /orders
+    service: orders
+  - path: /search
+    service: search
+"""
 
 
 def fill(client: Client) -> None:
     for number in range(40):
         client.put(f"/shop/orders/2026/{number:04}", json.dumps({"items": number % 5 + 1}))
         client.put(f"/shop/customers/{number:04}", json.dumps({"name": f"customer {number}"}))
-    client.put("/shop/config/color", "green")
+    config = {
+        "currency": "EUR",
+        "database": '{"host": "db.internal", "port": 5432, "pool": 20}',
+        "features/dark-mode": "true",
+        "features/new-checkout": '{"enabled": true, "rollout": 0.25}',
+        "gateway.yaml": GATEWAY,
+        "log-level": "info",
+    }
+    for name, value in config.items():
+        client.put(f"/shop/config/{name}", value)
     for requests in (100, 250):
         limits = {"requests": requests, "burst": 20, "regions": ["eu", "us"]}
         client.put("/shop/config/limits", json.dumps(limits))
+    client.put("/shop/config/maintenance", "search reindexes", lease=client.lease(3600))
+    for number in (1, 2, 3):
+        client.put(f"/shop/services/api-{number}", f"10.0.0.{number}", lease=client.lease(3600))
 
 
-@pytest.fixture
-def out(tmp_path: Path) -> Path:
-    """Where the pictures go."""
-    place = Path(os.environ.get("PYKVD_SCREENSHOTS", tmp_path))
-    place.mkdir(exist_ok=True)
-    return place
+def test_pictures(browser: Browser, tmp_path: Path) -> None:
+    out = Path(os.environ.get("PYKVD_SCREENSHOTS", tmp_path))
 
+    def shoot(page: Page, name: str, *wanted: str) -> None:
+        for selector in wanted:
+            page.locator(selector).first.wait_for()
+        page.screenshot(path=out / f"console-{name}.png", animations="disabled")
+        assert f"images/console-{name}.png" in PAGE.read_text()
 
-def test_a_cluster_at_work(browser: Browser, out: Path) -> None:
     with clustered(("n1", "n2", "n3")) as cluster:
         cluster.start()
         leader = cluster.leader()
-        size = {"width": 1160, "height": 760}
-        with (
-            Client(leader.endpoint) as client,
-            console(browser, leader.url, viewport=size, color_scheme="dark") as tab,
-        ):
-            page = tab.open("#/cluster")
-            for number in range(60_000):  # until there are figures of half a minute to show
-                client.put("/shop/visits", str(number))
-                if number % 100 == 0 and page.locator(".plot polyline").count():
-                    break
-            page.screenshot(path=out / "console-cluster.png", animations="disabled")
-    assert "images/console-cluster.png" in PAGE.read_text()
-
-
-def test_pictures(browser: Browser, server: Server, client: Client, out: Path) -> None:
-    fill(client)
-    for name, address, wanted, scheme in PICTURES:
-        size = {"width": 1100, "height": 620}
-        with console(browser, server.url, viewport=size, color_scheme=scheme) as tab:
-            page = tab.open(address)
-            page.locator(wanted).first.wait_for()
-            if address.startswith("#/key"):
-                page.locator('[role="treeitem"][aria-selected="true"]').wait_for()
-            page.wait_for_load_state("load")
-            page.screenshot(path=out / f"console-{name}.png", animations="disabled")
-        assert f"images/console-{name}.png" in PAGE.read_text()
+        with Client(leader.endpoint) as client:
+            fill(client)
+            with console(browser, leader.url, viewport=SIZE) as tab:
+                page = tab.open("#/keys//shop/config/")
+                shoot(page, "keys", ".listing time", ".tree :text('log-level')", "#verdict.ok")
+                page = tab.open("#/key//shop/config/limits?tab=history")
+                shoot(page, "history", ".diff")
+            size = SIZE | {"height": 880}
+            with console(browser, leader.url, viewport=size, color_scheme="dark") as tab:
+                page = tab.open("#/cluster")
+                next(member for member in cluster if member is not leader).kill()
+                for number in range(60_000):  # until there are metrics of half a minute to show
+                    client.put("/shop/visits", str(number))
+                    if number % 100 == 0 and page.locator(".plot polyline").count():
+                        break
+                shoot(page, "cluster", ".card.down", "#verdict:not(.ok)")

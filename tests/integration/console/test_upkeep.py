@@ -89,7 +89,7 @@ def add(page: Page, peer: str) -> str:
     """Add a member; returns the command that the page shows for it."""
     page.get_by_role("button", name="Add a member").click()
     dialog = page.get_by_role("dialog")
-    dialog.get_by_label("Address for the other members").fill(peer)
+    dialog.get_by_label("Peer URL").fill(peer)
     dialog.get_by_role("button", name="Add", exact=True).click()
     shown: str = dialog.locator("pre").inner_text()
     dialog.get_by_role("button", name="Close").click()
@@ -110,8 +110,8 @@ def test_members_are_removed_added_and_promoted(browser: Browser, tmp_path: Path
             page.get_by_role("dialog").get_by_role("button", name="Remove").click()
             card.wait_for(state="detached")
             with started(add(page, peer), tmp_path):
-                card.get_by_text("learner, without a vote").wait_for()
-                card.get_by_text("nothing").wait_for()
+                card.get_by_text("learner (non-voting)").wait_for()
+                card.get_by_text("0 entries", exact=True).wait_for()
                 card.get_by_role("button", name="Promote").click()
                 page.get_by_role("button", name="Promote", exact=True).click()
                 page.get_by_text("votes now").wait_for()

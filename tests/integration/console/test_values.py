@@ -58,7 +58,7 @@ def test_a_new_key_can_have_a_lease(tab: Console, client: Client) -> None:
     dialog = page.get_by_role("dialog")
     dialog.get_by_role("textbox", name="Key").fill("/lent/key")
     dialog.get_by_role("textbox", name="Value").fill("for a while")
-    dialog.get_by_label("Keep it").select_option("for so many seconds")
+    dialog.get_by_label("Lease").select_option("new")
     dialog.get_by_role("spinbutton").fill("300")
     dialog.get_by_role("button", name="Review").click()
     dialog.get_by_role("button", name="Save").click()

@@ -1,0 +1,160 @@
+// Changes of many keys: they are shown first, and written in transactions that do nothing if a key
+// is no longer as it was shown.
+//
+// A plan is `{steps, revision, ranges, notes}`. A step is `{key, old, value, lease, from}`: `old` is
+// the pair that `key` has now, if any; `value` is null for a deletion; `from` is the pair that is
+// deleted in the same transaction, for a rename. No key in `ranges` may be newer than `revision`.
+
+import { call, isTooLarge } from "./api.js";
+import { EMPTY, show, toBase64 } from "./bytes.js";
+import { sideBySide } from "./diff.js";
+import { button, dialog, failure, h, replace, tell } from "./dom.js";
+import { ChangedError, deleting, putting, unchanged } from "./edit.js";
+import { count, counted, size } from "./format.js";
+import { comparable } from "./value.js";
+
+const LISTED = 100;
+/** What fits into a transaction with the server's default limits. */
+const OPERATIONS = 126;
+const BYTES = 1024 * 1024;
+
+const kindOf = ({ old, value }) => (value === null ? "removed" : old ? "changed" : "added");
+
+const guards = ({ key, old, from }) => [unchanged(key, old?.modified ?? 0), ...(from ? [unchanged(from.key, from.modified)] : [])];
+
+const operations = ({ key, value, lease = "0", from }) => [
+  value === null ? deleting(key) : putting(key, value, { lease }),
+  ...(from ? [deleting(from.key)] : []),
+];
+
+/** The steps from `at` on that fit into one transaction of at most `most` operations; at least one. */
+function batch(steps, at, most) {
+  let [end, used, bytes] = [at, 0, 0];
+  for (; end < steps.length; end += 1) {
+    const { key, value, from } = steps[end];
+    used += from ? 2 : 1;
+    bytes += 2 * (key.length + (from?.key.length ?? 0)) + (value?.length ?? 0);
+    if (end > at && (used > most || bytes > BYTES)) break;
+  }
+  return steps.slice(at, end);
+}
+
+/** Send the steps in transactions, without their operations unless `writes`. Yields how many are done. */
+async function* send({ steps, revision, ranges = [] }, writes) {
+  const untouched = ranges.map(([key, end]) => ({ key: toBase64(key), range_end: toBase64(end), target: "MOD", result: "LESS", mod_revision: revision + 1 }));
+  for (let [at, most] = [0, OPERATIONS]; at < steps.length; ) {
+    const some = batch(steps, at, most);
+    // After the first transaction our own writes may lie in the ranges.
+    const compare = [...some.flatMap(guards), ...(at ? [] : untouched)];
+    let reply;
+    try {
+      reply = await call("kv/txn", { compare, success: writes ? some.flatMap(operations) : [] });
+    } catch (error) {
+      if (!isTooLarge(error) || some.length === 1) throw error;
+      most = some.length >> 1;
+      continue;
+    }
+    if (!reply.succeeded) throw new ChangedError("Another client has changed some of these keys.");
+    at += some.length;
+    yield at;
+  }
+}
+
+function entry(step) {
+  const { key, old, value, from } = step;
+  const kind = kindOf(step);
+  const word = { added: from ? "rename" : "create", changed: "overwrite", removed: "delete" }[kind];
+  const open = () => details.children.length > 1 || details.append(sideBySide(comparable(old?.value ?? EMPTY), comparable(value ?? EMPTY), ["Current", "New"]));
+  const details = h(
+    "details",
+    { ontoggle: open },
+    h("summary", { class: kind }, h("span", { class: "kind" }, `${word} `), from && `${show(from.key)} → `, show(key), value && h("span", { class: "kind" }, ` (${size(value.length)})`)),
+  );
+  return h("li", {}, details);
+}
+
+/** What a plan does. Steps that destroy a value come first, so that a long list cannot hide them. */
+function summary({ steps, notes = [] }) {
+  const { removed = [], changed = [], added = [] } = Object.groupBy(steps, kindOf);
+  const sorted = [...removed, ...changed, ...added];
+  const numbers = [[added, steps[0].from ? "renamed" : "created"], [changed, "overwritten"], [removed, "deleted"]];
+  const list = h("ul", { class: "links differences" });
+  const more = button("Show more", () => add());
+  const add = () => {
+    list.append(...sorted.slice(list.children.length, list.children.length + LISTED).map(entry));
+    more.hidden = list.children.length === sorted.length;
+  };
+  add();
+  const split = batch(steps, 0, OPERATIONS).length < steps.length;
+  return [
+    h("p", { class: "answer" }, numbers.filter(([some]) => some.length).map(([some, word]) => `${counted(some.length, "key")} will be ${word}.`).join(" ")),
+    h("p", { class: "note" }, [...notes, split && "This takes several transactions; other clients see the states in between."].filter(Boolean).join(" ")),
+    h("div", { class: "scroll plan", tabindex: 0, role: "region", "aria-label": "Changes" }, list, more),
+  ];
+}
+
+/**
+ * A dialog that asks for `fields`, shows the plan that `prepare(signal)` makes of them, and writes it.
+ * Resolves to whether the plan was written in full.
+ */
+export async function change(title, fields, action, prepare) {
+  const controller = new AbortController();
+  const { signal } = controller;
+  const written = await dialog(
+    title,
+    (close) => {
+      const root = h("div", {});
+      const cancel = (text = "Cancel") => button(text, () => close());
+      const ask = (error) => {
+        const submit = (event) => {
+          event.preventDefault();
+          review();
+        };
+        const footer = h("footer", {}, cancel(), button("Review", undefined, { type: "submit", kind: "primary" }));
+        replace(root, h("form", { onsubmit: submit }, error && failure(error), fields, footer));
+        root.querySelector("input")?.focus();
+      };
+      const review = async (notice) => {
+        replace(root, h("p", { role: "status" }, "Reading …"), h("footer", {}, cancel()));
+        try {
+          const plan = await prepare(signal);
+          const { steps, notes = [] } = plan;
+          const destroys = steps.some((step) => step.old);
+          const confirm = steps.length > 0 && button(`${action} ${counted(steps.length, "key")}`, () => write(plan), { kind: destroys ? "danger" : "primary" });
+          const back = button("Back", () => ask());
+          replace(root, notice && failure(notice), confirm ? summary(plan) : h("p", {}, ["Nothing would change.", ...notes].join(" ")), h("footer", {}, back, confirm));
+          (destroys || !confirm ? back : confirm).focus();
+        } catch (error) {
+          ask({ message: [notice?.message, error.message].filter(Boolean).join(" ") });
+        }
+      };
+      const write = async (plan) => {
+        const total = plan.steps.length;
+        const bar = h("progress", { max: total, "aria-label": "Keys written" });
+        replace(root, bar, h("footer", {}, cancel("Stop")));
+        let done = 0;
+        const progress = () => (done ? `Stopped after ${count(done)} of ${counted(total, "key")}.` : "Nothing was written.");
+        try {
+          // Check all keys first, so that a plan that is out of date writes nothing.
+          for await (const _ of send(plan, false)) signal.throwIfAborted();
+          for await (done of send(plan, true)) {
+            bar.value = done;
+            if (done < total) signal.throwIfAborted();
+          }
+          close(true);
+          tell(`${action}: ${counted(total, "key")} done.`);
+        } catch (error) {
+          if (signal.aborted) tell(progress());
+          else if (error instanceof ChangedError) await review({ message: `${error.message} ${progress()} Review the changes again.` });
+          else if (error.status >= 400 && error.status < 500) ask({ message: `${progress()} ${error.message}` });
+          else ask({ message: `${error.message} ${count(done)} of ${counted(total, "key")} are confirmed; more may be written. Review shows what is left.` });
+        }
+      };
+      ask();
+      return root;
+    },
+    { wide: true },
+  );
+  controller.abort();
+  return Boolean(written);
+}

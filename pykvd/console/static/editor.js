@@ -1,0 +1,75 @@
+// The field in which a value is edited: highlighted and checked text, or hexadecimal for binary values.
+
+import { fromHex, fromText, toHex, toText } from "./bytes.js";
+import { button, h } from "./dom.js";
+import { highlight, jsonFault, languageOf, yamlFault } from "./syntax.js";
+import { formatJson } from "./value.js";
+
+/** Longer texts are not highlighted, and are checked only for the review: typing would lag. */
+const LIVE_MAX = 50000;
+
+async function faultOf(text, language) {
+  if (language === "Hex") return fromHex(text) ? "" : "This is not hexadecimal.";
+  const fault = await { JSON: jsonFault, YAML: yamlFault }[language]?.(text);
+  return fault ? `Not valid ${language}: ${fault}` : "";
+}
+
+/** An editor for `bytes`, the value of the key `name`. */
+export function editor(bytes, name) {
+  const text = toText(bytes);
+  const isText = text !== null && !text.includes("\0");
+  const area = h("textarea", {
+    rows: 14,
+    spellcheck: "false",
+    value: isText ? text : toHex(bytes),
+    "aria-label": isText ? "Value" : "Value in hexadecimal",
+    oninput: look,
+    onscroll: () => (copy.scrollTop = area.scrollTop),
+  });
+  const original = area.value;
+  const copy = h("pre", { "aria-hidden": "true" });
+  const state = h("span", { role: "status" });
+  const syntax = h("select", { "aria-label": "Syntax" }, ["Text", "JSON", "YAML"].map((each) => h("option", {}, each)));
+  // A value keeps its syntax while it is edited; that of plain text follows what is typed.
+  let fixed = isText && languageOf(text, name) !== "Text";
+  syntax.value = languageOf(original, name);
+  syntax.addEventListener("change", () => {
+    fixed = true;
+    look();
+  });
+  const language = () => (isText ? syntax.value : "Hex");
+  const format = button("Format", () => {
+    if (!jsonFault(area.value)) area.value = formatJson(area.value);
+    look();
+  });
+
+  async function look() {
+    const typed = area.value;
+    if (!fixed) syntax.value = languageOf(typed);
+    const used = language();
+    const live = typed.length <= LIVE_MAX && typed !== "" && used !== "Text";
+    format.hidden = used !== "JSON";
+    // The line end gives a last, empty line its height.
+    copy.replaceChildren(...(live ? [highlight(typed, used), "\n"] : []));
+    copy.scrollTop = area.scrollTop;
+    const fault = live ? await faultOf(typed, used) : "";
+    if (typed !== area.value || used !== language()) return;
+    state.className = fault ? "failure" : "note";
+    state.textContent = fault || (live && isText ? `Valid ${used}` : "");
+  }
+
+  look();
+  return {
+    area,
+    element: h("div", {}, h("div", { class: "editor" }, copy, area), h("div", { class: "line" }, isText && [syntax, format], state)),
+    changed: () => area.value !== original,
+    /** Resolves to the syntax error that must be confirmed before the value is saved, if any. */
+    doubt: () => faultOf(area.value, language()),
+    /** The bytes; null if the text is not valid hexadecimal. */
+    read() {
+      if (!isText) return fromHex(area.value);
+      // Browsers write line ends as \n; values that had \r\n keep them.
+      return fromText(text.includes("\r\n") ? area.value.replaceAll("\n", "\r\n") : area.value);
+    },
+  };
+}

@@ -1,0 +1,88 @@
+// The pane of a folder: its keys, and what can be done with all of them.
+
+import { isPlain } from "./api.js";
+import { prefixRange, show } from "./bytes.js";
+import { showComparison } from "./compare.js";
+import { button, failure, h, only, replace } from "./dom.js";
+import { edit, removeAll } from "./edit.js";
+import { counted } from "./format.js";
+import { showListing } from "./listing.js";
+import { askMoment } from "./moment.js";
+import { showDeleted } from "./past.js";
+import { may, rights } from "./rights.js";
+import { addressOf } from "./route.js";
+import { exportFrom, importInto, relocate, upload } from "./transfer.js";
+
+/** Show the folder of `route` in `pane`, below the elements of `heading`. */
+export function showFolder(pane, heading, route, go) {
+  const controller = new AbortController();
+  const { signal } = controller;
+  const { path: prefix, query, revision } = route;
+  const tabs = h("nav", { class: "tabs", "aria-label": "What to show" });
+  const tools = h("div", { class: "actions" });
+  const body = h("div", {});
+  const at = (more) => addressOf(prefix, true, { ...query, tab: "", from: "", ...more });
+  replace(pane, heading, h("h1", { class: "key" }, show(prefix) || "All keys"), tabs, tools, body);
+
+  const compare = async () => {
+    const from = await askMoment("Show what has changed since");
+    if (!from) return;
+    const [first, last] = [from, revision || Infinity].toSorted((a, b) => a - b);
+    go(at({ tab: "changes", from: first, rev: last === Infinity ? "" : last }));
+  };
+  const create = async () => {
+    const key = await edit({ prefix });
+    if (key) go(addressOf(key, false, query));
+  };
+  const move = async (renames) => {
+    const target = await relocate(prefix, { folder: true, renames });
+    if (target) go(addressOf(target, true, query));
+  };
+  const tab = (text, name, action, more) => button(text, action, { "aria-current": (query.tab ?? "") === name && "true", ...more });
+
+  async function read() {
+    const [allowed, plain] = await Promise.all([rights(), isPlain()]);
+    signal.throwIfAborted();
+    if (!may(allowed, "read", ...prefixRange(prefix))) {
+      replace(body, h("p", { class: "note" }, prefix.length ? "Your roles do not let you read all keys here." : "The tree shows the keys that your roles let you read."));
+      return;
+    }
+    replace(
+      tabs,
+      tab("Keys", "", () => go(at())),
+      revision
+        ? [tab("Compare with now", "now", () => go(at({ rev: "", tab: "changes", from: revision }))), tab("Compare with another time …", "changes", compare)]
+        : [tab("Changes since …", "changes", compare), tab("Deleted keys", "deleted", () => go(at({ tab: "deleted" })), only(!plain, "etcd does not tell which keys were deleted; pykvd does"))],
+    );
+    if (query.tab === "deleted") showDeleted(body, prefix, { signal, query });
+    else if (query.tab === "changes") showComparison(body, prefix, { from: Number(query.from), to: revision, signal, query });
+    else list(allowed);
+  }
+
+  function list(allowed) {
+    const writes = !revision && may(allowed, "write", ...prefixRange(prefix));
+    const named = prefix.length > 0;
+    const remove = button("Delete …", () => removeAll(prefix).then(refresh), { symbol: "trash" });
+    const rename = button("Rename …", () => move(true), { symbol: "edit" });
+    const copy = button("Copy …", () => move(false), { symbol: "copy" });
+    const save = button("Export …", () => exportFrom(prefix, revision), { symbol: "download" });
+    replace(
+      tools,
+      writes && button("New key", create, { symbol: "plus", kind: "primary" }),
+      writes && button("Upload …", () => upload(prefix, { folder: true }).then(refresh), { symbol: "upload" }),
+      writes && button("Import …", () => importInto(prefix).then(refresh), { symbol: "upload" }),
+      save,
+      named && !revision && (allowed.root || allowed.write.length > 0) && copy,
+      named && writes && rename,
+      writes && remove,
+    );
+    const onCount = (keys) => {
+      remove.lastChild.textContent = keys ? `Delete ${counted(keys, "key")} …` : "Delete …";
+      for (const each of [remove, rename, copy, save]) each.disabled = !keys;
+    };
+    const refresh = showListing(body, route, { go, signal, onCount });
+  }
+
+  read().catch((error) => signal.aborted || pane.append(failure(error)));
+  return { stop: () => controller.abort() };
+}

@@ -1,0 +1,165 @@
+// The keys below a prefix as a table, a page at a time, with a search in their values.
+
+import { below, range, times } from "./api.js";
+import { after, equal, fromAddress, prefixRange, show, startsWith, toAddress, toBase64 } from "./bytes.js";
+import { button, failure, h, icon, replace, since, table } from "./dom.js";
+import { count, counted, hex, size } from "./format.js";
+import { Live } from "./live.js";
+import { addressOf } from "./route.js";
+import { scan, sizeOf } from "./scan.js";
+import { preview } from "./value.js";
+
+const ROWS = 50;
+/** How much a search reads for one page. */
+const SEARCH_KEYS = 20000;
+const SEARCH_BYTES = 64 * 1024 * 1024;
+const TYPING_MS = 250;
+const REFRESH_MS = 500;
+/** Characters shown before and after a match. */
+const CONTEXT = 30;
+
+const lenient = new TextDecoder();
+
+/** What finds `text` in a value, in any case, and shows it in its context; null if it is not there. */
+function finder(text) {
+  const pattern = new RegExp(text.replace(/[\\^$.*+?()[\]{}|]/g, "\\$&"), "i");
+  return (bytes) => {
+    const value = lenient.decode(bytes);
+    const found = pattern.exec(value);
+    if (!found) return null;
+    const [start, end] = [found.index, found.index + found[0].length];
+    return [start > CONTEXT && "… ", value.slice(Math.max(0, start - CONTEXT), start), h("mark", {}, found[0]), value.slice(end, end + 3 * CONTEXT)];
+  };
+}
+
+/**
+ * One page of `prefix` from the key `cursor` on, or with `reverse` the page before it:
+ * `{rows, from, to, seen, revision}`. `from` and `to` bound what was read; null is the end of the prefix.
+ */
+async function readPage(prefix, cursor, { reverse, text, revision, signal }) {
+  const [start, end] = prefixRange(prefix);
+  const describe = text ? finder(text) : preview;
+  const rows = [];
+  let [seen, bytes, last] = [0, 0, null];
+  const done = (more) => {
+    const edge = more ? (reverse ? last : after(last)) : null;
+    return { rows: reverse ? rows.reverse() : rows, from: reverse ? edge : cursor, to: reverse ? cursor : edge, seen, revision };
+  };
+  const bounds = reverse ? [start, cursor] : [cursor ?? start, end];
+  for await (const part of scan(bounds, { revision, reverse, wanted: text ? Infinity : ROWS, signal })) {
+    revision = part.revision;
+    for (const [at, { value, ...pair }] of part.pairs.entries()) {
+      const content = describe(value);
+      if (content !== null) rows.push({ ...pair, content, size: value.length });
+      [seen, last] = [seen + 1, pair.key];
+      if (rows.length === ROWS) return done(at + 1 < part.count);
+    }
+    bytes += sizeOf(part.pairs);
+    if (seen >= SEARCH_KEYS || bytes >= SEARCH_BYTES) return done(part.pairs.length < part.count);
+  }
+  return done(false);
+}
+
+/** Show the table in `root`; returns a function that reads it again. `onCount` gets the number of keys. */
+export function showListing(root, route, { go, signal, onCount }) {
+  const { path: prefix, query, revision } = route;
+  const [start, end] = prefixRange(prefix);
+  const rows = h("tbody", {});
+  const state = h("span", { class: "note", role: "status" });
+  const box = h("input", { type: "search", placeholder: "Search in values", "aria-label": "Search in values", spellcheck: "false", value: route.listing.text });
+  const previous = button("Previous", () => turn(page.from, true), { disabled: true });
+  const next = button("Next", () => turn(page.to), { disabled: true });
+  const tools = h("div", { class: "line pager" }, box, state, previous, next);
+  const empty = h("p", { class: "note" });
+  replace(root, tools, table("Keys of the folder", "listing", ["Key", "Value", "Size", "Lease", "Modified"], rows), empty);
+  let page = null;
+  let level = null;
+  let reading = null;
+  let typing = 0;
+  let refreshing = 0;
+
+  // A search is not repeated at each write; it may read much.
+  const watched = () => (box.value || !page ? [] : [{ level, key: toBase64(page.from ?? start), range_end: toBase64(page.to ?? end) }]);
+  const live = revision ? null : new Live(watched, refresh);
+  signal.addEventListener("abort", () => {
+    live?.stop();
+    clearTimeout(typing);
+  });
+  box.addEventListener("input", () => {
+    clearTimeout(typing);
+    typing = setTimeout(() => turn(null), TYPING_MS);
+  });
+
+  function refresh() {
+    refreshing ||= setTimeout(() => {
+      refreshing = 0;
+      if (signal.aborted) return;
+      if (reading) refresh();
+      else turn(page?.from ?? null, false, true);
+    }, REFRESH_MS);
+  }
+
+  async function turn(cursor, reverse = false, quiet = false) {
+    reading?.abort();
+    const own = (reading = new AbortController());
+    const options = { reverse, text: box.value, revision, signal: AbortSignal.any([signal, own.signal]) };
+    if (!quiet) root.setAttribute("aria-busy", "true");
+    if (options.text) state.textContent = "Searching …";
+    try {
+      const found = await readPage(prefix, cursor, options);
+      const counting = (bounds) => range({ ...bounds, count_only: true, revision: found.revision }, options).then((reply) => reply.count);
+      const [total, before, known] = await Promise.all([
+        counting(below(prefix)),
+        found.from ? counting({ key: toBase64(start), range_end: toBase64(found.from) }) : 0,
+        times(found.rows.map((row) => row.modified)),
+      ]);
+      options.signal.throwIfAborted();
+      const moved = !page || !equal(page.to ?? end, found.to ?? end);
+      page = found;
+      draw(total, before, known, options.text);
+      onCount(total);
+      if (moved || !quiet) {
+        // A new level is watched from its own revision on.
+        level = { revision: page.revision, apply: ({ pair }) => pair.modified > page.revision && refresh() };
+        live?.renew();
+      }
+      if (!quiet && (page.from || options.text || location.hash.match(/[?&](start|value)=/))) {
+        go(addressOf(prefix, true, { ...query, start: page.from && toAddress(page.from), value: options.text }), { quiet: true });
+      }
+    } catch (error) {
+      if (options.signal.aborted) return;
+      replace(state);
+      replace(empty, failure(error));
+    }
+    reading = null;
+    root.removeAttribute("aria-busy");
+  }
+
+  function draw(total, before, known, text) {
+    const focused = rows.contains(document.activeElement) && document.activeElement.href;
+    replace(rows, page.rows.map((row) => line(row, known.get(row.modified))));
+    if (focused) [...rows.querySelectorAll("a")].find((link) => link.href === focused)?.focus();
+    const span = `${count(before + 1)}–${count(before + page.seen)} of ${count(total)}`;
+    state.textContent = !page.seen ? "" : text ? `Found in ${counted(page.rows.length, "value")}; searched ${span}` : span;
+    previous.disabled = !before;
+    next.disabled = !page.to;
+    tools.hidden = !total;
+    const none = revision || prefix.length ? "No keys here." : "The store is empty. Create a key here, or write one with pykvctl put.";
+    replace(empty, !total && none);
+  }
+
+  const line = (row, written) =>
+    h(
+      "tr",
+      {},
+      h("td", { class: "name" }, h("a", { href: addressOf(row.key, false, query) }, show(row.key.subarray(prefix.length)) || show(row.key))),
+      h("td", { class: "content" }, h("div", {}, row.content)),
+      h("td", {}, size(row.size)),
+      h("td", {}, row.lease !== "0" && h("a", { class: "lease", href: "#/leases", title: `Lease ${hex(row.lease)}` }, icon("clock"), hex(row.lease))),
+      h("td", { title: `Revision ${row.modified}` }, written ? since(written) : `revision ${row.modified}`),
+    );
+
+  const cursor = fromAddress(route.listing.start);
+  turn(cursor.length > prefix.length && startsWith(cursor, prefix) ? cursor : null);
+  return refresh;
+}

@@ -1,0 +1,37 @@
+// Reads the keys of a range with their values, in requests of a bounded size.
+
+import { isTooLarge, range } from "./api.js";
+import { after, toBase64 } from "./bytes.js";
+
+const FIRST = 8;
+const MOST = 1000;
+/** The size of a response to aim at. */
+const BYTES = 2 * 1024 * 1024;
+
+export const sizeOf = (pairs) => pairs.reduce((sum, { key, value }) => sum + key.length + value.length, 0);
+
+/**
+ * Yield `{pairs, count, revision}` for `[start, end]`, all at one revision; `count` includes the keys
+ * that follow. Requests grow while the values are small. With `wanted` it stops after that many keys.
+ */
+export async function* scan([start, end], { revision = 0, reverse = false, wanted = Infinity, signal } = {}) {
+  const order = reverse ? { sort_order: "DESCEND", sort_target: "KEY" } : {};
+  for (let limit = FIRST; wanted > 0; ) {
+    let found;
+    try {
+      found = await range({ key: toBase64(start), range_end: toBase64(end), limit: Math.min(limit, wanted), revision, ...order }, { signal });
+    } catch (error) {
+      if (!isTooLarge(error) || limit === 1) throw error;
+      limit = 1;
+      continue;
+    }
+    revision ||= found.revision;
+    yield { ...found, revision };
+    const { pairs, count } = found;
+    if (pairs.length >= count) return;
+    if (reverse) end = pairs.at(-1).key;
+    else start = after(pairs.at(-1).key);
+    wanted -= pairs.length;
+    limit = Math.max(1, Math.min(MOST, 8 * limit, Math.floor((BYTES * pairs.length) / sizeOf(pairs))));
+  }
+}

@@ -1,0 +1,110 @@
+// Recognises, checks and highlights JSON and YAML. Highlighting also works on text that is broken.
+
+import { h } from "./dom.js";
+import { arrive } from "./start.js";
+
+export const TOKENS = /"(?:[^"\\\n]|\\.)*"|[{}[\],:]|[^\s{}[\],:"]+/g;
+
+export const yamlLibrary = () => arrive(() => import("./vendor/js-yaml.js"));
+
+/** "JSON", "YAML" or "Text", by the extension of `name` or else by how the text begins. */
+export function languageOf(text, name = "") {
+  if (/\.ya?ml$/i.test(name)) return "YAML";
+  if (/\.json$/i.test(name) || /^\s*[[{]/.test(text)) return "JSON";
+  const first = text.slice(0, 4096).split("\n").find((line) => !/^\s*(#|$)/.test(line)) ?? "";
+  return /^\s*(---|- |("[^"]*"|'[^']*'|[\w./-]+):(\s|$))/.test(first) ? "YAML" : "Text";
+}
+
+/** Why a text is not valid JSON; empty if it is valid. */
+export function jsonFault(text) {
+  try {
+    JSON.parse(text);
+    return "";
+  } catch (error) {
+    return error.message;
+  }
+}
+
+/** Where invalid JSON goes wrong. The messages of browsers do not always say it. */
+export function jsonFaultPosition(text) {
+  const closers = [];
+  let [expected, end, last] = ["value", 0, ""];
+  for (const { 0: found, index } of text.matchAll(TOKENS)) {
+    // Only the quote of an unterminated string matches no token.
+    if (text.slice(end, index).trim()) return text.indexOf('"', end);
+    const inObject = closers.at(-1) === "}";
+    if (found === closers.at(-1) && (expected === "," || last === "{" || last === "[")) {
+      closers.pop();
+      expected = ",";
+    } else if (found === expected && closers.length) expected = found === "," && inObject ? "name" : "value";
+    else if (expected === "value" && (found === "{" || found === "[")) {
+      closers.push(found === "{" ? "}" : "]");
+      expected = found === "{" ? "name" : "value";
+    } else if (expected === "name" && found[0] === '"' && !jsonFault(found)) expected = ":";
+    else if (expected === "value" && !jsonFault(found)) expected = ",";
+    else return index;
+    [end, last] = [index + found.length, found];
+  }
+  return end;
+}
+
+/** Why a text is not valid YAML; empty if it is valid. */
+export async function yamlFault(text) {
+  const { loadAll } = await yamlLibrary();
+  try {
+    loadAll(text);
+    return "";
+  } catch ({ reason, mark, message }) {
+    // Tags such as !Ref are defined by the application that reads the value.
+    if (/^unknown .*tag/.test(reason)) return "";
+    return mark ? `line ${mark.line + 1}: ${reason}` : message;
+  }
+}
+
+const token = (kind, text) => (kind ? h("span", { class: `token-${kind}` }, text) : text);
+
+function kindOf(scalar) {
+  if (/^-?\d[\d.eE+-]*$/.test(scalar)) return "number";
+  if (/^(true|false|null|~)$/.test(scalar)) return "word";
+  return /^["']/.test(scalar) ? "string" : "";
+}
+
+function json(text) {
+  const parts = [];
+  let at = 0;
+  for (const { 0: found, index } of text.matchAll(TOKENS)) {
+    const kind = text[index + found.length] === ":" ? "member" : kindOf(found);
+    if (!kind) continue;
+    parts.push(text.slice(at, index), token(kind, found));
+    at = index + found.length;
+  }
+  return [...parts, text.slice(at)];
+}
+
+/** Indentation and dashes; a mapping key; the space after it; the rest. */
+const YAML_LINE = /^(\s*(?:- +)*)(?:("[^"]*"|'[^']*'|[^\s#"'[{].*?)(:(?:\s+|$)))?(.*)$/s;
+/** A value, in which a quoted part may hold "#"; its comment. */
+const YAML_VALUE = /^((?:"(?:[^"\\]|\\.)*"|'[^']*')?.*?)((?:^|\s)#.*)?$/s;
+
+function yaml(text) {
+  // Lines that are indented further than this belong to a block scalar.
+  let block = Infinity;
+  return text.split(/(?<=\n)/).flatMap((line) => {
+    if (!line.trim() || line.search(/\S/) > block) return token("string", line);
+    const [, indent, key = "", colon = "", rest] = YAML_LINE.exec(line);
+    const [, value, comment = ""] = YAML_VALUE.exec(rest);
+    const opens = /^[|>][+\-\d]*\s*$/.test(value);
+    block = opens ? (key ? indent.length : line.search(/\S/)) : Infinity;
+    const painted = /^[[{]/.test(value) ? json(value) : [token(kindOf(value.trim()) || (value.trim() && !opens && "string"), value)];
+    return [indent, token(key && "member", key), colon, ...painted, token(comment && "comment", comment)];
+  });
+}
+
+/** The text as nodes with colours. */
+export function highlight(text, language) {
+  const nodes = document.createDocumentFragment();
+  for (const part of { JSON: json, YAML: yaml }[language]?.(text) ?? [text]) {
+    if (part) nodes.append(part);
+  }
+  return nodes;
+}

@@ -1,0 +1,160 @@
+// Rename, copy, upload, export and import: what each asks for, and the plan that it makes.
+
+import { call, isTooLarge, pair as pairOf } from "./api.js";
+import { after, concat, equal, fromShown, fromText, prefixRange, show, startsWith, toBase64, toText } from "./bytes.js";
+import { change } from "./changes.js";
+import { button, dialog, download, failure, h, replace, tell } from "./dom.js";
+import { FORMATS, readExport, writeExport } from "./exports.js";
+import { count, counted, size } from "./format.js";
+import { scan, sizeOf } from "./scan.js";
+
+/** A plan is held in the browser's memory. */
+const KEYS_MAX = 100000;
+const BYTES_MAX = 128 * 1024 * 1024;
+
+const tooMuch = () => new Error(`The console changes at most ${count(KEYS_MAX)} keys or ${size(BYTES_MAX)} at once. Use pykvctl export and pykvctl import.`);
+
+const byKey = (pairs) => new Map(pairs.map((pair) => [toBase64(pair.key), pair]));
+
+/** All pairs of a range: `{pairs, revision}`. */
+async function readAll(bounds, signal) {
+  const pairs = [];
+  let [bytes, revision] = [0, 0];
+  for await (const part of scan(bounds, { signal })) {
+    bytes += sizeOf(part.pairs);
+    if (part.count > KEYS_MAX || bytes > BYTES_MAX) throw tooMuch();
+    pairs.push(...part.pairs);
+    revision = part.revision;
+  }
+  return { pairs, revision };
+}
+
+/** The pairs that these keys have now, by key in base64. */
+async function current(keys, signal) {
+  const found = [];
+  for (let [at, most] = [0, 100]; at < keys.length; ) {
+    const success = keys.slice(at, at + most).map((key) => ({ request_range: { key: toBase64(key) } }));
+    try {
+      const { responses } = await call("kv/txn", { success }, { signal, waits: true });
+      found.push(...responses.flatMap((each) => each.response_range?.kvs ?? []).map(pairOf));
+      at += most;
+    } catch (error) {
+      if (!isTooLarge(error) || most === 1) throw error;
+      most >>= 1;
+    }
+  }
+  return byKey(found);
+}
+
+/** Steps that give keys these values. A key that has its value is left alone; one with a lease keeps it. */
+async function writing(wanted, signal) {
+  const now = await current(wanted.map(({ key }) => key), signal);
+  const all = wanted.map(({ key, value }) => {
+    const old = now.get(toBase64(key));
+    return { key, value, old, lease: old?.lease };
+  });
+  const steps = all.filter(({ old, value }) => !old || !equal(old.value, value));
+  return { steps, notes: steps.length < all.length ? [`Unchanged: ${counted(all.length - steps.length, "key")}.`] : [] };
+}
+
+/** Rename or copy a key, or all keys of a folder. Resolves to the new name if that was done. */
+export async function relocate(path, { folder, renames }) {
+  const action = renames ? "Rename" : "Copy";
+  const name = h("input", { value: show(path), required: true, spellcheck: "false", autofocus: true });
+  // A name with unprintable bytes is shown, and so also typed, with \xNN.
+  const typed = () => (show(path) === toText(path) ? fromText(name.value) : fromShown(name.value));
+  const source = folder ? prefixRange(path) : [path, after(path)];
+  const prepare = async (signal) => {
+    const target = typed();
+    if (name.value === show(path)) throw new Error("Enter another name.");
+    const { pairs, revision } = await readAll(source, signal);
+    const keys = pairs.map(({ key }) => concat(target, key.subarray(path.length)));
+    const now = await current(keys, signal);
+    const both = folder && [...now.values()].find(({ key }) => startsWith(key, path));
+    if (both) throw new Error(`${show(both.key)} would be both a source and a destination. Choose another prefix.`);
+    const all = pairs.map((pair, at) => ({ key: keys[at], old: now.get(toBase64(keys[at])), value: pair.value, lease: pair.lease, from: renames ? pair : null }));
+    const steps = all.filter(({ old, value, lease }) => renames || !old || !equal(old.value, value) || old.lease !== lease);
+    const notes = [renames && "The history stays with the old names.", pairs.some(({ lease }) => lease !== "0") && "Keys with a lease stay attached to it."];
+    return { steps, revision, ranges: renames ? [source] : [], notes };
+  };
+  const field = h("label", { class: "field" }, folder ? "New prefix" : "New name", name);
+  return (await change(`${action} ${show(path)}`, field, action, prepare)) && typed();
+}
+
+/** Write files as keys below a folder, or one file as the value of a key. */
+export function upload(path, { folder }) {
+  const input = h("input", { type: "file", multiple: folder, required: true });
+  const prepare = async (signal) => {
+    const files = [...input.files];
+    if (files.reduce((sum, file) => sum + file.size, 0) > BYTES_MAX) throw tooMuch();
+    const read = async (file) => ({ key: folder ? concat(path, fromText(file.name)) : path, value: new Uint8Array(await file.arrayBuffer()) });
+    return writing(await Promise.all(files.map(read)), signal);
+  };
+  const field = h("label", { class: "field" }, folder ? "Files; each becomes a key with the name of the file" : "File with the new value", input);
+  return change(`Upload to ${show(path) || "the root"}`, field, "Upload", prepare);
+}
+
+/** Write the keys of an export, which must all lie below `prefix`. */
+export function importInto(prefix) {
+  const input = h("input", { type: "file", required: true });
+  const prune = h("input", { type: "checkbox" });
+  const prepare = async (signal) => {
+    const [file] = input.files;
+    if (file.size > BYTES_MAX) throw tooMuch();
+    const wanted = await readExport(file);
+    if (wanted.length > KEYS_MAX) throw tooMuch();
+    const outside = wanted.find(({ key }) => !startsWith(key, prefix));
+    if (outside) throw new Error(`${file.name}, line ${outside.line}: ${show(outside.key)} is not below ${show(prefix)}. Import the file in a folder that holds all its keys.`);
+    const plan = await writing(wanted, signal);
+    if (!prune.checked) return plan;
+    const { pairs, revision } = await readAll(prefixRange(prefix), signal);
+    const kept = byKey(wanted);
+    const gone = pairs.filter(({ key }) => !kept.has(toBase64(key))).map((old) => ({ key: old.key, old, value: null }));
+    return { ...plan, steps: [...plan.steps, ...gone], revision, ranges: [prefixRange(prefix)] };
+  };
+  const fields = [
+    h("label", { class: "field" }, "File from the console or from pykvctl export: JSON, YAML or JSON Lines", input),
+    h("label", {}, prune, ` Delete the keys ${prefix.length ? `below ${show(prefix)} ` : ""}that the file does not have`),
+  ];
+  return change(`Import into ${show(prefix) || "the root"}`, fields, "Import", prepare);
+}
+
+/** The last part of a key or prefix, as the name of a file. */
+export const fileName = (path) => show(path).split("/").findLast(Boolean) ?? "keys";
+
+/** Save the keys below `prefix`, as they are at one revision, in a file. */
+export async function exportFrom(prefix, revision) {
+  const controller = new AbortController();
+  await dialog(`Export ${show(prefix) || "all keys"}`, (close) => {
+    const format = h("select", { autofocus: true }, Object.entries(FORMATS).map(([value, name]) => h("option", { value }, name)));
+    const state = h("div", { role: "status" });
+    let [keys, at] = [0, 0];
+    async function* parts() {
+      keys = 0;
+      for await (const part of scan(prefixRange(prefix), { revision, signal: controller.signal })) {
+        state.textContent = `${count(keys)} of ${counted(keys + part.count, "key")} read`;
+        [keys, at] = [keys + part.pairs.length, part.revision];
+        yield part.pairs;
+      }
+    }
+    const run = async () => {
+      start.disabled = true;
+      try {
+        download(`${fileName(prefix)}.${format.value}`, await writeExport(format.value, parts()));
+        close();
+        tell(`${counted(keys, "key")} exported at revision ${at}.`);
+      } catch (error) {
+        replace(state, failure(error));
+        start.disabled = false;
+      }
+    };
+    const start = button("Export", run, { kind: "primary", symbol: "download" });
+    return [
+      h("p", {}, "The file has the keys and values of one revision, without leases and history."),
+      h("label", { class: "field" }, "Format ", format),
+      state,
+      h("footer", {}, button("Cancel", () => close()), start),
+    ];
+  });
+  controller.abort();
+}

@@ -1,0 +1,47 @@
+// The verdict of `pykvctl doctor`, as a banner on every page.
+
+import { verdict } from "./api.js";
+import { h, icon, replace } from "./dom.js";
+
+const POLL_MS = 10000;
+const TITLES = { ok: "Healthy", warning: "Warning", critical: "Critical", unknown: "Health unknown" };
+
+/** A text in which commands stand between backticks. */
+const withCode = (text) => text.split("`").map((part, at) => (at % 2 ? h("code", {}, part) : part));
+
+const finding = ({ severity, text, advice }) =>
+  h("li", { class: severity }, h("strong", {}, severity), h("span", {}, text, advice && h("span", { class: "advice" }, withCode(advice))));
+
+/** Keep `banner`, a `details` element, up to date. */
+export function showVerdict(banner) {
+  const line = h("span", { role: "status" }, "Checking the cluster …");
+  const list = h("ul", { tabindex: 0, "aria-label": "Findings" });
+  replace(banner, h("summary", {}, line, icon("chevron")), list);
+  let shown = "";
+  let timer = 0;
+  let asked = 0;
+
+  function draw({ status, summary, findings = [] }) {
+    const [worst, ...others] = findings.filter(({ severity }) => severity === "warning" || severity === "critical");
+    const text = worst ? `${worst.text}${others.length ? ` (and ${others.length} more)` : ""}` : summary;
+    banner.className = status;
+    replace(line, icon(status === "ok" ? "check" : "warning"), h("strong", {}, TITLES[status]), h("span", {}, text));
+    replace(list, worst && h("li", {}, summary), findings.map(finding));
+  }
+
+  async function look() {
+    clearTimeout(timer);
+    const own = (asked += 1);
+    if (document.hidden) return;
+    // An old verdict must not stay when there is no new one.
+    const found = await verdict().catch(() => ({ status: "unknown", summary: "The server gave no verdict." }));
+    if (own !== asked) return;
+    // Drawn only when it changes, so that a selected command stays selected.
+    if (JSON.stringify(found) !== shown) draw(found);
+    shown = JSON.stringify(found);
+    timer = setTimeout(look, POLL_MS);
+  }
+
+  for (const event of ["session", "contact", "visibilitychange"]) document.addEventListener(event, look);
+  look();
+}

@@ -1,0 +1,249 @@
+"""The table of a folder, and changes of many keys: rename, copy, upload, export, import."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any
+
+import pytest
+
+from pykvd import Client
+from pykvd.client import put
+from tests.harness import PYKVD, running
+from tests.integration.console.browser import console
+
+if TYPE_CHECKING:
+    from pathlib import Path
+
+    from playwright.sync_api import Browser, Locator, Page
+
+    from tests.integration.console.browser import Console
+
+long = pytest.mark.long
+
+#: Names and values that a careless format would change.
+AWKWARD = {
+    b"no": b"no",
+    b"007": b"007",
+    b"1e3": b"1e3",
+    b"empty": b"",
+    b"lines": b" a\r\n\tb \n\n",
+    b"block": b"a: 1\nb: 2\n",
+    b"\xff\x00": bytes(range(256)),
+    "é\u2028".encode(): "\ufeff\x00\x7f\x85😀".encode(),
+}
+
+
+def fill(client: Client, prefix: str, count: int) -> dict[bytes, bytes]:
+    for start in range(0, count, 100):
+        numbers = range(start, min(count, start + 100))
+        client.txn().then(*[put(f"{prefix}{n:03}", f"value {n}") for n in numbers]).commit()
+    return below(client, prefix)
+
+
+def below(client: Client, prefix: str) -> dict[bytes, bytes]:
+    """The values of a folder by their names in it."""
+    return {each.key[len(prefix) :]: each.value for each in client.scan(prefix, prefix=True)}
+
+
+def press(place: Page | Locator, name: str) -> None:
+    place.get_by_role("button", name=name).click()
+
+
+def review(tab: Console, address: str, action: str, given: Any) -> Locator:
+    """Open the dialog of an action, give it a name or files, and ask for the plan."""
+    page = tab.open(address)
+    page.reload()
+    press(page, f"{action} …")
+    dialog = page.get_by_role("dialog")
+    if isinstance(given, str):
+        dialog.get_by_role("textbox").fill(given)
+    else:
+        dialog.locator("[type=file]").set_input_files(given)
+    press(dialog, "Review")
+    return dialog
+
+
+def finish(dialog: Locator, name: str) -> None:
+    press(dialog, name)
+    dialog.wait_for(state="detached")
+
+
+def file(name: str, content: bytes) -> dict[str, Any]:
+    return {"name": name, "mimeType": "application/octet-stream", "buffer": content}
+
+
+def test_a_folder_is_a_table_with_pages(tab: Console, client: Client) -> None:
+    fill(client, "/table/", 120)
+    lease = client.lease(600)
+    client.put("/table/000", "value 0", lease=lease)
+    page = tab.open("#/keys//table/")
+    page.get_by_text("1\u201350 of 120").wait_for()
+    cells = page.locator("tbody tr").first.locator("td")
+    assert cells.all_inner_texts()[:4] == ["000", "value 0", "7 bytes", f"{lease.id:x}"]
+    assert cells.last.locator("time").count() == 1
+    for button, shown in (("Next", "51\u2013100"), ("Next", "101\u2013120")):
+        press(page, button)
+        page.get_by_text(f"{shown} of 120").wait_for()
+    assert page.get_by_role("button", name="Next").is_disabled()
+    page.reload()
+    press(page, "Previous")
+    page.get_by_text("51\u2013100 of 120").wait_for()
+    assert page.locator("tbody .name").all_inner_texts() == [f"{n:03}" for n in range(50, 100)]
+    client.put("/table/060", "written (meanwhile)")
+    page.get_by_role("cell", name="written (meanwhile)").wait_for()
+    page.get_by_label("Search in values").fill("N (MEAN")
+    page.get_by_text("Found in 1 value; searched 1\u2013120 of 120").wait_for()
+    assert page.locator("tbody mark").inner_text() == "n (mean"
+
+
+@long
+def test_a_rename_is_shown_first_and_guarded(tab: Console, client: Client) -> None:
+    fill(client, "/old/", 150)
+    lease = client.lease(600)
+    client.put("/old/leased", "x", lease=lease)
+    client.put("/new/100", "in the way")
+    dialog = review(tab, "#/keys//old/", "Rename", "/new/")
+    dialog.get_by_text("150 keys will be renamed. 1 key will be overwritten.").wait_for()
+    # A new key in the source, a deleted one, and a destination in the last transaction.
+    for interfere, count in (
+        (lambda: client.put("/old/late", "x"), 151),
+        (lambda: client.delete("/old/149"), 152),
+        (lambda: client.put("/new/148", "x"), 151),
+    ):
+        interfere()
+        before = below(client, "/old/"), below(client, "/new/")
+        stale = dialog.get_by_role("button", name=f"Rename {count} keys").element_handle()
+        stale.click()
+        stale.wait_for_element_state("hidden")
+        dialog.get_by_text("Nothing was written").wait_for()
+        assert (below(client, "/old/"), below(client, "/new/")) == before
+    finish(dialog, "Rename 151 keys")
+    assert (below(client, "/old/"), below(client, "/new/")) == ({}, before[0])
+    assert client.get("/new/leased").lease == lease.id
+
+
+@long
+def test_a_rename_that_is_interrupted_loses_nothing(tab: Console, client: Client) -> None:
+    keys = fill(client, "/half/", 150)
+    dialog = review(tab, "#/keys//half/", "Rename", "/whole/")
+
+    def interfere(route: Any) -> None:
+        if client.get("/whole/000") and client.get("/half/149").version == 1:
+            client.put("/half/149", "newer")
+        route.continue_()
+
+    tab.page.route("**/kv/txn", interfere)
+    press(dialog, "Rename 150 keys")
+    dialog.get_by_text("Stopped after 126 of 150 keys").wait_for()
+    tab.page.unroute("**/kv/txn")
+    finish(dialog, "Rename 24 keys")
+    assert (below(client, "/half/"), below(client, "/whole/")) == ({}, keys | {b"149": b"newer"})
+
+
+@long
+def test_a_rename_onto_its_own_keys_is_refused(tab: Console, client: Client) -> None:
+    client.put("/self/a", "1")
+    client.put("/self/in/a", "2")
+    dialog = review(tab, "#/keys//self/", "Rename", "/self/in/")
+    dialog.get_by_text("/self/in/a would be both a source and a destination").wait_for()
+    finish(dialog, "Cancel")
+
+
+@long
+def test_a_copy_keeps_to_the_limits_of_the_server(browser: Browser) -> None:
+    with (
+        running(PYKVD, ["--max-txn-ops=10", "--max-request-bytes=100000"]) as server,
+        Client(server.endpoint) as client,
+        console(browser, server.url) as tab,
+    ):
+        for number in range(40):
+            client.put(f"/from/{number}", "x" * (60_000 if number > 35 else 1))
+        finish(review(tab, "#/keys//from/", "Copy", "/to/"), "Copy 40 keys")
+        assert below(client, "/to/") == below(client, "/from/")
+
+
+@long
+def test_one_key_is_uploaded_renamed_and_downloaded(tab: Console, client: Client) -> None:
+    content = bytes(range(256))
+    files = [file("a.bin", content), file("b.txt", b"b")]
+    finish(review(tab, "#/keys//files/", "Upload", files), "Upload 2 keys")
+    finish(review(tab, "#/key//files/b.txt", "Upload", [file("other", b"c")]), "Upload 1 key")
+    client.put(b"/files/\xff", "d")
+    finish(review(tab, "#/key//files/%FF", "Copy", "/files/\\xfe"), "Copy 1 key")
+    finish(review(tab, "#/key//files/a.bin", "Rename", "/files/z"), "Rename 1 key")
+    assert below(client, "/files/") == {b"z": content, b"b.txt": b"c", b"\xfe": b"d", b"\xff": b"d"}
+    tab.page.get_by_role("heading", name="/files/z").wait_for()
+    with tab.page.expect_download() as download:
+        press(tab.page, "Download")
+    assert (download.value.suggested_filename, download.value.path().read_bytes()) == ("z", content)
+
+
+def export(tab: Console, prefix: str, extension: str, folder: Path) -> Path:
+    page = tab.open(f"#/keys/{prefix}")
+    press(page, "Export …")
+    dialog = page.get_by_role("dialog")
+    dialog.get_by_label("Format").select_option(extension)
+    with page.expect_download() as download:
+        press(dialog, "Export")
+    path = folder / download.value.suggested_filename
+    download.value.save_as(path)
+    return path
+
+
+@long
+@pytest.mark.parametrize("extension", ["json", "yaml", "jsonl"])
+def test_any_bytes_make_the_round_trip(
+    tab: Console, client: Client, tmp_path: Path, extension: str
+) -> None:
+    prefix = f"/trip-{extension}/"
+    for name, value in AWKWARD.items():
+        client.put(prefix.encode() + name, value)
+    fill(client, prefix + "many/", 200)
+    keys = below(client, prefix)
+    path = export(tab, prefix, extension, tmp_path)
+    for name in AWKWARD:
+        client.delete(prefix.encode() + name)
+    client.put(prefix + "many/007", "changed")
+    client.put(prefix + "extra", "x")
+    dialog = review(tab, f"#/keys/{prefix}", "Import", path)
+    dialog.get_by_text("8 keys will be created. 1 key will be overwritten.").wait_for()
+    press(dialog, "Back")
+    dialog.get_by_label("Delete the keys").check()
+    press(dialog, "Review")
+    dialog.get_by_text("1 key will be deleted").wait_for()
+    finish(dialog, "Import 10 keys")
+    assert below(client, prefix) == keys
+
+
+GOOD = b'{"key": "/bad/a", "value": "1"}'
+
+
+@long
+@pytest.mark.parametrize(
+    ("name", "content", "message"),
+    [
+        ("a.jsonl", GOOD + b'\n\n{"key": ', "a.jsonl, line 3"),
+        ("a.jsonl", GOOD + b"\n" + GOOD, "line 2: /bad/a is already in line 1"),
+        ("a.jsonl", GOOD + b'\n{"key": "\xe9"}', "line 2: this is not UTF-8"),
+        ("a.json", b"[" + GOOD + b',\n{"key": "/x", "value": ""}]', "line 2: /x is not below"),
+        ("a.json", b"[" + GOOD + b",\n\n]", "line 3"),
+        ("a.yaml", b"- key: /bad/a\n  value: 1\n- key: /bad/b\n", "line 3: expected either value"),
+        ("a.yaml", b"", "the file is empty"),
+    ],
+)
+def test_a_bad_file_is_refused_with_its_line(
+    tab: Console, client: Client, name: str, content: bytes, message: str
+) -> None:
+    dialog = review(tab, "#/keys//bad/", "Import", [file(name, content)])
+    assert message in dialog.get_by_role("alert").inner_text()
+    finish(dialog, "Cancel")
+    assert below(client, "/bad/") == {}
+
+
+@long
+@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
+def test_a_file_as_windows_saves_it(tab: Console, client: Client, encoding: str) -> None:
+    text = f"# by hand\r\n- key: /{encoding}/zip\r\n  value: 007\r\n"
+    dialog = review(tab, "#/keys", "Import", [file("a.yml", text.encode(encoding))])
+    finish(dialog, "Import 1 key")
+    assert below(client, f"/{encoding}/") == {b"zip": b"007"}
