@@ -43,6 +43,8 @@ nav:
   - Home: index.md
   - Tutorial: tutorial.md
   - Guides:
+      - Production: production.md
+      - Sizing and tuning: sizing.md
       - Embedding: embedding.md
       - Testing: testing.md
       - Client library: client.md
@@ -59,12 +61,15 @@ nav:
       - Proxies: proxies.md
       - Migrating from etcd: migrating.md
   - Reference:
+      - Guarantees: guarantees.md
+      - Limits: limits.md
       - Compatibility: compatibility.md
       - Embedding: reference/embedding.md
       - Client: reference/client.md
       - Configuration: reference/configuration.md
       - Backups: reference/backups.md
       - pytest plugin: reference/testing.md
+      - Extensions of the wire API: reference/extensions.md
   - How it works:
       - Architecture: architecture.md
       - Performance: performance.md

@@ -10,6 +10,7 @@ from pathlib import Path
 import pytest
 
 import pykvd
+from pykvd.config.support import NO_EFFECT
 from tests.integration.docs.samples import PAGES, ROOT, commands, files, program, samples
 
 TIMEOUT_S = 200.0
@@ -139,3 +140,9 @@ def test_types_of_samples(tmp_path: Path) -> None:
         MYPYPATH=str(ROOT),
     )
     assert done.returncode == 0, done.stdout + done.stderr
+
+
+def test_flags_without_effect_are_listed() -> None:
+    section = (ROOT / "docs" / "limits.md").read_text().partition("## Flags without effect")[2]
+    rows = "".join(line for line in section.splitlines() if line.startswith("|"))
+    assert set(re.findall(r"`--([\w-]+)`", rows)) == NO_EFFECT
