@@ -22,17 +22,14 @@ def main() -> NoReturn:
     signal.signal(signal.SIGINT, signal.SIG_DFL)
     # What imports make stays: to look for garbage in it again and again is 5 % of a short run.
     gc.set_threshold(50_000)
-    try:
-        from pykvctl.dispatch import run  # noqa: PLC0415
-    except ModuleNotFoundError as error:  # the package `pykvd-client` without its extra
-        sys.exit(f"Error: {error}: pip install 'pykvd-client[pykvctl]'")
+    from pykvctl.dispatch import run  # noqa: PLC0415
     from pykvctl.terminal.interrupts import end_after_signals  # noqa: PLC0415
     from pykvctl.terminal.streams import standard_streams  # noqa: PLC0415
 
     streams = standard_streams()
     end_after_signals()
     environ = dict(os.environ)
-    # gRPC's core would repeat our error line on standard error.
+    # Behind a proxy, grpcio would repeat our error line on standard error.
     os.environ.setdefault("GRPC_VERBOSITY", "NONE")
     try:
         code = run(sys.argv[1:], streams, environ)

@@ -35,6 +35,9 @@ def run(words: Sequence[str], streams: Streams, environ: Mapping[str, str]) -> i
         return _dispatch(words, streams, environ)
     except BrokenPipeError:
         raise
+    except ModuleNotFoundError as error:
+        streams.error_line(f"Error: {needs_package(error)}")
+        return ExitCode.ERROR
     except OSError as error:
         streams.error_line(f"Error: {(error.strerror or str(error)).lower()}")
         return ExitCode.ERROR
@@ -55,7 +58,7 @@ def _dispatch(words: Sequence[str], streams: Streams, environ: Mapping[str, str]
         line = node.read(rest)
     except FlagError as error:
         streams.error_line(f"Error: {error}{similar_flags(node.flag_set(), str(error))}")
-        streams.error_line(f"Run '{' '.join([str(ROOT.name), *path])} --help' for usage.")
+        streams.error_line(f"Run '{' '.join([ROOT.name, *path])} --help' for usage.")
         hint_flags(streams, rest)
         return ExitCode.ERROR
     if line.help or isinstance(node, Group):
@@ -74,6 +77,7 @@ def _complete(words: Sequence[str], streams: Streams) -> int:
 
 
 def _run_command(command: Command, line: Line, session: Session) -> int:
+    session.dash = line.dash
     try:
         return _run_and_explain(command, line, session)
     except UnicodeEncodeError:
@@ -82,9 +86,6 @@ def _run_command(command: Command, line: Line, session: Session) -> int:
         return ExitCode.ERROR
     except KeyboardInterrupt:
         return 128 + signal.SIGINT
-    except ModuleNotFoundError as error:
-        session.streams.error_line(f"Error: {needs_package(error)}")
-        return ExitCode.ERROR
     finally:
         session.close()
 
@@ -111,6 +112,8 @@ def _run_and_explain(command: Command, line: Line, session: Session) -> int:
 
 def needs_package(error: ModuleNotFoundError) -> str:
     """The text for a command that the light package `pykvd-client` lacks a part for."""
+    if not (error.name or "").startswith("pykvd"):
+        return f"{error}: pip install 'pykvd-client[pykvctl]'"
     return f"this command needs the whole package (pip install pykvd): {error}"
 
 

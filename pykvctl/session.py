@@ -25,7 +25,6 @@ from pykvctl.options.global_flags import (
     unrecognized,
     variable_of,
 )
-from pykvctl.options.values import FlagType
 from pykvctl.output import Printer, make_printer
 from pykvctl.terminal.logline import log_line
 from pykvctl.terminal.prompt import read_password
@@ -53,6 +52,8 @@ class Session:
         self.given = given
         self.quiet_variables: frozenset[str] = frozenset()
         self.logger = LOGGER
+        self.dash: int | None = None
+        """How many arguments came before `--`; None without one."""
         self._clients: list[Client] = []
         # A client one of whose calls was not answered in time, until the reason was looked for.
         self._unanswered: Client | None = None
@@ -92,8 +93,7 @@ class Session:
 
     def _show(self, flags: GlobalFlags) -> None:
         for option in GLOBAL_OPTIONS:
-            assert isinstance(option.type, FlagType)
-            value = getattr(flags, str(option.name))
+            value = getattr(flags, option.name)
             self.streams.error_line(f"{variable_of(option)}={option.type.text(value)}")
 
     @cached_property
@@ -143,7 +143,7 @@ class Session:
     def _connect(
         self, endpoints: list[Endpoint], flags: GlobalFlags, credentials: tuple[str, str] | None
     ) -> "Client":
-        # Importing gRPC takes 40 ms, which argument errors and help should not have to wait for.
+        # Argument errors and help do not wait for these imports.
         from pykvctl.connection.client import Client  # noqa: PLC0415
 
         if not endpoints:
@@ -151,6 +151,7 @@ class Session:
         client = Client(
             endpoints,
             flags,
+            self.environ,
             credentials,
             partial(self._log_failure, endpoints),
             self._tell_waiting,

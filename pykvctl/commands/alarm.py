@@ -1,7 +1,5 @@
 """alarm: list and disarm alarms."""
 
-import click
-
 from pykvctl.errors import BadArgumentsError
 from pykvctl.options.command import Group
 from pykvctl.session import Session
@@ -12,7 +10,6 @@ alarm = Group("alarm", short_help="Alarm related commands")
 
 
 @alarm.subcommand("list", usage="list", short_help="Lists all alarms")
-@click.pass_obj
 def list_alarms(session: Session, args: list[str]) -> None:
     """Print the active alarms."""
     if args:
@@ -23,7 +20,6 @@ def list_alarms(session: Session, args: list[str]) -> None:
 
 
 @alarm.subcommand("disarm", usage="disarm", short_help="Disarms all alarms")
-@click.pass_obj
 def disarm(session: Session, args: list[str]) -> None:
     """Disarm the active alarms one by one and print them together."""
     if args:

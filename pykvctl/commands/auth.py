@@ -1,7 +1,5 @@
 """auth: turns authentication on and off."""
 
-import click
-
 from pykvctl.errors import BadArgumentsError, RequestError
 from pykvctl.options.command import Group
 from pykvctl.session import Session
@@ -24,7 +22,6 @@ def _no_arguments(name: str, args: list[str]) -> None:
     short_help="Enables authentication",
     help="There has to be a user root; the role root is made and granted if need be.",
 )
-@click.pass_obj
 def enable(session: Session, args: list[str]) -> None:
     """Demand a user of every caller."""
     _no_arguments("enable", args)
@@ -43,7 +40,6 @@ def enable(session: Session, args: list[str]) -> None:
 
 
 @auth.subcommand("disable", usage="disable", short_help="Disables authentication")
-@click.pass_obj
 def disable(session: Session, args: list[str]) -> None:
     """Serve everybody again."""
     _no_arguments("disable", args)
@@ -54,7 +50,6 @@ def disable(session: Session, args: list[str]) -> None:
 
 
 @auth.subcommand("status", usage="status", short_help="Returns authentication status")
-@click.pass_obj
 def status(session: Session, args: list[str]) -> None:
     """Print whether it is on, and the revision of users and roles."""
     _no_arguments("status", args)

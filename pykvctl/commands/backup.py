@@ -4,8 +4,6 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, Any
 
-import click
-
 from pykvctl.errors import BadArgumentsError, CommandError, ReportedError
 from pykvctl.options.command import Group, flag
 from pykvctl.options.values import BOOL, STRING
@@ -57,7 +55,6 @@ def one_place(args: list[str], command: str) -> str:
     "of some gaps the keys are known. It reads only the names of objects, so it needs no key file\n"
     "and does not see damage, as `backup verify` does.",
 )
-@click.pass_obj
 def list_(session: Session, args: list[str]) -> None:
     """List what can be restored."""
     place = one_place(args, "list")
@@ -119,7 +116,6 @@ def _draw(console: "Console", found: "list[Stretch]") -> None:
     "an object is missing or damaged.",
 )
 @flag("--key-file", type=STRING, default="", help="Keys that the archive is encrypted with")
-@click.pass_obj
 def verify(session: Session, args: list[str], key_file: str) -> None:
     """Check an archive."""
     place = one_place(args, "verify")
@@ -155,7 +151,6 @@ def verify(session: Session, args: list[str], key_file: str) -> None:
 @flag("--keep", type=STRING, default="", help="As --backup-keep: 7d, or 2d,daily=14,weekly=8")
 @flag("--history", type=STRING, default="", help="Only this cluster, where there are several")
 @flag("--dry-run", type=BOOL, default=False, help="Only show what would be removed")
-@click.pass_obj
 def prune(session: Session, args: list[str], keep: str, history: str, dry_run: bool) -> None:
     """Remove old objects."""
     place = one_place(args, "prune")

@@ -5,8 +5,6 @@ import time
 from pathlib import Path
 from typing import Any
 
-import click
-
 from pykvctl.commands.backup import explained, one_place, progress_of_objects
 from pykvctl.errors import BadArgumentsError
 from pykvctl.options.command import command, flag
@@ -58,7 +56,6 @@ class _Repeated(ListType):
 @flag("--data-dir", type=STRING, default="", help="Directory to make (default NAME.etcd)")
 @flag("--wal-dir", type=STRING, default="", help="Directory of the log (default in --data-dir)")
 @new_member
-@click.pass_obj
 def restore(
     session: Session,
     /,

@@ -2,8 +2,6 @@
 
 from typing import TYPE_CHECKING
 
-import click
-
 from pykvctl.errors import ReportedError
 from pykvctl.options.command import command, flag
 from pykvctl.options.values import BOOL, STRING
@@ -44,7 +42,6 @@ WORKLOADS = {"s": (10_000, 50), "m": (100_000, 200), "l": (1_000_000, 500), "xl"
 )
 @flag("--auto-compact", type=BOOL, default=False, help="Compact storage afterwards")
 @flag("--auto-defrag", type=BOOL, default=False, help="Defragment storage afterwards")
-@click.pass_obj
 def datascale(
     session: Session,
     args: list[str],  # noqa: ARG001
@@ -77,7 +74,7 @@ def datascale(
 
 def write(session: Session, prefix: str, pairs: int, clients: int) -> "Results":
     """Put so many pairs, as fast as they are answered."""
-    from pykvctl.tasks.load import Load, Pace  # noqa: PLC0415  # loads gRPC
+    from pykvctl.tasks.load import Load, Pace  # noqa: PLC0415  # slow to import
 
     load = Load(prefix.encode("utf-8", "surrogateescape"), KEY_BYTES, VALUE_BYTES, clients)
 

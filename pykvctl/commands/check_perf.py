@@ -4,8 +4,6 @@ import time
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
-import click
-
 from pykvctl.errors import ReportedError, RequestError
 from pykvctl.options.command import command, flag
 from pykvctl.options.values import BOOL, STRING
@@ -61,7 +59,6 @@ WORKLOADS = {
 @flag("--prefix", type=STRING, default="/etcdctl-check-perf/", help="Prefix of the check's keys")
 @flag("--auto-compact", type=BOOL, default=False, help="Compact storage afterwards")
 @flag("--auto-defrag", type=BOOL, default=False, help="Defragment storage afterwards")
-@click.pass_obj
 def perf(
     session: Session,
     args: list[str],  # noqa: ARG001
@@ -86,7 +83,7 @@ def perf(
 
 def write(session: Session, workload: Workload, prefix: str) -> "Results":
     """Put the load on the cluster until its time is over or Ctrl-C is pressed."""
-    from pykvctl.tasks.load import Load, Pace  # noqa: PLC0415  # loads gRPC
+    from pykvctl.tasks.load import Load, Pace  # noqa: PLC0415  # slow to import
 
     load = Load(prefix.encode("utf-8", "surrogateescape"), KEY_BYTES, VALUE_BYTES, workload.clients)
 

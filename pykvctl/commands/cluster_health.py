@@ -3,8 +3,6 @@
 import time
 from concurrent.futures import ThreadPoolExecutor
 
-import click
-
 from pykvctl.commands.v2 import PEERS, fail, use_peers
 from pykvctl.connection.dialing import reason_of
 from pykvctl.connection.endpoints import parse_endpoint
@@ -30,7 +28,6 @@ LIST_FAILED = ExitCode.BAD_FEATURE
     inherited=[PEERS],
 )
 @flag("-f", "--forever", type=BOOL, default=False, help="Check every 10 seconds until interrupted")
-@click.pass_obj
 def cluster_health(session: Session, args: list[str], forever: bool, peers: list[str]) -> None:
     """One line a member, then one for the cluster; the exit status is 5 unless all are healthy."""
     if args:

@@ -1,7 +1,5 @@
 """compaction: forget old revisions."""
 
-import click
-
 from pykvctl.errors import BadArgumentsError, CommandError
 from pykvctl.options.command import command, flag
 from pykvctl.options.values import BOOL
@@ -17,7 +15,6 @@ from pykvd.pb import rpc_pb2 as rpc
     short_help="Compacts the event history in etcd",
 )
 @flag("--physical", type=BOOL, default=False, help="Wait until the data is really removed")
-@click.pass_obj
 def compaction(session: Session, args: list[str], physical: bool) -> None:
     """Compact up to a revision."""
     if len(args) != 1:

@@ -1,7 +1,5 @@
 """completion: scripts that teach shells pykvctl's commands and flags."""
 
-import click
-
 from pykvctl.errors import CommandError
 from pykvctl.options.command import command
 from pykvctl.session import Session
@@ -104,7 +102,6 @@ SCRIPTS = {"bash": _BASH, "zsh": _ZSH, "fish": _FISH, "powershell": _POWERSHELL}
     short_help="Generate completion script",
     help="Example: source <(pykvctl completion bash)",
 )
-@click.pass_obj
 def completion(session: Session, args: list[str]) -> None:
     """Print the script for a shell."""
     if len(args) != 1:

@@ -8,8 +8,6 @@ import re
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-import click
-
 from pykvctl.commands.snapshot_input import snapshot_input, unpack_limit
 from pykvctl.errors import BadArgumentsError, CommandError, ReportedError
 from pykvctl.options.command import command, flag
@@ -80,7 +78,6 @@ def defragment_directory(session: Session, data_dir: str) -> None:
 )
 @flag("--data-dir", type=STRING, default="", help="Data directory of the member")
 @flag("--wal-dir", type=STRING, default="", help="Directory of the log (default in --data-dir)")
-@click.pass_obj
 def verify(session: Session, args: list[str], data_dir: str, wal_dir: str) -> None:
     """Check a directory and print what was found."""
     if args:
@@ -186,7 +183,6 @@ def _value(found: "Verification") -> dict[str, object]:
 )
 @flag("--rev", type=INT, default=0, help="Revision to hash up to (0: the newest)")
 @unpack_limit
-@click.pass_obj
 def hashkv(session: Session, args: list[str], rev: int, max_unpacked_bytes: int) -> None:
     """Print hash, hash revision and compact revision of a file."""
     if len(args) != 1:
@@ -208,7 +204,6 @@ def hashkv(session: Session, args: list[str], rev: int, max_unpacked_bytes: int)
 @flag("--data-dir", type=STRING, default="", help="Data directory of the member")
 @flag("--force", type=BOOL, default=False, help="Accepted, without effect")
 @flag("--target-version", type=STRING, default="", help="Version to migrate to, as X.Y")
-@click.pass_obj
 def migrate(
     session: Session,
     args: list[str],  # noqa: ARG001

@@ -2,8 +2,6 @@
 
 import time
 
-import click
-
 from pykvctl.commands.data_dir import defragment_directory
 from pykvctl.connection.cluster import CLUSTER, addressed_endpoints
 from pykvctl.errors import ReportedError, RequestError
@@ -23,7 +21,6 @@ from pykvd.pb import rpc_pb2 as rpc
     inherited=[CLUSTER],
 )
 @flag("--data-dir", type=STRING, default="", help="Data directory of a stopped member")
-@click.pass_obj
 def defrag(session: Session, args: list[str], cluster: bool, data_dir: str) -> None:  # noqa: ARG001
     """Defragment one member after the other; the exit status shows failures."""
     if data_dir:

@@ -3,8 +3,6 @@
 import os
 import time
 
-import click
-
 from pykvctl.commands.get import check_range_flags
 from pykvctl.connection.ranges import key_range
 from pykvctl.errors import BadArgumentsError
@@ -42,7 +40,6 @@ def delete_request(
 @flag("--from-key", type=BOOL, default=False, help="Delete keys greater than or equal to the key")
 @flag("--prev-kv", type=BOOL, default=False, help="Print the deleted pairs")
 @flag("--range", "is_range", type=BOOL, default=False, help="Delete a range without a delay")
-@click.pass_obj
 def delete(
     session: Session,
     args: list[str],

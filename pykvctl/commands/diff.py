@@ -5,8 +5,6 @@ from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
-import click
-
 from pykvctl.connection.paging import Pages
 from pykvctl.connection.ranges import key_range
 from pykvctl.errors import BadArgumentsError
@@ -74,7 +72,6 @@ def differences(old: Iterator[kvpb.KeyValue], new: Iterator[kvpb.KeyValue]) -> I
 )
 @flag("--prefix", type=BOOL, default=False, help="Compare keys with matching prefix")
 @flag("--from-key", type=BOOL, default=False, help="Compare keys from the given key on")
-@click.pass_obj
 def diff(session: Session, args: list[str], prefix: bool, from_key: bool) -> None:
     """Compare two revisions."""
     if not 2 <= len(args) <= 4:

@@ -3,8 +3,6 @@
 from collections.abc import Iterator
 from typing import TYPE_CHECKING
 
-import click
-
 from pykvctl.errors import BadArgumentsError, ExitCode, ReportedError
 from pykvctl.options.command import command
 from pykvctl.session import Session
@@ -34,7 +32,6 @@ STATUSES = {Severity.WARNING: ExitCode.ERROR, Severity.CRITICAL: ExitCode.BAD_CO
     help="Works without a leader, and as far as /health and /metrics allow without a login. The\n"
     "exit status is 0 if all is well, 1 with warnings, and 2 if something is critical.",
 )
-@click.pass_obj
 def doctor(session: Session, args: list[str]) -> None:
     """Examine all members and print the verdict."""
     if args:

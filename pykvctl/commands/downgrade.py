@@ -1,7 +1,5 @@
 """downgrade: prepare a cluster for the release before."""
 
-import click
-
 from pykvctl.errors import BadArgumentsError
 from pykvctl.options.command import Group
 from pykvctl.session import Session
@@ -40,7 +38,6 @@ def _ask(session: Session, action: str, version: str = "") -> None:
     usage="validate <TARGET_VERSION>",
     short_help="Validate downgrade capability before starting downgrade",
 )
-@click.pass_obj
 def validate(session: Session, args: list[str]) -> None:
     """Ask whether the cluster could go to a version, X.Y or X.Y.Z."""
     _ask(session, "validate", _target(args))
@@ -49,7 +46,6 @@ def validate(session: Session, args: list[str]) -> None:
 @downgrade.subcommand(
     "enable", usage="enable <TARGET_VERSION>", short_help="Start a downgrade action to cluster"
 )
-@click.pass_obj
 def enable(session: Session, args: list[str]) -> None:
     """Start the downgrade of the cluster to a version."""
     _ask(session, "enable", _target(args))
@@ -58,7 +54,6 @@ def enable(session: Session, args: list[str]) -> None:
 @downgrade.subcommand(
     "cancel", usage="cancel", short_help="Cancel the ongoing downgrade action to cluster"
 )
-@click.pass_obj
 def cancel(session: Session, args: list[str]) -> None:  # noqa: ARG001
     """Stay with the version there is."""
     _ask(session, "cancel")

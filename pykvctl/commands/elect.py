@@ -3,8 +3,6 @@
 import os
 from typing import TYPE_CHECKING
 
-import click
-
 from pykvctl.errors import BadArgumentsError, CommandError, RequestError
 from pykvctl.options.command import command, flag
 from pykvctl.options.values import BOOL
@@ -26,7 +24,6 @@ EXPIRED = "elect: session expired"
     "With --listen: prints the leader and each later one.",
 )
 @flag("-l", "--listen", type=BOOL, default=False, help="observation mode")
-@click.pass_obj
 def elect(session: Session, args: list[str], listen: bool) -> None:
     """Campaign or observe."""
     if len(args) not in {1, 2}:
@@ -42,7 +39,7 @@ def elect(session: Session, args: list[str], listen: bool) -> None:
     if listen:
         _observe(session, name)
         return
-    from pykvctl.tasks.holding import hold  # noqa: PLC0415  # loads gRPC
+    from pykvctl.tasks.holding import hold  # noqa: PLC0415  # slow to import
 
     def lead(held: "Held") -> None:
         session.printer.get(held.found)
@@ -54,11 +51,11 @@ def elect(session: Session, args: list[str], listen: bool) -> None:
 
 def _observe(session: Session, name: bytes) -> None:
     """Print leaders until interrupted."""
-    from pykvctl.tasks.contest import Contest  # noqa: PLC0415  # loads gRPC
+    from pykvctl.tasks.holding import leaders  # noqa: PLC0415  # slow to import
 
     try:
         with interruptible():
-            for found in Contest(session.client, name).holders():
+            for found in leaders(session.client, name):
                 session.printer.get(found)
     except KeyboardInterrupt:
         return

@@ -3,8 +3,6 @@
 import time
 from concurrent.futures import ThreadPoolExecutor, as_completed
 
-import click
-
 from pykvctl.connection.client import Client
 from pykvctl.connection.cluster import CLUSTER, addressed_endpoints
 from pykvctl.connection.endpoints import Endpoint
@@ -29,7 +27,6 @@ PARALLEL_CHECKS = 32
     usage="health",
     short_help="Checks the healthiness of endpoints specified in `--endpoints` flag",
 )
-@click.pass_obj
 def health(session: Session, args: list[str], cluster: bool) -> None:  # noqa: ARG001
     """Commit a read on each endpoint and look for alarms; listed as they complete."""
     endpoints = addressed_endpoints(session, cluster=cluster)
@@ -77,7 +74,6 @@ def _alarms(client: Client, timeout_s: float) -> str:
     usage="status",
     short_help="Prints out the status of endpoints specified in `--endpoints` flag",
 )
-@click.pass_obj
 def status(session: Session, args: list[str], cluster: bool) -> None:  # noqa: ARG001
     """Ask each endpoint in turn; the exit status shows failures."""
     endpoints = addressed_endpoints(session, cluster=cluster)
@@ -105,7 +101,6 @@ def status(session: Session, args: list[str], cluster: bool) -> None:  # noqa: A
     short_help="Prints the KV history hash for each endpoint in --endpoints",
 )
 @flag("--rev", type=INT, default=0, help="revision to hash up to (0: the newest)")
-@click.pass_obj
 def hashkv(session: Session, args: list[str], rev: int, cluster: bool) -> None:  # noqa: ARG001
     """Ask each endpoint in turn; the exit status shows failures."""
     endpoints = addressed_endpoints(session, cluster=cluster)

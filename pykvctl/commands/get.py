@@ -3,8 +3,6 @@
 import os
 import time
 
-import click
-
 from pykvctl.connection.ranges import key_range
 from pykvctl.errors import BadArgumentsError, CommandError, ExitCode
 from pykvctl.options.command import command, flag
@@ -132,7 +130,6 @@ def _check_bounds(name: str, low: int, high: int) -> None:
 @flag("--max-create-rev", type=INT, default=0, help="Highest revision of creation")
 @flag("--min-mod-rev", type=INT, default=0, help="Lowest revision of the last change")
 @flag("--max-mod-rev", type=INT, default=0, help="Highest revision of the last change")
-@click.pass_obj
 def get(
     session: Session,
     /,

@@ -1,7 +1,5 @@
 """help: the usage text of another command."""
 
-import click
-
 from pykvctl.commands import ROOT
 from pykvctl.dispatch import show_usage
 from pykvctl.errors import UnknownCommandError
@@ -10,7 +8,6 @@ from pykvctl.session import Session
 
 
 @command("help", usage="help [command]", short_help="Help about any command")
-@click.pass_obj
 def help_command(session: Session, args: list[str]) -> None:
     """Print a usage text; an unknown topic gets that of the program."""
     try:

@@ -3,8 +3,6 @@
 import os
 from typing import TYPE_CHECKING
 
-import click
-
 from pykvctl.errors import BadArgumentsError
 from pykvctl.options.command import command, flag
 from pykvctl.options.values import INT
@@ -27,7 +25,6 @@ if TYPE_CHECKING:
     "version, what changed, value. A line that starts with # says what is compacted.",
 )
 @flag("--limit", type=INT, default=0, help="Number of newest changes to show (0: all)")
-@click.pass_obj
 def history(session: Session, args: list[str], limit: int) -> None:
     """Print the changes of a key, oldest first."""
     if len(args) != 1:

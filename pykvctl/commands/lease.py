@@ -2,8 +2,6 @@
 
 import time
 
-import click
-
 from pykvctl.errors import BadArgumentsError, CommandError, ExitCode, RequestError
 from pykvctl.options.command import Group, flag
 from pykvctl.options.values import BOOL
@@ -29,7 +27,6 @@ def _one_lease(args: list[str], complaint: str) -> int:
 
 
 @lease.subcommand("grant", usage="grant <ttl>", short_help="Creates leases")
-@click.pass_obj
 def grant(session: Session, args: list[str]) -> None:
     """Create a lease with a time to live in seconds."""
     if len(args) != 1:
@@ -48,7 +45,6 @@ def grant(session: Session, args: list[str]) -> None:
 
 
 @lease.subcommand("revoke", usage="revoke <leaseID>", short_help="Revokes leases")
-@click.pass_obj
 def revoke(session: Session, args: list[str]) -> None:
     """Remove a lease with its keys."""
     lease_id = _one_lease(args, "lease revoke command needs 1 argument")
@@ -65,7 +61,6 @@ def revoke(session: Session, args: list[str]) -> None:
     "timetolive", usage="timetolive <leaseID> [options]", short_help="Get lease information"
 )
 @flag("--keys", type=BOOL, default=False, help="Get keys attached to this lease")
-@click.pass_obj
 def timetolive(session: Session, args: list[str], keys: bool) -> None:
     """Print the time a lease was granted and has left."""
     lease_id = _one_lease(args, "lease timetolive command needs lease ID as argument")
@@ -80,7 +75,6 @@ def timetolive(session: Session, args: list[str], keys: bool) -> None:
 
 
 @lease.subcommand("list", usage="list", short_help="List all active leases")
-@click.pass_obj
 def list_leases(session: Session, args: list[str]) -> None:  # noqa: ARG001
     """Print all leases."""
     client = session.client
@@ -96,7 +90,6 @@ def list_leases(session: Session, args: list[str]) -> None:  # noqa: ARG001
     "keep-alive", usage="keep-alive [options] <leaseID>", short_help="Keeps leases alive (renew)"
 )
 @flag("--once", type=BOOL, default=False, help="Renew once and exit")
-@click.pass_obj
 def keep_alive(session: Session, args: list[str], once: bool) -> None:
     """Renew a lease at a third of its time until it is gone."""
     lease_id = _one_lease(args, "lease keep-alive command needs lease ID as argument")

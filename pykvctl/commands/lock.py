@@ -3,8 +3,6 @@
 import os
 from typing import TYPE_CHECKING
 
-import click
-
 from pykvctl.errors import BadArgumentsError, CommandError
 from pykvctl.options.command import command, flag
 from pykvctl.options.values import INT
@@ -26,10 +24,10 @@ EXPIRED = "session expired"
     usage="lock <lockname> [exec-command arg1 arg2 ...]",
     short_help="Acquires a named lock",
     help="The command is given ETCD_LOCK_KEY and ETCD_LOCK_REV; its flags must follow '--'.\n"
-    "The lock is released when it ends; without a command, on Ctrl-C.",
+    "The lock is released when it ends; without a command, on Ctrl-C. If the lock is lost, the\n"
+    "command and its children get SIGTERM, 5 seconds later SIGKILL, and the status is 1.",
 )
 @flag("--ttl", type=INT, default=DEFAULT_TTL_S, help="timeout for session")
-@click.pass_obj
 def lock(session: Session, args: list[str], ttl: int) -> None:
     """Take a lock, use it, release it."""
     if not args:
@@ -37,7 +35,7 @@ def lock(session: Session, args: list[str], ttl: int) -> None:
             "lock takes a lock name argument and an optional command to execute"
         )
     client = session.client
-    from pykvctl.tasks.holding import hold  # noqa: PLC0415  # loads gRPC
+    from pykvctl.tasks.holding import hold  # noqa: PLC0415  # slow to import
 
     def use(held: "Held") -> None:
         if len(args) > 1:
@@ -51,9 +49,11 @@ def lock(session: Session, args: list[str], ttl: int) -> None:
 
 
 def _run(session: Session, program: list[str], held: "Held") -> None:
-    """Run the command to its end; its status becomes ours."""
+    """Run the command until it ends or the lock is lost; its status becomes ours."""
     variables = {"ETCD_LOCK_KEY": os.fsdecode(held.key), "ETCD_LOCK_REV": str(held.revision)}
     with uninterrupted():
-        status, reason = run_program(program, {**session.environ, **variables})
+        status, reason = run_program(program, {**session.environ, **variables}, held.lost)
+    if held.lost.is_set():
+        raise CommandError(f"{EXPIRED}: the lock was lost while the command ran")
     if reason:
         raise CommandError(reason, status % 256)

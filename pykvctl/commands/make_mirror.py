@@ -6,8 +6,6 @@ import sys
 import threading
 from typing import TYPE_CHECKING
 
-import click
-
 from pykvctl.connection.endpoints import parse_endpoint
 from pykvctl.errors import BadArgumentsError
 from pykvctl.options.command import command, flag
@@ -41,7 +39,6 @@ REPORT_INTERVAL_S = 30.0
 @flag("--dest-insecure-transport", type=BOOL, default=True, help="Plain text without TLS files")
 @flag("--dest-user", type=STRING, default="", help="username[:password] for the destination")
 @flag("--dest-password", type=STRING, default="", help="Password for the destination")
-@click.pass_obj
 def make_mirror(session: Session, /, args: list[str], **flags: object) -> None:
     """Copy, then follow, and print the number of keys regularly."""
     if len(args) != 1:
@@ -56,7 +53,7 @@ def make_mirror(session: Session, /, args: list[str], **flags: object) -> None:
         prompt="Destination Password: ",
     )
     source = session.client
-    from pykvctl.tasks.mirror import Mirror  # noqa: PLC0415  # loads gRPC
+    from pykvctl.tasks.mirror import Mirror  # noqa: PLC0415  # slow to import
 
     prefix, new_prefix = str(flags["prefix"]), str(flags["dest_prefix"])
     if not new_prefix and not flags["no_dest_prefix"]:

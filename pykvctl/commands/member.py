@@ -1,7 +1,5 @@
 """member: the members of the cluster."""
 
-import click
-
 from pykvctl.connection.cluster import fall_back
 from pykvctl.errors import CommandError, ExitCode, ReportedError, RequestError
 from pykvctl.options.command import Group, flag
@@ -23,7 +21,6 @@ member = Group(
 
 @member.subcommand("list", usage="list", short_help="Lists all members in the cluster")
 @flag("--consistency", type=STRING, default="l", help="Linearizable(l) or Serializable(s)")
-@click.pass_obj
 def list_members(session: Session, args: list[str], consistency: str) -> None:  # noqa: ARG001
     """Print the members in the order of their IDs."""
     if consistency not in {"l", "s"}:

@@ -1,7 +1,5 @@
 """member add, remove, update, promote: change who is in the cluster."""
 
-import click
-
 from pykvctl.errors import BadArgumentsError, CommandError
 from pykvctl.options.command import command, flag
 from pykvctl.options.values import BOOL, STRING
@@ -21,7 +19,6 @@ from pykvd.pb import rpc_pb2 as rpc
 @command("add", usage="add <memberName> [options]", short_help="Adds a member into the cluster")
 @flag("--learner", type=BOOL, default=False, help="The new member does not vote until promoted")
 @flag("--peer-urls", type=STRING, default="", help="Comma separated peer URLs of the new member")
-@click.pass_obj
 def add(session: Session, args: list[str], peer_urls: str, learner: bool) -> None:
     """Add a member, and print how to start it."""
     if not args:
@@ -38,7 +35,6 @@ def add(session: Session, args: list[str], peer_urls: str, learner: bool) -> Non
 
 
 @command("remove", usage="remove <memberID>", short_help="Removes a member from the cluster")
-@click.pass_obj
 def remove(session: Session, args: list[str]) -> None:
     """Remove a member."""
     member_id = _member_id(args)
@@ -50,7 +46,6 @@ def remove(session: Session, args: list[str]) -> None:
 
 
 @command("leave", usage="leave", short_help="Removes the member at the endpoint from the cluster")
-@click.pass_obj
 def leave(session: Session, args: list[str]) -> None:
     """Remove the member that answers; it ends by itself."""
     if args:
@@ -72,7 +67,6 @@ def leave(session: Session, args: list[str]) -> None:
     "update", usage="update <memberID> [options]", short_help="Updates a member in the cluster"
 )
 @flag("--peer-urls", type=STRING, default="", help="Comma separated peer URLs of the member")
-@click.pass_obj
 def update(session: Session, args: list[str], peer_urls: str) -> None:
     """Give a member other peer URLs."""
     member_id = _member_id(args)
@@ -89,7 +83,6 @@ def update(session: Session, args: list[str], peer_urls: str) -> None:
     usage="promote <memberID>",
     short_help="Promotes a non-voting member in the cluster",
 )
-@click.pass_obj
 def promote(session: Session, args: list[str]) -> None:
     """Let a learner vote."""
     member_id = _member_id(args)

@@ -7,8 +7,6 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
-import click
-
 from pykvctl.commands.make_mirror import other_flags
 from pykvctl.commands.snapshot import fetch
 from pykvctl.connection.client import Client
@@ -55,7 +53,6 @@ _REQUEST_BYTES = (1 << 31) - 1
 @flag("--source-insecure-transport", type=BOOL, default=True, help="Plain text without TLS files")
 @flag("--source-user", type=STRING, default="", help="username[:password] for the source")
 @flag("--source-password", type=STRING, default="", help="Password for the source")
-@click.pass_obj
 def migrate_from(
     session: Session,
     /,

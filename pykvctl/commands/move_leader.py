@@ -1,7 +1,5 @@
 """move-leader: hand the leadership to another member."""
 
-import click
-
 from pykvctl.errors import BadArgumentsError, RequestError
 from pykvctl.options.command import command
 from pykvctl.session import Session
@@ -15,7 +13,6 @@ from pykvd.pb import rpc_pb2 as rpc
     usage="move-leader <transferee-member-id>",
     short_help="Transfers leadership to another etcd cluster member.",
 )
-@click.pass_obj
 def move_leader(session: Session, args: list[str]) -> None:
     """Find the leader among the endpoints and ask it to step down for the target."""
     if len(args) != 1:

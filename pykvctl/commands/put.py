@@ -3,8 +3,6 @@
 import os
 from typing import BinaryIO
 
-import click
-
 from pykvctl.errors import BadArgumentsError
 from pykvctl.options.command import command, flag
 from pykvctl.options.values import BOOL, STRING
@@ -62,7 +60,6 @@ def put_request(
 @flag("--prev-kv", type=BOOL, default=False, help="Print the previous pair")
 @flag("--ignore-value", type=BOOL, default=False, help="Keep the current value")
 @flag("--ignore-lease", type=BOOL, default=False, help="Keep the current lease")
-@click.pass_obj
 def put(session: Session, /, args: list[str], **flags: object) -> None:
     """Write a pair."""
     request = put_request(args, session.streams.stdin, **flags)  # type: ignore[arg-type]

@@ -27,7 +27,7 @@ class Retired(Command):
             name,
             usage=name,
             short_help="v2: prints its replacement",
-            callback=lambda **_: self._tell(),
+            callback=lambda _session, **_: self._tell(),
         )
 
     def read(self, words: list[str]) -> Line:

@@ -2,8 +2,6 @@
 
 import os
 
-import click
-
 from pykvctl.connection.ranges import ZERO, prefix_end
 from pykvctl.errors import BadArgumentsError
 from pykvctl.options.command import Group, flag
@@ -47,7 +45,6 @@ def permission_range(args: list[str], *, prefix: bool, from_key: bool) -> tuple[
 
 
 @role.subcommand("add", usage="add <role name>", short_help="Adds a new role")
-@click.pass_obj
 def add(session: Session, args: list[str]) -> None:
     """Make a role."""
     if len(args) != 1:
@@ -59,7 +56,6 @@ def add(session: Session, args: list[str]) -> None:
 
 
 @role.subcommand("delete", usage="delete <role name>", short_help="Deletes a role")
-@click.pass_obj
 def delete(session: Session, args: list[str]) -> None:
     """Remove a role, also from its users."""
     if len(args) != 1:
@@ -73,7 +69,6 @@ def delete(session: Session, args: list[str]) -> None:
 
 
 @role.subcommand("get", usage="get <role name>", short_help="Gets detailed information of a role")
-@click.pass_obj
 def get(session: Session, args: list[str]) -> None:
     """Print a role's permissions."""
     if len(args) != 1:
@@ -85,7 +80,6 @@ def get(session: Session, args: list[str]) -> None:
 
 
 @role.subcommand("list", usage="list", short_help="Lists all roles")
-@click.pass_obj
 def list_roles(session: Session, args: list[str]) -> None:
     """Print all names."""
     if args:
@@ -106,7 +100,6 @@ def list_roles(session: Session, args: list[str]) -> None:
 )
 @flag("--prefix", type=BOOL, default=False, help="Grant a prefix permission")
 @flag("--from-key", type=BOOL, default=False, help="Grant all keys from this one on")
-@click.pass_obj
 def grant_permission(session: Session, args: list[str], prefix: bool, from_key: bool) -> None:
     """Let a role read or write a range."""
     if len(args) < 3:
@@ -134,7 +127,6 @@ def grant_permission(session: Session, args: list[str], prefix: bool, from_key: 
 )
 @flag("--prefix", type=BOOL, default=False, help="Revoke a prefix permission")
 @flag("--from-key", type=BOOL, default=False, help="Revoke all keys from this one on")
-@click.pass_obj
 def revoke_permission(session: Session, args: list[str], prefix: bool, from_key: bool) -> None:
     """Take a permission from a role."""
     if len(args) < 2:

@@ -11,8 +11,6 @@ from hashlib import sha256
 from pathlib import Path
 from typing import TYPE_CHECKING, BinaryIO
 
-import click
-
 from pykvctl.errors import BadArgumentsError, CommandError, ExitCode, RequestError
 from pykvctl.options.command import Group, flag
 from pykvctl.options.values import STRING
@@ -58,7 +56,6 @@ SECTOR_BYTES = 512
     help="The file ends with the SHA-256 of what precedes it. `-` is standard output.",
 )
 @flag("--format", type=STRING, default="", help="pykvd or etcd; default is the server's own")
-@click.pass_obj
 def save(session: Session, /, args: list[str], format: str) -> None:  # noqa: A002  # the flag
     """Write a snapshot to a file, a FIFO, a device or standard output."""
     if len(args) != 1:

@@ -4,8 +4,6 @@ import shutil
 import tempfile
 from pathlib import Path
 
-import click
-
 from pykvctl.commands.snapshot import is_stream, stream_output
 from pykvctl.commands.snapshot_input import snapshot_input, unpack_limit
 from pykvctl.errors import BadArgumentsError
@@ -22,7 +20,6 @@ from pykvctl.terminal.fancy import progress_of_bytes
     "`etcdutl snapshot restore` of etcd 3.5 and newer takes the file.",
 )
 @unpack_limit
-@click.pass_obj
 def convert(session: Session, args: list[str], max_unpacked_bytes: int) -> None:
     """Write FILE in the other format."""
     if len(args) != 2:

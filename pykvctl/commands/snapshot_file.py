@@ -6,8 +6,6 @@ They do not need a server, so they ignore `--endpoints`.
 from pathlib import Path
 from typing import Any
 
-import click
-
 from pykvctl.commands.snapshot_input import snapshot_input, unpack_limit
 from pykvctl.errors import BadArgumentsError
 from pykvctl.options.command import command, flag
@@ -27,7 +25,6 @@ _CALLER = "pykvctl/commands/snapshot_file.py"
     "or altered.",
 )
 @unpack_limit
-@click.pass_obj
 def status(session: Session, args: list[str], max_unpacked_bytes: int) -> None:
     """Print the content of a snapshot file."""
     if len(args) != 1:
@@ -70,7 +67,6 @@ def status(session: Session, args: list[str], max_unpacked_bytes: int) -> None:
 @flag("--skip-v2", type=BOOL, default=False, help="Leave the v2 keys of --from-data-dir behind")
 @flag("--wal-dir", type=STRING, default="", help="Directory of the log (default in --data-dir)")
 @unpack_limit
-@click.pass_obj
 def restore(
     session: Session,
     /,

@@ -3,8 +3,6 @@
 import os
 from dataclasses import replace
 
-import click
-
 from pykvctl.commands.data_dir import print_verification
 from pykvctl.commands.get import check_range_flags
 from pykvctl.commands.snapshot_input import display_name, snapshot_input, unpack_limit
@@ -32,7 +30,6 @@ from pykvd.pb import rpc_pb2 as rpc
 @flag("--keys-only", type=BOOL, default=False, help="Get only the keys")
 @flag("--print-value-only", type=BOOL, default=False, help="Print only values (simple format)")
 @unpack_limit
-@click.pass_obj
 def get(
     session: Session,
     /,
@@ -74,7 +71,6 @@ def get(
     "and exits with status 1.",
 )
 @unpack_limit
-@click.pass_obj
 def verify(session: Session, args: list[str], max_unpacked_bytes: int) -> None:
     """Check a file and print the findings."""
     if len(args) != 1:

@@ -7,8 +7,6 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
-import click
-
 from pykvctl.connection.cluster import addressed_endpoints
 from pykvctl.connection.dialing import reason_of
 from pykvctl.connection.endpoints import Endpoint
@@ -195,7 +193,6 @@ def _row(now: Reading, before: Reading | None, newest: int) -> Row:
 @flag("--cluster", type=BOOL, default=True, help="All members, not only those of --endpoints")
 @flag("--interval", type=DURATION, default=SECOND, help="Time between two looks")
 @flag("--count", type=INT, default=0, help="End after this many updates (0: see above)")
-@click.pass_obj
 def top(session: Session, args: list[str], cluster: bool, interval: int, count: int) -> None:
     """Watch the members."""
     if args:

@@ -5,8 +5,6 @@ from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
-import click
-
 from pykvctl.connection.paging import Pages
 from pykvctl.connection.ranges import key_range
 from pykvctl.errors import BadArgumentsError
@@ -79,7 +77,6 @@ def build(prefix: bytes, pairs: Iterable[kvpb.KeyValue]) -> Node:
     "ends with a slash.",
 )
 @flag("--depth", type=INT, default=0, help="Levels to show (0: all)")
-@click.pass_obj
 def tree(session: Session, args: list[str], depth: int) -> None:
     """Print all keys with a prefix as a tree."""
     if len(args) > 1:

@@ -1,16 +1,20 @@
 """txn: a transaction read from standard input."""
 
-from collections.abc import Iterator
-
-import click
+import os
+from collections.abc import Callable
+from typing import BinaryIO, NoReturn, TypeVar
 
 from pykvctl.errors import BadArgumentsError, CommandError, ExitCode
 from pykvctl.options.command import command, flag
 from pykvctl.options.values import BOOL
 from pykvctl.session import Session
 from pykvctl.tasks.txntext import parse_compare, parse_operation
+from pykvctl.terminal.hints import hint
+from pykvd.gotext.quoting import quote
 from pykvd.methods import TXN
 from pykvd.pb import rpc_pb2 as rpc
+
+T = TypeVar("T")
 
 
 @command(
@@ -18,10 +22,9 @@ from pykvd.pb import rpc_pb2 as rpc
     usage="txn [options]",
     short_help="Txn processes all the requests in one transaction",
     help="Standard input holds compares, requests on success and requests on failure,\n"
-    "one a line; an empty line ends each of the three.",
+    "one a line; an empty line ends each of the three. The input may end after a request.",
 )
 @flag("-i", "--interactive", type=BOOL, default=False, help="Print a prompt for each part")
-@click.pass_obj
 def txn(session: Session, args: list[str], interactive: bool) -> None:
     """Read the three parts, send them, print the outcome."""
     if args:
@@ -29,27 +32,56 @@ def txn(session: Session, args: list[str], interactive: bool) -> None:
     client = session.client
 
     request = rpc.TxnRequest()
-    _prompt(session, interactive, "compares:")
-    request.compare.extend(map(parse_compare, _read_part(session)))
-    _prompt(session, interactive, "success requests (get, put, del):")
-    request.success.extend(map(parse_operation, _read_part(session)))
-    _prompt(session, interactive, "failure requests (get, put, del):")
-    request.failure.extend(map(parse_operation, _read_part(session)))
+    compares, ended = _read_part(session, interactive, "compares:", parse_compare)
+    if ended:
+        _refuse_end(session, "the compares")
+    request.compare.extend(compares)
+    for branch, name in ((request.success, "success"), (request.failure, "failure")):
+        prompt = f"{name} requests (get, put, del):"
+        operations, ended = _read_part(session, interactive, prompt, parse_operation)
+        branch.extend(operations)
+        if ended and not operations:
+            _refuse_end(session, f"the {name} requests, even if there are none")
+        if ended:
+            break
+    else:
+        if not interactive and (more := _available(session.streams.stdin).strip()):
+            text = f"unexpected text after the failure requests: {quote(more.splitlines()[0])}"
+            raise CommandError(text, ExitCode.INVALID_INPUT)
     session.printer.txn(client.unary(TXN, request, session.timeout_s))
 
 
-def _prompt(session: Session, interactive: bool, text: str) -> None:
+def _read_part(
+    session: Session, interactive: bool, prompt: str, parse: Callable[[str], T]
+) -> tuple[list[T], bool]:
+    """The lines up to the next empty one, and whether the input ended before that."""
     if interactive:
-        session.streams.line(text)
-
-
-def _read_part(session: Session) -> Iterator[str]:
-    """The lines up to the next empty one."""
-    while True:
-        line = session.streams.stdin.readline()
-        if not line.endswith(b"\n"):
-            raise CommandError("EOF", ExitCode.INVALID_INPUT)
+        session.streams.line(prompt)
+    found: list[T] = []
+    while line := session.streams.stdin.readline():
         text = line.decode("utf-8", "surrogateescape").strip()
         if not text:
-            return
-        yield text
+            return found, False
+        found.append(parse(text))
+    if session.streams.stdin.isatty():  # Ctrl-D must not commit
+        raise CommandError("EOF", ExitCode.INVALID_INPUT)
+    return found, True
+
+
+def _refuse_end(session: Session, part: str) -> NoReturn:
+    hint(session.streams, f"the input ends too early: an empty line must follow {part}")
+    raise CommandError("EOF", ExitCode.INVALID_INPUT)
+
+
+def _available(stdin: BinaryIO) -> bytes:
+    """The rest of the input, without waiting for a writer that keeps its pipe open."""
+    if stdin.seekable():
+        return stdin.read()
+    if stdin.isatty():
+        return b""
+    blocking = os.get_blocking(stdin.fileno())
+    os.set_blocking(stdin.fileno(), False)
+    try:
+        return stdin.read(1 << 16) or b""
+    finally:
+        os.set_blocking(stdin.fileno(), blocking)

@@ -3,8 +3,6 @@
 import asyncio
 import webbrowser
 
-import click
-
 from pykvctl.errors import BadArgumentsError, CommandError
 from pykvctl.options.command import command, flag
 from pykvctl.options.values import BOOL, INT
@@ -22,7 +20,6 @@ from pykvd.oserrors import reason
 )
 @flag("--port", type=INT, default=0, help="Local port (0: a free one)")
 @flag("--no-browser", type=BOOL, default=False, help="Only print the address")
-@click.pass_obj
 def ui(session: Session, args: list[str], port: int, no_browser: bool) -> None:
     """Serve the console until interrupted."""
     if args:

@@ -2,8 +2,6 @@
 
 import os
 
-import click
-
 from pykvctl.connection.client import Client
 from pykvctl.connection.watcher import COMPACTED
 from pykvctl.errors import BadArgumentsError, CommandError, RequestError
@@ -29,7 +27,6 @@ LEASE_GONE = "etcdserver: requested lease not found"
 )
 @flag("--dry-run", type=BOOL, default=False, help="Only print what would be done")
 @flag("--without-lease", type=BOOL, default=False, help="Put the value back without its lease")
-@click.pass_obj
 def undo(session: Session, args: list[str], dry_run: bool, without_lease: bool) -> None:
     """Undo the last change of a key."""
     if len(args) != 1:

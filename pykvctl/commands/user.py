@@ -1,7 +1,5 @@
 """user: who may call, and with which roles."""
 
-import click
-
 from pykvctl.errors import BadArgumentsError
 from pykvctl.options.command import Group, flag
 from pykvctl.options.values import BOOL, STRING
@@ -49,7 +47,6 @@ def _read_new_password(session: Session, name: str, *, interactive: bool) -> str
 @flag("--interactive", type=BOOL, default=True, help="Ask, instead of reading standard input")
 @flag("--new-user-password", type=STRING, default="", help="Password of the new user")
 @flag("--no-password", type=BOOL, default=False, help="A user known by its certificate only")
-@click.pass_obj
 def add(
     session: Session, args: list[str], interactive: bool, new_user_password: str, no_password: bool
 ) -> None:
@@ -75,7 +72,6 @@ def add(
 
 
 @user.subcommand("delete", usage="delete <user name>", short_help="Deletes a user")
-@click.pass_obj
 def delete(session: Session, args: list[str]) -> None:
     """Remove a user."""
     if len(args) != 1:
@@ -92,7 +88,6 @@ def delete(session: Session, args: list[str]) -> None:
     "get", usage="get <user name> [options]", short_help="Gets detailed information of a user"
 )
 @flag("--detail", type=BOOL, default=False, help="Show permissions of roles granted to the user")
-@click.pass_obj
 def get(session: Session, args: list[str], detail: bool) -> None:
     """Print a user's roles."""
     if len(args) != 1:
@@ -111,7 +106,6 @@ def get(session: Session, args: list[str], detail: bool) -> None:
 
 
 @user.subcommand("list", usage="list", short_help="Lists all users")
-@click.pass_obj
 def list_users(session: Session, args: list[str]) -> None:
     """Print all names."""
     if args:
@@ -127,7 +121,6 @@ def list_users(session: Session, args: list[str]) -> None:
     "passwd", usage="passwd <user name> [options]", short_help="Changes password of user"
 )
 @flag("--interactive", type=BOOL, default=True, help="Ask, instead of reading standard input")
-@click.pass_obj
 def passwd(session: Session, args: list[str], interactive: bool) -> None:
     """Change a password."""
     if len(args) != 1:
@@ -143,7 +136,6 @@ def passwd(session: Session, args: list[str], interactive: bool) -> None:
 @user.subcommand(
     "grant-role", usage="grant-role <user name> <role name>", short_help="Grants a role to a user"
 )
-@click.pass_obj
 def grant_role(session: Session, args: list[str]) -> None:
     """Give a user a role."""
     if len(args) != 2:
@@ -163,7 +155,6 @@ def grant_role(session: Session, args: list[str]) -> None:
     usage="revoke-role <user name> <role name>",
     short_help="Revokes a role from a user",
 )
-@click.pass_obj
 def revoke_role(session: Session, args: list[str]) -> None:
     """Take a role from a user."""
     if len(args) != 2:

@@ -8,15 +8,13 @@ import os
 from collections.abc import Callable, Iterator
 from typing import TYPE_CHECKING, Any, NoReturn
 
-import click
-
 from pykvctl.connection.cluster import fall_back
 from pykvctl.connection.endpoints import parse_endpoints
 from pykvctl.connection.paging import Pages
 from pykvctl.connection.ranges import prefix_end
 from pykvctl.errors import ExitCode, ReportedError, RequestError
 from pykvctl.options.command import command, flag
-from pykvctl.options.values import BOOL, INT, LIST, STRING
+from pykvctl.options.values import BOOL, INT, LIST, STRING, Option
 from pykvctl.session import Session
 from pykvd.methods import LEASE_GRANT, LEASE_REVOKE, TXN
 from pykvd.pb import kv_pb2 as kvpb
@@ -29,7 +27,7 @@ if TYPE_CHECKING:
 REFUSED = ExitCode.BAD_FEATURE
 
 #: Every command of v2 knew this flag.
-PEERS = click.Option(["-C", "--peers"], type=LIST, default=[], help="Old name of --endpoints")
+PEERS = Option(["-C", "--peers"], type=LIST, default=[], help="Old name of --endpoints")
 
 _TTL = flag("--ttl", type=INT, default=0, help="Seconds after which the key is deleted")
 
@@ -137,7 +135,6 @@ def _compare_failed(
 @_TTL
 @flag("--swap-with-value", type=STRING, default="", help="Only if this is the value")
 @flag("--swap-with-index", type=INT, default=0, help="Only if this is the mod revision")
-@click.pass_obj
 def set_key(
     session: Session,
     args: list[str],
@@ -161,7 +158,6 @@ def set_key(
 
 @command("mk", usage="mk [options] <key> [value]", short_help="v2: makes a key", inherited=[PEERS])
 @_TTL
-@click.pass_obj
 def make_key(session: Session, args: list[str], ttl: int, peers: list[str]) -> None:
     """Put a pair whose key does not exist yet, and print its value."""
     use_peers(session, peers)
@@ -181,7 +177,6 @@ def make_key(session: Session, args: list[str], ttl: int, peers: list[str]) -> N
     inherited=[PEERS],
 )
 @_TTL
-@click.pass_obj
 def update_key(session: Session, args: list[str], ttl: int, peers: list[str]) -> None:
     """Put a pair whose key exists, and print its value."""
     use_peers(session, peers)
@@ -195,7 +190,6 @@ def update_key(session: Session, args: list[str], ttl: int, peers: list[str]) ->
 @flag("-r", "--recursive", type=BOOL, default=False, help="Also all keys below <key>/")
 @flag("--with-value", type=STRING, default="", help="Only if this is the value")
 @flag("--with-index", type=INT, default=0, help="Only if this is the mod revision")
-@click.pass_obj
 def remove(
     session: Session,
     args: list[str],
@@ -255,7 +249,6 @@ def _is_directory(session: Session, key: bytes) -> bool:
 @flag("-r", "--recursive", type=BOOL, default=False, help="Also what lies deeper")
 @flag("-p", "mark", type=BOOL, default=False, help="Append a slash to names with keys below")
 @flag("-q", "--quorum", type=BOOL, default=False, help="Accepted: reads always use a quorum")
-@click.pass_obj
 def list_keys(
     session: Session,
     /,

@@ -7,8 +7,6 @@ from dataclasses import dataclass, field
 from queue import SimpleQueue
 from typing import NoReturn
 
-import click
-
 from pykvctl.connection.client import Client
 from pykvctl.connection.ranges import prefix_end
 from pykvctl.connection.watcher import Watch, WatchUpdate
@@ -93,9 +91,8 @@ def read_order(args: list[str], dash: int | None, environ: Mapping[str, str]) ->
 @flag("--rev", type=INT, default=0, help="Revision to start watching at")
 @flag("--prev-kv", type=BOOL, default=False, help="Print the pair before each event")
 @flag("--progress-notify", type=BOOL, default=False, help="Print progress notices of the server")
-@click.pass_context
 def watch(
-    context: click.Context,
+    session: Session,
     args: list[str],
     interactive: bool,
     prefix: bool,
@@ -104,12 +101,11 @@ def watch(
     progress_notify: bool,
 ) -> None:
     """Print events until interrupted."""
-    session = context.obj
     assert isinstance(session, Session)
     session.quiet_variables = frozenset({KEY_VARIABLE, RANGE_END_VARIABLE})
     if interactive:
         _interactive(session)
-    order = read_order(args, context.meta["dash"], session.environ)
+    order = read_order(args, session.dash, session.environ)
     try:
         request = order.request(prefix=prefix, rev=rev, prev_kv=prev_kv, progress=progress_notify)
     except RangeConflictError as error:

@@ -9,7 +9,7 @@ from typing import TypeVar, cast
 
 from pykvctl.connection.dialing import reason_of
 from pykvctl.connection.endpoints import parse_endpoint
-from pykvctl.connection.wire import GrpcStream
+from pykvctl.connection.transport import FlagStream
 from pykvctl.errors import RequestError
 from pykvd.client.errors import EtcdError
 from pykvd.client.steps import Open, Plan, Receive, Send, Step
@@ -107,15 +107,15 @@ class Attempts:
         if isinstance(step, Send | Open):
             self._waiting.begin()
             self.address = parse_endpoint(step.endpoint).address
-        elif isinstance(step, Receive) and isinstance(step.stream, GrpcStream):
-            self.address = step.stream.address
+        elif isinstance(step, Receive) and isinstance(step.stream, FlagStream):
+            self.address = step.stream.endpoint.address
 
     def explain(self, error: EtcdError) -> RequestError:
         """Convert an error of the plan to that of etcd's client."""
         if error.timed_out and error.code != Code.DEADLINE_EXCEEDED:
             self.address = ""
             return RequestError("DeadlineExceeded", f"latest balancer error: {error.message}")
-        # At the deadline the server's answer may arrive before gRPC gives up by itself.
+        # At the deadline the server's answer may arrive before the transport gives up by itself.
         if time.monotonic() >= self._deadline:
             return RequestError("DeadlineExceeded", "context deadline exceeded")
         return request_error(self.failure or error)

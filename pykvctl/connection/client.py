@@ -1,11 +1,11 @@
-"""The client of the commands: the plans of `pykvd.client`, over grpcio, with etcdctl's errors.
+"""The client of the commands: the plans of `pykvd.client`, with etcdctl's errors.
 
 `pykvd.client` chooses the endpoint, retries, logs in and resumes watches. A call goes to the
 endpoint that answered last; while none can be reached, all are tried in turn until its deadline.
 """
 
 import math
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
 from copy import copy
 from typing import TYPE_CHECKING, TypeVar
@@ -14,8 +14,8 @@ from google.protobuf.message import Message
 
 from pykvctl.connection.attempts import Attempts, Tell, Waiting, request_error
 from pykvctl.connection.endpoints import Endpoint, parse_endpoint
-from pykvctl.connection.transport import SEND_LIMIT_BYTES, read_tls_files, tls_settings, uses_tls
-from pykvctl.connection.wire import GrpcTransport
+from pykvctl.connection.proxy import proxy_for
+from pykvctl.connection.transport import FlagTransport, uses_tls
 from pykvctl.errors import CommandError, RequestError
 from pykvctl.options.global_flags import GlobalFlags
 from pykvd.client.arguments import MAX_REQUEST_BYTES, MAX_SECONDS
@@ -37,6 +37,7 @@ T = TypeVar("T")
 
 #: The shortest time-out that a flag can name. It is over before a call is sent.
 NANOSECOND = 1e-9
+SEND_LIMIT_BYTES = 2 * 1024 * 1024
 
 
 class Client:
@@ -50,13 +51,18 @@ class Client:
         self,
         endpoints: list[Endpoint],
         flags: GlobalFlags,
+        environ: Mapping[str, str],
         credentials: tuple[str, str] | None,
         on_failure: Callable[[str, str, RequestError], None],
         on_waiting: Tell,
     ) -> None:
         self.endpoints = endpoints
         self.flags = flags
-        self._files = files = read_tls_files(flags)
+        self._environ = environ
+        if flags.cacert or flags.cert or flags.key:
+            from pykvctl.connection.tls import check_files  # noqa: PLC0415  # slow to import
+
+            check_files(flags)
         self._credentials = credentials
         self._on_failure = on_failure
         self._on_waiting = on_waiting
@@ -69,7 +75,15 @@ class Client:
             timeout=math.inf,
             max_request_bytes=self._send_limit,
         )
-        self.runner = Runner(lambda text: GrpcTransport(parse_endpoint(text), flags, files))
+        self.runner = Runner(self._dial)
+
+    def _dial(self, text: str) -> FlagTransport:
+        endpoint = parse_endpoint(text)
+        return FlagTransport(endpoint, self.flags, self.proxy(endpoint))
+
+    def proxy(self, endpoint: Endpoint) -> str:
+        """The URL of the HTTP proxy in front of an endpoint; empty if there is none."""
+        return proxy_for(endpoint, self._environ)
 
     def only(self, endpoint: Endpoint) -> "Client":
         """The same client for calls of one endpoint."""
@@ -89,6 +103,7 @@ class Client:
 
         Raises CommandError for invalid endpoints.
         """
+        from pykvctl.connection.tls import tls_settings  # noqa: PLC0415
         from pykvd.client import AsyncClient  # noqa: PLC0415  # seldom used
 
         user, password = self._credentials or (None, None)
@@ -105,6 +120,7 @@ class Client:
 
     def transports(self) -> "list[AsyncTransport]":
         """The transports of the endpoints, to send messages by; raises CommandError as above."""
+        from pykvctl.connection.tls import tls_settings  # noqa: PLC0415
         from pykvd.client.settings import locate  # noqa: PLC0415  # seldom used
         from pykvd.client.wire.asynchronous import AsyncioTransport  # noqa: PLC0415
 
@@ -117,7 +133,7 @@ class Client:
 
     def url(self, endpoint: Endpoint) -> str:
         """The endpoint with the scheme that the flags imply."""
-        secure = uses_tls(endpoint, self.flags, self._files)
+        secure = uses_tls(endpoint, self.flags)
         if endpoint.target.startswith("unix:"):
             return f"{'unixs' if secure else 'unix'}:{endpoint.address}"
         return f"{'https' if secure else 'http'}://{endpoint.target}"
@@ -211,6 +227,12 @@ class Client:
     def run(self, plan: Plan[T], deadline: float = math.inf) -> T:
         """The result of a plan of `pykvd.client`; raises RequestError."""
         return self._run(plan, Attempts(self._waiting, deadline))
+
+    def run_logged(self, plan: Plan[T], path: str) -> T:
+        """Do the same, and log a failure as one of the method `path`."""
+        attempts = Attempts(self._waiting)
+        with self._reported(path, attempts):
+            return self._run(plan, attempts)
 
     def _run(self, plan: Plan[T], attempts: Attempts) -> T:
         try:

@@ -2,11 +2,9 @@
 
 from typing import TYPE_CHECKING
 
-import click
-
 from pykvctl.connection.endpoints import Endpoint, parse_endpoints
 from pykvctl.errors import CommandError, ReportedError, RequestError
-from pykvctl.options.values import BOOL
+from pykvctl.options.values import BOOL, Option
 from pykvctl.session import Session
 from pykvd.methods import MEMBER_LIST
 from pykvd.pb import rpc_pb2 as rpc
@@ -14,7 +12,7 @@ from pykvd.pb import rpc_pb2 as rpc
 if TYPE_CHECKING:
     from pykvctl.connection.diagnosis import Leaderless
 
-CLUSTER = click.Option(
+CLUSTER = Option(
     ["--cluster"],
     type=BOOL,
     default=False,

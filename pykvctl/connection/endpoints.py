@@ -2,11 +2,13 @@
 
 from typing import NamedTuple
 
+from pykvd.client.wire.endpoint import Endpoint as Place
+
 
 class Endpoint(NamedTuple):
     """One server address.
 
-    `text` is what the user wrote, `target` what gRPC dials, `address` what messages show, and `tls`
+    `text` is what the user wrote, `target` what is dialled, `address` what messages show, and `tls`
     is None if the TLS flags decide, because the text has no scheme for that.
     """
 
@@ -14,6 +16,22 @@ class Endpoint(NamedTuple):
     target: str
     address: str
     tls: bool | None
+
+    def locate(self) -> Place:
+        """The host and port, or the path; raises ValueError with Go's text."""
+        if self.target.startswith("unix:"):
+            return Place(self.text, path=self.target.removeprefix("unix:"))
+        host, colon, port = self.target.rpartition(":")
+        if not colon or port.endswith("]"):
+            raise ValueError(f"address {self.address}: missing port in address")
+        if not (port.isascii() and port.isdigit() and len(port) < 6 and int(port) < 1 << 16):
+            raise ValueError(f"address {self.address}: invalid port")
+        # Python's resolver raises UnicodeError for such names.
+        if not host.isascii() or any(
+            not 0 < len(n) < 64 for n in host.removesuffix(".").split(".")
+        ):
+            raise ValueError(f"address {self.address}: invalid host name")
+        return Place(self.text, host.strip("[]"), int(port))
 
 
 _SCHEMES: dict[str, tuple[bool | None, bool]] = {
@@ -39,5 +57,5 @@ def parse_endpoint(text: str) -> Endpoint:
 
 
 def parse_endpoints(texts: list[str]) -> list[Endpoint]:
-    """All endpoints of the flag, blanks around them removed."""
-    return [parse_endpoint(text.strip()) for text in texts]
+    """All endpoints of the flag, blanks around them removed; an empty one is `""`, and fails."""
+    return [parse_endpoint(text.strip() or '""') for text in texts]

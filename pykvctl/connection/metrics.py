@@ -1,13 +1,17 @@
 """Reads a member's /metrics and other HTTP pages, for values that the gRPC API does not have."""
 
 import json
+import os
 import socket
-import ssl
+from base64 import b64encode
 from http.client import HTTPConnection, HTTPException, HTTPSConnection
+from urllib.parse import unquote, urlsplit
 
 from pykvctl.connection.endpoints import Endpoint
+from pykvctl.connection.proxy import proxy_for
+from pykvctl.connection.tls import tls_settings
+from pykvctl.connection.transport import uses_tls
 from pykvctl.options.global_flags import GlobalFlags
-from pykvd.client.wire.tls import verifying_context
 from pykvd.doctor.samples import Samples
 
 
@@ -53,21 +57,26 @@ def http_get(
 
 
 def _connect(endpoint: Endpoint, flags: GlobalFlags, timeout_s: float) -> HTTPConnection:
-    if endpoint.target.startswith("unix:"):
-        path = endpoint.target.removeprefix("unix:")
-        plain = HTTPConnection("localhost", timeout=timeout_s)
-        plain.sock = socket.socket(socket.AF_UNIX)
-        plain.sock.settimeout(timeout_s)
-        plain.sock.connect(path)
-        return plain
-    files = bool(flags.cacert or flags.cert)
-    tls = endpoint.tls if endpoint.tls is not None else files or not flags.insecure_transport
-    if not tls:
-        return HTTPConnection(endpoint.target, timeout=timeout_s)
-    context = verifying_context(flags.cacert or None)
-    if flags.insecure_skip_tls_verify:
-        context.check_hostname = False
-        context.verify_mode = ssl.CERT_NONE
-    if flags.cert:
-        context.load_cert_chain(flags.cert, flags.key)
-    return HTTPSConnection(endpoint.target, timeout=timeout_s, context=context)
+    place = endpoint.locate()
+    context = tls_settings(flags).context if uses_tls(endpoint, flags) else None
+    if context:
+        context.set_alpn_protocols(["http/1.1"])
+    if place.path:
+        local = HTTPConnection("localhost", timeout=timeout_s)
+        with socket.socket(socket.AF_UNIX) as sock:
+            sock.settimeout(timeout_s)
+            sock.connect(place.path)
+            local.sock = (
+                context.wrap_socket(sock, server_hostname="localhost") if context else sock.dup()
+            )
+        return local
+    proxy = urlsplit(proxy_for(endpoint, os.environ))
+    host, port = (proxy.hostname, proxy.port or 80) if proxy.hostname else (place.host, place.port)
+    connection = HTTPConnection(host, port, timeout_s)
+    if context:
+        connection = HTTPSConnection(host, port, timeout=timeout_s, context=context)
+    if proxy.hostname:
+        login = b64encode(unquote(f"{proxy.username}:{proxy.password or ''}").encode()).decode()
+        headers = {"Proxy-Authorization": f"Basic {login}"} if proxy.username else {}
+        connection.set_tunnel(place.host, place.port, headers)
+    return connection

@@ -1,123 +1,132 @@
-"""gRPC channels to endpoints: plain text or TLS, sizes, keepalive."""
+"""The transport to one endpoint: that of `pykvd.client`, with etcdctl's flags and error texts."""
 
-import ssl
-from typing import NamedTuple
+from __future__ import annotations
 
-import grpc
+import time
+from typing import TYPE_CHECKING
 
-from pykvctl.connection.endpoints import Endpoint
-from pykvctl.errors import BadArgumentsError
-from pykvctl.options.global_flags import GlobalFlags
-from pykvd.client.wire.tls import TLS, load_identity
-from pykvd.gotext.durations import MILLISECOND, SECOND
-from pykvd.pem import is_der
+from pykvctl.connection.dialing import reworded
+from pykvctl.errors import CommandError
+from pykvd.client.arguments import MAX_SECONDS
+from pykvd.client.transport import CallError
+from pykvd.client.wire.blocking import BlockingTransport
+from pykvd.client.wire.limits import Times
+from pykvd.gotext.durations import SECOND
+from pykvd.status import Code
 
-SEND_LIMIT_BYTES = 2 * 1024 * 1024
-RECEIVE_LIMIT_BYTES = (1 << 31) - 1
+if TYPE_CHECKING:
+    from pykvctl.connection.endpoints import Endpoint
+    from pykvctl.options.global_flags import GlobalFlags
+    from pykvd.client.transport import Metadata, Stream, Transport
 
-# Servers close connections that are probed more often than every five seconds, and etcd's own
-# client never probes more often than this, whatever the flag is.
-KEEPALIVE_TIME_MIN = 10 * SECOND
-
-
-class TlsFiles(NamedTuple):
-    """Contents of the TLS files of the command line; None where no file was named."""
-
-    ca: bytes | None = None
-    key: bytes | None = None
-    cert: bytes | None = None
-
-    @property
-    def given(self) -> bool:
-        """Whether any file was named."""
-        return any(item is not None for item in (self.ca, self.key, self.cert))
+#: The API level spoken; servers may refuse clients that are too old.
+API_VERSION = ("client-api-version", "3.6.0")
+#: Servers close connections that are probed more often than every five seconds, and etcd's own
+#: client never probes more often than this, whatever the flag is.
+KEEPALIVE_MIN_S = 10.0
 
 
-def read_tls_files(flags: GlobalFlags) -> TlsFiles:
-    """Read the files that the flags name; BadArgumentsError as etcdctl words it."""
-    if bool(flags.cert) != bool(flags.key):
-        raise BadArgumentsError(
-            f"KeyFile and CertFile must both be present[key: {flags.key}, cert: {flags.cert}]"
-        )
-    files = TlsFiles(_read(flags.cacert), _read(flags.key), _read(flags.cert))
-    _check(flags, files)
-    return files
-
-
-def _check(flags: GlobalFlags, files: TlsFiles) -> None:
-    """Refuse files that hold something else; gRPC would only fail to connect."""
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    if files.ca is not None:
-        try:
-            context.load_verify_locations(cafile=flags.cacert)
-        except ssl.SSLError:
-            if is_der(files.ca):
-                raise BadArgumentsError(f"tls: ca {flags.cacert}: it is DER, not PEM") from None
-            raise BadArgumentsError("x509: malformed tbs certificate") from None
-    if files.cert is not None:
-
-        def passphrase() -> str:
-            """Without this OpenSSL would ask at the terminal."""
-            raise BadArgumentsError(
-                f"tls: key {flags.key} is encrypted: decrypt it with `openssl pkey -in {flags.key}`"
-            )
-
-        try:
-            load_identity(context, flags.cert, flags.key, passphrase)
-        except ValueError as error:
-            raise BadArgumentsError(str(error)) from None
-
-
-def _read(path: str) -> bytes | None:
-    if not path:
-        return None
-    try:
-        with open(path, "rb") as file:
-            return file.read()
-    except OSError as error:
-        reason = (error.strerror or str(error)).lower()
-        raise BadArgumentsError(f"open {path}: {reason}") from None
-
-
-def tls_settings(flags: GlobalFlags) -> TLS:
-    """The same flags for connections that `pykvd.client` makes."""
-    return TLS(
-        ca=flags.cacert or None,
-        cert=flags.cert or None,
-        key=flags.key or None,
-        server_name=flags.discovery_srv if not flags.insecure_discovery else None,
-        verify=not flags.insecure_skip_tls_verify,
-    )
-
-
-def uses_tls(endpoint: Endpoint, flags: GlobalFlags, files: TlsFiles) -> bool:
+def uses_tls(endpoint: Endpoint, flags: GlobalFlags) -> bool:
     """The scheme decides; where it does not, any flag that makes sense with TLS only does."""
     if endpoint.tls is not None:
         return endpoint.tls
-    return files.given or flags.insecure_skip_tls_verify or not flags.insecure_transport
+    files = flags.cacert or flags.cert or flags.key
+    return bool(files or flags.insecure_skip_tls_verify or not flags.insecure_transport)
 
 
-def open_channel(
-    endpoint: Endpoint, flags: GlobalFlags, files: TlsFiles, tunnel: str = ""
-) -> grpc.Channel:
-    """A channel to one endpoint; nothing is dialled until the first call.
+class FlagTransport:
+    """See `pykvd.client.transport.Transport`. With a `proxy` grpcio carries the calls."""
 
-    `tunnel` is what to dial instead, where a tunnel speaks TLS.
-    """
-    options: list[tuple[str, int | str]] = [
-        ("grpc.enable_http_proxy", 0),
-        # Sizes sent are checked by the client, which words the refusal.
-        ("grpc.max_send_message_length", -1),
-        ("grpc.max_receive_message_length", flags.max_recv_bytes or RECEIVE_LIMIT_BYTES),
-        ("grpc.keepalive_time_ms", max(flags.keepalive_time, KEEPALIVE_TIME_MIN) // MILLISECOND),
-        ("grpc.keepalive_timeout_ms", flags.keepalive_timeout // MILLISECOND),
-        ("grpc.initial_reconnect_backoff_ms", 100),
-        ("grpc.max_reconnect_backoff_ms", 2000),
-        ("grpc.min_reconnect_backoff_ms", max(flags.dial_timeout // MILLISECOND, 1)),
-    ]
-    if tunnel or not uses_tls(endpoint, flags, files):
-        return grpc.insecure_channel(tunnel or endpoint.target, options)
-    if flags.discovery_srv and not flags.insecure_discovery:
-        options.append(("grpc.ssl_target_name_override", flags.discovery_srv))
-    credentials = grpc.ssl_channel_credentials(files.ca, files.key, files.cert)
-    return grpc.secure_channel(endpoint.target, credentials, options)
+    def __init__(self, endpoint: Endpoint, flags: GlobalFlags, proxy: str = "") -> None:
+        self._endpoint = endpoint
+        self._limit = flags.max_recv_bytes
+        self._metadata: Metadata = (API_VERSION,)
+        if flags.auth_jwt_token:
+            self._metadata += (("token", flags.auth_jwt_token),)
+        self._inner = _transport(endpoint, flags, proxy)
+
+    def unary(self, path: str, request: bytes, deadline: float, metadata: Metadata) -> bytes:
+        """Return the reply; raises CallError."""
+        try:
+            reply = self._usable().unary(
+                path, request, _finite(deadline), self._metadata + metadata
+            )
+        except CallError as failure:
+            raise reworded(failure, self._endpoint) from None
+        _check_size(reply, self._limit)
+        return reply
+
+    def stream(self, path: str, deadline: float, metadata: Metadata) -> FlagStream:
+        """Open a stream; raises CallError."""
+        try:
+            stream = self._usable().stream(path, _finite(deadline), self._metadata + metadata)
+        except CallError as failure:
+            raise reworded(failure, self._endpoint) from None
+        return FlagStream(stream, self._endpoint, self._limit)
+
+    def close(self) -> None:
+        """End all calls."""
+        if not isinstance(self._inner, str):
+            self._inner.close()
+
+    def _usable(self) -> Transport:
+        if isinstance(self._inner, str):
+            text = f"cannot connect to {self._endpoint.text}: {self._inner}"
+            raise CallError(Code.UNAVAILABLE, text, sent=False)
+        return self._inner
+
+
+class FlagStream:
+    """See `pykvd.client.transport.Stream`."""
+
+    def __init__(self, stream: Stream, endpoint: Endpoint, limit: int) -> None:
+        self.endpoint = endpoint
+        self._stream = stream
+        self._limit = limit
+        self.send, self.interrupt, self.close = stream.send, stream.interrupt, stream.close
+
+    def receive(self, deadline: float | None = None) -> bytes | None:
+        """Return the next message, None at the end; raises CallError or TimeoutError."""
+        try:
+            message = self._stream.receive(deadline)
+        except CallError as failure:
+            raise reworded(failure, self.endpoint) from None
+        _check_size(message or b"", self._limit)
+        return message
+
+
+def _finite(deadline: float) -> float:
+    """Commands wait without end, which locks and sockets cannot."""
+    return min(deadline, time.monotonic() + MAX_SECONDS)
+
+
+def _check_size(message: bytes, limit: int) -> None:
+    if 0 < limit < len(message):
+        text = f"grpc: received message larger than max ({len(message)} vs. {limit})"
+        raise CallError(Code.RESOURCE_EXHAUSTED, text)
+
+
+def _transport(endpoint: Endpoint, flags: GlobalFlags, proxy: str) -> Transport | str:
+    """The transport, or what is wrong with the address: then each call fails, as in etcdctl."""
+    try:
+        place = endpoint.locate()
+    except ValueError as error:
+        return str(error)
+    tls = None
+    if uses_tls(endpoint, flags):
+        from pykvctl.connection.tls import tls_settings  # noqa: PLC0415  # slow to import
+
+        tls = tls_settings(flags)
+    times = Times(
+        dial=flags.dial_timeout / SECOND if flags.dial_timeout > 0 else Times().dial,
+        keepalive_interval=max(flags.keepalive_time / SECOND, KEEPALIVE_MIN_S),
+        keepalive_timeout=max(flags.keepalive_timeout / SECOND, 0) or Times().keepalive_timeout,
+    )
+    if not proxy:
+        return BlockingTransport(place, tls, times)
+    from pykvd.client.wire.grpcio import GrpcioTransport  # noqa: PLC0415  # slow to import
+
+    try:
+        return GrpcioTransport(place, tls, times, proxy)
+    except ValueError as error:
+        raise CommandError(f"{error}; name {place.host} in NO_PROXY to avoid the proxy") from None

@@ -1,23 +1,21 @@
-"""Click commands and groups that follow etcdctl's command line instead of click's.
+"""Commands and groups, which follow etcdctl's command line.
 
-Click declares: names, flags, help, callbacks, lazy groups. The words of the command line are read
-by `parser`, and a command is found as etcdctl's library (cobra) finds it: flags are skipped, a
-unique prefix of a name is enough, and an unknown word after a group shows the group's usage.
+The words of the command line are read by `parser`, and a command is found as etcdctl's library
+(cobra) finds it: flags are skipped, a unique prefix of a name is enough, and an unknown word after
+a group shows the group's usage. Python's libraries have other rules, and are slow to import.
 """
 
 from collections.abc import Callable, Iterable
 from importlib import import_module
 from typing import Any
 
-import click
-
 from pykvctl.errors import UnknownCommandError
 from pykvctl.options.global_flags import GLOBAL_OPTIONS
 from pykvctl.options.parser import FlagSet, ParsedLine, parse_flags
-from pykvctl.options.values import BOOL
+from pykvctl.options.values import BOOL, Option
 from pykvd.gotext.quoting import quote
 
-HELP = click.Option(["-h", "--help"], type=BOOL, default=False, help="show this text")
+HELP = Option(["-h", "--help"], type=BOOL, default=False, help="show this text")
 _GLOBAL_NAMES = frozenset(option.name for option in GLOBAL_OPTIONS)
 
 
@@ -33,14 +31,29 @@ class Line:
         self.dash = parsed.dash
 
 
-class Command(click.Command):
-    """A runnable command; `usage` is its synopsis without the program's name."""
+class Command:
+    """A runnable command; `usage` is its synopsis without the program's name.
+
+    `callback` takes the session, the arguments as `args`, and each flag by its name. Without
+    `help` its docstring describes the command.
+    """
 
     def __init__(
-        self, name: str, *, usage: str = "", inherited: Iterable[click.Option] = (), **kwargs: Any
+        self,
+        name: str,
+        callback: Callable[..., object],
+        *,
+        usage: str = "",
+        short_help: str = "",
+        help: str | None = None,  # noqa: A002
+        inherited: Iterable[Option] = (),
     ) -> None:
-        super().__init__(name, add_help_option=False, **kwargs)
+        self.name = name
+        self.callback = getattr(callback, "__wrapped__", callback)
         self.usage = usage
+        self.short_help = short_help
+        self.help = callback.__doc__ if help is None else help
+        self.params: list[Option] = vars(callback).get("flags", [])
         self.inherited = list(inherited)
 
     def flag_set(self) -> FlagSet:
@@ -49,11 +62,7 @@ class Command(click.Command):
 
     def defaults(self) -> dict[str, Any]:
         """Values of the command's own flags where they are not given, by parameter name."""
-        return {
-            str(option.name): option.default
-            for option in [*self.params, *self.inherited]
-            if isinstance(option, click.Option)
-        }
+        return {option.name: option.default for option in [*self.params, *self.inherited]}
 
     def read(self, words: list[str]) -> Line:
         """Parse the words that follow the command's name; FlagError if they are malformed."""
@@ -61,15 +70,10 @@ class Command(click.Command):
 
     def run(self, session: object, line: Line) -> None:
         """Call the command's function with its arguments, defaults filled in."""
-        context = click.Context(self, info_name=self.name, obj=session)
-        params: dict[str, Any] = {**self.defaults(), **line.own_values, "args": line.args}
-        context.meta["dash"] = line.dash
-        with context:
-            assert self.callback is not None
-            context.invoke(self.callback, **params)
+        self.callback(session, **self.defaults() | line.own_values, args=line.args)
 
 
-class Group(click.Group):
+class Group:
     """A group whose commands are imported when they are needed.
 
     `lazy` maps names to `module:attribute`, in the order suggestions use. `extra` are commands that
@@ -83,10 +87,14 @@ class Group(click.Group):
         *,
         lazy: dict[str, str] | None = None,
         extra: dict[str, str] | None = None,
-        persistent: Iterable[click.Option] = (),
-        **kwargs: Any,
+        persistent: Iterable[Option] = (),
+        short_help: str = "",
+        help: str = "",  # noqa: A002
     ) -> None:
-        super().__init__(name, add_help_option=False, **kwargs)
+        self.name = name
+        self.help = help
+        self.short_help = short_help
+        self.commands: dict[str, Command | Group] = {}
         self.lazy = lazy or {}
         self.extra = extra or {}
         self.persistent = list(persistent)
@@ -102,9 +110,7 @@ class Group(click.Group):
             place = self.lazy.get(name) or self.extra[name]
             module, _, attribute = place.partition(":")
             self.commands[name] = getattr(import_module(module), attribute)
-        command = self.commands[name]
-        assert isinstance(command, Command | Group)
-        return command
+        return self.commands[name]
 
     def match(self, word: str) -> "Command | Group | None":
         """The command that `word` names: exactly, or as a prefix of one name only."""
@@ -129,8 +135,8 @@ class Group(click.Group):
         """Decorator: a function becomes a command of this group."""
 
         def register(function: Callable[..., Any]) -> Command:
-            child = click.command(name, cls=Command, inherited=self.persistent, **kwargs)(function)
-            self.add_command(child)
+            child = Command(name, function, inherited=self.persistent, **kwargs)
+            self.commands[name] = child
             return child
 
         return register
@@ -138,12 +144,18 @@ class Group(click.Group):
 
 def command(name: str, **kwargs: Any) -> Callable[[Callable[..., Any]], Command]:
     """Decorator: a function becomes a command outside any group."""
-    return click.command(name, cls=Command, **kwargs)
+    return lambda function: Command(name, function, **kwargs)
 
 
 def flag(*names: str, type: Any, default: Any, help: str) -> Callable[[Any], Any]:  # noqa: A002
     """Decorator: a flag of a command."""
-    return click.option(*names, type=type, default=default, help=help)
+
+    def declare(function: Callable[..., Any]) -> Callable[..., Any]:
+        option = Option(names, type=type, default=default, help=help)
+        vars(function).setdefault("flags", []).insert(0, option)
+        return function
+
+    return declare
 
 
 def find(root: Group, words: list[str]) -> tuple[list[str], Command | Group, list[str]]:
@@ -159,7 +171,7 @@ def find(root: Group, words: list[str]) -> tuple[list[str], Command | Group, lis
         if position is None or child is None:
             break
         words = words[:position] + words[position + 1 :]
-        path.append(str(child.name))
+        path.append(child.name)
         node = child
     if node is root:
         position = _first_word(root.flag_set(), words)

@@ -10,12 +10,10 @@ import re
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 
-import click
-
 from pykvctl.options.command import HELP, Command, Group
 from pykvctl.options.global_flags import GLOBAL_OPTIONS
 from pykvctl.options.parser import FlagSet
-from pykvctl.options.values import BoolType
+from pykvctl.options.values import BoolType, Option
 
 _LOADS = ("s", "m", "l", "xl")
 _VALUES = {
@@ -59,7 +57,7 @@ class _Place:
     node: Command | Group
     arguments: int = 0
     only_arguments: bool = False
-    open_flag: click.Option | None = None
+    open_flag: Option | None = None
 
 
 def _walk(root: Group, words: Iterable[str]) -> _Place:
@@ -88,7 +86,7 @@ def _arguments(place: _Place) -> Iterable[Candidate]:
     if isinstance(node, Group):
         # After an unknown command there is nothing to complete.
         names = [] if place.arguments else node.names()
-        return [(name, node.load(name).short_help or "") for name in names]
+        return [(name, node.load(name).short_help) for name in names]
     if "[exec-command" in node.usage:
         program = place.only_arguments if "[--]" in node.usage else place.arguments
         return [(FILES, "")] if program else []
@@ -100,7 +98,7 @@ def _arguments(place: _Place) -> Iterable[Candidate]:
     return [(word, "") for word in choices[1].split("|")] if choices else []
 
 
-def _opened(flags: FlagSet, word: str) -> click.Option | None:
+def _opened(flags: FlagSet, word: str) -> Option | None:
     """The flag that `word` names, if its value is the next word."""
     option = flags.long.get(word[2:]) if word.startswith("--") else flags.short.get(word[1:])
     return None if option is None or isinstance(option.type, BoolType) else option
@@ -113,15 +111,15 @@ def _flags(flags: FlagSet, last: str) -> list[Candidate]:
         option = flags.long.get(name)
         found = _starting(start, _values(option) if option is not None else ())
         return [(text if text[0] == ":" else f"--{name}={text}", "") for text, _ in found]
-    own = {f"--{name}": option.help or "" for name, option in flags.long.items()}
+    own = {f"--{name}": option.help for name, option in flags.long.items()}
     # Those of the command first; the global ones are many.
     shared = {f"--{option.name}".replace("_", "-") for option in [*GLOBAL_OPTIONS, HELP]}
     ordered = sorted(own, key=lambda flag: (flag in shared, flag))
     return [(flag, own[flag]) for flag in ordered if flag.startswith(last)]
 
 
-def _values(option: click.Option) -> list[Candidate]:
-    name = str(option.name)
+def _values(option: Option) -> list[Candidate]:
+    name = option.name
     if name in _PATHS:
         return [(_PATHS[name], "")]
     return [(value, "") for value in _VALUES.get(name, ())]

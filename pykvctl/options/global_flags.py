@@ -3,9 +3,7 @@
 from collections.abc import Mapping
 from typing import Any, NamedTuple
 
-import click
-
-from pykvctl.options.values import BOOL, DURATION, INT, LIST, STRING, FlagType
+from pykvctl.options.values import BOOL, DURATION, INT, LIST, STRING, FlagType, Option
 from pykvd.gotext.durations import SECOND
 
 PREFIX = "ETCDCTL_"
@@ -37,12 +35,12 @@ class GlobalFlags(NamedTuple):
     write_out: str
 
 
-def _flag(names: str, kind: FlagType, default: Any, text: str) -> click.Option:
-    return click.Option(names.split(), type=kind, default=default, help=text)
+def _flag(names: str, kind: FlagType, default: Any, text: str) -> Option:
+    return Option(names.split(), type=kind, default=default, help=text)
 
 
 # Sorted by name: this is the order of usage texts and of the --debug listing.
-GLOBAL_OPTIONS: list[click.Option] = [
+GLOBAL_OPTIONS: list[Option] = [
     _flag("--auth-jwt-token", STRING, "", "JWT to call with, in place of --user and --password"),
     _flag(
         "--cacert", STRING, "", "verify certificates of TLS-enabled servers using this CA bundle"
@@ -82,7 +80,7 @@ class ShadowedVariableError(Exception):
     """A flag was given although its environment variable is set; the argument is its name."""
 
 
-def variable_of(option: click.Option) -> str:
+def variable_of(option: Option) -> str:
     """Name of the environment variable behind a global flag."""
     return PREFIX + (option.name or "").upper()
 
@@ -107,7 +105,7 @@ def from_environment(given: Mapping[str, Any], environ: Mapping[str, str]) -> di
             raise ShadowedVariableError(variable_of(option))
         assert isinstance(option.type, FlagType)
         try:
-            values[str(option.name)] = option.type.parse(text)
+            values[option.name] = option.type.parse(text)
         except ValueError:
             continue
     return values

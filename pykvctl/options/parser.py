@@ -8,22 +8,18 @@ pure: it only uses the names and kinds of flags.
 from collections.abc import Iterable
 from typing import Any
 
-import click
-
 from pykvctl.errors import FlagError
-from pykvctl.options.values import BoolType, FlagType, ListType
+from pykvctl.options.values import BoolType, ListType, Option
 from pykvd.gotext.quoting import quote
 
 
 class FlagSet:
     """The flags that one command accepts, by long and short name."""
 
-    def __init__(self, options: Iterable[click.Parameter]) -> None:
-        self.long: dict[str, click.Option] = {}
-        self.short: dict[str, click.Option] = {}
+    def __init__(self, options: Iterable[Option]) -> None:
+        self.long: dict[str, Option] = {}
+        self.short: dict[str, Option] = {}
         for option in options:
-            if not isinstance(option, click.Option):
-                continue
             for spelling in option.opts:
                 if spelling.startswith("--"):
                     self.long[spelling[2:]] = option
@@ -119,10 +115,8 @@ def _rune(letter: str) -> str:
     return f"'{quote(letter)[1:-1]}'"
 
 
-def _store(option: click.Option, text: str, line: ParsedLine) -> None:
+def _store(option: Option, text: str, line: ParsedLine) -> None:
     """Convert and keep; a list given again grows, any other flag given again wins."""
-    assert isinstance(option.type, FlagType)
-    assert option.name is not None
     try:
         value = option.type.parse(text)
     except ValueError as error:

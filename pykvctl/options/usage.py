@@ -5,20 +5,18 @@ In addition each command has an example, and the commands are grouped by topic.
 
 from collections.abc import Iterable
 
-import click
-
 from pykvctl.options.catalog import CATALOG, TOPICS
 from pykvctl.options.command import HELP, Command, Group
 from pykvctl.options.global_flags import GLOBAL_OPTIONS
-from pykvctl.options.values import BoolType, FlagType
+from pykvctl.options.values import BoolType, Option
 
 TAB_WIDTH = 8
 
 
 def usage_text(root: Group, path: list[str], node: Command | Group, api_version: str) -> str:
     """The text `--help` prints for `node`, which is reached by `path` from `root`."""
-    name = " ".join(path) or str(root.name)
-    synopsis = " ".join([str(root.name), *path[:-1], node.usage if path else "<command>"])
+    name = " ".join(path) or root.name
+    synopsis = " ".join([root.name, *path[:-1], node.usage if path else "<command>"])
     sections = [
         ("NAME:", [f"\t{name} - {node.short_help or ''}"]),
         ("USAGE:", [f"\t{synopsis} [flags]"]),
@@ -31,7 +29,7 @@ def usage_text(root: Group, path: list[str], node: Command | Group, api_version:
     if name in CATALOG:
         sections.append(("EXAMPLE:", [f"\t{CATALOG[name].example}"]))
     own = node.persistent if isinstance(node, Group) else [*node.params, *node.inherited]
-    options = [option for option in own if isinstance(option, click.Option)]
+    options = list(own)
     if node is root:
         options += GLOBAL_OPTIONS
     sections.append(("OPTIONS:", _flag_rows([*options, HELP])))
@@ -62,15 +60,14 @@ def leaves(group: Group, prefix: str = "") -> Iterable[tuple[str, str]]:
         if isinstance(child, Group):
             yield from leaves(child, f"{prefix}{name} ")
         else:
-            yield f"{prefix}{name}", child.short_help or ""
+            yield f"{prefix}{name}", child.short_help
 
 
-def _flag_rows(options: Iterable[click.Option]) -> list[str]:
+def _flag_rows(options: Iterable[Option]) -> list[str]:
     return _columns([_flag_row(option) for option in sorted(options, key=lambda o: str(o.name))])
 
 
-def _flag_row(option: click.Option) -> tuple[str, str]:
-    assert isinstance(option.type, FlagType)
+def _flag_row(option: Option) -> tuple[str, str]:
     short, long = "    ", ""
     for spelling in option.opts:
         if spelling.startswith("--"):
@@ -79,7 +76,7 @@ def _flag_row(option: click.Option) -> tuple[str, str]:
             short = f"{spelling}, "
     default = option.type.show(option.default)
     value = f"[={default}]" if isinstance(option.type, BoolType) else f"={default}"
-    return f"  {short}{long}{value}", option.help or ""
+    return f"  {short}{long}{value}", option.help
 
 
 def _columns(rows: list[tuple[str, str]]) -> list[str]:

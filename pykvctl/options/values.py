@@ -1,19 +1,18 @@
-"""Kinds of flag values: click parameter types with etcdctl's texts.
+"""Flags, and the kinds of their values with etcdctl's texts.
 
-Each converts a text to a value (ValueError has etcdctl's text), and a value to text for usage texts
-(`show`) and without quotes (`text`).
+Each kind converts a text to a value (ValueError has etcdctl's text), and a value to text for usage
+texts (`show`) and without quotes (`text`).
 """
 
+from collections.abc import Sequence
 from typing import Any
-
-import click
 
 from pykvd.gotext.durations import format_duration, parse_duration
 from pykvd.gotext.numbers import parse_bool, parse_int, parse_uint
 from pykvd.gotext.quoting import quote
 
 
-class FlagType(click.ParamType[Any]):
+class FlagType:
     """A kind of flag value; plain text by default."""
 
     name = "string"
@@ -30,14 +29,24 @@ class FlagType(click.ParamType[Any]):
         """`value` as usage texts show a default."""
         return quote(value)
 
-    def convert(
+
+class Option:
+    """A flag. `names` are its spellings, and perhaps the name of its parameter without dashes."""
+
+    def __init__(
         self,
-        value: Any,
-        param: click.Parameter | None,  # noqa: ARG002
-        ctx: click.Context | None,  # noqa: ARG002
-    ) -> Any:
-        """Click's entry: defaults are values already."""
-        return self.parse(value) if isinstance(value, str) else value
+        names: Sequence[str],
+        *,
+        type: FlagType,  # noqa: A002
+        default: Any = None,
+        help: str = "",  # noqa: A002
+    ) -> None:
+        self.opts = [name for name in names if name.startswith("-")]
+        long = max(self.opts, key=len).lstrip("-")
+        self.name = next((n for n in names if n not in self.opts), long.replace("-", "_"))
+        self.type = type
+        self.default = default
+        self.help = help
 
 
 class BoolType(FlagType):

@@ -1,93 +1,143 @@
-"""Winning a name, using it, and giving it back whatever happens."""
+"""Holding a lock or the lead of an election, by the recipes of `pykvd.client`.
 
+A lock is an election with an empty value. Calls wait for a server without a deadline.
+"""
+
+import threading
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager, suppress
+from contextlib import suppress
 from dataclasses import dataclass
+from functools import partial
 
 from pykvctl.connection.client import Client
 from pykvctl.errors import CommandError, RequestError
-from pykvctl.tasks.contest import Contender, Contest
 from pykvctl.terminal.interrupts import LOOK_UP_S, interruptible, uninterrupted
+from pykvd.client.errors import SessionExpired
 from pykvd.client.leases import Keeper
+from pykvd.client.recipes.election import Candidacy, Observation
+from pykvd.client.recipes.session import Session
+from pykvd.client.recipes.waiting import first_created, until_deleted
+from pykvd.client.steps import Plan
 from pykvd.client.sync.lease import Lease, LeaseThread
-from pykvd.methods import LEASE_GRANT, LEASE_REVOKE
+from pykvd.methods import LEASE_GRANT, RANGE, TXN
+from pykvd.pb import kv_pb2 as kvpb
 from pykvd.pb import rpc_pb2 as rpc
 
-# Beyond these the lease has to end it, and time the lease.
+#: After this the lease has to expire.
 RELEASE_TIMEOUT_S = 5.0
-REVOKE_TIMEOUT_S = 2.0
 
 
 @dataclass(frozen=True)
 class Held:
-    """A name that is held: the key, its pair, the lease behind it, and the fencing revision."""
+    """A name that is held: the key, its pair, and the fencing revision.
+
+    `lost` is set when the key is deleted, or its lease was not renewed in time.
+    """
 
     key: bytes
     found: rpc.RangeResponse
     revision: int
-    lease: Lease
+    lost: threading.Event
 
     def wait_lost(self) -> None:
-        """Return when the lease is gone, or has not been renewed in time."""
-        while not self.lease.lost.wait(LOOK_UP_S):
+        """Return when it is lost."""
+        while not self.lost.wait(LOOK_UP_S):
             pass
-
-
-@contextmanager
-def _kept(client: Client, lease: Lease) -> Iterator[None]:
-    """Renew a lease while something runs, and revoke it then."""
-    lease.keep_alive()
-    try:
-        yield
-    finally:
-        if lease.alive:
-            lease.let_go()
-            request = rpc.LeaseRevokeRequest(ID=lease.id)
-            with suppress(RequestError):
-                client.unary(LEASE_REVOKE, request, REVOKE_TIMEOUT_S, quiet=True)
 
 
 def hold(
     client: Client, name: bytes, ttl: int, value: bytes, use: Callable[[Held], None], *, lost: str
 ) -> None:
-    """Win the contest for `name`, call `use`, and withdraw.
+    """Wait for `name`, call `use`, and release it.
 
-    A signal while `use` runs ends it and is not an error; `use` returns by itself if the lease is
-    lost. Raises CommandError with `lost` if the lease ends before that, and RequestError.
+    A signal while `use` runs ends it and is not an error. Raises CommandError with `lost` if the
+    lease ends before `use` begins, or is found to be gone afterwards; and RequestError.
     """
-    contest = Contest(client, name)
-    # Signals come twice (from the terminal, and from a wrapper that passes them on): what is to be
-    # undone is not interrupted, but bounded.
+    engine, runner = client.engine, client.runner
+    make = partial(Lease, runner, engine, LeaseThread(runner, Keeper(engine)))
+    session = Session(engine, ttl, None, make)
+    held = None
+    # Signals come twice (from the terminal, and from a wrapper that passes them on): the release
+    # is not interrupted, but bounded.
     with uninterrupted():
-        with interruptible():
-            granted = client.unary(LEASE_GRANT, rpc.LeaseGrantRequest(TTL=ttl), None)
-        thread = LeaseThread(client.runner, Keeper(client.engine))
-        lease = Lease(client.runner, client.engine, thread, granted.ID, granted.TTL)
-        with _kept(client, lease):
-            _contend(contest, lease, value, use, lost)
+        try:
+            with interruptible():
+                granted = client.unary(LEASE_GRANT, rpc.LeaseGrantRequest(TTL=ttl), None)
+                session.lease = make(granted.ID, granted.TTL)
+                session.lease.keep_alive()
+                held = _win(client, name, session, value, lost)
+                use(held)
+        except KeyboardInterrupt:
+            if held is None:
+                _release_quietly(client, session)
+                raise CommandError("context canceled") from None
+        except BaseException:
+            _release_quietly(client, session)
+            raise
+        if not _release(client, session):
+            raise CommandError(lost)
 
 
-def _contend(
-    contest: Contest,
-    lease: Lease,
-    value: bytes,
-    use: Callable[[Held], None],
-    lost: str,
-) -> None:
-    entered: Contender | None = None
-    won = False
+def _release(client: Client, session: Session[Lease]) -> bool:
+    """Revoke the lease, and with it the key; False if it was gone."""
+    return client.run(session.end(client.engine.deadline(RELEASE_TIMEOUT_S)))
+
+
+def _release_quietly(client: Client, session: Session[Lease]) -> None:
+    with suppress(RequestError):
+        client.run(session.end(client.engine.deadline(1.0)))
+
+
+def _win(client: Client, name: bytes, session: Session[Lease], value: bytes, lost: str) -> Held:
+    candidacy = Candidacy(name, session)
+
+    def campaign() -> Plan[bool]:
+        try:
+            return (yield from candidacy.campaign(value, None))
+        except SessionExpired:
+            raise CommandError(lost) from None
+
+    client.run_logged(campaign(), TXN.path)
+    lease, key, created = session.lease, candidacy.key, candidacy.revision
+    found = client.unary(RANGE, rpc.RangeRequest(key=key), None)
+    if lease is None or [kv.create_revision for kv in found.kvs] != [created]:
+        raise CommandError(lost)
+
+    def notice_deletion() -> Plan[None]:
+        yield from until_deleted(client.engine, key, found.header.revision + 1, None)
+        lease.lost.set()
+
+    client.runner.spawn(notice_deletion(), stop=lambda: None)  # closing the client ends watches
+    # As in etcdctl: the revision at which the key became the first.
+    waited = found.header.revision > created and not _was_first(client, name, created)
+    return Held(key, found, found.header.revision if waited else created, lease.lost)
+
+
+def _was_first(client: Client, name: bytes, created: int) -> bool:
+    request = first_created(name + b"/")
+    request.revision = created
     try:
-        with interruptible():
-            entered = contest.enter(lease.id, value)
-            found = contest.win(entered)
-            if found is None:
-                raise CommandError(lost)
-            won = True
-            header = entered.header if entered.holds else found.header
-            use(Held(entered.key, found, header.revision, lease))
-    except KeyboardInterrupt:
-        if not won:
-            raise CommandError("context canceled") from None
-    finally:
-        if entered is not None:
-            contest.leave(entered, RELEASE_TIMEOUT_S)
+        oldest = client.unary(RANGE, request, None, quiet=True).kvs
+    except RequestError:  # compacted meanwhile
+        return False
+    return [kv.create_revision for kv in oldest] == [created]
+
+
+def leaders(client: Client, name: bytes) -> Iterator[rpc.RangeResponse]:
+    """Each announcement of an election's leaders, in the form that etcdctl prints."""
+    observation = Observation(client.engine, name)
+    leader, found = b"", rpc.RangeResponse()
+    while (pair := client.run(observation.next())) is not None:
+        if pair.key == leader:
+            found.header.revision = pair.mod_revision
+        else:
+            leader, found = pair.key, client.unary(RANGE, first_created(name + b"/"), None)
+        announced = kvpb.KeyValue(
+            key=pair.key,
+            value=pair.value,
+            create_revision=pair.create_revision,
+            mod_revision=pair.mod_revision,
+            version=pair.version,
+            lease=pair.lease,
+        )
+        yield rpc.RangeResponse(header=found.header, kvs=[announced], count=found.count)

@@ -96,6 +96,11 @@ def _operands(line: str, name: str, rest: str) -> tuple[bytes, str, bytes]:
         raise TxnTextError(
             f"malformed comparison: {line}; got {name}({quote(key)}) {texts[1]} {quote(value)}"
         )
+    if unread := rest[position:].strip():
+        raise TxnTextError(
+            f"malformed comparison: {line} (unexpected {quote(unread)}; write one condition a "
+            "line, all of them must hold)"
+        )
     return key, texts[1], value
 
 
@@ -119,17 +124,22 @@ def parse_operation(line: str) -> rpc.RequestOp:
     words = split_words(line)
     if len(words) < 2:
         raise TxnTextError(f"invalid txn compare request: {line}")
-    matching = [c for c in (put, get, delete) if str(c.name).startswith(words[0])]
+    matching = [c for c in (put, get, delete) if c.name.startswith(words[0])]
     if len(matching) != 1:
         raise TxnTextError(f"invalid txn request: {line}")
     try:
-        return _operation(matching[0], words[1:])
+        return _operation(matching[0], words[1:], line)
     except FlagError:
         raise TxnTextError(f"invalid txn request: {line}") from None
 
 
-def _operation(command: Command, words: list[str]) -> rpc.RequestOp:
+def _operation(command: Command, words: list[str], line: str) -> rpc.RequestOp:
     parsed = parse_flags(FlagSet(command.params), words)
+    if len(parsed.args) > 2:
+        raise TxnTextError(
+            f"invalid txn request: {line} (too many arguments; put a key or value with blanks in "
+            "'single quotes')"
+        )
     flags = {**command.defaults(), **parsed.values}
     if command is put:
         # Standard input has the transaction, so the value must be in the line.

@@ -32,7 +32,8 @@ _FLAGS = {
 }
 
 
-def _hint(streams: Streams, text: str) -> None:
+def hint(streams: Streams, text: str) -> None:
+    """Print a hint."""
     if streams.stderr.isatty():
         streams.error_line(f"hint: {text}")
 
@@ -42,7 +43,7 @@ def hint_alarms(streams: Streams, texts: Iterable[str]) -> None:
     told = " ".join(texts)
     for name, text in _ALARMS.items():
         if name in told:
-            _hint(streams, f"{name}: {text}")
+            hint(streams, f"{name}: {text}")
 
 
 def hint_flags(streams: Streams, words: Iterable[str]) -> None:
@@ -50,5 +51,5 @@ def hint_flags(streams: Streams, words: Iterable[str]) -> None:
     for word in words:
         instead = _FLAGS.get(word.partition("=")[0])
         if instead:
-            _hint(streams, f"{word.partition('=')[0]} is of etcd v2; now it is {instead}")
+            hint(streams, f"{word.partition('=')[0]} is of etcd v2; now it is {instead}")
             return

@@ -1,24 +1,34 @@
 """Running the commands that users hand over."""
 
+import os
 import signal
 import subprocess
+import threading
+import time
 from collections.abc import Mapping
+from contextlib import suppress
+from pathlib import Path
 
 from pykvd.gotext.quoting import quote
 
 #: Go names the signals up to SIGTERM as the C library does, in lower case, and numbers the others.
 LAST_NAMED = signal.SIGTERM
+#: Seconds between SIGTERM and SIGKILL.
+GRACE_S = 5.0
+POLL_S = 0.02
 
 
-def run_program(program: list[str], environ: Mapping[str, str]) -> tuple[int, str]:
+def run_program(
+    program: list[str], environ: Mapping[str, str], stop: threading.Event | None = None
+) -> tuple[int, str]:
     """Run a command without input; returns its exit status, and why it failed as in etcdctl.
 
-    The status is -1 for a command killed by a signal, 1 for one that cannot be started.
+    The status is -1 for a command killed by a signal, 1 for one that cannot be started. Once `stop`
+    is set, the command and its descendants are terminated.
     """
     try:
-        status = subprocess.run(
-            program, stdin=subprocess.DEVNULL, env=environ, check=False
-        ).returncode
+        with subprocess.Popen(program, stdin=subprocess.DEVNULL, env=environ) as process:
+            status = _wait(process, stop)
     except FileNotFoundError:
         return 1, f"exec: {quote(program[0])}: executable file not found in $PATH"
     except OSError as error:
@@ -26,6 +36,58 @@ def run_program(program: list[str], environ: Mapping[str, str]) -> tuple[int, st
     if status < 0:
         return -1, f"signal: {_signal_name(-status)}"
     return status, f"exit status {status}" if status else ""
+
+
+def _wait(process: "subprocess.Popen[bytes]", stop: threading.Event | None) -> int:
+    while stop is not None and process.poll() is None:
+        if stop.wait(POLL_S):
+            _terminate(process)
+    return process.wait()
+
+
+def _terminate(process: "subprocess.Popen[bytes]") -> None:
+    """End the whole tree. A process group of its own would take the command off the terminal."""
+    family = _family({process.pid})
+    _signal(family, signal.SIGTERM)
+    deadline = time.monotonic() + GRACE_S
+    while family and time.monotonic() < deadline:
+        time.sleep(POLL_S)
+        family = _family(family) | ({process.pid} if process.poll() is None else set())
+    _signal(family, signal.SIGKILL)
+    process.kill()
+    process.wait()
+
+
+def _signal(pids: set[int], number: int) -> None:
+    for pid in pids:
+        with suppress(OSError):  # it has ended, or runs as another user
+            os.kill(pid, number)
+
+
+def _family(roots: set[int]) -> set[int]:
+    """Those of the processes that still run, and their descendants."""
+    parents = _parents()
+    if not parents:
+        return roots
+    found = roots & parents.keys()
+    while more := {pid for pid, parent in parents.items() if parent in found} - found:
+        found |= more
+    return found
+
+
+def _parents() -> dict[int, int]:
+    """The parent of each running process, from /proc or else from ps; empty without both."""
+    rows = []
+    for path in Path("/proc").glob("[0-9]*"):
+        with suppress(OSError, ValueError):
+            state, parent = (path / "stat").read_bytes().rpartition(b")")[2].split()[:2]
+            rows.append([path.name.encode(), parent, state])
+    if not rows:
+        with suppress(OSError):
+            words = ["ps", "-A", "-o", "pid=", "-o", "ppid=", "-o", "stat="]
+            listed = subprocess.run(words, capture_output=True, check=False).stdout
+            rows = [line.split() for line in listed.splitlines()]
+    return {int(pid): int(parent) for pid, parent, state in rows if not state.startswith(b"Z")}
 
 
 def _signal_name(number: int) -> str:

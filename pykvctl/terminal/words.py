@@ -18,7 +18,9 @@ _WORD = re.compile(
 
 
 def split_words(line: str) -> list[str]:
-    """The words of a line; CommandError for a bad escape."""
+    """The words of a line; CommandError for a bad escape or a quote that is not closed."""
+    if _WORD.sub("", line).strip():
+        raise CommandError(f"a quote is not closed: {line}", ExitCode.INVALID_INPUT)
     return [_value(match) for match in _WORD.finditer(line)]
 
 

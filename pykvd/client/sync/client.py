@@ -58,7 +58,7 @@ class Client:
         sync_interval: float | None = None,
         wait_for_server: bool = False,
         times: Times | None = None,
-        transport: Transport | None = None,
+        transport: Transport | Callable[..., Transport] | None = None,
     ) -> None:
         """Create a client; it connects with the first call.
 
@@ -74,10 +74,12 @@ class Client:
             wait_for_server: wait for the first answer even if no server listens; by default that
                 raises `Unavailable` at once. After the first answer the client always waits.
             times: the time limits of connections.
-            transport: carries the calls instead of sockets (see `pykvd.client.transport`).
+            transport: carries the calls instead of sockets (see `pykvd.client.transport`); or a
+                class such as `GrpcioTransport`, called with each endpoint, `tls` and `times`.
 
         """
-        names = [settings.IN_PROCESS] if transport else settings.parse_endpoints(endpoints)
+        single = transport is not None and not callable(transport)
+        names = [settings.IN_PROCESS] if single else settings.parse_endpoints(endpoints)
         settings.check_tls(tls)
         self._engine = settings.make_engine(
             names,
@@ -91,6 +93,8 @@ class Client:
         )
 
         def dial(endpoint: str) -> Transport:
+            if callable(transport):
+                return transport(*settings.locate(endpoint, tls), times)
             if transport is not None:
                 return transport
             from pykvd.client.wire.blocking import BlockingTransport  # noqa: PLC0415 - in-process

@@ -131,11 +131,11 @@ with pykvd.Client(sys.argv[1]) as client:
         "-I",
         "-S",
         "-c",
-        f"import sys; sys.path.insert(0, {str(site)!r}); import pykvctl.cli\n"
-        "try: pykvctl.cli.main()\nexcept SystemExit as ended: print(ended)",
+        f"import sys; sys.path.insert(0, {str(site)!r}); import pykvctl.cli\npykvctl.cli.main()",
+        "version",
         directory=tmp_path,
     )
-    assert said == "Error: No module named 'click': pip install 'pykvd-client[pykvctl]'\n"
+    assert said.startswith("pykvctl version: ")
     program = f"""
 import pydoc, sys
 sys.path.insert(0, {str(site)!r})

@@ -1,11 +1,11 @@
 """Reading a member's /metrics over TLS."""
 
 from pathlib import Path
-from types import SimpleNamespace
 
 import pykvd
 from pykvctl.connection.endpoints import Endpoint
 from pykvctl.connection.metrics import read_metrics
+from pykvctl.options.global_flags import from_flags
 from tests.harness.certificates import Authority
 from tests.harness.ports import free_port
 
@@ -21,9 +21,7 @@ def test_an_intermediate_authority_may_be_trusted_alone(tmp_path: Path) -> None:
         cert_file=str(pair.cert),
         key_file=str(pair.key),
     )
-    flags = SimpleNamespace(
-        cacert=str(authority.file), cert="", key="", insecure_skip_tls_verify=False
-    )
+    flags = from_flags({"cacert": str(authority.file)})
     with pykvd.serve(config, data_dir=tmp_path / "data") as server:
         endpoint = Endpoint(server.endpoint, server.endpoint, server.endpoint, tls=True)
         assert read_metrics(endpoint, flags, 10.0)["etcd_server_has_leader"] == 1

@@ -48,17 +48,19 @@ def test_ctrl_c_kills_without_a_word() -> None:
     assert b"Traceback" not in err
 
 
-def test_only_commands_that_call_import_grpc() -> None:
-    """Help and argument errors do not wait for gRPC."""
+def test_plain_calls_import_nothing_slow(server: Server) -> None:
     script = (
         "import io, sys\n"
         "from pykvctl.dispatch import run\n"
         "from pykvctl.terminal.streams import Streams\n"
-        "for words in (['version'], ['get'], ['put', '-z'], ['bogus']):\n"
-        "    run(words, Streams(io.BytesIO(), io.BytesIO(), io.BytesIO()), {})\n"
-        "sys.exit('grpc' in sys.modules)\n"
+        "for words in (['put', 'k', 'v'], ['get', 'k'], ['del', 'k']):\n"
+        "    streams = Streams(io.BytesIO(), io.BytesIO(), io.BytesIO())\n"
+        f"    assert run(words, streams, {{'ETCDCTL_ENDPOINTS': '{server.endpoint}'}}) == 0\n"
+        "print(*sys.modules)\n"
     )
-    assert subprocess.run([sys.executable, "-c", script], check=False).returncode == 0
+    loaded = subprocess.check_output([sys.executable, "-c", script], text=True).split()
+    slow = {"grpc", "asyncio", "ssl", "click", "rich", "logging", "dataclasses", "inspect"}
+    assert slow & set(loaded) == set()
 
 
 def test_interactive_watches_run_side_by_side(server: Server) -> None:

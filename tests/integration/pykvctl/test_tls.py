@@ -146,14 +146,9 @@ def test_without_verification_the_own_certificate_is_shown(folder: Path) -> None
         assert run_cli([*words, "--command-timeout=300ms"], environ)[2] == 1
 
 
-def test_a_watch_without_verification_outlives_the_server(
-    server: SecureServer, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_a_watch_without_verification_outlives_the_server(server: SecureServer) -> None:
     words = [f"--endpoints={server.url}", "--insecure-skip-tls-verify"]
-    # A killed command leaves its socket behind.
-    monkeypatch.setenv("TMPDIR", str(server.home))
     live = Live([*words, "watch", "k", "--prefix", "--rev=1"], plain_environment(server))
-    monkeypatch.delenv("TMPDIR")
     try:
         live.wait_lines(3)
         server.kill()

@@ -3,7 +3,6 @@
 import io
 from collections.abc import Mapping
 
-import click
 import pytest
 
 from pykvctl.commands import ROOT
@@ -11,16 +10,16 @@ from pykvctl.dispatch import run
 from pykvctl.errors import FlagError
 from pykvctl.options.command import Command, Group, find
 from pykvctl.options.parser import FlagSet, parse_flags
-from pykvctl.options.values import BOOL, INT, LIST, STRING
+from pykvctl.options.values import BOOL, INT, LIST, STRING, Option
 from pykvctl.terminal.streams import Streams
 
 FLAGS = FlagSet(
     [
-        click.Option(["-w", "--write-out"], type=STRING),
-        click.Option(["--rev"], type=INT),
-        click.Option(["--hex"], type=BOOL),
-        click.Option(["-i", "--interactive"], type=BOOL),
-        click.Option(["--endpoints"], type=LIST),
+        Option(["-w", "--write-out"], type=STRING),
+        Option(["--rev"], type=INT),
+        Option(["--hex"], type=BOOL),
+        Option(["-i", "--interactive"], type=BOOL),
+        Option(["--endpoints"], type=LIST),
     ]
 )
 

@@ -7,11 +7,9 @@ from concurrent.futures import ThreadPoolExecutor
 import grpc
 import pytest
 
-from pykvctl.connection.endpoints import parse_endpoint
-from pykvctl.connection.transport import TlsFiles
-from pykvctl.connection.wire import AHEAD, GrpcStream, GrpcTransport
-from pykvctl.options.global_flags import from_flags
 from pykvd.client.transport import CallError
+from pykvd.client.wire.endpoint import Endpoint
+from pykvd.client.wire.grpcio import AHEAD, GrpcioStream, GrpcioTransport
 from pykvd.status import Code
 
 
@@ -23,11 +21,11 @@ class Echo(grpc.GenericRpcHandler):
 
 
 @pytest.fixture
-def transport() -> Iterator[GrpcTransport]:
+def transport() -> Iterator[GrpcioTransport]:
     server = grpc.server(ThreadPoolExecutor(4), handlers=[Echo()])
     port = server.add_insecure_port("127.0.0.1:0")
     server.start()
-    made = GrpcTransport(parse_endpoint(f"127.0.0.1:{port}"), from_flags({}), TlsFiles())
+    made = GrpcioTransport(Endpoint.parse(f"127.0.0.1:{port}"))
     yield made
     made.close()
     server.stop(None)
@@ -37,11 +35,11 @@ def later(seconds: float) -> float:
     return time.monotonic() + seconds
 
 
-def stream_of(transport: GrpcTransport) -> GrpcStream:
+def stream_of(transport: GrpcioTransport) -> GrpcioStream:
     return transport.stream("/any", later(9), ())
 
 
-def test_a_stream_outlives_waits_that_end(transport: GrpcTransport) -> None:
+def test_a_stream_outlives_waits_that_end(transport: GrpcioTransport) -> None:
     stream = stream_of(transport)
     with pytest.raises(TimeoutError):
         stream.receive(later(0.01))
@@ -55,7 +53,7 @@ def test_a_stream_outlives_waits_that_end(transport: GrpcTransport) -> None:
     assert stream.receive() is None
 
 
-def test_closing_a_stream_wakes_its_reader(transport: GrpcTransport) -> None:
+def test_closing_a_stream_wakes_its_reader(transport: GrpcioTransport) -> None:
     stream = stream_of(transport)
     with ThreadPoolExecutor(1) as pool:
         waiting = pool.submit(stream.receive)
@@ -65,7 +63,7 @@ def test_closing_a_stream_wakes_its_reader(transport: GrpcTransport) -> None:
     assert raised.value.code == Code.CANCELLED
 
 
-def test_calls_of_a_closed_transport_are_not_sent(transport: GrpcTransport) -> None:
+def test_calls_of_a_closed_transport_are_not_sent(transport: GrpcioTransport) -> None:
     assert transport.unary("/any", b"hello", later(9), ()) == b"hello"
     transport.close()
     for call in (lambda: transport.unary("/any", b"", later(9), ()), lambda: stream_of(transport)):
@@ -74,7 +72,7 @@ def test_calls_of_a_closed_transport_are_not_sent(transport: GrpcTransport) -> N
         assert (raised.value.code, raised.value.sent) == (Code.CANCELLED, False)
 
 
-def test_no_call_is_sent_after_its_deadline(transport: GrpcTransport) -> None:
+def test_no_call_is_sent_after_its_deadline(transport: GrpcioTransport) -> None:
     """gRPC rounds deadlines up, and a server nearby answers before that."""
     assert transport.unary("/any", b"x", later(9), ()) == b"x"
     with pytest.raises(CallError) as caught:
@@ -83,8 +81,8 @@ def test_no_call_is_sent_after_its_deadline(transport: GrpcTransport) -> None:
 
 
 def test_nobody_listens() -> None:
-    transport = GrpcTransport(parse_endpoint("127.0.0.1:1"), from_flags({}), TlsFiles())
-    with pytest.raises(CallError, match="connection refused") as raised:
+    transport = GrpcioTransport(Endpoint.parse("127.0.0.1:1"))
+    with pytest.raises(CallError, match="Connection refused") as raised:
         transport.unary("/any", b"", later(9), ())
     assert (raised.value.code, raised.value.sent) == (Code.UNAVAILABLE, False)
     transport.close()

@@ -1,0 +1,208 @@
+"""grpcio as a transport for blocking callers; unlike our own it can go through an HTTP proxy."""
+
+import math
+import threading
+import time
+from collections.abc import Callable
+from contextlib import suppress
+from pathlib import Path
+from queue import Empty, SimpleQueue
+
+import grpc
+
+from pykvd.client.transport import CallError, Metadata
+from pykvd.client.wire.endpoint import Endpoint
+from pykvd.client.wire.limits import CLOSED, DEADLINE, Times
+from pykvd.client.wire.tls import TLS
+from pykvd.status import Code
+
+#: Messages that a stream reads before they are asked for.
+AHEAD = 8
+CLOSE_TIMEOUT_S = 2.0
+#: A signal that comes just before a thread blocks does not wake it, so waits are this short.
+LOOK_UP_S = 0.5
+#: Beginnings of the descriptions of calls that never left this process.
+_NEVER_SENT = (
+    "failed to connect to all addresses",
+    "errors resolving ",
+    "DNS resolution failed",
+    "empty address list",
+)
+
+
+class GrpcioTransport:
+    """One endpoint; nothing is dialled before the first call.
+
+    `proxy` is the URL of an HTTP proxy; without it grpcio looks at `grpc_proxy`, `https_proxy` and
+    `no_proxy`. Raises ValueError for TLS settings that grpcio does not have.
+    """
+
+    def __init__(
+        self,
+        endpoint: Endpoint,
+        tls: TLS | None = None,
+        times: Times | None = None,
+        proxy: str = "",
+    ) -> None:
+        if tls is not None and (not tls.verify or tls.password is not None):
+            raise ValueError("tls: grpcio can neither skip verification nor decrypt a key")
+        self._endpoint = endpoint
+        self._tls = tls
+        self._options = _options(times or Times(), tls, proxy)
+        self._lock = threading.Lock()
+        self._closed = False
+        self._files = self._read_files()
+        self._channel = self._open()
+
+    def unary(self, path: str, request: bytes, deadline: float, metadata: Metadata) -> bytes:
+        """See `pykvd.client.transport.Transport`."""
+        left = None if deadline == math.inf else deadline - time.monotonic()
+        if left is not None and left <= 0:  # grpcio would still try for a moment
+            raise CallError(Code.DEADLINE_EXCEEDED, DEADLINE, sent=False)
+        try:
+            call: grpc.UnaryUnaryMultiCallable[bytes, bytes | None]
+            call = self._channel.unary_unary(path)
+            answer = call(request, timeout=left, metadata=metadata)
+        except grpc.RpcError as error:
+            raise self._failure(error) from None
+        except ValueError:
+            raise CallError(Code.CANCELLED, CLOSED, sent=False) from None
+        if answer is None:
+            raise CallError(Code.INTERNAL, "no reply")
+        return answer
+
+    def stream(self, path: str, deadline: float, metadata: Metadata) -> "GrpcioStream":  # noqa: ARG002
+        """Open a stream; a server that cannot be reached fails the first `receive`."""
+        try:
+            return GrpcioStream(self._failure, self._channel.stream_stream(path), metadata)
+        except ValueError:
+            raise CallError(Code.CANCELLED, CLOSED, sent=False) from None
+
+    def close(self) -> None:
+        """End all calls."""
+        with self._lock:
+            self._closed = True
+            _close(self._channel)
+
+    def _failure(self, error: grpc.RpcError) -> CallError:
+        assert isinstance(error, grpc.Call)
+        code, details = Code(error.code().value[0]), error.details() or ""
+        if code == Code.DEADLINE_EXCEEDED and not details.startswith("etcdserver: "):
+            return CallError(code, DEADLINE)
+        if not details.startswith(_NEVER_SENT):
+            return CallError(code, details)
+        self._renew_files()
+        text = f"cannot connect to {self._endpoint.text}: {details.rpartition('last error: ')[2]}"
+        return CallError(code, text, sent=False, absent="Connection refused" in details)
+
+    def _renew_files(self) -> None:
+        """Connect with the certificates that are on disk now: the old ones may have expired."""
+        with self._lock, suppress(OSError):  # being replaced; the next failure looks again
+            files = self._read_files()
+            if files != self._files and not self._closed:
+                self._files = files
+                _close(self._channel)
+                self._channel = self._open()
+
+    def _read_files(self) -> list[bytes | None]:
+        paths = (self._tls.ca, self._tls.key, self._tls.cert) if self._tls else ()
+        return [None if path is None else Path(path).read_bytes() for path in paths]
+
+    def _open(self) -> grpc.Channel:
+        path = self._endpoint.path
+        target = f"unix:{path}" if path else f"dns:///{self._endpoint.authority}"
+        if self._tls is None:
+            return grpc.insecure_channel(target, self._options)
+        credentials = grpc.ssl_channel_credentials(*self._files)
+        return grpc.secure_channel(target, credentials, self._options)
+
+
+def _options(times: Times, tls: TLS | None, proxy: str) -> list[tuple[str, int | str]]:
+    options: list[tuple[str, int | str]] = [
+        ("grpc.max_send_message_length", -1),
+        ("grpc.max_receive_message_length", -1),
+        ("grpc.keepalive_time_ms", _ms(times.keepalive_interval)),
+        ("grpc.keepalive_timeout_ms", _ms(times.keepalive_timeout)),
+        ("grpc.initial_reconnect_backoff_ms", 100),
+        ("grpc.max_reconnect_backoff_ms", 2000),
+        ("grpc.min_reconnect_backoff_ms", _ms(times.dial)),  # the timeout of connecting
+    ]
+    if proxy:
+        options.append(("grpc.http_proxy", proxy))
+    if tls is not None and tls.server_name:
+        options.append(("grpc.ssl_target_name_override", tls.server_name))
+    return options
+
+
+def _ms(seconds: float) -> int:
+    return int(min(max(seconds * 1000, 1), 2**31 - 1))
+
+
+def _close(channel: grpc.Channel) -> None:
+    """Close a channel in bounded time: grpcio waits forever for a call that Ctrl-C interrupted."""
+    closing = threading.Thread(target=channel.close, name="closing", daemon=True)
+    closing.start()
+    closing.join(CLOSE_TIMEOUT_S)
+
+
+class GrpcioStream:
+    """A stream of any kind. A thread reads its messages, up to `AHEAD` in advance."""
+
+    def __init__(
+        self,
+        failure: Callable[[grpc.RpcError], CallError],
+        method: "grpc.StreamStreamMultiCallable[bytes, bytes]",
+        metadata: Metadata,
+    ) -> None:
+        self._failure = failure
+        self._requests: SimpleQueue[bytes | None] = SimpleQueue()
+        self._call = method(iter(self._requests.get, None), metadata=metadata)
+        self._wanted: SimpleQueue[bool] = SimpleQueue()
+        """An item for each message that may be read; False ends the thread."""
+        for _ in range(AHEAD):
+            self._wanted.put(True)
+        self._inbox: SimpleQueue[bytes | CallError | TimeoutError | None] = SimpleQueue()
+        threading.Thread(target=self._read, name="stream", daemon=True).start()
+
+    def send(self, message: bytes, *, last: bool = False) -> None:
+        """See `pykvd.client.transport.Stream`."""
+        self._requests.put(message)
+        if last:
+            self._requests.put(None)
+
+    def receive(self, deadline: float | None = None) -> bytes | None:
+        """See `pykvd.client.transport.Stream`."""
+        while True:
+            left = math.inf if deadline is None else deadline - time.monotonic()
+            try:
+                message = self._inbox.get(timeout=max(0.0, min(left, LOOK_UP_S)))
+            except Empty:
+                if left > 0:
+                    continue
+                raise TimeoutError from None
+            if isinstance(message, Exception):
+                raise message
+            self._wanted.put(True)
+            return message
+
+    def interrupt(self) -> None:
+        """See `pykvd.client.transport.Stream`."""
+        self._inbox.put(TimeoutError())
+
+    def close(self) -> None:
+        """See `pykvd.client.transport.Stream`."""
+        self._call.cancel()
+        self._requests.put(None)
+        self._wanted.put(False)
+
+    def _read(self) -> None:
+        while self._wanted.get():
+            try:
+                message = next(self._call, None)
+            except grpc.RpcError as error:
+                self._inbox.put(self._failure(error))
+                return
+            self._inbox.put(message)
+            if message is None:
+                return
+        self._inbox.put(CallError(Code.CANCELLED, "the stream is closed"))
