@@ -130,17 +130,20 @@ export async function change(title, fields, action, prepare) {
       };
       const write = async (plan) => {
         const total = plan.steps.length;
-        const bar = h("progress", { max: total, "aria-label": "Keys written" });
-        replace(root, bar, h("footer", {}, cancel("Stop")));
+        const bar = h("progress", { max: total, "aria-label": "Progress" });
+        const state = h("p", {}, "Checking …");
+        const advance = (verb, keys) => {
+          bar.value = keys;
+          state.textContent = `${verb} ${count(keys)} of ${counted(total, "key")}`;
+          if (done < total) signal.throwIfAborted();
+        };
+        replace(root, state, bar, h("footer", {}, cancel("Stop")));
         let done = 0;
         const progress = () => (done ? `Stopped after ${count(done)} of ${counted(total, "key")}.` : "Nothing was written.");
         try {
           // Check all keys first, so that a plan that is out of date writes nothing.
-          for await (const _ of send(plan, false)) signal.throwIfAborted();
-          for await (done of send(plan, true)) {
-            bar.value = done;
-            if (done < total) signal.throwIfAborted();
-          }
+          for await (const checked of send(plan, false)) advance("Checked", checked);
+          for await (done of send(plan, true)) advance("Wrote", done);
           close(true);
           tell(`${action}: ${counted(total, "key")} done.`);
         } catch (error) {

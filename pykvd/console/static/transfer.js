@@ -1,7 +1,7 @@
 // Rename, copy, upload, export and import: what each asks for, and the plan that it makes.
 
-import { call, isTooLarge, pair as pairOf } from "./api.js";
-import { after, concat, equal, fromShown, fromText, prefixRange, show, startsWith, toBase64, toText } from "./bytes.js";
+import { call, isTooLarge, pair as pairOf, range } from "./api.js";
+import { after, compare, concat, equal, fromShown, fromText, prefixRange, show, startsWith, toBase64, toText } from "./bytes.js";
 import { change } from "./changes.js";
 import { button, dialog, download, failure, h, replace, tell } from "./dom.js";
 import { FORMATS, readExport, writeExport } from "./exports.js";
@@ -31,6 +31,15 @@ async function readAll(bounds, signal) {
 
 /** The pairs that these keys have now, by key in base64. */
 async function current(keys, signal) {
+  if (!keys.length) return new Map();
+  // Reading a range takes far fewer requests, unless it holds many other keys.
+  const sorted = keys.toSorted(compare);
+  const span = [sorted[0], after(sorted.at(-1))];
+  const counting = range({ key: toBase64(span[0]), range_end: toBase64(span[1]), count_only: true }, { signal });
+  if (await counting.then(({ count: held }) => held <= keys.length, () => false)) {
+    const wanted = new Set(keys.map(toBase64));
+    return byKey((await readAll(span, signal)).pairs.filter(({ key }) => wanted.has(toBase64(key))));
+  }
   const found = [];
   for (let [at, most] = [0, 100]; at < keys.length; ) {
     const success = keys.slice(at, at + most).map((key) => ({ request_range: { key: toBase64(key) } }));

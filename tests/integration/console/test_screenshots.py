@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 pytestmark = pytest.mark.long
 
 PAGE = Path(__file__).parents[3] / "docs" / "console.md"
-SIZE = {"width": 1200, "height": 720}
+SIZE = {"width": 1200, "height": 600}
 GATEWAY = """\
 listen: 0.0.0.0:8443
 timeout: 30  # seconds
@@ -75,7 +75,7 @@ def test_pictures(browser: Browser, tmp_path: Path) -> None:
                 shoot(page, "keys", ".listing time", ".tree :text('log-level')", "#verdict.ok")
                 page = tab.open("#/key//shop/config/limits?tab=history")
                 shoot(page, "history", ".diff")
-            size = SIZE | {"height": 880}
+            size = SIZE | {"height": 795}
             with console(browser, leader.url, viewport=size, color_scheme="dark") as tab:
                 page = tab.open("#/cluster")
                 next(member for member in cluster if member is not leader).kill()
