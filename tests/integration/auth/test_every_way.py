@@ -146,10 +146,10 @@ ALL_ROUTES = pykvd.Config(
     enable_v2=True, discovery_service=True, enable_pprof=True, listen_peer_urls=()
 )
 #: HTTP routes beside the gateway's that need no login, by their beginning. None shows a key; a
-#: discovery token is its own credential.
+#: discovery token is its own credential, and without a login `/doctor` judges only open routes.
 OPEN = (
     *("/health", "/livez", "/readyz", "/metrics", "/version", "/openapi.json", "/debug/", "/ui"),
-    *("/v2/machines", "/v2/stats/", "/new"),
+    *("/v2/machines", "/v2/stats/", "/new", "/doctor"),
 )
 #: The others: a route, a request, and its status for a v2 user with the root role.
 GUARDED = (
@@ -186,6 +186,7 @@ def test_every_route(way_in: Entrance) -> None:
         assert status("GET /health") == 200
         return
     root = f"{ROOT}:{ROOT_PASSWORD}"
+    assert ask(way_in, "GET", "/doctor").fields["complete"] is False
     assert "v2 auth is off" in ask(way_in, "GET", "/health").fields["warning"]
     assert status("GET /v2/keys") == 200
     assert "v2 auth is off" in way_in.server.log_text()
