@@ -1,35 +1,46 @@
-// The files of `pykvctl export` and `import`: one record for each key, `{key, value}`, as a JSON or
-// YAML list or as JSON Lines. Bytes that are not UTF-8 stand in `key_base64` or `value_base64`.
+// The files of `pykvctl export` and `import`: a JSON or YAML mapping of keys to values, or JSON Lines
+// of `{"key": ..., "value": ...}`. Binary data is `!!binary` in YAML and `{"base64": ...}` in JSON,
+// or `base64:...` as the name in a JSON object.
 
 import { fromBase64, fromText, show, toBase64, toText } from "./bytes.js";
-import { jsonFault, jsonFaultPosition, TOKENS, yamlLibrary } from "./syntax.js";
+import { jsonFault, yamlLibrary } from "./syntax.js";
 
 /** Names by extension. */
-export const FORMATS = { json: "JSON", yaml: "YAML", jsonl: "JSON Lines" };
+export const FORMATS = { yaml: "YAML", json: "JSON", jsonl: "JSON Lines" };
+const BINARY_KEY = "base64:";
+const NESTED = "a value must be text; put a nested document into quotes";
 
-function recordOf(pair) {
-  const field = (name) => {
-    const text = toText(pair[name]);
-    return text === null ? [`${name}_base64`, toBase64(pair[name])] : [name, text];
-  };
-  return Object.fromEntries([field("key"), field("value")]);
+const textIn = (bytes) => (bytes.includes(0) ? null : toText(bytes));
+
+function jsonValue(bytes) {
+  const text = textIn(bytes);
+  return text === null ? `{"base64": "${toBase64(bytes)}"}` : JSON.stringify(text);
+}
+
+function jsonName(key) {
+  const text = textIn(key);
+  return JSON.stringify(text === null || text.startsWith(BINARY_KEY) ? BINARY_KEY + toBase64(key) : text);
 }
 
 /** The parts of a file with the pairs that `batches` yields. */
 export async function writeExport(format, batches) {
-  const { dump } = format === "yaml" ? await yamlLibrary() : {};
+  const { dump, DUMP_SCHEMA, realMapTag } = format === "yaml" ? await yamlLibrary() : {};
   const write = {
-    json: (records, first) => `${first ? "[" : ","}\n${records.map((each) => `  ${JSON.stringify(each)}`).join(",\n")}`,
-    jsonl: (records) => records.map((each) => `${JSON.stringify(each)}\n`).join(""),
-    yaml: (records) => dump(records, { lineWidth: -1 }),
+    json: (pairs, first) => (first ? "{" : ",") + pairs.map(({ key, value }) => `\n  ${jsonName(key)}: ${jsonValue(value)}`).join(","),
+    jsonl: (pairs) => pairs.map(({ key, value }) => `{"key": ${jsonValue(key)}, "value": ${jsonValue(value)}}\n`).join(""),
+    yaml(pairs) {
+      const mapping = new Map(pairs.map(({ key, value }) => [textIn(key) ?? key, textIn(value) ?? value]));
+      // The next batch continues the document, so it must not be ended.
+      return dump(mapping, { lineWidth: -1, schema: DUMP_SCHEMA.withTags(realMapTag) }).replace(/\n\.\.\.\n$/, "\n");
+    },
   }[format];
   const parts = [];
   for await (const pairs of batches) {
     // The browser may keep a blob on disk.
-    if (pairs.length) parts.push(new Blob([write(pairs.map(recordOf), !parts.length)]));
+    if (pairs.length) parts.push(new Blob([write(pairs, !parts.length)]));
   }
-  if (!parts.length) return format === "jsonl" ? [] : ["[]\n"];
-  return format === "json" ? [...parts, "\n]\n"] : parts;
+  if (!parts.length) return format === "jsonl" ? [] : ["{}\n"];
+  return format === "json" ? [...parts, "\n}\n"] : parts;
 }
 
 class LineError extends Error {
@@ -37,8 +48,6 @@ class LineError extends Error {
     super(`line ${line}: ${message}`);
   }
 }
-
-const LIST = "expected a list of records with a key and a value";
 
 /** A function that gives the line of a position in `text`; positions must not decrease. */
 function lineCounter(text) {
@@ -49,62 +58,111 @@ function lineCounter(text) {
   };
 }
 
-function* jsonLines(text) {
-  for (const [at, line] of text.split("\n").entries()) {
-    if (!line.trim()) continue;
-    if (jsonFault(line)) throw new LineError(at + 1, "this is not a JSON record on one line");
-    yield [at + 1, JSON.parse(line)];
+function bytesOf(text, isBase64, line) {
+  if (!text.isWellFormed()) throw new LineError(line, "half of a surrogate pair");
+  try {
+    return isBase64 ? fromBase64(text) : fromText(text);
+  } catch {
+    throw new LineError(line, "bad base64");
+  }
+}
+
+/** The tokens of JSON text. JSON.parse tells no lines, hides duplicate names and rounds numbers. */
+class JsonReader {
+  constructor(text) {
+    this.tokens = text.matchAll(/"[^"\\\n]*(?:\\.[^"\\\n]*)*"|[\w.+-]+|\S/g);
+    this.lineOf = lineCounter(text);
+    this.line = 1;
+    this.take();
+  }
+
+  /** Move on to the next token, which is empty at the end; returns the one before. */
+  take() {
+    const taken = this.token;
+    const { value } = this.tokens.next();
+    this.token = value?.[0] ?? "";
+    if (value) this.line = this.lineOf(value.index);
+    return taken;
+  }
+
+  expect(wanted, holds = this.token === wanted) {
+    if (!holds) throw new LineError(this.line, `expected ${wanted}, found ${this.token.slice(0, 30) || "the end of the file"}`);
+    return this.take();
+  }
+
+  string() {
+    return JSON.parse(this.expect("text in double quotes", this.token[0] === '"' && !jsonFault(this.token)));
+  }
+
+  /** The names of an object, as `[name, line]`; the caller reads the value of each. */
+  *names() {
+    this.expect("{");
+    for (let first = true; this.token !== "}"; first = false) {
+      if (!first) this.expect("a comma or }", this.token === ",");
+      const { line } = this;
+      const name = this.string();
+      this.expect(":");
+      yield [name, line];
+    }
+    this.take();
+  }
+
+  /** A value; numbers and booleans are taken as they are written. */
+  data() {
+    const { token, line } = this;
+    if (/^(true|false|-?\d[\d.eE+-]*)$/.test(token)) return fromText(this.take());
+    if (token !== "{" && token !== "[") return bytesOf(this.string(), false, line);
+    const names = this.names();
+    const text = token === "{" && names.next().value?.[0] === "base64" ? this.string() : null;
+    if (text === null || !names.next().done) throw new LineError(line, NESTED);
+    return bytesOf(text, true, line);
   }
 }
 
 function* json(text) {
-  const lineOf = lineCounter(text);
-  if (jsonFault(text)) throw new LineError(lineOf(jsonFaultPosition(text)), "this is not valid JSON");
-  const records = JSON.parse(text);
-  let [depth, at] = [0, 0];
-  for (const { 0: token, index } of text.matchAll(TOKENS)) {
-    if (token === "]" || token === "}") depth -= 1;
-    else if (depth === 1 && token !== ",") yield [lineOf(index), records[at++]];
-    if (token === "[" || token === "{") depth += 1;
+  const reader = new JsonReader(text);
+  for (const [name, line] of reader.names()) {
+    const binary = name.startsWith(BINARY_KEY);
+    yield { line, key: bytesOf(binary ? name.slice(BINARY_KEY.length) : name, binary, line), value: reader.data() };
+  }
+  reader.expect("the end of the file", !reader.token);
+}
+
+function* jsonLines(text) {
+  for (const reader = new JsonReader(text); reader.token; ) {
+    const { line } = reader;
+    const fields = Array.from(reader.names(), ([name]) => [name, reader.data()]);
+    const { key, value } = Object.fromEntries(fields);
+    if (fields.length !== 2 || !key || !value) throw new LineError(line, 'expected exactly the fields "key" and "value"');
+    yield { line, key, value };
   }
 }
 
-/** All scalars are text: `no`, `007` and `1e3` stay as they are written. */
-function* yaml(text, { EVENT_ID, FAILSAFE_SCHEMA, load, parseEvents }) {
-  let records;
+/** Reads the parser's events, in which `no`, `007` and `1e3` are still text. */
+function* yaml(text, { EVENT_ID, getScalarValue, parseEvents }) {
+  let events;
   try {
-    records = load(text, { schema: FAILSAFE_SCHEMA });
+    events = parseEvents(text, {});
   } catch (error) {
     throw new LineError((error.mark?.line ?? 0) + 1, error.reason ?? error.message);
   }
-  if (!Array.isArray(records)) throw new LineError(1, LIST);
   const lineOf = lineCounter(text);
-  let [depth, at] = [0, 0];
-  for (const { type, start, valueStart } of parseEvents(text, {})) {
-    if (type === EVENT_ID.POP) depth -= 1;
-    else if (depth === 2) yield [lineOf(start ?? valueStart), records[at++]];
-    if ([EVENT_ID.DOCUMENT, EVENT_ID.SEQUENCE, EVENT_ID.MAPPING].includes(type)) depth += 1;
-  }
-}
-
-function pairOf(line, record) {
-  if (record?.constructor !== Object) throw new LineError(line, LIST);
-  const unknown = Object.keys(record).find((name) => !/^(key|value)(_base64)?$/.test(name));
-  if (unknown) throw new LineError(line, `unknown field ${unknown}`);
-  const field = (name) => {
-    const given = [name, `${name}_base64`].filter((each) => each in record);
-    if (given.length !== 1) throw new LineError(line, `expected either ${name} or ${name}_base64`);
-    const text = record[given[0]];
-    if (typeof text !== "string" || !text.isWellFormed()) throw new LineError(line, `${given[0]} must be a string`);
-    try {
-      return given[0] === name ? fromText(text) : fromBase64(text);
-    } catch {
-      throw new LineError(line, `${given[0]} is not base64`);
-    }
+  const startOf = (event) => lineOf(event?.start ?? event?.valueStart ?? event?.anchorStart ?? 0);
+  const data = (event, line) => {
+    if (event.type !== EVENT_ID.SCALAR) throw new LineError(line, event.type === EVENT_ID.ALIAS ? "aliases are not supported" : NESTED);
+    const tag = event.tagStart < 0 ? "!!str" : text.slice(event.tagStart, event.tagEnd);
+    if (tag !== "!!str" && tag !== "!!binary") throw new LineError(line, `unknown tag ${tag}; put the value into quotes`);
+    return bytesOf(getScalarValue(text, event), tag === "!!binary", line);
   };
-  const pair = { line, key: field("key"), value: field("value") };
-  if (!pair.key.length) throw new LineError(line, "the key is empty");
-  return pair;
+  if (!events.length) return;
+  if (events[1].type !== EVENT_ID.MAPPING) throw new LineError(startOf(events[1]), "expected `key: value`");
+  let at = 2;
+  for (; events[at].type !== EVENT_ID.POP; at += 2) {
+    const line = startOf(events[at]);
+    yield { line, key: data(events[at], line), value: data(events[at + 1], line) };
+  }
+  // What may follow are the ends of the mapping and of the document.
+  if (events.length > at + 2) throw new LineError(startOf(events[at + 3]), "a second document begins");
 }
 
 /** The text of a file in UTF-8, or in UTF-16 with a byte order mark, as PowerShell writes it. */
@@ -123,14 +181,13 @@ async function textOf(file) {
 export async function readExport(file) {
   try {
     const text = await textOf(file);
-    if (!text.trim()) throw new LineError(1, "the file is empty");
-    const first = /\.ya?ml$/i.test(file.name) ? "" : text.trimStart()[0];
-    const records = first === "{" ? jsonLines(text) : first === "[" ? json(text) : yaml(text, await yamlLibrary());
+    const isLines = file.name.endsWith(".jsonl") || (/^\s*\{[ \t]*"(key|value)"\s*:/.test(text) && !file.name.endsWith(".json"));
+    const found = isLines ? jsonLines(text) : /^\s*\{/.test(text) ? json(text) : yaml(text, await yamlLibrary());
     const pairs = new Map();
-    for (const [line, record] of records) {
-      const pair = pairOf(line, record);
+    for (const pair of found) {
       const earlier = pairs.get(toBase64(pair.key));
-      if (earlier) throw new LineError(line, `${show(pair.key)} is already in line ${earlier.line}`);
+      if (earlier) throw new LineError(pair.line, `${show(pair.key)} is already in line ${earlier.line}`);
+      if (!pair.key.length) throw new LineError(pair.line, "the key is empty");
       pairs.set(toBase64(pair.key), pair);
     }
     return [...pairs.values()];

@@ -25,29 +25,6 @@ export function jsonFault(text) {
   }
 }
 
-/** Where invalid JSON goes wrong. The messages of browsers do not always say it. */
-export function jsonFaultPosition(text) {
-  const closers = [];
-  let [expected, end, last] = ["value", 0, ""];
-  for (const { 0: found, index } of text.matchAll(TOKENS)) {
-    // Only the quote of an unterminated string matches no token.
-    if (text.slice(end, index).trim()) return text.indexOf('"', end);
-    const inObject = closers.at(-1) === "}";
-    if (found === closers.at(-1) && (expected === "," || last === "{" || last === "[")) {
-      closers.pop();
-      expected = ",";
-    } else if (found === expected && closers.length) expected = found === "," && inObject ? "name" : "value";
-    else if (expected === "value" && (found === "{" || found === "[")) {
-      closers.push(found === "{" ? "}" : "]");
-      expected = found === "{" ? "name" : "value";
-    } else if (expected === "name" && found[0] === '"' && !jsonFault(found)) expected = ":";
-    else if (expected === "value" && !jsonFault(found)) expected = ",";
-    else return index;
-    [end, last] = [index + found.length, found];
-  }
-  return end;
-}
-
 /** Why a text is not valid YAML; empty if it is valid. */
 export async function yamlFault(text) {
   const { loadAll } = await yamlLibrary();

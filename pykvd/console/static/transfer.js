@@ -111,6 +111,7 @@ export function importInto(prefix) {
     const [file] = input.files;
     if (file.size > BYTES_MAX) throw tooMuch();
     const wanted = await readExport(file);
+    if (!wanted.length) throw new Error(`${file.name} has no keys.`);
     if (wanted.length > KEYS_MAX) throw tooMuch();
     const outside = wanted.find(({ key }) => !startsWith(key, prefix));
     if (outside) throw new Error(`${file.name}, line ${outside.line}: ${show(outside.key)} is not below ${show(prefix)}. Import the file in a folder that holds all its keys.`);
@@ -118,12 +119,12 @@ export function importInto(prefix) {
     if (!prune.checked) return plan;
     const { pairs, revision } = await readAll(prefixRange(prefix), signal);
     const kept = byKey(wanted);
-    const gone = pairs.filter(({ key }) => !kept.has(toBase64(key))).map((old) => ({ key: old.key, old, value: null }));
+    const gone = pairs.filter(({ key, lease }) => lease === "0" && !kept.has(toBase64(key))).map((old) => ({ key: old.key, old, value: null }));
     return { ...plan, steps: [...plan.steps, ...gone], revision, ranges: [prefixRange(prefix)] };
   };
   const fields = [
     h("label", { class: "field" }, "File from the console or from pykvctl export: JSON, YAML or JSON Lines", input),
-    h("label", {}, prune, ` Delete the keys ${prefix.length ? `below ${show(prefix)} ` : ""}that the file does not have`),
+    h("label", {}, prune, ` Delete the keys ${prefix.length ? `below ${show(prefix)} ` : ""}that the file does not have, except those with a lease`),
   ];
   return change(`Import into ${show(prefix) || "the root"}`, fields, "Import", prepare);
 }
@@ -137,13 +138,15 @@ export async function exportFrom(prefix, revision) {
   await dialog(`Export ${show(prefix) || "all keys"}`, (close) => {
     const format = h("select", { autofocus: true }, Object.entries(FORMATS).map(([value, name]) => h("option", { value }, name)));
     const state = h("div", { role: "status" });
-    let [keys, at] = [0, 0];
+    const leased = h("input", { type: "checkbox" });
+    let [read, keys, at] = [0, 0, 0];
     async function* parts() {
-      keys = 0;
+      read = keys = 0;
       for await (const part of scan(prefixRange(prefix), { revision, signal: controller.signal })) {
-        state.textContent = `${count(keys)} of ${counted(keys + part.count, "key")} read`;
-        [keys, at] = [keys + part.pairs.length, part.revision];
-        yield part.pairs;
+        state.textContent = `${count(read)} of ${counted(read + part.count, "key")} read`;
+        const pairs = part.pairs.filter(({ lease }) => leased.checked || lease === "0");
+        [read, keys, at] = [read + part.pairs.length, keys + pairs.length, part.revision];
+        yield pairs;
       }
     }
     const run = async () => {
@@ -151,7 +154,7 @@ export async function exportFrom(prefix, revision) {
       try {
         download(`${fileName(prefix)}.${format.value}`, await writeExport(format.value, parts()));
         close();
-        tell(`${counted(keys, "key")} exported at revision ${at}.`);
+        tell(`${counted(keys, "key")} exported at revision ${at}.${read > keys ? ` Left out: ${counted(read - keys, "key")} with a lease.` : ""}`);
       } catch (error) {
         replace(state, failure(error));
         start.disabled = false;
@@ -159,8 +162,9 @@ export async function exportFrom(prefix, revision) {
     };
     const start = button("Export", run, { kind: "primary", symbol: "download" });
     return [
-      h("p", {}, "The file has the keys and values of one revision, without leases and history."),
+      h("p", {}, "The file has the keys and values of one revision. pykvctl import reads it too."),
       h("label", { class: "field" }, "Format ", format),
+      h("label", {}, leased, " Include keys with a lease; an import makes them permanent"),
       state,
       h("footer", {}, button("Cancel", () => close()), start),
     ];

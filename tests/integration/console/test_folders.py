@@ -28,6 +28,8 @@ AWKWARD = {
     b"empty": b"",
     b"lines": b" a\r\n\tb \n\n",
     b"block": b"a: 1\nb: 2\n",
+    b"long" * 300: b"~",
+    b"m": b"last of the first batch\n\n",
     b"\xff\x00": bytes(range(256)),
     "é\u2028".encode(): "\ufeff\x00\x7f\x85😀".encode(),
 }
@@ -200,19 +202,21 @@ def test_any_bytes_make_the_round_trip(
         client.put(prefix.encode() + name, value)
     fill(client, prefix + "many/", 200)
     keys = below(client, prefix)
+    client.put(prefix + "session", "x", lease=client.lease(600))
     path = export(tab, prefix, extension, tmp_path)
+    tab.page.get_by_text("Left out: 1 key with a lease").wait_for()
     for name in AWKWARD:
         client.delete(prefix.encode() + name)
     client.put(prefix + "many/007", "changed")
     client.put(prefix + "extra", "x")
     dialog = review(tab, f"#/keys/{prefix}", "Import", path)
-    dialog.get_by_text("8 keys will be created. 1 key will be overwritten.").wait_for()
+    dialog.get_by_text("10 keys will be created. 1 key will be overwritten.").wait_for()
     press(dialog, "Back")
     dialog.get_by_label("Delete the keys").check()
     press(dialog, "Review")
     dialog.get_by_text("1 key will be deleted").wait_for()
-    finish(dialog, "Import 10 keys")
-    assert below(client, prefix) == keys
+    finish(dialog, "Import 12 keys")
+    assert below(client, prefix) == keys | {b"session": b"x"}
 
 
 GOOD = b'{"key": "/bad/a", "value": "1"}'
@@ -225,10 +229,11 @@ GOOD = b'{"key": "/bad/a", "value": "1"}'
         ("a.jsonl", GOOD + b'\n\n{"key": ', "a.jsonl, line 3"),
         ("a.jsonl", GOOD + b"\n" + GOOD, "line 2: /bad/a is already in line 1"),
         ("a.jsonl", GOOD + b'\n{"key": "\xe9"}', "line 2: this is not UTF-8"),
-        ("a.json", b"[" + GOOD + b',\n{"key": "/x", "value": ""}]', "line 2: /x is not below"),
-        ("a.json", b"[" + GOOD + b",\n\n]", "line 3"),
-        ("a.yaml", b"- key: /bad/a\n  value: 1\n- key: /bad/b\n", "line 3: expected either value"),
-        ("a.yaml", b"", "the file is empty"),
+        ("a.json", b'{"/bad/a": 1,\n"/x": ""}', "line 2: /x is not below"),
+        ("a.json", b'{"/bad/a": 1,\n\n}', "line 3: expected text"),
+        ("a.yaml", b"/bad/a: 1\n/bad/b:\n  c: 2\n", "line 2: a value must be text"),
+        ("a.yaml", b"/bad/a: 1\n---\n/bad/b: 2\n", "line 3: a second document"),
+        ("a.yaml", b"# nothing", "a.yaml has no keys"),
     ],
 )
 def test_a_bad_file_is_refused_with_its_line(
@@ -243,7 +248,7 @@ def test_a_bad_file_is_refused_with_its_line(
 @long
 @pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
 def test_a_file_as_windows_saves_it(tab: Console, client: Client, encoding: str) -> None:
-    text = f"# by hand\r\n- key: /{encoding}/zip\r\n  value: 007\r\n"
+    text = f"# by hand\r\n/{encoding}/zip: 007\r\n"
     dialog = review(tab, "#/keys", "Import", [file("a.yml", text.encode(encoding))])
     finish(dialog, "Import 1 key")
     assert below(client, f"/{encoding}/") == {b"zip": b"007"}
