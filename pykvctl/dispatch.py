@@ -2,6 +2,7 @@
 
 import signal
 from collections.abc import Mapping, Sequence
+from functools import partial
 
 from pykvctl.commands import API_VERSION, ROOT
 from pykvctl.errors import (
@@ -45,7 +46,7 @@ def run(words: Sequence[str], streams: Streams, environ: Mapping[str, str]) -> i
 
 def _dispatch(words: Sequence[str], streams: Streams, environ: Mapping[str, str]) -> int:
     if words and words[0] == COMPLETE:
-        return _complete(words[1:], streams)
+        return _complete(words[1:], streams, environ)
     if list(words) in (["--version"], ["-v"]):
         words = ["version"]
     try:
@@ -56,6 +57,9 @@ def _dispatch(words: Sequence[str], streams: Streams, environ: Mapping[str, str]
         return ExitCode.ERROR
     try:
         line = node.read(rest)
+    except CommandError as error:
+        streams.error_line(f"Error: {error}")
+        return error.exit_code
     except FlagError as error:
         streams.error_line(f"Error: {error}{similar_flags(node.flag_set(), str(error))}")
         streams.error_line(f"Run '{' '.join([ROOT.name, *path])} --help' for usage.")
@@ -67,11 +71,12 @@ def _dispatch(words: Sequence[str], streams: Streams, environ: Mapping[str, str]
     return _run_command(node, line, Session(streams, environ, line.global_values))
 
 
-def _complete(words: Sequence[str], streams: Streams) -> int:
+def _complete(words: Sequence[str], streams: Streams, environ: Mapping[str, str]) -> int:
     """Serve a shell that asks what could follow."""
+    from pykvctl.connection.members import member_names  # noqa: PLC0415
     from pykvctl.options.completing import candidates  # noqa: PLC0415  # for shells only
 
-    for text, summary in candidates(ROOT, words):
+    for text, summary in candidates(ROOT, words, partial(member_names, environ)):
         streams.line(f"{text}\t{summary}")
     return ExitCode.SUCCESS
 
@@ -104,6 +109,7 @@ def _run_and_explain(command: Command, line: Line, session: Session) -> int:
         status = error.exit_code
     else:
         return ExitCode.SUCCESS
+    session.hint_at_connection()
     found = session.why_unanswered()
     if found:
         session.streams.error_line(found.text)

@@ -26,6 +26,7 @@ from pykvctl.options.global_flags import (
     variable_of,
 )
 from pykvctl.output import Printer, make_printer
+from pykvctl.terminal.hints import hint, hint_tls
 from pykvctl.terminal.logline import log_line
 from pykvctl.terminal.prompt import read_password
 from pykvctl.terminal.streams import Streams
@@ -55,6 +56,7 @@ class Session:
         self.dash: int | None = None
         """How many arguments came before `--`; None without one."""
         self._clients: list[Client] = []
+        self._has_told = False
         # A client one of whose calls was not answered in time, until the reason was looked for.
         self._unanswered: Client | None = None
 
@@ -177,8 +179,25 @@ class Session:
     def log(
         self, level: str, message: str, *, logger: str = "", caller: str = "", **fields: object
     ) -> None:
-        """Write a log line to standard error."""
-        self.streams.error_line(log_line(level, message, logger=logger, caller=caller, **fields))
+        """Write a log line to standard error; on a terminal only problems, in plain words."""
+        if not self._is_for_people:
+            line = log_line(level, message, logger=logger, caller=caller, **fields)
+            self.streams.error_line(line)
+        elif level in {"warn", "fatal"}:
+            text = ": ".join([message, *map(str, fields.values())])
+            self.streams.error_line(f"{'Warning' if level == 'warn' else 'Error'}: {visible(text)}")
+
+    @property
+    def _is_for_people(self) -> bool:
+        debug = self.given.get("debug") or self.environ.get("ETCDCTL_DEBUG")
+        return self.streams.stderr.isatty() and not debug
+
+    def hint_at_connection(self) -> None:
+        """After a failure say why no server was reached, unless that was said while waiting."""
+        reasons = {k: v for client in self._clients for k, v in client.unreachable().items()}
+        if reasons and not self._has_told:
+            hint(self.streams, f"no answer from {_listed(reasons)}")
+            hint_tls(self.streams, reasons.values())
 
     def why_unanswered(self) -> "Leaderless | None":
         """After a call that was not answered: how the cluster is without a leader, if it is.
@@ -197,6 +216,10 @@ class Session:
     ) -> None:
         """Explain why a call failed, because its own error may only be a timeout."""
         addresses = ",".join(endpoint.address for endpoint in endpoints)
+        if error.code in UNANSWERED and self._clients:
+            self._unanswered = self._clients[-1]
+        if self._is_for_people:
+            return
         self.log(
             "warn",
             "retrying of unary invoker failed",
@@ -208,14 +231,17 @@ class Session:
             attempt=0,
             error=error.grpc_text,
         )
-        if error.code in UNANSWERED and self._clients:
-            self._unanswered = self._clients[-1]
 
     def _tell_waiting(self, reasons: dict[str, str]) -> None:
-        texts = (visible(f"{address} ({reason})") for address, reason in reasons.items())
-        self.streams.error_line(f"Still waiting for an answer from {', '.join(texts)}")
+        self._has_told = True
+        self.streams.error_line(f"Still waiting for an answer from {_listed(reasons)}")
+        hint_tls(self.streams, reasons.values())
 
     def close(self) -> None:
         """Release connections."""
         for client in self._clients:
             client.close()
+
+
+def _listed(reasons: dict[str, str]) -> str:
+    return ", ".join(visible(f"{address} ({reason})") for address, reason in reasons.items())

@@ -42,6 +42,8 @@ ROOT = Group(
         "history": f"{_PACKAGE}.history:history",
         "diff": f"{_PACKAGE}.diff:diff",
         "undo": f"{_PACKAGE}.undo:undo",
+        "export": f"{_PACKAGE}.transfer:export",
+        "import": f"{_PACKAGE}.transfer:import_",
         "tree": f"{_PACKAGE}.tree:tree",
         "doctor": f"{_PACKAGE}.doctor:doctor",
         "top": f"{_PACKAGE}.top:top",
@@ -62,6 +64,5 @@ ROOT = Group(
         "updatedir": f"{_PACKAGE}.retired:updatedir",
         "rmdir": f"{_PACKAGE}.retired:rmdir",
         "exec-watch": f"{_PACKAGE}.retired:exec_watch",
-        "import": f"{_PACKAGE}.retired:import_",
     },
 )

@@ -4,10 +4,10 @@ from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import replace
 
 from pykvctl.commands.backup import explained, progress_of_objects
-from pykvctl.commands.diff import Difference, show_differences
 from pykvctl.connection.endpoints import parse_endpoints
 from pykvctl.connection.ranges import key_range
 from pykvctl.errors import CommandError, RequestError
+from pykvctl.output.differences import Difference, show_differences
 from pykvctl.session import Session
 from pykvd.backup.moments import Moment
 from pykvd.backup.selection import Selection

@@ -1,49 +1,17 @@
 """diff: what changed between two revisions."""
 
 import os
-from collections.abc import Iterable, Iterator, Mapping
-from dataclasses import dataclass
-from typing import TYPE_CHECKING
+from collections.abc import Iterator
 
 from pykvctl.connection.paging import Pages
 from pykvctl.connection.ranges import key_range
 from pykvctl.errors import BadArgumentsError
 from pykvctl.options.command import command, flag
 from pykvctl.options.values import BOOL
-from pykvctl.output.json import dumps, to_json
+from pykvctl.output.differences import Difference, show_differences
 from pykvctl.session import Session
-from pykvctl.terminal.fancy import present
-from pykvctl.terminal.streams import encode
 from pykvd.gotext.numbers import parse_int
-from pykvd.gotext.quoting import quote
 from pykvd.pb import kv_pb2 as kvpb
-
-if TYPE_CHECKING:
-    from rich.console import Console
-
-_STYLES = {"+": "green", "-": "red", "~": "yellow"}
-_NAMES = {"+": "added", "-": "removed", "~": "changed"}
-
-
-@dataclass(frozen=True)
-class Difference:
-    """A key that is not the same at both revisions; None where it does not exist."""
-
-    before: kvpb.KeyValue | None
-    after: kvpb.KeyValue | None
-
-    @property
-    def sign(self) -> str:
-        """`+` added, `-` removed, `~` changed."""
-        if self.before is None:
-            return "+"
-        return "-" if self.after is None else "~"
-
-    def cells(self, *, keys_only: bool = False) -> list[str]:
-        """Sign, key, and the values there are."""
-        present_pairs = [pair for pair in (self.before, self.after) if pair is not None]
-        values = [quote(pair.value) for pair in present_pairs if not keys_only]
-        return [self.sign, quote(present_pairs[0].key), *values]
 
 
 def differences(old: Iterator[kvpb.KeyValue], new: Iterator[kvpb.KeyValue]) -> Iterator[Difference]:
@@ -72,7 +40,16 @@ def differences(old: Iterator[kvpb.KeyValue], new: Iterator[kvpb.KeyValue]) -> I
 )
 @flag("--prefix", type=BOOL, default=False, help="Compare keys with matching prefix")
 @flag("--from-key", type=BOOL, default=False, help="Compare keys from the given key on")
-def diff(session: Session, args: list[str], prefix: bool, from_key: bool) -> None:
+@flag("--keys-only", type=BOOL, default=False, help="Leave out the values")
+@flag(
+    "--decode",
+    type=BOOL,
+    default=False,
+    help="Decode values in a pipe too, and show objects in full",
+)
+def diff(
+    session: Session, args: list[str], prefix: bool, from_key: bool, keys_only: bool, decode: bool
+) -> None:
     """Compare two revisions."""
     if not 2 <= len(args) <= 4:
         raise BadArgumentsError("diff command needs two revisions, an optional key and range_end")
@@ -89,52 +66,10 @@ def diff(session: Session, args: list[str], prefix: bool, from_key: bool) -> Non
     old = Pages(client, bounds, timeout_s, revision=first)
     new = Pages(client, bounds, timeout_s, revision=second)
     found = differences(iter(old), iter(new))
-    show_differences(session, found, {"from": old.revision, "to": new.revision})
-
-
-def show_differences(
-    session: Session,
-    found: Iterable[Difference],
-    heads: Mapping[str, object],
-    *,
-    keys_only: bool = False,
-) -> None:
-    """Print them as they come, with `heads` where the output is a value for programs."""
-    rows = (each.cells(keys_only=keys_only) for each in found)
-    values = (_value(each, keys_only=keys_only) for each in found)
-    if session.printer.name == "json":
-        session.streams.write(dumps({**heads, "changes": []}).removesuffix("]}").encode())
-        for number, value in enumerate(values):
-            session.streams.write(encode("," * bool(number) + dumps(value)))
-        session.streams.line("]}")
-        return
-    present(
+    show_differences(
         session,
-        lines=lambda: map("\t".join, rows),
-        value=lambda: {**heads, "changes": list(values)},
-        draw=lambda console: _draw(console, rows),
+        found,
+        {"from": old.revision, "to": new.revision},
+        keys_only=keys_only,
+        decode=decode,
     )
-
-
-def _value(difference: Difference, *, keys_only: bool) -> object:
-    def shown(pair: kvpb.KeyValue | None) -> object:
-        return to_json(kvpb.KeyValue(key=pair.key) if keys_only else pair) if pair else None
-
-    return {
-        "type": _NAMES[difference.sign],
-        "before": shown(difference.before),
-        "after": shown(difference.after),
-    }
-
-
-def _draw(console: "Console", rows: Iterable[list[str]]) -> None:
-    from rich.text import Text  # noqa: PLC0415
-
-    for sign, key, *values in rows:
-        style = _STYLES[sign]
-        text = Text.assemble((f"{sign} {key}", f"bold {style}"))
-        if len(values) > 1:
-            text = Text.assemble(text, "  ", (values[0], "red"), " -> ", (values[1], "green"))
-        elif values:
-            text = Text.assemble(text, "  ", (values[0], style))
-        console.print(text, soft_wrap=True)

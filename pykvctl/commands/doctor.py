@@ -8,6 +8,7 @@ from pykvctl.options.command import command
 from pykvctl.session import Session
 from pykvctl.tasks.examination import Examination
 from pykvctl.terminal.fancy import present
+from pykvctl.terminal.hints import hint_tls
 from pykvd.doctor.checks import Severity
 from pykvd.doctor.verdict import Verdict, judge
 from pykvd.gotext.quoting import visible
@@ -44,6 +45,7 @@ def doctor(session: Session, args: list[str]) -> None:
         value=verdict.value,
         draw=lambda console: _draw(console, verdict),
     )
+    hint_tls(session.streams, (finding.text for _, finding in verdict.findings))
     if verdict.status in STATUSES:
         raise ReportedError(STATUSES[verdict.status])
 

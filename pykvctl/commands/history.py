@@ -1,17 +1,22 @@
 """history: every change of a key that the store still holds."""
 
 import os
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
 from pykvctl.errors import BadArgumentsError
 from pykvctl.options.command import command, flag
-from pykvctl.options.values import INT
-from pykvctl.output.json import to_json
+from pykvctl.options.values import BOOL, INT
+from pykvctl.output.differences import INDENT, STYLES
+from pykvctl.output.json import base64, to_json
+from pykvctl.output.values import described, readable
 from pykvctl.session import Session
 from pykvctl.tasks.history import Change, History, history_of
 from pykvctl.tasks.timeline import format_time, times_of
 from pykvctl.terminal.fancy import present
 from pykvd.gotext.quoting import quote
+from pykvd.pb import kv_pb2 as kvpb
 
 if TYPE_CHECKING:
     from rich.console import Console
@@ -25,7 +30,14 @@ if TYPE_CHECKING:
     "version, what changed, value. A line that starts with # says what is compacted.",
 )
 @flag("--limit", type=INT, default=0, help="Number of newest changes to show (0: all)")
-def history(session: Session, args: list[str], limit: int) -> None:
+@flag("--keys-only", type=BOOL, default=False, help="Leave out the values")
+@flag(
+    "--decode",
+    type=BOOL,
+    default=False,
+    help="Decode values in a pipe too, and show objects in full",
+)
+def history(session: Session, args: list[str], limit: int, keys_only: bool, decode: bool) -> None:
     """Print the changes of a key, oldest first."""
     if len(args) != 1:
         raise BadArgumentsError("history command needs one argument as key")
@@ -35,78 +47,108 @@ def history(session: Session, args: list[str], limit: int) -> None:
         found = History(found.compact_revision, found.base, found.changes[-limit:])
     revisions = [change.revision for change in found.changes]
     times = times_of(session.client, revisions, session.timeout_s)
+    view = _View(found, times, keys_only, decode)
     present(
         session,
-        lines=lambda: _lines(found, times),
-        value=lambda: _value(key, found, times),
-        draw=lambda console: _draw(console, found, times),
+        lines=view.lines,
+        value=lambda: _value(key, found, times, keys_only=keys_only),
+        draw=view.draw,
     )
 
 
-def _taken(found: History) -> str:
-    """What compaction has taken; empty if it has taken nothing."""
-    if not found.compact_revision:
-        return ""
-    text = f"changes up to revision {found.compact_revision} are compacted"
-    if found.base is None:
-        return f"{text}; the key did not exist then"
-    base = found.base
-    value = quote(base.value)
-    return f"{text}; the key was {value} (version {base.version}, revision {base.mod_revision})"
+@dataclass(frozen=True)
+class _View:
+    """A history as text."""
+
+    found: History
+    times: dict[int, int]
+    keys_only: bool
+    decode: bool
+
+    def lines(self) -> Iterator[str]:
+        if taken := self._taken(_summary if self.decode else quote):
+            yield f"# {taken}"
+        for change in self.found.changes:
+            value, details = self._value(change, decoded=self.decode)
+            yield "\t".join([*self._cells(change), *value])
+            yield from (INDENT + line for line in details)
+
+    def draw(self, console: "Console") -> None:
+        from rich.text import Text  # noqa: PLC0415
+
+        if taken := self._taken(_summary):
+            console.print(Text(taken, "dim"))
+        titles = ["REVISION", "TIME", "TYPE", "VERSION", "CHANGED"]
+        rows = [titles, *map(self._cells, self.found.changes)]
+        widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
+        title, *heads = ("  ".join(map(str.ljust, row, widths)) for row in rows)
+        console.print(Text(title + "  VALUE" * (not self.keys_only), "bold"), soft_wrap=True)
+        for head, change in zip(heads, self.found.changes, strict=True):
+            sign = "-" if change.after is None else "+" if change.before is None else "~"
+            value, details = self._value(change, decoded=True)
+            console.print(Text.assemble(head, "  ", ("".join(value), STYLES[sign])), soft_wrap=True)
+            for line in details:
+                console.print(Text(INDENT + line, STYLES.get(line[0], "")), soft_wrap=True)
+
+    def _taken(self, show: Callable[[bytes], str]) -> str:
+        """What compaction has taken; empty if it has taken nothing."""
+        if not self.found.compact_revision:
+            return ""
+        text, base = (
+            f"changes up to revision {self.found.compact_revision} are compacted",
+            self.found.base,
+        )
+        if base is None:
+            return f"{text}; the key did not exist then"
+        value = "there" if self.keys_only else show(base.value)
+        return f"{text}; the key was {value} (version {base.version}, revision {base.mod_revision})"
+
+    def _cells(self, change: Change) -> list[str]:
+        time_ns = self.times.get(change.revision)
+        return [
+            str(change.revision),
+            format_time(time_ns) if time_ns else "-",
+            change.kind,
+            str(change.after.version) if change.after else "-",
+            ",".join(change.changed) or "nothing",
+        ]
+
+    def _value(self, change: Change, *, decoded: bool) -> tuple[list[str], list[str]]:
+        """The cell of the value, if any, and the lines below it."""
+        if self.keys_only:
+            return [], []
+        if change.after is None:
+            return ["-"], []
+        value = change.after.value
+        if not decoded:
+            return [quote(value)], []
+        before = change.before.value if change.before else None
+        return [_summary(value)], described(before, value, whole=self.decode)[1]
 
 
-def _cells(change: Change, times: dict[int, int]) -> list[str]:
-    time_ns = times.get(change.revision)
-    return [
-        str(change.revision),
-        format_time(time_ns) if time_ns else "-",
-        change.kind,
-        str(change.after.version) if change.after else "-",
-        ",".join(change.changed) or "nothing",
-        quote(change.after.value) if change.after else "-",
-    ]
+def _summary(value: bytes) -> str:
+    return readable(value).summary
 
 
-def _lines(found: History, times: dict[int, int]) -> list[str]:
-    taken = _taken(found)
-    return [
-        *([f"# {taken}"] if taken else []),
-        *("\t".join(_cells(change, times)) for change in found.changes),
-    ]
-
-
-def _value(key: bytes, found: History, times: dict[int, int]) -> object:
-    from pykvctl.output.json import base64  # noqa: PLC0415
+def _value(key: bytes, found: History, times: dict[int, int], *, keys_only: bool) -> object:
+    def shown(pair: kvpb.KeyValue | None) -> object:
+        fields = to_json(pair) if pair else None
+        if fields and keys_only:
+            fields.pop("value", None)
+        return fields
 
     return {
         "key": base64(key),
         "compactRevision": found.compact_revision,
-        "base": to_json(found.base) if found.base else None,
+        "base": shown(found.base),
         "changes": [
             {
                 "revision": change.revision,
                 "time": format_time(times[change.revision]) if change.revision in times else None,
                 "type": change.kind,
                 "changed": change.changed,
-                "kv": to_json(change.after) if change.after else None,
+                "kv": shown(change.after),
             }
             for change in found.changes
         ],
     }
-
-
-def _draw(console: "Console", found: History, times: dict[int, int]) -> None:
-    from rich.table import Table  # noqa: PLC0415
-    from rich.text import Text  # noqa: PLC0415
-
-    table = Table(box=None, header_style="bold")
-    for title in ("REVISION", "TIME", "TYPE", "VERSION", "CHANGED", "VALUE"):
-        right = title in {"REVISION", "VERSION"}
-        table.add_column(title, justify="right" if right else "left", overflow="fold")
-    for change in found.changes:
-        style = "red" if change.after is None else "green" if change.before is None else "yellow"
-        *cells, value = _cells(change, times)
-        table.add_row(*map(Text, cells), Text(value, style))
-    if taken := _taken(found):
-        console.print(Text(taken, "dim"))
-    console.print(table)

@@ -1,10 +1,10 @@
 """member add, remove, update, promote: change who is in the cluster."""
 
+from pykvctl.connection.members import find_member
 from pykvctl.errors import BadArgumentsError, CommandError
 from pykvctl.options.command import command, flag
 from pykvctl.options.values import BOOL, STRING
 from pykvctl.session import Session
-from pykvd.gotext.numbers import parse_uint
 from pykvd.methods import (
     MEMBER_ADD,
     MEMBER_LIST,
@@ -37,7 +37,7 @@ def add(session: Session, args: list[str], peer_urls: str, learner: bool) -> Non
 @command("remove", usage="remove <memberID>", short_help="Removes a member from the cluster")
 def remove(session: Session, args: list[str]) -> None:
     """Remove a member."""
-    member_id = _member_id(args)
+    member_id = _named(session, args)
     client = session.client
 
     request = rpc.MemberRemoveRequest(ID=member_id)
@@ -69,7 +69,7 @@ def leave(session: Session, args: list[str]) -> None:
 @flag("--peer-urls", type=STRING, default="", help="Comma separated peer URLs of the member")
 def update(session: Session, args: list[str], peer_urls: str) -> None:
     """Give a member other peer URLs."""
-    member_id = _member_id(args)
+    member_id = _named(session, args)
     urls = _split_urls(peer_urls)
     client = session.client
 
@@ -85,7 +85,7 @@ def update(session: Session, args: list[str], peer_urls: str) -> None:
 )
 def promote(session: Session, args: list[str]) -> None:
     """Let a learner vote."""
-    member_id = _member_id(args)
+    member_id = _named(session, args)
     client = session.client
 
     request = rpc.MemberPromoteRequest(ID=member_id)
@@ -93,13 +93,12 @@ def promote(session: Session, args: list[str]) -> None:
     session.printer.member_change(member_id, "promoted in", answer)
 
 
-def _member_id(args: list[str]) -> int:
+def _named(session: Session, args: list[str]) -> int:
     if len(args) != 1:
         raise BadArgumentsError("member ID is not provided")
-    try:
-        return parse_uint(args[0], 16)
-    except ValueError as error:
-        raise BadArgumentsError(f"bad member ID arg ({error}), expecting ID in Hex") from None
+    return find_member(
+        session, args[0], lambda why: f"bad member ID arg ({why}), expecting ID in Hex"
+    )
 
 
 def _split_urls(text: str) -> list[str]:

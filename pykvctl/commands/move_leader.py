@@ -1,9 +1,9 @@
 """move-leader: hand the leadership to another member."""
 
+from pykvctl.connection.members import find_member
 from pykvctl.errors import BadArgumentsError, RequestError
 from pykvctl.options.command import command
 from pykvctl.session import Session
-from pykvd.gotext.numbers import parse_uint
 from pykvd.methods import MOVE_LEADER, STATUS
 from pykvd.pb import rpc_pb2 as rpc
 
@@ -17,10 +17,7 @@ def move_leader(session: Session, args: list[str]) -> None:
     """Find the leader among the endpoints and ask it to step down for the target."""
     if len(args) != 1:
         raise BadArgumentsError("move-leader command needs 1 argument")
-    try:
-        target = parse_uint(args[0], 16)
-    except ValueError as error:
-        raise BadArgumentsError(str(error)) from None
+    target = find_member(session, args[0])
     client = session.client
 
     for endpoint in session.endpoints:

@@ -15,7 +15,8 @@ INSTEAD = {
     "rmdir": f"{_FLAT}; delete all keys below a/ with `pykvctl del a/ --prefix`",
     "exec-watch": "type `pykvctl watch KEY -- COMMAND ARGS`, or `pykvctl watch --prefix KEY/ -- "
     "COMMAND ARGS` for all keys below",
-    "import": "v2 data cannot be imported; write pairs with `pykvctl put KEY VALUE`",
+    "import": "v2 data cannot be imported; write pairs with `pykvctl put KEY VALUE`, "
+    "or a file of them with `pykvctl import FILE`",
 }
 
 
@@ -27,7 +28,7 @@ class Retired(Command):
             name,
             usage=name,
             short_help="v2: prints its replacement",
-            callback=lambda _session, **_: self._tell(),
+            callback=lambda _session, **_: self.tell(),
         )
 
     def read(self, words: list[str]) -> Line:
@@ -37,7 +38,8 @@ class Retired(Command):
         line.args = list(words)
         return Line(line)
 
-    def _tell(self) -> None:
+    def tell(self) -> None:
+        """Raise the error that names the replacement."""
         raise CommandError(f"{self.name} is a command of etcd v2: {INSTEAD[str(self.name)]}")
 
 
@@ -46,4 +48,3 @@ setdir = Retired("setdir")
 updatedir = Retired("updatedir")
 rmdir = Retired("rmdir")
 exec_watch = Retired("exec-watch")
-import_ = Retired("import")

@@ -199,6 +199,7 @@ def fetch(session: Session, client: "Client", file: BinaryIO) -> str:
     timeout_s = session.timeout_s if "command_timeout" in session.given else None
     try:
         with progress_of_bytes(session, "fetching snapshot") as progress:
+            progress(0, -1)  # the server may take long to begin
             for piece in client.download(
                 SNAPSHOT, rpc.SnapshotRequest(), timeout_s, reach_s=session.full_timeout_s
             ):

@@ -9,7 +9,8 @@ from typing import TYPE_CHECKING
 
 from pykvctl.connection.cluster import addressed_endpoints
 from pykvctl.connection.dialing import reason_of
-from pykvctl.connection.endpoints import Endpoint
+from pykvctl.connection.endpoints import Endpoint, parse_endpoint
+from pykvctl.connection.members import known_members
 from pykvctl.connection.metrics import fetch_metrics
 from pykvctl.errors import BadArgumentsError, RequestError
 from pykvctl.options.command import command, flag
@@ -41,12 +42,28 @@ TITLES = (
     "note",
     "release",
     "level",
+    "name",
+    "latency",
 )
 NOTE = TITLES.index("note")
 #: Columns that are left out on a narrow terminal, in this order.
-EXPENDABLE = ("term", "in use", "index", "id", "db size", "requests/s", "level", "release", "lag")
+EXPENDABLE = (
+    "term",
+    "in use",
+    "index",
+    "id",
+    "db size",
+    "endpoint",
+    "requests/s",
+    "level",
+    "release",
+    "latency",
+    "lag",
+)
 #: Characters beside the text of a cell.
 MARGIN = 2
+#: Longer notes may be wrapped.
+NOTE_WIDTH = 20
 #: Counts every call that was answered, by etcd's name.
 REQUESTS = "grpc_server_handled_total"
 #: What each look adds to that count: the question for the status.
@@ -108,6 +125,9 @@ class Reading:
     requests: float | None
     error: str
     release: Release | None = None
+    name: str = ""
+    latency_s: float | None = None
+    """How long the status took."""
 
 
 @dataclass(frozen=True)
@@ -120,12 +140,22 @@ class Row:
     requests_per_s: float | None
     note: str
     release: Release | None = None
+    name: str = ""
+    latency_s: float | None = None
 
     def cells(self) -> list[str]:
         """As texts, in the order of `TITLES`."""
-        status = self.status
+        status, name = self.status, visible(self.name or self.endpoint)
         if status is None:
-            return [visible(self.endpoint), *["-"] * (NOTE - 1), visible(self.note), "-", "-"]
+            return [
+                visible(self.endpoint),
+                *["-"] * (NOTE - 1),
+                visible(self.note),
+                "-",
+                "-",
+                name,
+                "-",
+            ]
         rate = self.requests_per_s
         return [
             visible(self.endpoint),
@@ -139,13 +169,15 @@ class Row:
             human_bytes(status.dbSizeInUse),
             visible(self.note) or "-",
             *(self.release.cells() if self.release else ("-", "-")),
+            name,
+            "-" if self.latency_s is None else f"{self.latency_s * 1000:.1f}ms",
         ]
 
     def value(self) -> object:
         """For programs."""
         status = self.status
         if status is None:
-            return {"endpoint": self.endpoint, "error": self.note}
+            return {"endpoint": self.endpoint, "error": self.note, "name": self.name}
         return {
             "endpoint": self.endpoint,
             "id": status.header.member_id,
@@ -158,6 +190,8 @@ class Row:
             "dbSizeInUse": status.dbSizeInUse,
             "errors": list(status.errors),
             **(self.release.value() if self.release else {}),
+            "name": self.name,
+            "latencySeconds": self.latency_s,
         }
 
 
@@ -171,7 +205,7 @@ def compare(before: list[Reading], now: list[Reading]) -> list[Row]:
 
 def _row(now: Reading, before: Reading | None, newest: int) -> Row:
     if now.status is None:
-        return Row(now.endpoint, None, None, None, now.error)
+        return Row(now.endpoint, None, None, None, now.error, name=now.name)
     rate = None
     if before is not None and before.requests is not None and now.requests is not None:
         # A count that falls means that the member has restarted.
@@ -179,7 +213,7 @@ def _row(now: Reading, before: Reading | None, newest: int) -> Row:
         rate = answered / max(now.at - before.at, 1e-9)
     note = " ".join([*(["learner"] if now.status.isLearner else []), *now.status.errors]).strip()
     lag = newest - now.status.raftAppliedIndex
-    return Row(now.endpoint, now.status, lag, rate, note, now.release)
+    return Row(now.endpoint, now.status, lag, rate, note, now.release, now.name, now.latency_s)
 
 
 @command(
@@ -188,7 +222,8 @@ def _row(now: Reading, before: Reading | None, newest: int) -> Row:
     short_help="Shows how the members are doing",
     help="On a terminal it refreshes in place until Ctrl-C; elsewhere it prints once. Lag is how\n"
     "many entries of the log a member has not applied that another knows of. Requests/s, the\n"
-    "release and the feature level come from /metrics of the client port.",
+    "release and the feature level come from /metrics of the client port. Latency is the round\n"
+    "trip of the request for the status.",
 )
 @flag("--cluster", type=BOOL, default=True, help="All members, not only those of --endpoints")
 @flag("--interval", type=DURATION, default=SECOND, help="Time between two looks")
@@ -200,7 +235,8 @@ def top(session: Session, args: list[str], cluster: bool, interval: int, count: 
     if interval <= 0:
         raise BadArgumentsError("--interval must be above 0")
     endpoints = addressed_endpoints(session, cluster=cluster)
-    looks = _looks(lambda: _read(session, endpoints), interval / SECOND)
+    members = known_members(session.client, session.flags.dial_timeout / SECOND)
+    looks = _looks(lambda: _read(session, endpoints, members), interval / SECOND)
     stdout, printer = session.streams.stdout, session.printer
     if printer.name == "simple" and is_fancy(stdout, session.environ):
         _refresh(session, looks, count)
@@ -220,22 +256,34 @@ def _looks(read: Callable[[], list[Reading]], interval_s: float) -> Iterator[lis
         before = now
 
 
-def _read(session: Session, endpoints: list[Endpoint]) -> list[Reading]:
+def _read(session: Session, endpoints: list[Endpoint], members: list[rpc.Member]) -> list[Reading]:
     with ThreadPoolExecutor(PARALLEL) as pool:
-        return list(pool.map(lambda each: _read_one(session, each), endpoints))
+        return list(pool.map(lambda each: _read_one(session, each, members), endpoints))
 
 
-def _read_one(session: Session, endpoint: Endpoint) -> Reading:
+def _read_one(session: Session, endpoint: Endpoint, members: list[rpc.Member]) -> Reading:
     timeout_s = session.flags.dial_timeout / SECOND
     client = session.client.only(endpoint)
+    started = time.monotonic()
     try:
         status = client.unary(STATUS, rpc.StatusRequest(), timeout_s, quiet=True)
     except RequestError as error:
-        return Reading(endpoint.text, time.monotonic(), None, None, reason_of(error.details))
+        names = (
+            m.name
+            for m in members
+            for url in m.clientURLs
+            if parse_endpoint(url).address == endpoint.address
+        )
+        reason = reason_of(error.details).rpartition("connect: ")[2]
+        return Reading(endpoint.text, time.monotonic(), None, None, reason, name=next(names, ""))
+    latency_s = time.monotonic() - started
+    name = next((each.name for each in members if status.header.member_id == each.ID), "")
     metrics = Samples(fetch_metrics(endpoint, session.flags, timeout_s))
     sums = metrics.sums()
     release = Release.of(metrics, sums)
-    return Reading(endpoint.text, time.monotonic(), status, sums.get(REQUESTS), "", release)
+    return Reading(
+        endpoint.text, time.monotonic(), status, sums.get(REQUESTS), "", release, name, latency_s
+    )
 
 
 def _refresh(session: Session, looks: Iterator[list[Row]], count: int) -> None:
@@ -259,10 +307,10 @@ def _table(rows: list[Row], width: int) -> "Table":
     from rich.text import Text  # noqa: PLC0415
 
     cells = [row.cells() for row in rows]
-    shown = fitting(cells, width)
+    shown = sorted(fitting(cells, width), key=lambda at: TITLES[at] != "name")
     table = Table(box=None, header_style="bold", caption="Ctrl-C ends", caption_justify="left")
     for at in shown:
-        left = TITLES[at] in {"endpoint", "id", "note", "release", "level"}
+        left = TITLES[at] in {"name", "endpoint", "id", "note", "release", "level"}
         table.add_column(
             TITLES[at].upper(), justify="left" if left else "right", no_wrap=TITLES[at] != "note"
         )
@@ -282,12 +330,12 @@ def fitting(rows: list[list[str]], width: int) -> list[int]:
     """
 
     def taken(at: int) -> int:
-        texts = [TITLES[at]] if at == NOTE else [TITLES[at], *(cells[at] for cells in rows)]
-        return MARGIN + max(map(len, texts))
+        longest = max(map(len, [TITLES[at], *(cells[at] for cells in rows)]))
+        return MARGIN + (min(longest, NOTE_WIDTH) if at == NOTE else longest)
 
     shown = list(range(len(TITLES)))
     empty = [NOTE] if all(cells[NOTE] == "-" for cells in rows) else []
-    releases = {tuple(cells[NOTE + 1 :]) for cells in rows} - {("-", "-")}
+    releases = {tuple(cells[NOTE + 1 : NOTE + 3]) for cells in rows} - {("-", "-")}
     rolls_out = len(releases) > 1 or any(not level.isdigit() for _, level in releases)
     settled = [] if rolls_out else [TITLES.index("level"), TITLES.index("release")]
     for at in dict.fromkeys([*empty, *settled, *map(TITLES.index, EXPENDABLE)]):

@@ -7,9 +7,12 @@ from pykvctl.connection.watcher import COMPACTED
 from pykvctl.errors import BadArgumentsError, CommandError, RequestError
 from pykvctl.options.command import command, flag
 from pykvctl.options.values import BOOL
+from pykvctl.output.differences import INDENT
 from pykvctl.output.json import to_json
+from pykvctl.output.values import described, readable
 from pykvctl.session import Session
 from pykvctl.tasks.history import Change, history_of
+from pykvctl.terminal.fancy import is_fancy
 from pykvd.gotext.quoting import quote
 from pykvd.methods import RANGE, TXN
 from pykvd.pb import kv_pb2 as kvpb
@@ -27,7 +30,10 @@ LEASE_GONE = "etcdserver: requested lease not found"
 )
 @flag("--dry-run", type=BOOL, default=False, help="Only print what would be done")
 @flag("--without-lease", type=BOOL, default=False, help="Put the value back without its lease")
-def undo(session: Session, args: list[str], dry_run: bool, without_lease: bool) -> None:
+@flag("--keys-only", type=BOOL, default=False, help="Leave out the value")
+def undo(
+    session: Session, args: list[str], dry_run: bool, without_lease: bool, keys_only: bool
+) -> None:
     """Undo the last change of a key."""
     if len(args) != 1:
         raise BadArgumentsError("undo command needs one argument as key")
@@ -36,9 +42,20 @@ def undo(session: Session, args: list[str], dry_run: bool, without_lease: bool) 
     if not dry_run:
         write_back(session, key, change, keep_lease=not without_lease)
     action = "would undo" if dry_run else "undid"
-    result = f"= {quote(change.before.value)}" if change.before else "deleted"
+    result, details = "deleted", list[str]()
+    if change.before and keys_only:
+        result = "restored"
+        change.before.ClearField("value")
+    elif change.before and is_fancy(session.streams.stdout, session.environ):
+        result = f"= {readable(change.before.value).summary}"
+        details = described(change.after.value if change.after else None, change.before.value)[1]
+    elif change.before:
+        result = f"= {quote(change.before.value)}"
     session.printer.report(
-        [f"{action} revision {change.revision}: {quote(key)} {result}"],
+        [
+            f"{action} revision {change.revision}: {quote(key)} {result}",
+            *(INDENT + line for line in details),
+        ],
         {
             "undone": change.revision,
             "dryRun": dry_run,

@@ -54,6 +54,11 @@ class Waiting:
             reasons = dict(self._reasons)
         self._tell(reasons)
 
+    def reasons(self) -> dict[str, str]:
+        """Why each server was not reached since the last answer, by address."""
+        with self._lock:
+            return dict(self._reasons)
+
     def end(self) -> None:
         """Note that a server has answered."""
         if self._since is None:

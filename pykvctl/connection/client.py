@@ -68,6 +68,8 @@ class Client:
         self._on_waiting = on_waiting
         self._only: str | None = None
         self._waiting = self._wait()
+        self._waits = {"": self._waiting}
+        """Its own, and the latest of each client made by `only`."""
         self._send_limit = flags.max_request_bytes or SEND_LIMIT_BYTES
         self.engine = Engine(
             Pool([endpoint.text for endpoint in endpoints], waits=True, stays=True),
@@ -91,12 +93,16 @@ class Client:
         client = copy(self)
         client.endpoints = [endpoint]
         client._only = endpoint.text
-        client._waiting = client._wait()
+        client._waiting = self._waits[endpoint.text] = client._wait()
         return client
 
     def _wait(self) -> Waiting:
         addresses = {endpoint.address for endpoint in self.endpoints}
         return Waiting(len(addresses), self.flags.dial_timeout / SECOND, self._on_waiting)
+
+    def unreachable(self) -> dict[str, str]:
+        """Why servers could not be reached at the last attempts, by address."""
+        return {k: v for each in list(self._waits.values()) for k, v in each.reasons().items()}
 
     def asynchronous(self, max_request_bytes: int = MAX_REQUEST_BYTES) -> "AsyncClient":
         """A client of the same endpoints for an event loop: for thousands of calls a second.

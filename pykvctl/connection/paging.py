@@ -39,6 +39,7 @@ class Pages:
         )
         self._page = self._read()
         self.newest: int = self._page.header.revision
+        self.count: int = self._page.count
         self.revision = revision or self.newest
         self._request.revision = self.revision
 

@@ -31,6 +31,8 @@ CATALOG: dict[str, Entry] = {
     "txn": Entry(KEYS, 'printf \'mod("k") > "0"\\n\\nput k new\\n\\nget k\\n\\n\' | pykvctl txn'),
     "watch": Entry(KEYS, "pykvctl watch /app/ --prefix -- sh -c 'echo $ETCD_WATCH_KEY changed'"),
     "tree": Entry(KEYS, "pykvctl tree /registry/ --depth 2"),
+    "export": Entry(KEYS, "pykvctl export /app/ app.yaml"),
+    "import": Entry(KEYS, "pykvctl import app.yaml /app/ --prune --dry-run"),
     "make-mirror": Entry(KEYS, "pykvctl make-mirror --prefix /app/ 10.0.0.9:2379"),
     "migrate-from": Entry(KEYS, "pykvctl migrate-from etcd.example:2379 --data-dir new.etcd"),
     "history": Entry(PAST, "pykvctl history /app/color"),
@@ -48,13 +50,13 @@ CATALOG: dict[str, Entry] = {
     "member add": Entry(
         CLUSTER, "pykvctl member add n4 --peer-urls=http://10.0.0.4:2380 --learner"
     ),
-    "member remove": Entry(CLUSTER, "pykvctl member remove 8e9e05c52164694d"),
+    "member remove": Entry(CLUSTER, "pykvctl member remove n3"),
     "member update": Entry(
         CLUSTER, "pykvctl member update 8e9e05c52164694d --peer-urls=http://10.0.0.5:2380"
     ),
     "member leave": Entry(CLUSTER, "pykvctl member leave"),
-    "member promote": Entry(CLUSTER, "pykvctl member promote 8e9e05c52164694d"),
-    "move-leader": Entry(CLUSTER, "pykvctl move-leader 8e9e05c52164694d"),
+    "member promote": Entry(CLUSTER, "pykvctl member promote n4"),
+    "move-leader": Entry(CLUSTER, "pykvctl move-leader n2"),
     "endpoint health": Entry(CLUSTER, "pykvctl endpoint health --cluster"),
     "endpoint status": Entry(CLUSTER, "pykvctl endpoint status --cluster -w table"),
     "endpoint hashkv": Entry(CLUSTER, "pykvctl endpoint hashkv --cluster"),
@@ -115,7 +117,6 @@ CATALOG: dict[str, Entry] = {
     "updatedir": Entry(V2, "pykvctl put --lease=694d8bd16d5f6d0b a/b/c VALUE"),
     "rmdir": Entry(V2, "pykvctl del a/ --prefix"),
     "exec-watch": Entry(V2, "pykvctl watch KEY -- COMMAND ARGS"),
-    "import": Entry(V2, "pykvctl put KEY VALUE"),
     "completion": Entry(PROGRAM, "source <(pykvctl completion bash)"),
     "version": Entry(PROGRAM, "pykvctl version"),
     "help": Entry(PROGRAM, "pykvctl help get"),

@@ -49,7 +49,7 @@ class Command:
         inherited: Iterable[Option] = (),
     ) -> None:
         self.name = name
-        self.callback = getattr(callback, "__wrapped__", callback)
+        self.callback = callback
         self.usage = usage
         self.short_help = short_help
         self.help = callback.__doc__ if help is None else help

@@ -7,9 +7,11 @@ parsed as by the commands, so every candidate would be accepted.
 """
 
 import re
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
+from typing import Any
 
+from pykvctl.errors import FlagError
 from pykvctl.options.command import HELP, Command, Group
 from pykvctl.options.global_flags import GLOBAL_OPTIONS
 from pykvctl.options.parser import FlagSet
@@ -22,6 +24,7 @@ _VALUES = {
     "order": ("ASCEND", "DESCEND"),
     "sort_by": ("CREATE", "KEY", "MODIFY", "VALUE", "VERSION"),
     "load": _LOADS,
+    "form": ("json", "jsonl", "yaml"),
 }
 
 FILES, DIRECTORIES = ":files", ":directories"
@@ -34,14 +37,26 @@ _ALTERNATIVES = re.compile(r"\[(\w+(?:\|\w+)+)\]")
 Candidate = tuple[str, str]
 
 
-def candidates(root: Group, words: Sequence[str]) -> list[Candidate]:
-    """Candidates for the last of `words`, with their summaries."""
+def candidates(
+    root: Group,
+    words: Sequence[str],
+    members: Callable[[Mapping[str, Any]], list[Candidate]] = lambda _: [],
+) -> list[Candidate]:
+    """Candidates for the last of `words`, with their summaries.
+
+    `members` lists the members of the cluster that the global flags lead to.
+    """
     *before, last = words or [""]
     place = _walk(root, before)
     if place.open_flag is not None:
         return _starting(last, _values(place.open_flag))
     if last.startswith("-") and not place.only_arguments:
         return _flags(place.node.flag_set(), last)
+    if re.search("<memberID>|member-id>", place.node.usage) and not place.arguments:
+        try:
+            return _starting(last, members(place.node.read(list(before)).global_values))
+        except FlagError:
+            return []
     return _starting(last, _arguments(place))
 
 
@@ -90,6 +105,8 @@ def _arguments(place: _Place) -> Iterable[Candidate]:
     if "[exec-command" in node.usage:
         program = place.only_arguments if "[--]" in node.usage else place.arguments
         return [(FILES, "")] if program else []
+    if "[filename]" in node.usage:
+        return [(FILES, "")] if place.arguments == 1 else []
     if place.arguments:
         return []
     if "<filename>" in node.usage:

@@ -1,6 +1,8 @@
 """Table output: ASCII rules, centred upper-case headings, right-aligned cells."""
 
+import re
 from collections.abc import Sequence
+from shutil import get_terminal_size
 from typing import TYPE_CHECKING
 
 from pykvctl.output.printer import EndpointHash, EndpointHealth, EndpointStatus, Printer
@@ -19,6 +21,7 @@ from pykvctl.output.rows import (
     snapshot_rows,
     status_rows,
 )
+from pykvctl.terminal.hints import hint
 from pykvd.gotext.quoting import visible
 
 if TYPE_CHECKING:
@@ -27,6 +30,12 @@ if TYPE_CHECKING:
 
 # A longer cell is broken at blanks and takes this width, or that of its longest word.
 CELL_WIDTH_MAX = 30
+#: Columns that are left out on a narrow terminal, in this order.
+EXPENDABLE = (
+    *("downgrade enabled", "downgrade target version", "storage version", "percentage not in use"),
+    *("raft applied index", "quota", "raft term", "in use", "Status", "is learner", "version"),
+    *("Peer Addrs", "raft index", "db size"),
+)
 
 
 def draw_table(columns: Sequence[str], rows: Rows) -> str:
@@ -50,6 +59,36 @@ def draw_table(columns: Sequence[str], rows: Rows) -> str:
             parts = [cell[i] if i < len(cell) else "" for cell in row]
             lines.append(_line([p.rjust(w) for p, w in zip(parts, widths, strict=True)]))
     return "\n".join([*lines, rule]) + "\n"
+
+
+def fitted(columns: Sequence[str], rows: Rows, width: int) -> tuple[list[str], Rows, list[str]]:
+    """Columns and rows of a table that fits a width, and the columns that are left out.
+
+    Empty columns go first, then `EXPENDABLE` ones; at last the longest words are broken.
+    """
+    cells = {name: [visible(row[at]) for row in rows] for at, name in enumerate(columns)}
+
+    def table() -> tuple[list[str], Rows]:
+        return list(cells), [list(row) for row in zip(*cells.values(), strict=True)]
+
+    def fits() -> bool:
+        return draw_table(*table()).index("\n") <= width
+
+    empty = [name for name, texts in cells.items() if rows and not any(texts)]
+    for name in (*empty, *EXPENDABLE):
+        if not fits():
+            cells.pop(name, None)
+    if not fits():
+        cells = {
+            name: [re.sub(",(?=\\S)", ", ", text) for text in texts]
+            for name, texts in cells.items()
+        }
+    if not fits():
+        cells = {
+            name: [re.sub(r"(\S{30})(?=\S)", r"\1 ", text) for text in texts]
+            for name, texts in cells.items()
+        }
+    return *table(), [name for name in columns if name not in cells and name not in empty]
 
 
 def _line(parts: list[str]) -> str:
@@ -82,7 +121,12 @@ class TablePrinter(Printer):
     """For the answers that are lists of members or endpoints."""
 
     def _draw(self, columns: Sequence[str], rows: Rows) -> None:
+        left_out: list[str] = []
+        if self.streams.stdout.isatty():
+            columns, rows, left_out = fitted(columns, rows, get_terminal_size((100, 24)).columns)
         self.streams.write(draw_table(columns, rows).encode())
+        if left_out:
+            hint(self.streams, f"{len(left_out)} more columns do not fit; add `| cat` to see all")
 
     def member_list(self, answer: "rpc.MemberListResponse") -> None:
         """One row a member."""

@@ -49,8 +49,8 @@ def console_on(stream: BinaryIO) -> Iterator["Console"]:
 def progress_of_bytes(session: Session, text: str) -> Iterator[Callable[[int, int], None]]:
     """A progress bar on standard error, if that is a terminal; it is removed in the end.
 
-    Yields a function to be called with bytes so far and in all (0: not known). Between its first
-    call and the one for the last byte, nothing else may be written to the terminal.
+    Yields a function to be called with bytes so far and in all (0 or less: not known). Between its
+    first call and the one for the last byte, nothing else may be written to the terminal.
     """
     stderr = session.streams.stderr
     if not is_fancy(stderr, session.environ):
@@ -78,7 +78,7 @@ def progress_of_bytes(session: Session, text: str) -> Iterator[Callable[[int, in
 
         def update(done: int, total: int) -> None:
             progress.start()
-            progress.update(task, completed=done, total=total or None)
+            progress.update(task, completed=done, total=total if total > 0 else None)
             if done == total:
                 progress.stop()
 
@@ -86,6 +86,28 @@ def progress_of_bytes(session: Session, text: str) -> Iterator[Callable[[int, in
             yield update
         finally:
             progress.stop()
+
+
+@contextmanager
+def progress_of_keys(
+    session: Session, text: str, *, hidden: bool = False
+) -> Iterator[Callable[[int, int], None]]:
+    """The same for a number of keys; `hidden` where the terminal shows other output meanwhile."""
+    stderr = session.streams.stderr
+    if hidden or not is_fancy(stderr, session.environ):
+        yield lambda _done, _total: None
+        return
+    from rich.progress import BarColumn, MofNCompleteColumn, Progress  # noqa: PLC0415
+
+    with (
+        interruptible(),
+        console_on(stderr) as console,
+        Progress(
+            text, BarColumn(), MofNCompleteColumn(), "keys", console=console, transient=True
+        ) as progress,
+    ):
+        task = progress.add_task(text, total=None)
+        yield lambda done, total: progress.update(task, completed=done, total=total or None)
 
 
 def print_usage(streams: Streams, environ: Mapping[str, str], text: str) -> None:

@@ -12,6 +12,13 @@ _ALARMS = {
     "endpoint hashkv --cluster`, replace it, then `pykvctl alarm disarm`",
 }
 
+_TLS = {
+    "server preface: EOF": "if this is a TLS port, use https:// and --cacert",
+    "handshake failed: EOF": "the server does not speak TLS here; use http://",
+    "unknown authority": "name the CA of the server's certificate with --cacert",
+    "certificate required": "the server asks for a client certificate: --cert and --key",
+}
+
 #: Flags of etcd's v2 client, and their replacements.
 _FLAGS = {
     "--peers": "--endpoints",
@@ -44,6 +51,14 @@ def hint_alarms(streams: Streams, texts: Iterable[str]) -> None:
     for name, text in _ALARMS.items():
         if name in told:
             hint(streams, f"{name}: {text}")
+
+
+def hint_tls(streams: Streams, reasons: Iterable[str]) -> None:
+    """Print advice if the reasons why servers were not reached look like the wrong protocol."""
+    told = "\n".join(reasons)
+    for sign, text in _TLS.items():
+        if sign in told:
+            hint(streams, text)
 
 
 def hint_flags(streams: Streams, words: Iterable[str]) -> None:

@@ -164,7 +164,7 @@ def test_the_progress_bar_of_a_snapshot_leaves_no_trace(filled: Server, tmp_path
         assert BAR in terminal.written()
         assert BAR.decode() not in screen
         assert terminal.cursor_is_shown
-        assert '"msg":"fetched snapshot"' in screen.replace("\n", "")
+        assert "{" not in screen
 
 
 @in_tmux

@@ -117,7 +117,7 @@ def test_the_old_flag_for_addresses(server: Server) -> None:
 
 @pytest.mark.parametrize("name", INSTEAD)
 def test_what_has_no_meaning_names_what_to_type(name: str) -> None:
-    out, err, status = run_cli([name, "--recursive", "x", "--ttl=5", "-z"], {})
+    out, err, status = run_cli([name, "--recursive", "--snap=x", "--ttl=5", "-z"], {})
     assert (out, status) == (b"", 1)
     assert err.decode() == f"Error: {name} is a command of etcd v2: {INSTEAD[name]}\n"
     assert "`pykvctl " in err.decode()

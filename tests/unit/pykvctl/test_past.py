@@ -6,12 +6,13 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from pykvctl.commands.diff import Difference, differences
+from pykvctl.commands.diff import differences
 from pykvctl.commands.top import TITLES, Reading, compare, fitting
 from pykvctl.commands.tree import build
 from pykvctl.commands.v2 import names_below
 from pykvctl.connection.metrics import parse_metrics
 from pykvctl.errors import BadArgumentsError
+from pykvctl.output.differences import Difference
 from pykvctl.tasks.timeline import parse_time
 from pykvd.gotext.durations import SECOND
 from pykvd.pb import kv_pb2 as kvpb
@@ -132,24 +133,28 @@ def test_lag_and_rates() -> None:
 @pytest.mark.parametrize(
     ("width", "note", "left_out"),
     [
-        (130, "-", set()),
-        (100, "-", {"note"}),
-        (80, "-", {"note", "term", "in use", "index"}),
-        (88, "learner", {"term", "in use"}),
-        (40, "learner", {"term", "in use", "index", "id", "db size", "requests/s", "lag"}),
-        (40, "-", {"note", "term", "in use", "index", "id", "db size", "requests/s"}),
+        (145, "-", set()),
+        (115, "-", {"note"}),
+        (95, "-", {"note", "term", "in use", "index"}),
+        (106, "learner", {"term", "in use"}),
+        (
+            30,
+            "learner",
+            {"term", "in use", "index", "id", "db size", "endpoint", "requests/s", "latency"},
+        ),
+        (40, "-", {"note", "term", "in use", "index", "id", "db size", "endpoint"}),
     ],
 )
 def test_a_narrow_terminal_gets_fewer_columns(width: int, note: str, left_out: set[str]) -> None:
     cells = ["http://10.0.0.1:2379", "5b87eb416de7fc4f", "false", "2", "8035"]
-    cells += ["0", "412", "74 MB", "37 MB", note, "0.3.0 pure", "2"]
+    cells += ["0", "412", "74 MB", "37 MB", note, "0.3.0 pure", "2", "n1", "0.4ms"]
     shown = [TITLES[at] for at in fitting([cells], width)]
-    left_out = left_out | ({"release", "level"} if width < 130 else set())
+    left_out = left_out | ({"release", "level"} if width < 145 else set())
     assert shown == [title for title in TITLES if title not in left_out]
 
 
 def test_a_narrow_terminal_shows_a_rollout() -> None:
     cells = ["http://10.0.0.1:2379", "5b87eb416de7fc4f", "false", "2", "8035"]
     cells += ["0", "412", "74 MB", "37 MB", "-"]
-    rows = [[*cells, "0.3.0 pure", "1 of 2"], [*cells, "0.2.0", "1"]]
-    assert [TITLES[at] for at in fitting(rows, 80)][-2:] == ["release", "level"]
+    rows = [[*cells, "0.3.0 pure", "1 of 2", "n1", "1ms"], [*cells, "0.2.0", "1", "n2", "1ms"]]
+    assert [TITLES[at] for at in fitting(rows, 80)][-4:-2] == ["release", "level"]

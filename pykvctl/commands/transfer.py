@@ -1,0 +1,220 @@
+"""export and import: keys as files that people can read and keep in git."""
+
+import os
+import sqlite3
+import stat
+import tempfile
+from collections import Counter
+from collections.abc import Iterable, Iterator
+from contextlib import closing, contextmanager, nullcontext, suppress
+from itertools import chain
+from typing import BinaryIO
+
+from pykvctl.commands.retired import Retired
+from pykvctl.commands.snapshot import is_stream
+from pykvctl.connection.paging import Pages
+from pykvctl.connection.ranges import key_range
+from pykvctl.errors import BadArgumentsError, CommandError, ExitCode, RequestError
+from pykvctl.options.command import Command, Line, command, flag
+from pykvctl.options.values import BOOL, INT, STRING
+from pykvctl.output.differences import Difference, show_differences
+from pykvctl.session import Session
+from pykvctl.tasks.importing import Import, Wanted
+from pykvctl.tasks.keyfiles import FORMATS, KeyFileError, Pair, read_pairs, write_pairs
+from pykvctl.terminal.fancy import progress_of_keys
+from pykvctl.terminal.interrupts import interruptible
+from pykvd.gotext.quoting import quote
+from pykvd.oserrors import reason
+from pykvd.system import sync_file
+
+#: What servers accept by default.
+MAX_REQUEST_BYTES = 1536 << 10
+_V2_FLAGS = {"--snap", "-snap", "--hidden", "-c"}
+
+
+def _check_format(form: str) -> None:
+    if form and form not in FORMATS:
+        raise BadArgumentsError(f"unknown format {quote(form)}: json, jsonl or yaml")
+
+
+@command(
+    "export",
+    usage="export [options] <prefix> [filename]",
+    short_help="Writes the keys with a prefix as YAML, JSON or JSON Lines",
+    help="All keys are read at one revision. Without a file it writes to standard output. Keys\n"
+    "with a lease are left out, because an import would make them permanent.",
+)
+@flag(
+    "--format",
+    "form",
+    type=STRING,
+    default="",
+    help="json, jsonl or yaml (default: by the file's name, else yaml)",
+)
+@flag("--rev", type=INT, default=0, help="Revision to read (0: the newest)")
+@flag("--with-leased", type=BOOL, default=False, help="Include keys that have a lease")
+def export(session: Session, args: list[str], form: str, rev: int, with_leased: bool) -> None:
+    """Write a file."""
+    if len(args) not in {1, 2}:
+        raise BadArgumentsError("export command needs a prefix ('' for all) and an optional file")
+    _check_format(form)
+    name = args[1] if len(args) > 1 else "-"
+    suffix = name.rpartition(".")[2].lower()
+    form = form or next((f for f in (suffix, session.flags.write_out) if f in FORMATS), "yaml")
+    bounds = key_range(os.fsencode(args[0]), prefix=True)
+    pages = Pages(session.client, bounds, session.full_timeout_s, revision=rev)
+    left_out = 0
+    shown = name == "-" and session.streams.stdout.isatty()
+    with (
+        _output(session, name) as out,
+        progress_of_keys(session, "exporting", hidden=shown) as progress,
+    ):
+
+        def pairs() -> Iterator[Pair]:
+            nonlocal left_out
+            for done, pair in enumerate(pages, 1):
+                progress(done, pages.count)
+                if pair.lease and not with_leased:
+                    left_out += 1
+                else:
+                    yield Pair(pair.key, pair.value)
+
+        out.writelines(piece.encode() for piece in write_pairs(pairs(), form))
+        out.flush()
+    if left_out:
+        text = f"Warning: keys with a lease were left out: {left_out}; --with-leased exports them"
+        session.streams.error_line(text)
+    if not is_stream(session, name):
+        count = pages.count - left_out
+        session.streams.line(f"Exported {_keys(count)} at revision {pages.revision} to {name}")
+
+
+@contextmanager
+def _output(session: Session, name: str) -> Iterator[BinaryIO]:
+    """Open the output; a regular file is replaced only when the new one is complete."""
+    if name == "-":
+        yield session.streams.stdout
+        return
+    with interruptible(), _named(name):
+        if is_stream(session, name):
+            with open(name, "wb") as file:
+                yield file
+            return
+        path = os.path.realpath(name)
+        descriptor, part = tempfile.mkstemp(".part", dir=os.path.dirname(path))
+        try:
+            with open(descriptor, "wb") as file:
+                yield file
+                sync_file(descriptor)
+            with suppress(FileNotFoundError):
+                os.chmod(part, stat.S_IMODE(os.stat(path).st_mode))
+            os.replace(part, path)
+        except BaseException:
+            os.unlink(part)
+            raise
+
+
+@contextmanager
+def _named(name: str) -> Iterator[None]:
+    try:
+        yield
+    except BrokenPipeError:
+        raise
+    except OSError as error:
+        raise CommandError(f"{name}: {reason(error)}") from None
+
+
+@flag("--dry-run", type=BOOL, default=False, help="Only print the differences")
+@flag("--prune", type=BOOL, default=False, help="Delete keys with the prefix that the file lacks")
+@flag("--keys-only", type=BOOL, default=False, help="Print the differences without values")
+@flag("--format", "form", type=STRING, default="", help="json, jsonl or yaml (default: by content)")
+def _import(
+    session: Session, args: list[str], dry_run: bool, prune: bool, keys_only: bool, form: str
+) -> None:
+    if len(args) not in {1, 2}:
+        raise BadArgumentsError("import command needs a file and an optional prefix")
+    if prune and len(args) < 2:
+        raise BadArgumentsError("--prune needs the prefix below which keys may be deleted")
+    _check_format(form)
+    if session.printer.name not in {"simple", "json"}:
+        session.printer.unsupported()
+    prefix = os.fsencode(args[1]) if len(args) > 1 else b""
+    with closing(Wanted()) as wanted:
+        client = session.client  # a password comes before the file on standard input
+        _load(session, wanted, args[0], form, prefix)
+        if prune and not wanted.count:
+            text = f"{args[0]} has no keys; to delete all, use `pykvctl del --prefix`"
+            raise CommandError(text, ExitCode.INVALID_INPUT)
+        job = Import(client, wanted, session.full_timeout_s)
+        signs: Counter[str] = Counter()
+        hidden = session.streams.stdout.isatty()  # there the differences show the progress
+        with progress_of_keys(session, "importing", hidden=hidden) as progress:
+            changes = job.changes(lambda done: progress(done, wanted.count))
+            found = chain(changes, job.surplus(prefix) if prune else ())
+            done = _counted(found if dry_run else job.write(found), signs)
+            try:
+                heads = {"dry_run": dry_run}
+                show_differences(session, done, heads, keys_only=keys_only, readable=True)
+            except (RequestError, CommandError) as error:
+                if dry_run:
+                    raise
+                text = f"{error}; at least {_keys(job.written)} changed; a second run does the rest"
+                raise CommandError(text) from None
+    if job.spared:
+        session.streams.error_line(f"Warning: keys with a lease were not pruned: {job.spared}")
+    if session.printer.name == "simple":
+        same = wanted.count - signs["+"] - signs["~"]
+        text = f"{signs['+']} added, {signs['~']} changed, {signs['-']} deleted, {same} unchanged"
+        session.streams.line(f"{text} (dry run: nothing was written)" if dry_run else text)
+
+
+def _load(session: Session, wanted: Wanted, name: str, form: str, prefix: bytes) -> None:
+    """Read and check the whole file."""
+    limit = session.flags.max_request_bytes or MAX_REQUEST_BYTES
+    with (
+        _named(name),
+        nullcontext(session.streams.stdin) if name == "-" else open(name, "rb") as file,
+        progress_of_keys(session, "reading") as progress,
+    ):
+
+        def pairs() -> Iterator[Pair]:
+            for done, pair in enumerate(read_pairs(file, form, name), 1):
+                progress(done, 0)
+                yield pair
+
+        try:
+            wanted.fill(pairs(), prefix, limit)
+        except KeyFileError as error:
+            text = f"{name}: {error}; nothing was written"
+            raise CommandError(text, ExitCode.INVALID_INPUT) from None
+        except sqlite3.Error as error:
+            raise CommandError(f"cannot keep a temporary copy of {name}: {error}") from None
+
+
+def _counted(found: Iterable[Difference], signs: Counter[str]) -> Iterator[Difference]:
+    for each in found:
+        signs[each.sign] += 1
+        yield each
+
+
+def _keys(count: int) -> str:
+    return f"{count} key{'s' * (count != 1)}"
+
+
+class _ImportCommand(Command):
+    """v2 had a command of this name; its flags get the hint of retired commands."""
+
+    def read(self, words: list[str]) -> Line:
+        if _V2_FLAGS & {word.partition("=")[0] for word in words}:
+            Retired(self.name).tell()
+        return super().read(words)
+
+
+import_ = _ImportCommand(
+    "import",
+    _import,
+    usage="import [options] <filename> [prefix]",
+    short_help="Writes the keys of a file that export made, and shows the differences",
+    help="The whole file is checked first; all its keys must have the prefix. `-` is standard\n"
+    "input. Only keys that differ are written, up to 128 in a transaction.",
+)

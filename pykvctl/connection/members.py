@@ -1,0 +1,71 @@
+"""Finds members by name."""
+
+from collections.abc import Callable, Mapping
+from contextlib import suppress
+from io import BytesIO
+from typing import Any
+
+from pykvctl.connection.client import Client
+from pykvctl.errors import BadArgumentsError, CommandError, ReportedError, RequestError
+from pykvctl.session import Session
+from pykvctl.terminal.hints import hint
+from pykvctl.terminal.streams import Streams
+from pykvd.gotext.durations import SECOND
+from pykvd.gotext.numbers import parse_uint
+from pykvd.gotext.quoting import quote, visible
+from pykvd.methods import MEMBER_LIST
+from pykvd.pb import rpc_pb2 as rpc
+
+#: Shorter hexadecimal words, such as `db1`, may be names.
+ID_DIGITS = 13
+
+
+def known_members(client: Client, timeout_s: float) -> list[rpc.Member]:
+    """The member list of the first endpoint that answers; empty if none does."""
+    for endpoint in client.endpoints:
+        with suppress(RequestError):
+            answer = client.only(endpoint).ask_once(MEMBER_LIST, rpc.MemberListRequest(), timeout_s)
+            return list(answer.members)
+    return []
+
+
+def find_member(session: Session, word: str, refusal: Callable[[ValueError], str] = str) -> int:
+    """The ID that a word spells, or on a terminal that of the member with this name.
+
+    Raises BadArgumentsError, with `refusal`'s text if the word is neither.
+    """
+    try:
+        spelt: int | ValueError = parse_uint(word, 16)
+    except ValueError as error:
+        spelt = error
+    takes_names = session.streams.stdout.isatty()  # scripts keep etcdctl's refusal
+    if isinstance(spelt, int) and (len(word) >= ID_DIGITS or not takes_names):
+        return spelt
+    if isinstance(spelt, ValueError) and not takes_names:
+        hint(session.streams, "names of members work only if the output goes to a terminal")
+        raise BadArgumentsError(refusal(spelt))
+    members = known_members(session.client, session.full_timeout_s)
+    named = [member.ID for member in members if word and member.name == word]
+    if named and spelt not in [member.ID for member in members]:
+        if len(named) > 1:
+            ids = ", ".join(f"{each:x}" for each in named)
+            raise BadArgumentsError(f"several members are named {quote(word)}; give an ID: {ids}")
+        return named[0]
+    if isinstance(spelt, int):
+        return spelt
+    names = ", ".join(visible(member.name or f"{member.ID:x}") for member in members)
+    hint(session.streams, f"the members are {names}" if names else "no server lists the members")
+    raise BadArgumentsError(refusal(spelt))
+
+
+def member_names(environ: Mapping[str, str], given: Mapping[str, Any]) -> list[tuple[str, str]]:
+    """For completion: names with their IDs. It never prompts, prints or waits for long."""
+    limit = {"dial_timeout": SECOND} if "ETCDCTL_DIAL_TIMEOUT" not in environ else {}
+    session = Session(Streams(BytesIO(), BytesIO(), BytesIO()), environ, limit | dict(given))
+    try:
+        members = known_members(session.client, 1.0)
+    except (CommandError, ReportedError, UnicodeError):
+        return []
+    finally:
+        session.close()
+    return sorted((visible(each.name or f"{each.ID:x}"), f"{each.ID:x}") for each in members)

@@ -1,0 +1,109 @@
+"""Prints how keys differ: for diff, import and the restore of keys from a backup."""
+
+from collections.abc import Iterable, Iterator, Mapping
+from dataclasses import dataclass
+from typing import TYPE_CHECKING
+
+from pykvctl.output.json import dumps, to_json
+from pykvctl.output.values import described
+from pykvctl.session import Session
+from pykvctl.terminal.fancy import present
+from pykvctl.terminal.streams import encode
+from pykvd.gotext.quoting import quote
+from pykvd.pb import kv_pb2 as kvpb
+
+if TYPE_CHECKING:
+    from rich.console import Console
+
+STYLES = {"+": "green", "-": "red", "~": "yellow"}
+_NAMES = {"+": "added", "-": "removed", "~": "changed"}
+INDENT = "    "
+
+
+@dataclass(frozen=True)
+class Difference:
+    """A key that is not the same at both revisions; None where it does not exist."""
+
+    before: kvpb.KeyValue | None
+    after: kvpb.KeyValue | None
+
+    @property
+    def sign(self) -> str:
+        """`+` added, `-` removed, `~` changed."""
+        if self.before is None:
+            return "+"
+        return "-" if self.after is None else "~"
+
+    def cells(self, *, keys_only: bool = False) -> list[str]:
+        """Sign, key, and the values there are."""
+        present_pairs = [pair for pair in (self.before, self.after) if pair is not None]
+        values = [quote(pair.value) for pair in present_pairs if not keys_only]
+        return [self.sign, quote(present_pairs[0].key), *values]
+
+    @property
+    def key(self) -> bytes:
+        """The key."""
+        pair = self.before or self.after
+        assert pair is not None
+        return pair.key
+
+    def lines(self, *, keys_only: bool, decode: bool) -> Iterator[str]:
+        """For people: sign, key and a summary, and below it the lines that changed."""
+        if keys_only:
+            yield f"{self.sign} {quote(self.key)}"
+            return
+        before, after = (pair.value if pair else None for pair in (self.before, self.after))
+        summary, details = described(before, after, whole=decode)
+        yield f"{self.sign} {quote(self.key)}  {summary}"
+        yield from (INDENT + line for line in details)
+
+
+def show_differences(
+    session: Session,
+    found: Iterable[Difference],
+    heads: Mapping[str, object],
+    *,
+    keys_only: bool = False,
+    readable: bool = False,
+    decode: bool = False,
+) -> None:
+    """Print them as they come, with `heads` where the output is a value for programs.
+
+    A pipe gets quoted values unless `readable` or `decode` is set; see `described` for the latter.
+    """
+    lines = (line for each in found for line in each.lines(keys_only=keys_only, decode=decode))
+    rows = (each.cells(keys_only=keys_only) for each in found)
+    values = (_value(each, keys_only=keys_only) for each in found)
+    if session.printer.name == "json":
+        session.streams.write(dumps({**heads, "changes": []}).removesuffix("]}").encode())
+        for number, value in enumerate(values):
+            session.streams.write(encode("," * bool(number) + dumps(value)))
+        session.streams.line("]}")
+        return
+    present(
+        session,
+        lines=lambda: lines if readable or decode else map("\t".join, rows),
+        value=lambda: {**heads, "changes": list(values)},
+        draw=lambda console: draw_lines(console, lines),
+    )
+
+
+def _value(difference: Difference, *, keys_only: bool) -> object:
+    def shown(pair: kvpb.KeyValue | None) -> object:
+        return to_json(kvpb.KeyValue(key=pair.key) if keys_only else pair) if pair else None
+
+    return {
+        "type": _NAMES[difference.sign],
+        "before": shown(difference.before),
+        "after": shown(difference.after),
+    }
+
+
+def draw_lines(console: "Console", lines: Iterable[str]) -> None:
+    """Print lines in the colours of their signs."""
+    from rich.text import Text  # noqa: PLC0415
+
+    for line in lines:
+        style = STYLES.get(line.removeprefix(INDENT)[:1], "")
+        bold = "" if line.startswith(INDENT) else "bold "
+        console.print(Text(line, bold + style), soft_wrap=True)

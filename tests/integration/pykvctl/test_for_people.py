@@ -1,0 +1,52 @@
+"""Names in place of IDs, and errors without log lines on a terminal."""
+
+import json
+
+from tests.harness.certificates import Authority
+from tests.harness.ports import free_port
+from tests.integration.cluster.cluster import clustered
+from tests.integration.pykvctl.conftest import environment
+from tests.integration.pykvctl.runner import run_cli
+from tests.integration.pykvctl.test_terminal import on_pty
+from tests.integration.pykvctl.test_tls import secured
+
+
+def test_members_by_name():
+    with clustered(["db1", "node"]) as cluster:  # the first is also a hexadecimal number
+        cluster.start()
+        both = ["--endpoints", ",".join(member.url for member in cluster), "--command-timeout=30s"]
+        for member in (*cluster.followers(), cluster.leader()):
+            shown = on_pty([*both, "move-leader", member.name], {})
+            assert shown.decode().endswith(f" to {member.id:x}\r\n")
+            cluster.leader()
+        offered = run_cli(["__complete", *both, "member", "remove", "n"], {})[0]
+        assert offered.decode() == f"node\t{cluster['node'].id:x}\n"
+        assert b"hint: the members are " in on_pty([*both, "member", "remove", "nod"], {}, 128)
+        rows = json.loads(run_cli([*both, "top", "--interval=1ms", "-w", "json"], {})[0])
+        assert {row["name"] for row in rows if row["latencySeconds"] > 0} == {"db1", "node"}
+
+
+def test_an_error_is_one_line(server):
+    words = ["lease", "revoke", "1"]
+    shown = on_pty(words, environment(server), 1)
+    assert shown == b"Error: failed to revoke lease (etcdserver: requested lease not found)\r\n"
+    assert run_cli(words, environment(server))[1].startswith(b'{"level":"warn"')
+
+
+def test_a_timeout_comes_with_its_reason():
+    words = [f"--endpoints=127.0.0.1:{free_port()}", "--command-timeout=500ms", "get", "k"]
+    assert b"connection refused" in on_pty(words, {}, 1)
+
+
+def test_plain_text_at_a_tls_port(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    Authority(tmp_path).issue("server")
+    with secured(tmp_path) as server:
+        words = [f"--endpoints={server.endpoint}", "--command-timeout=1s", "get", "k"]
+        assert b"if this is a TLS port, use https://" in on_pty(words, {}, 1)
+
+
+def test_a_table_fits_the_terminal(server):
+    shown = on_pty(["endpoint", "status", "-w", "table"], environment(server))
+    assert max(map(len, shown.splitlines())) <= 100
+    assert b"IS LEADER" in shown

@@ -1,0 +1,69 @@
+"""Files of export and import: any bytes come back, and a fault is named with its line."""
+
+import json
+from io import BytesIO
+
+import pytest
+import yaml
+from hypothesis import given
+from hypothesis import strategies as st
+
+from pykvctl.tasks.keyfiles import FORMATS, KeyFileError, Pair, read_pairs, write_pairs
+
+AWKWARD = ["no", "007", "1e3", "~", "", "base64:", "key", "value", "/a", "a", " ", "\n", "\r", "\t"]
+AWKWARD += ["'", '"', "\\", "#", ": ", "---", "\x85", "\u2028", "\ufeff", "\x7f", "😀", "x" * 1100]
+TEXTS = st.lists(st.sampled_from(AWKWARD) | st.text(max_size=2), max_size=5).map("".join)
+DATA = TEXTS.map(str.encode) | st.binary(max_size=4)
+
+
+def written(pairs, form):
+    return "".join(write_pairs((Pair(*pair) for pair in pairs.items()), form)).encode()
+
+
+def read(data):
+    return {pair.key: pair.value for pair in read_pairs(BytesIO(data))}
+
+
+@given(st.dictionaries(DATA.filter(bool), DATA, max_size=4))
+def test_any_bytes_make_the_round_trip(pairs):
+    for form in FORMATS:
+        assert read(written(pairs, form)) == pairs
+
+
+def test_other_parsers_read_text_as_text():
+    texts = {f"k{n}": text for n, text in enumerate([*AWKWARD, "a\n b\n", "a\n\nb"])} | {"no": "1"}
+    pairs = {key.encode(): text.encode() for key, text in texts.items()}
+    assert yaml.safe_load(written(pairs, "yaml")) == json.loads(written(pairs, "json")) == texts
+
+
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
+@pytest.mark.parametrize(
+    "text", ["# note\r\na: 007\r\nb: 1e3\r\nc: false", '\r\n{"a": "007", "b": 1e3,\r\n"c": false}']
+)
+def test_files_as_people_write_them(text, encoding):
+    assert read(text.encode(encoding)) == {b"a": b"007", b"b": b"1e3", b"c": b"false"}
+
+
+@pytest.mark.parametrize(
+    ("data", "error"),
+    [
+        (b"a: 1\nb:\n  c: 2\n", "line 2: a value must be text"),
+        (b'a: 1\nb: "open\nc: 3\n', "line 2: found unexpected end"),
+        (b"a: 1\n---\nb: 2\n", "line 2: a second document"),
+        (b"a: &x 1\nb: *x\n", "line 2: aliases"),
+        (b"a: 1\nb: !!binary '?'\n", "line 2: bad base64"),
+        (b"a: 1\nb: \xe9\n", "line 2: the file is not UTF-8"),
+        (b"a: 1\nb: \x01\n", "line 2: the character"),
+        (b"<html>\n", "line 1: expected `key: value`"),
+        (b'{\n"a": "1",\n}', "line 3: expected text in double quotes"),
+        (b'{\n"a": "1"', "line 2: expected a comma or }, found the end"),
+        (b'{\n"a": null}', "line 2: expected text"),
+        (b'{\n"a": {"b": 1}}', "line 2: a value must be text"),
+        (b'{\n"a": "\\ud800"}', "line 2: bad string"),
+        (b'{"key": "a", "value": "1"}\n{"key": "b"}\n', "line 2: expected exactly"),
+    ],
+)
+def test_a_fault_is_named_with_its_line(data, error):
+    with pytest.raises(KeyFileError) as raised:
+        read(data)
+    assert str(raised.value).startswith(error)
