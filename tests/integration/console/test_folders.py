@@ -10,6 +10,7 @@ from pykvd import Client
 from pykvd.client import put
 from tests.harness import PYKVD, running
 from tests.integration.console.browser import console
+from tests.integration.pykvctl.runner import run_cli
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -217,6 +218,23 @@ def test_any_bytes_make_the_round_trip(
     dialog.get_by_text("1 key will be deleted").wait_for()
     finish(dialog, "Import 12 keys")
     assert below(client, prefix) == keys | {b"session": b"x"}
+
+
+@long
+@pytest.mark.parametrize("extension", ["json", "yaml", "jsonl"])
+def test_pykvctl_has_the_same_files(
+    tab: Console, client: Client, tmp_path: Path, extension: str
+) -> None:
+    prefix = f"/both-{extension}/"
+    environ = {"ETCDCTL_ENDPOINTS": tab.url.split("/")[2]}
+    for name, value in AWKWARD.items():
+        client.put(prefix.encode() + name, value)
+    ours, theirs = export(tab, prefix, extension, tmp_path), tmp_path / f"theirs.{extension}"
+    for words in (["del", "--prefix", prefix], ["import", ours], ["export", prefix, theirs]):
+        assert run_cli(list(map(str, words)), environ)[2] == 0
+    client.delete(prefix, prefix=True)
+    finish(review(tab, f"#/keys/{prefix}", "Import", theirs), "Import 10 keys")
+    assert below(client, prefix) == AWKWARD
 
 
 GOOD = b'{"key": "/bad/a", "value": "1"}'
