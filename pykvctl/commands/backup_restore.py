@@ -2,6 +2,7 @@
 
 import os
 import time
+from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 
@@ -22,9 +23,7 @@ class _Repeated(ListType):
     name = "stringArray"
 
     def parse(self, text: str) -> list[str]:
-        """The text as it is; raises ValueError if it is empty."""
-        if not text:
-            raise ValueError("it is empty; --match '*' selects all keys")
+        """The text as it is."""
         return [text]
 
 
@@ -45,7 +44,7 @@ class _Repeated(ListType):
 @flag("--history", type=STRING, default="", help="Which history, where there are several")
 @flag("--key-file", type=STRING, default="", help="Keys that the archive is encrypted with")
 @flag("--into", type=STRING, default="", help="Endpoints of a running cluster to write to")
-@flag("--prefix", type=_Repeated(), default=[], help="With --into: keys to bring back; repeatable")
+@flag("--prefix", type=_Repeated(), default="", help="With --into: keys to bring back; repeatable")
 @flag("--match", type=_Repeated(), default=[], help="With --into: a glob for keys; repeatable")
 @flag("--only-missing", type=BOOL, default=False, help="With --into: change no key that exists")
 @flag("--keys-only", type=BOOL, default=False, help="With --into: show no values")
@@ -66,7 +65,7 @@ def restore(
     history: str,
     key_file: str,
     into: str,
-    prefix: list[str],
+    prefix: Sequence[str],
     match: list[str],
     only_missing: bool,
     keys_only: bool,
@@ -86,6 +85,8 @@ def restore(
             raise BadArgumentsError(
                 "--into goes with --prefix or --match, and with no flag of a new member"
             )
+        if not all((*prefix, *match)):
+            raise BadArgumentsError("a --prefix or --match is empty; --match '*' selects all keys")
         # The server's parts take a while to import.
         from pykvctl.commands.backup_into import WriteBack  # noqa: PLC0415
         from pykvd.backup.moments import Moment  # noqa: PLC0415
@@ -96,7 +97,7 @@ def restore(
         work = WriteBack(session, into, selection, only_missing=only_missing)
         work.run(place, chosen, key_file, dry_run=dry_run, keys_only=keys_only)
         return
-    if prefix or dry_run:
+    if any(prefix) or dry_run:
         raise BadArgumentsError("--prefix and --dry-run need --into")
     if match or only_missing or keys_only:
         raise BadArgumentsError("--match, --only-missing and --keys-only need --into")

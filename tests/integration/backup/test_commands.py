@@ -173,6 +173,8 @@ def test_large_and_busy_keys_do_not_keep_others_back(
         ("restore PLACE --latest --history abc", "no history 'abc'; it has: "),
         ("restore PLACE --latest --prefix x", "--prefix and --dry-run need --into"),
         ("restore PLACE --latest --into x:1", "--into goes with --prefix"),
+        ("restore PLACE --latest --into x:1 --prefix=", "a --prefix or --match is empty"),
+        ("restore PLACE --revision 99999 --prefix=", "does not hold revision 99999"),
         ("restore PLACE --latest --key-file /nowhere", "read the key file /nowhere: no such file"),
         ("restore PLACE --latest --only-missing", "--only-missing and --keys-only need --into"),
         ("restore PLACE --latest --exact --bump-revision 5", "give no bump"),

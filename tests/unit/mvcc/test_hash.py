@@ -76,6 +76,8 @@ def test_a_tombstone_that_a_compaction_keeps_never_counts(disk: Disk) -> None:
 
 
 def test_the_whole_hash_sees_tables_too(disk: Disk) -> None:
+    disk.backend.set("alarm", b"x", None)
+    disk.commit()  # the first commit also writes the seal
     before = disk.run(disk.backend.read(hash_all))
     disk.backend.set("alarm", b"x", b"")
     disk.commit()
