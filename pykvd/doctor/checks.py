@@ -213,7 +213,8 @@ def compaction(facts: Facts) -> Iterator[Finding]:
 
 def backups(facts: Facts) -> Iterator[Finding]:
     """The age of the newest restorable backup, from the member that archives."""
-    ours = [each for each in facts.members if each.release.startswith("pykvd")]
+    scraped = [each for each in facts.members if each.metrics.value("etcd_server_id")]
+    ours = [each for each in scraped if each.release.startswith("pykvd")]
     able = [each for each in ours if each.metrics.value("pykvd_backup_failures_total") is not None]
     if ours and not able:
         text = "the members make no backups"

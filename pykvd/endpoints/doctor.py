@@ -103,23 +103,33 @@ class Doctor:
 
     async def _examine(self, member: Member) -> MemberFacts:
         status, report = await asyncio.gather(self._ask(member, STATUS), self._ask(member, EXAMINE))
-        if isinstance(status, str):
-            return MemberFacts(message_of(member), error=status)
+        if isinstance(status, RpcError):
+            return self._without_status(member, status)
         said = pb.MemberStatus.FromString(status)
         if isinstance(report, bytes):
             return _read(message_of(member), said.status, report)
-        release = Samples(f'pykvd_version{{version="{said.version}"}} 1')
-        return MemberFacts(message_of(member), said.status, release)
+        return MemberFacts(message_of(member), said.status, _release(said.version))
 
-    async def _ask(self, member: Member, name: str) -> bytes | str:
+    def _without_status(self, member: Member, error: RpcError) -> MemberFacts:
+        if error.code == Code.UNIMPLEMENTED:
+            # 0.1.0 has no such call. It is connected to this member, so it is given our leader.
+            status = rpc.StatusResponse(leader=self._node.leader)
+            return MemberFacts(message_of(member), status, _release("0.1.0"))
+        network = self._node.network
+        reason = (network.failure(member.id) if network else "") or error.message
+        return MemberFacts(message_of(member), error=reason)
+
+    async def _ask(self, member: Member, name: str) -> bytes | RpcError:
         """A member's answer, or why there is none."""
         try:
             return await ask_member(self._node, member, name)
         except RpcError as error:
-            if error.code == Code.UNIMPLEMENTED:
-                return "its release does not report its status"
-            network = self._node.network
-            return (network.failure(member.id) if network else "") or error.message
+            return error
+
+
+def _release(version: str) -> Samples:
+    """The metrics of a member that is too old to send them."""
+    return Samples(f'pykvd_version{{version="{version}"}} 1')
 
 
 def _read(member: rpc.Member, status: rpc.StatusResponse | None, report: bytes) -> MemberFacts:

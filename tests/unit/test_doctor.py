@@ -41,7 +41,7 @@ def history(revision, compacted, days=0):
     return "".join(f"etcd_debugging_mvcc_{name} {value}\n" for name, value in values.items())
 
 
-ARCHIVES = 'pykvd_version{version="0.3.0"} 1\npykvd_backup_failures_total 0\n'
+ARCHIVES = 'pykvd_version{version="0.3.0"} 1\netcd_server_id 1\npykvd_backup_failures_total 0\n'
 AGE = ARCHIVES + "pykvd_backup_allowed_age_seconds 60\npykvd_backup_restorable_age_seconds "
 SYNC = "etcd_disk_wal_fsync_duration_seconds"
 TRIP = "etcd_network_peer_round_trip_time_seconds"
@@ -118,6 +118,12 @@ def test_mixed_releases_are_named():
 @pytest.mark.parametrize(("protected", "status"), [(False, "warning"), (True, "ok"), (None, "ok")])
 def test_auth_matters_on_a_public_address(protected, status):
     assert verdict(member(1), protected=protected, urls=["https://0.0.0.0:1"])["status"] == status
+
+
+def test_a_member_without_metrics_may_be_the_one_that_archives():
+    old = member(2, 'pykvd_version{version="0.3.0"} 1')
+    assert verdict(member(1, ARCHIVES), old)["status"] == "ok"
+    assert verdict(member(1, ARCHIVES), member(2, ARCHIVES))["status"] == "warning"
 
 
 def test_spans():
