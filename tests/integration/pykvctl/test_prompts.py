@@ -2,7 +2,6 @@
 
 import os
 import pty
-import re
 import signal
 import termios
 from collections.abc import Iterator
@@ -75,16 +74,7 @@ def check(step: Step, actual: Outcome) -> None:
     """Compare: log lines by message, without the complaints of etcdctl's helper program."""
     stderr = [line for line in step.outcome.stderr if not line.startswith("stty: ")]
     expected = Outcome(step.outcome.stdout, stderr, step.outcome.status)
-    assert without_times(replayed(actual, step.command)) == without_times(
-        recorded(expected, step.command)
-    )
-
-
-def without_times(outcome: Outcome) -> Outcome:
-    """Log lines that a terminal shows among the output, reduced to the error."""
-    pattern = r'^\{"level".*"error":"(.*)"\}$'
-    stdout = [re.sub(pattern, r"LOG \1", line) for line in outcome.stdout]
-    return Outcome(stdout, outcome.stderr, outcome.status)
+    assert replayed(actual, step.command) == recorded(expected, step.command)
 
 
 def test_transcript(
@@ -99,7 +89,8 @@ def test_transcript(
             if step.number in typed:
                 lines = typed[step.number]
                 words = step.command.removeprefix("etcdctl ").split()
-                shown = [line for line in step.outcome.stdout if not line.startswith("< ")]
+                left_out = ("< ", '{"level"')  # what is typed; a terminal gets no log lines
+                shown = [line for line in step.outcome.stdout if not line.startswith(left_out)]
                 expected = Step(step.number, step.command, Outcome(shown, [], step.outcome.status))
                 check(expected, at_a_terminal(words, lines, environ))
             elif step.command == EMPTY:
