@@ -39,7 +39,7 @@ class Generator:
 
     def __enter__(self) -> Self:
         """Start every process, so that imports do not eat into the first warm-up."""
-        for started in [self._pool.submit(time.sleep, 0.3) for _ in range(self._processes)]:
+        for started in [self._pool.submit(_occupy) for _ in range(self._processes)]:
             started.result()
         return self
 
@@ -83,6 +83,11 @@ def _merge(shares: list[Future[Outcome]], duration: Duration) -> Outcome:
     if failures:
         raise BenchmarkError(str(failures[0])) from failures[0]
     return merged
+
+
+def _occupy() -> None:
+    """Makes a generator process import this module, and leaves the next call to another one."""
+    time.sleep(0.3)
 
 
 def _run_share(name: str, share: Share) -> Outcome:
