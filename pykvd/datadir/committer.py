@@ -4,9 +4,10 @@ import asyncio
 from collections import deque
 from collections.abc import Callable
 
-from pykvd.datadir.storage import APPLIED, APPLIED_KEY
+from pykvd.datadir.storage import APPLIED
 from pykvd.errors import Failure
 from pykvd.mvcc.backend import Backend
+from pykvd.mvcc.tables import APPLIED_KEY
 
 #: Bytes of records after which the log is released in any case. An entry is a batch of requests, so
 #: their number alone bounds neither the log's memory nor the time for reading it at a start.

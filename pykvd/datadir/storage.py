@@ -23,7 +23,8 @@ from pykvd.mvcc.errors import StoreDamagedError
 from pykvd.mvcc.pages import check_tables
 from pykvd.mvcc.seal import SEAL_KEY
 from pykvd.mvcc.store import COMPACT_KEY, Store
-from pykvd.mvcc.tables import FORMAT_KEY, IDENTITY_KEY, SNAPSHOT_KEY
+from pykvd.mvcc.table_seal import TABLE_SEAL_KEY
+from pykvd.mvcc.tables import APPLIED_KEY, FORMAT_KEY, IDENTITY_KEY, SNAPSHOT_KEY
 from pykvd.raft import ConfState, HardState
 from pykvd.system import check_machine
 from pykvd.wal import SEGMENT_BYTES, DataDirLock, Replay, ReplayError, Snapshot, Wal, WalNotFound
@@ -31,7 +32,6 @@ from pykvd.wal import HardState as HardStateRecord
 from pykvd.wal.filesystem import FileSystem
 
 APPLIED = Struct(">QQ")
-APPLIED_KEY = b"applied"
 CONF_STATE_KEY = b"conf_state"
 #: The cluster that a store belongs to; missing in stores of version 0.1.0.
 CLUSTER = Struct(">Q")
@@ -312,6 +312,7 @@ def _write_store(environment: Environment, founding: Founding) -> None:
         ("meta", INSTALLED_KEY): None,
         ("meta", IDENTITY_KEY): None,
         ("meta", SEAL_KEY): None,
+        ("meta", TABLE_SEAL_KEY): None,
         ("meta", FORMAT_KEY): number,
         ("meta", SNAPSHOT_KEY): number,
     }

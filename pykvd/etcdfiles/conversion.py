@@ -12,13 +12,13 @@ from typing import BinaryIO
 from pykvd.auth.store import ENABLED, META_TABLE, REVISION
 from pykvd.bolt.writer import PAGE_BYTES, BoltWriter
 from pykvd.cluster.membership import Member
-from pykvd.datadir.storage import APPLIED, APPLIED_KEY, CONF_STATE_KEY
+from pykvd.datadir.storage import APPLIED, CONF_STATE_KEY
 from pykvd.etcdfiles.database import EtcdDatabase
 from pykvd.mvcc.environment import Environment
 from pykvd.mvcc.hash import record_key
 from pykvd.mvcc.record import MAIN_SHIFT, body_of
 from pykvd.mvcc.store import COMPACT_KEY
-from pykvd.mvcc.tables import ALARM, LEASE, LEASE_ID
+from pykvd.mvcc.tables import ALARM, APPLIED_KEY, LEASE, LEASE_ID
 from pykvd.pb.auth_pb2 import Role, User
 from pykvd.pb.etcd_files_pb2 import Lease
 from pykvd.pb.rpc_pb2 import AlarmMember

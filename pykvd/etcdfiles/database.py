@@ -18,11 +18,11 @@ from pykvd.auth.store import ENABLED, META_TABLE, REVISION, entry_key
 from pykvd.bolt.pages import BoltError
 from pykvd.bolt.reader import Bucket, is_bolt, open_map, open_root
 from pykvd.cluster.membership import Member
-from pykvd.datadir.storage import APPLIED, APPLIED_KEY, CONF_STATE_KEY
+from pykvd.datadir.storage import APPLIED, CONF_STATE_KEY
 from pykvd.mvcc.hash import record_key
 from pykvd.mvcc.record import FLAGS, FRESH, LEASED, MAIN_SHIFT, SUB_SHIFT, TOMBSTONE, varint
 from pykvd.mvcc.store import COMPACT_KEY
-from pykvd.mvcc.tables import ALARM, LEASE, LEASE_ID
+from pykvd.mvcc.tables import ALARM, APPLIED_KEY, LEASE, LEASE_ID
 from pykvd.pb.auth_pb2 import Role, User
 from pykvd.pb.etcd_files_pb2 import Lease
 from pykvd.pb.kv_pb2 import KeyValue

@@ -28,8 +28,9 @@ from pykvd.mvcc.environment import Environment
 from pykvd.mvcc.export import Export, ExportEndedError, exporting
 from pykvd.mvcc.hash import hash_all, hash_kv
 from pykvd.mvcc.jobs import Jobs, JobThread
-from pykvd.mvcc.seal import SEAL_KEY, Seal, sums
+from pykvd.mvcc.seal import SEAL_KEY, Seal, sums, total
 from pykvd.mvcc.statistics import BackendStatistics
+from pykvd.mvcc.table_seal import SEALED_TABLES, TABLES_DIFFER, sealed_entries, stored_table_seal
 
 T = TypeVar("T")
 
@@ -297,7 +298,7 @@ class Backend:
         if seal is None:
             seal = stored_seal(dict(environment.table("meta")), environment.count())
         if seal is None:
-            seal = deque(sums(environment.scan(0, 1 << 95)), maxlen=1)[0]
+            seal = total(environment.scan(0, 1 << 95))
         seal = seal.changed([each[0] for each in records], [each[1] for each in records])
         if batch.deleted:
             stored = dict(zip(batch.deleted, environment.get_many(batch.deleted), strict=True))
@@ -411,10 +412,9 @@ class Backend:
         return exporting(opening, self._check, self._close_export, self.statistics.copy_seconds)
 
     async def _check(self, export: Export) -> None:
-        """Raise ExportEndedError for corrupt records, which must not spread to other places."""
-        written = stored_seal(export.table("meta"), export.count())
-        if written and not self.altered and await _sum(export) != written:
-            self.altered = "stored records differ from their checksum"
+        """Raise ExportEndedError for corrupt data, which must not spread to other places."""
+        if not self.altered and (difference := await _difference(export)):
+            self.altered = difference
         if self.altered:
             raise ExportEndedError(
                 f"the store in {self.environment.path} is corrupt: {self.altered}"
@@ -541,10 +541,22 @@ def stored_seal(meta: Mapping[bytes, bytes], records: int) -> Seal | None:
     return Seal.decode(meta.get(SEAL_KEY, b""), records, meta.get(DIGEST_KEY) or Digest().encode())
 
 
-async def _sum(export: Export) -> Seal:
-    """Sum an export's records, with other work in between."""
+async def _difference(export: Export) -> str:
+    """How an export differs from its seals; empty if it does not."""
+    meta = export.table("meta")
+    written = stored_seal(meta, export.count())
+    if written and await _sum(export.records()) != written:
+        return "stored records differ from their checksum"
+    written = stored_table_seal(meta, sum(map(export.count, SEALED_TABLES)))
+    if written and await _sum(sealed_entries(export.entries)) != written:
+        return TABLES_DIFFER
+    return ""
+
+
+async def _sum(records: Iterable[tuple[int, bytes]]) -> Seal:
+    """Sum records, with other work in between."""
     seal = Seal()
-    for each in sums(export.records()):
+    for each in sums(records):
         seal = each
         await asyncio.sleep(0)
     return seal

@@ -26,6 +26,7 @@ from pykvd.mvcc.errors import StoreDamagedError
 from pykvd.mvcc.export import Export, measure
 from pykvd.mvcc.pages import read_records
 from pykvd.mvcc.record import ID_BYTES
+from pykvd.mvcc.table_seal import write_entries
 from pykvd.mvcc.tables import FORMAT_KEY
 from pykvd.system import check_machine, sync_file
 
@@ -218,11 +219,8 @@ class Environment:
                 cursor.putmulti(items, append=True)
             for record_id in deleted:
                 txn.delete(record_id.to_bytes(ID_BYTES, "big"), db=self._kv)
-            for (table, key), value in meta.items():
-                if value is None:
-                    txn.delete(key, db=self._tables[table])
-                else:
-                    txn.put(key, value, db=self._tables[table])
+            if meta:
+                write_entries(txn, self._tables, meta)
 
     def get(self, record_id: int) -> bytes | None:
         """The value of one record."""

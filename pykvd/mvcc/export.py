@@ -83,17 +83,21 @@ class Export:
 
     def table(self, name: str) -> dict[bytes, bytes]:
         """The entries of one of the small tables."""
+        return dict(self.entries(name))
+
+    def entries(self, name: str) -> Iterator[tuple[bytes, bytes]]:
+        """The same, one at a time; not while a reader is open."""
         with self._transaction.cursor(self._tables[name]) as cursor:
-            return dict(cursor)
+            yield from cursor
 
     def newest(self) -> int:
         """The highest record id; 0 if there is no record."""
         with self._transaction.cursor(self._tables["kv"]) as cursor:
             return int.from_bytes(cursor.key(), "big") if cursor.last() else 0
 
-    def count(self) -> int:
-        """The number of records."""
-        return self._transaction.stat(self._tables["kv"])["entries"]
+    def count(self, table: str = "kv") -> int:
+        """The number of records, or of a table's entries."""
+        return self._transaction.stat(self._tables[table])["entries"]
 
     def records(self) -> Iterator[tuple[int, bytes]]:
         """All records with their ids; not while a reader is open."""

@@ -4,6 +4,7 @@ The digest covers what compaction has removed too, so it cannot be computed anew
 of the records' ids and CRCs: a commit adds what it writes and subtracts what it removes.
 """
 
+from collections import deque
 from collections.abc import Iterable, Iterator, Sequence
 from struct import Struct
 from typing import NamedTuple
@@ -42,8 +43,13 @@ class Seal(NamedTuple):
 
     def changed(self, ids: Sequence[int], values: Iterable[bytes], sign: int = 1) -> "Seal":
         """The seal with these records, or without them if `sign` is -1."""
-        total = self.total + sign * (sum(ids) + sum(map(crc32c, values)))
-        return Seal(self.records + sign * len(ids), total & _MASK)
+        added = sign * (sum(ids) + sum(map(crc32c, values)))
+        return Seal(self.records + sign * len(ids), (self.total + added) & _MASK)
+
+
+def total(records: Iterable[tuple[int, bytes]]) -> Seal:
+    """The seal of all the records."""
+    return deque(sums(records), maxlen=1)[0]
 
 
 def sums(records: Iterable[tuple[int, bytes]]) -> Iterator[Seal]:

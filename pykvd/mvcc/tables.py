@@ -7,6 +7,8 @@ LEASE_ID = Struct(">q")
 LEASE = Struct(">qq")
 #: Table `alarm`: the key is a member's id and the kind of alarm; values are empty.
 ALARM = Struct(">Qi")
+#: Table `meta`: index and term of the last applied entry.
+APPLIED_KEY = b"applied"
 #: Table `meta`: the numbers of the formats, in decimal, of the store and of its copies.
 FORMAT_KEY = b"format"
 SNAPSHOT_KEY = b"snapshot_format"

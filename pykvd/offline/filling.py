@@ -4,12 +4,13 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Protocol
 
-from pykvd.datadir.storage import APPLIED, APPLIED_KEY
+from pykvd.datadir.storage import APPLIED
 from pykvd.etcdfiles.conversion import fill_store
 from pykvd.etcdfiles.database import EtcdDatabase, is_etcd
 from pykvd.etcdfiles.log import LogError, LogTail, read_tail
 from pykvd.etcdfiles.replay import replay
 from pykvd.mvcc.environment import fsync_directory
+from pykvd.mvcc.tables import APPLIED_KEY
 from pykvd.offline.snapshot_file import (
     DIGEST_BYTES,
     RestoreError,

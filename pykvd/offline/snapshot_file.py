@@ -17,7 +17,6 @@ import lmdb
 
 from pykvd import formats
 from pykvd.bolt.pages import BoltError
-from pykvd.datadir.storage import APPLIED_KEY
 from pykvd.etcdfiles.database import EtcdDatabase, is_etcd
 from pykvd.formats import NewerFormatError
 from pykvd.mvcc.environment import Environment, data_file
@@ -27,7 +26,7 @@ from pykvd.mvcc.pages import check_pages
 from pykvd.mvcc.reading import StoreFile
 from pykvd.mvcc.record import MAIN_SHIFT, TOMBSTONE, key_of
 from pykvd.mvcc.store import COMPACT_KEY
-from pykvd.mvcc.tables import SNAPSHOT_KEY
+from pykvd.mvcc.tables import APPLIED_KEY, SNAPSHOT_KEY
 from pykvd.oserrors import reason
 from pykvd.version import STORAGE_VERSION
 

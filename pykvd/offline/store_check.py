@@ -23,7 +23,7 @@ from google.protobuf.message import DecodeError
 from pykvd.auth.store import entry_key
 from pykvd.cluster.membership import Member
 from pykvd.damage import ANY_WAY_OUT
-from pykvd.datadir.storage import APPLIED, APPLIED_KEY, CONF_STATE_KEY
+from pykvd.datadir.storage import APPLIED, CONF_STATE_KEY
 from pykvd.etcdfiles.database import is_etcd
 from pykvd.formats import NewerFormatError
 from pykvd.interpreter import module_command
@@ -43,9 +43,10 @@ from pykvd.mvcc.record import (
     parse,
     read_varint,
 )
-from pykvd.mvcc.seal import Seal
+from pykvd.mvcc.seal import Seal, total
 from pykvd.mvcc.store import COMPACT_KEY
-from pykvd.mvcc.tables import ALARM, LEASE, LEASE_ID
+from pykvd.mvcc.table_seal import TABLES_DIFFER, sealed_entries, stored_table_seal
+from pykvd.mvcc.tables import ALARM, APPLIED_KEY, LEASE, LEASE_ID
 from pykvd.offline.findings import Finding, Severity
 from pykvd.offline.snapshot_file import RestoreError, opened_snapshot
 from pykvd.oserrors import reason
@@ -162,6 +163,9 @@ def _problems(environment: StoreFile, report: StoreReport) -> Iterator[Problem]:
         yield Problem(difference)
     elif stored_seal(meta, report.records) not in (None, seal):
         yield Problem("stored records differ from their checksum")
+    found = total(sealed_entries(environment.table))
+    if stored_table_seal(meta, found.records) not in (None, found):
+        yield Problem(TABLES_DIFFER)
 
 
 def _check_meta(environment: StoreFile, report: StoreReport) -> Iterator[str]:

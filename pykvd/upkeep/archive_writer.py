@@ -17,7 +17,7 @@ from pykvd.archive.changes import STEP, TABLES, Changes, TableChange, revision_o
 from pykvd.archive.line import Line
 from pykvd.archive.names import History, Kind, Name
 from pykvd.archive.place import Archive
-from pykvd.datadir.storage import APPLIED, APPLIED_KEY
+from pykvd.datadir.storage import APPLIED
 from pykvd.errors import RpcError
 from pykvd.levels import Level
 from pykvd.logs import get_logger
@@ -26,6 +26,7 @@ from pykvd.mvcc.digest import Digest
 from pykvd.mvcc.environment import Environment
 from pykvd.mvcc.export import Export
 from pykvd.mvcc.store import COMPACT_KEY
+from pykvd.mvcc.tables import APPLIED_KEY
 from pykvd.mvcc.timeline import EMPTY, TOLERANCE_NS
 from pykvd.node.node import Node
 from pykvd.upkeep.archive_state import ArchiveState

@@ -10,9 +10,10 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import TYPE_CHECKING, Protocol, cast
 
-from pykvd.datadir.storage import APPLIED, APPLIED_KEY, Storage, open_storage
+from pykvd.datadir.storage import APPLIED, Storage, open_storage
 from pykvd.histogram import Histogram
 from pykvd.mvcc.environment import Environment
+from pykvd.mvcc.tables import APPLIED_KEY
 from pykvd.wal import WalError
 from tests.simulation.backend import HUNG_LOOK_SECONDS, simulated_backend
 from tests.simulation.files import LossyFiles

@@ -8,9 +8,10 @@ from pathlib import Path
 
 import pytest
 
-from pykvd.datadir.storage import APPLIED, APPLIED_KEY
+from pykvd.datadir.storage import APPLIED
 from pykvd.mvcc.environment import Environment, latest
 from pykvd.mvcc.record import FRESH, MAIN_SHIFT, encode_key_value
+from pykvd.mvcc.tables import APPLIED_KEY
 from pykvd.wal.record import HEADER_BYTES, MAGIC, MAGIC_OFFSET
 from tests.harness import PYKVD, Server, running
 from tests.integration.pykvctl.conftest import environment

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 import grpc
 import pytest
 
+import pykvd.client
 from pykvd.offline.store_check import check_store
 from pykvd.pb import rpc_pb2
 from tests.harness import PYKVD, Client, wait_until
@@ -18,6 +19,15 @@ if TYPE_CHECKING:
     from pathlib import Path
 
 
+def change_on_disk(server) -> Path:
+    (path,) = server.data.glob("member/db/*/data.mdb")
+    with path.open("r+b") as file:
+        for found in re.finditer(b"the right value", file.read()):
+            file.seek(found.start())
+            file.write(b"the wrong")
+    return path
+
+
 def test_neither_snapshot_save_nor_the_archiver_copies_it(tmp_path: Path) -> None:
     flags = [f"--backup-to={tmp_path}", "--backup-every=1s"]
     with running(PYKVD, flags) as server, Client(server.endpoint) as client:
@@ -26,11 +36,7 @@ def test_neither_snapshot_save_nor_the_archiver_copies_it(tmp_path: Path) -> Non
             revision = client.call(PUT, rpc_pb2.PutRequest(key=b"other")).header.revision
         client.call(COMPACT, rpc_pb2.CompactionRequest(revision=revision))
         client.call(HASH_KV)  # which commits it to the file
-        (path,) = server.data.glob("member/db/*/data.mdb")
-        with path.open("r+b") as file:
-            for found in re.finditer(b"the right value", file.read()):
-                file.seek(found.start())
-                file.write(b"the wrong")
+        path = change_on_disk(server)
         with pytest.raises(grpc.RpcError, match="is corrupt"):
             list(client.snapshot())
 
@@ -43,3 +49,16 @@ def test_neither_snapshot_save_nor_the_archiver_copies_it(tmp_path: Path) -> Non
         server.kill()
         (finding,) = check_store(path)[1]
         assert "stored records differ from their checksum" in str(finding)
+
+
+def test_a_changed_permission_gets_into_no_snapshot() -> None:
+    with running(PYKVD) as server, pykvd.Client(server.endpoint) as client:
+        client.auth.add_role("reader")
+        client.auth.grant_permission("reader", "read", "the right value")
+        client.maintenance.hash_kv()  # which commits it to the file
+        path = change_on_disk(server)
+        with pytest.raises(pykvd.client.EtcdError, match="is corrupt"):
+            list(client.maintenance.snapshot())
+        server.kill()
+        (finding,) = check_store(path)[1]
+        assert "leases, users or roles differ from their checksum" in str(finding)

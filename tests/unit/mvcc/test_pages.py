@@ -6,6 +6,7 @@ import random
 import subprocess
 import sys
 from typing import TYPE_CHECKING
+from unittest.mock import ANY
 
 import pytest
 
@@ -167,7 +168,7 @@ def test_opening_reads_only_pages_that_the_check_of_tables_covers(
         passed += 1
         environment = Environment(flipped, readonly=True)
         assert environment.sizes()[0] == len(content)
-        assert environment.table("meta") == [(b"k", b"v")]
+        assert environment.table("meta") == [(b"k", b"v"), (b"table_seal", ANY)]
         environment.close()
     assert passed > 50
 

@@ -59,6 +59,13 @@ def copy(disk: Disk) -> None:
     disk.run(export())
 
 
+def change_on_disk(disk: Disk) -> None:
+    with (disk.backend.environment.path / "data.mdb").open("r+b") as file:
+        changed = file.read().replace(VALUE, b"the wrong value")
+        file.seek(0)
+        file.write(changed)
+
+
 @model_settings(max_examples=60)
 @given(st.lists(STEPS, max_size=25))
 def test_only_a_changed_value_is_refused(steps: list[str]) -> None:
@@ -66,14 +73,43 @@ def test_only_a_changed_value_is_refused(steps: list[str]) -> None:
         for step in (*steps, "put"):
             take(disk, step)
         copy(disk)
-        path = disk.backend.environment.path / "data.mdb"
-        with path.open("r+b") as file:
-            changed = file.read().replace(VALUE, b"the wrong value")
-            file.seek(0)
-            file.write(changed)
+        change_on_disk(disk)
         with pytest.raises(ExportEndedError, match="is corrupt"):
             copy(disk)
         take(disk, "reopen")
         take(disk, "put")
         with pytest.raises(ExportEndedError, match="is corrupt"):
+            copy(disk)
+
+
+TABLES = st.sampled_from(["lease", "auth", "user", "role"])
+CHANGES = st.tuples(TABLES, st.sampled_from([b"a", b"b"]), st.sampled_from([b"", b"x", b"y", None]))
+
+
+@model_settings(max_examples=40)
+@given(st.lists(st.tuples(CHANGES, st.sampled_from(["", "commit", "defragment", "old"]))), TABLES)
+def test_only_a_changed_lease_user_or_role_is_refused(steps, corrupt) -> None:
+    with opened() as disk:
+        for index, ((table, key, value), step) in enumerate(steps):
+            applied = b"%d" % index
+            if step == "old":
+                # A release without seals writes the tables together with the applied index.
+                disk.commit()
+                file = disk.backend.environment
+                with file._env.begin(write=True) as txn:
+                    txn.put(key, value or b"old", db=file._tables[table])
+                    txn.put(b"applied", applied, db=file._tables["meta"])
+            else:
+                disk.backend.set(table, key, value)
+                disk.backend.set("meta", b"applied", applied)
+                take(disk, step)
+        copy(disk)
+        disk.backend.set(corrupt, b"c", VALUE)
+        copy(disk)
+        change_on_disk(disk)
+        with pytest.raises(ExportEndedError, match="leases, users or roles differ"):
+            copy(disk)
+        take(disk, "reopen")
+        disk.backend.set("meta", b"applied", b"later")
+        with pytest.raises(ExportEndedError, match="leases, users or roles differ"):
             copy(disk)
