@@ -102,7 +102,7 @@ class Runner:
 
         def is_over() -> bool:
             data = out.data + err.data
-            return (bool(data) or _has_begun(process)) and enough(data)
+            return (bool(data or then) or _has_begun(process)) and enough(data)
 
         _wait(lambda: is_over() or process.poll() is not None)
         if then is not None:
@@ -198,11 +198,13 @@ class _Collector:
 
 
 def _has_begun(process: Forked) -> bool:
-    """Whether gRPC's threads run, and so a signal is the command's and not the interpreter's."""
+    """Whether it has a TCP socket, and so a signal is the command's, not the interpreter's."""
     try:
-        return len(os.listdir(f"/proc/{process.pid}/task")) > 1
+        files = {os.readlink(each) for each in Path(f"/proc/{process.pid}/fd").iterdir()}
     except OSError:
         return False
+    rows = Path("/proc/net/tcp").read_text().splitlines()
+    return any(f"socket:[{row.split()[9]}]" in files for row in rows)
 
 
 def _wait(condition: Callable[[], bool]) -> None:
