@@ -65,12 +65,19 @@ def change_members(server: Server) -> None:
     """Changes of the membership use up indexes, unless etcd refuses them."""
     first, second, third = (f"http://127.0.0.1:{free_port()}" for _ in range(3))
     with Client(server.endpoint) as client:
-        added = client.cluster.add([first], learner=True).id
+
+        def cluster():
+            # etcd answers a change before Raft counts it as applied, and until then drops the
+            # next one. A linearizable read is answered only after that.
+            client.get("any")
+            return client.cluster
+
+        added = cluster().add([first], learner=True).id
         for refused in (first, second):
             with pytest.raises(EtcdError):
-                client.cluster.add([refused], learner=True)
-        client.cluster.update(added, [third])
-        client.cluster.remove(added)
+                cluster().add([refused], learner=True)
+        cluster().update(added, [third])
+        cluster().remove(added)
 
 
 @pytest.fixture
