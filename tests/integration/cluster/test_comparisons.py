@@ -3,9 +3,13 @@
 from __future__ import annotations
 
 import asyncio
+from collections import Counter
 from typing import TYPE_CHECKING
 
+import pytest
+
 from pykvd.pb import rpc_pb2 as rpc
+from pykvd.server import background
 from pykvd.upkeep.consistency import ConsistencyMonitor
 from tests.integration.cluster.together import NAMES, Together, together
 from tests.integration.store.serving import eventually
@@ -16,14 +20,27 @@ if TYPE_CHECKING:
 SECRET = b"the value that the disk will change"
 
 
-async def alone(cluster: Together, **intervals: float) -> ConsistencyMonitor:
-    """Only these comparisons, on the current leader."""
-    leader = await cluster.leader()
-    for name in NAMES:
-        cluster.servers[name]._upkeep._monitor.stop()  # type: ignore[union-attr]
-    monitor = ConsistencyMonitor(cluster.node(leader), **intervals)
-    monitor.start()
-    return monitor
+@pytest.fixture
+def only(monkeypatch: pytest.MonkeyPatch):
+    """Give every member that starts these comparisons and no others."""
+
+    def choose(**intervals: float) -> None:
+        monkeypatch.setattr(
+            background,
+            "ConsistencyMonitor",
+            lambda node, **_: ConsistencyMonitor(node, **intervals),
+        )
+
+    return choose
+
+
+def monitors(cluster: Together) -> list[ConsistencyMonitor]:
+    return [server._upkeep._monitor for server in cluster.servers.values()]
+
+
+def outcomes(cluster: Together) -> Counter[tuple[str, str]]:
+    """Of all members: the leader compares, and a corrupt leader hands leadership over."""
+    return sum((monitor.outcomes for monitor in monitors(cluster)), Counter())
 
 
 async def with_a_changed_value(cluster: Together, home: Path, name: str) -> None:
@@ -56,35 +73,33 @@ async def accused(cluster: Together) -> set[tuple[int, int]]:
     return set(node.applier.alarms)
 
 
-async def test_whole_hashes_find_a_changed_value(tmp_path: Path) -> None:
+@pytest.mark.parametrize("leader", ["n1", "n2"])
+async def test_whole_hashes_find_a_changed_value(tmp_path: Path, only, leader: str) -> None:
+    only(hash_interval=0.05, interval=0.0)
     async with together(tmp_path) as cluster:
         await with_a_changed_value(cluster, tmp_path, "n2")
-        monitor = await alone(cluster, hash_interval=0.05, interval=0.0)
+        await cluster.lead(leader)
         assert await accused(cluster) == {(cluster.node("n2").member_id, rpc.CORRUPT)}
-        assert monitor.outcomes["hash", "different"]
-        monitor.stop()
+        assert outcomes(cluster)["hash", "different"]
 
 
-async def test_a_compaction_is_compared_once(tmp_path: Path) -> None:
+async def test_a_compaction_is_compared_once(tmp_path: Path, only) -> None:
+    only(compact_hash_interval=0.05, interval=0.0)
     async with together(tmp_path) as cluster:
-        monitor = await alone(cluster, compact_hash_interval=0.05, interval=0.0)
         client = cluster.clients["n2"]
         for number in range(5):
             await client.put(b"k", b"%d" % number)
-        assert not monitor.outcomes
+        assert not outcomes(cluster)
         await client.compact(4)
 
         async def compared() -> bool:
-            return bool(monitor.outcomes["compaction", "equal"])
+            return bool(outcomes(cluster)["compaction", "equal"])
 
         await eventually(compared, "a comparison")
-        monitor.stop()
-        assert not monitor.outcomes["compaction", "different"]
+        assert not outcomes(cluster)["compaction", "different"]
         await with_a_changed_value(cluster, tmp_path, "n3")
-        monitor = await alone(cluster, compact_hash_interval=0.05, interval=0.0)
         await cluster.clients["n1"].compact(cluster.node("n1").store.revision)
         assert await accused(cluster) == {(cluster.node("n3").member_id, rpc.CORRUPT)}
-        monitor.stop()
 
 
 async def test_a_member_that_applied_something_else_is_found_without_reading(
@@ -99,21 +114,18 @@ async def test_a_member_that_applied_something_else_is_found_without_reading(
         odd.store.end()
         await cluster.clients["n1"].put(b"b")
         assert await accused(cluster) == {(odd.member_id, rpc.CORRUPT)}
-        monitor = cluster.servers[await cluster.leader()]._upkeep._monitor  # type: ignore[union-attr]
 
         async def by_digest() -> bool:
-            return bool(monitor.outcomes["digest", "different"])
+            return bool(outcomes(cluster)["digest", "different"])
 
         await eventually(by_digest, "the running checksums to differ")
 
 
-async def test_writes_and_compactions_accuse_nobody(tmp_path: Path) -> None:
+async def test_writes_and_compactions_accuse_nobody(tmp_path: Path, only) -> None:
     """Members commit and sweep at different times; no comparison may take that for a difference."""
     options = {"backend_batch_interval": 0.02, "compaction_batch_limit": 7}
+    only(interval=0.01, hash_interval=0.05, compact_hash_interval=0.05)
     async with together(tmp_path, **options) as cluster:
-        monitor = await alone(
-            cluster, interval=0.01, hash_interval=0.05, compact_hash_interval=0.05
-        )
 
         async def write(name: str) -> None:
             client = cluster.clients[name]
@@ -128,9 +140,9 @@ async def test_writes_and_compactions_accuse_nobody(tmp_path: Path) -> None:
 
         async def compared() -> bool:
             kinds = ("digest", "slice", "hash", "compaction")
-            return monitor.passes > 2 and all(monitor.outcomes[kind, "equal"] for kind in kinds)
+            passes = sum(monitor.passes for monitor in monitors(cluster))
+            return passes > 2 and all(outcomes(cluster)[kind, "equal"] for kind in kinds)
 
         await eventually(compared, "each comparison to be made")
-        monitor.stop()
-        assert not [kind for kind, outcome in monitor.outcomes if outcome == "different"]
+        assert not [kind for kind, outcome in outcomes(cluster) if outcome == "different"]
         assert not cluster.node("n1").applier.alarms

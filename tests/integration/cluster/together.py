@@ -76,6 +76,18 @@ class Together:
         await eventually(led, "a leader")
         return next(name for name in self.servers if self.node(name).is_leader)
 
+    async def lead(self, name: str) -> None:
+        """Transfer leadership to a member; it may hand it on at once."""
+        wanted = self.node(name)
+
+        async def leads() -> bool:
+            for node in map(self.node, self.servers):
+                if node.is_leader and node is not wanted:
+                    node.raft.transfer_leader(wanted.member_id)
+            return bool(wanted.is_leader)
+
+        await eventually(leads, f"{name} to lead")
+
 
 @asynccontextmanager
 async def together(home: Path, **options: Any) -> AsyncIterator[Together]:
