@@ -137,15 +137,17 @@ class Server:
     """One program under test with its directory; `start` may follow `stop` or `kill`.
 
     Alone, or as one of the members of `cluster`. `name` is one of `COMMANDS`, or the path of a
-    directory with another pykvd: a checkout, or an installed wheel.
+    directory with another pykvd: a checkout, or an installed wheel. `flags` override the defaults.
     """
 
-    def __init__(self, name: str, member: Member, cluster: Sequence[Member] = ()) -> None:
+    def __init__(
+        self, name: str, member: Member, cluster: Sequence[Member] = (), flags: Sequence[str] = ()
+    ) -> None:
         self.name = name
         self._checkout = REPOSITORY if name in COMMANDS else Path(name)
         self.port = member.port
         self.tls_port = member.tls_port
-        self._command = COMMANDS.get(name, _pykvd)(member, cluster or [member])
+        self._command = [*COMMANDS.get(name, _pykvd)(member, cluster or [member]), *flags]
         self._log = member.directory / "log"
         self._process: subprocess.Popen[bytes] | None = None
 
