@@ -10,6 +10,7 @@ from typing import Any, Protocol
 
 from pykvd.auth.identity import Identity
 from pykvd.errors import Failure, RpcError
+from pykvd.fairqueue import Client, client_of
 from pykvd.node.node import Node
 
 #: Metadata by which the JSON gateway marks its requests: their certificate is the gateway's own.
@@ -64,6 +65,18 @@ class Access:
             self._audit.refused(action, caller, call.peer, error)
             raise
         return caller
+
+    def user(self, call: Asking) -> str:
+        """The name of the caller; empty while auth is off, and without valid credentials."""
+        try:
+            caller = self._identify(call) if self._auth.enabled else None
+        except RpcError:
+            return ""
+        return caller.user if caller else ""
+
+    def client(self, call: Asking) -> Client:
+        """The client of a call, for taking turns in a `FairQueue`."""
+        return client_of(call.peer, self.user(call))
 
     def _identify(self, call: Asking) -> Caller:
         token = _token(call.metadata)

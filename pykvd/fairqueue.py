@@ -1,0 +1,158 @@
+"""A queue in which clients take turns by cost. Pure.
+
+This is start-time fair queueing (Goyal, Vin and Cheng, 1996) on two levels: tenants share the
+service equally, and the connections of a tenant share its part. Cost is charged after the service,
+so it can be a measured time. A client earns no credit while it has nothing in the queue.
+"""
+
+from collections import deque
+from collections.abc import Callable
+from heapq import heapify, heappop, heappush, heapreplace
+from typing import Generic, NamedTuple, TypeVar
+
+T = TypeVar("T")
+
+
+class Client(NamedTuple):
+    """The sender of a request."""
+
+    tenant: str
+    """The user, or the address without its port if there is no user."""
+    connection: str
+    """The address with its port."""
+
+
+def client_of(peer: str, user: str = "") -> Client:
+    """The client at the address `peer` (see `transport.Call.peer`); `user` if auth is on."""
+    return Client(f"user {user}" if user else peer.rpartition(":")[0] or peer, peer)
+
+
+class _Shares:
+    """One level: orders the waiting keys by the service that they have had, in virtual time."""
+
+    def __init__(self) -> None:
+        #: The service of the last key that was first; a key that returns has at least this.
+        self._floor = 0.0
+        #: Where unknown keys start. It rises with every charge, or a stream of new keys would
+        #: always be ahead of an old one.
+        self._start = 0.0
+        self._served: dict[str, float] = {}
+        #: Service, order of arrival and key; `first` updates the service after a charge.
+        self._waiting: list[tuple[float, int, str]] = []
+        self._arrivals = 0
+
+    def enter(self, key: str) -> None:
+        """Add a key that is not waiting."""
+        if len(self._served) > 2 * len(self._waiting) + 64:
+            waiting = {each for _, _, each in self._waiting}
+            self._served = {
+                each: served
+                for each, served in self._served.items()
+                if served > self._floor or each in waiting
+            }
+        self._served[key] = served = max(self._floor, self._served.get(key, self._start))
+        self._arrivals += 1
+        heappush(self._waiting, (served, self._arrivals, key))
+
+    def first(self) -> str:
+        """The waiting key with the least service. Raises IndexError if none waits."""
+        while True:
+            served, _, key = self._waiting[0]
+            if served == self._served[key]:
+                self._floor = served
+                self._start = max(self._start, served)
+                return key
+            self._arrivals += 1
+            heapreplace(self._waiting, (self._served[key], self._arrivals, key))
+
+    def leave(self) -> None:
+        """Remove the key that `first` has returned."""
+        heappop(self._waiting)
+        if not self._waiting:
+            self._served.clear()
+            self._floor = self._start
+
+    def keep(self, wanted: Callable[[str], bool]) -> None:
+        """Remove all waiting keys but the wanted ones."""
+        self._waiting = [each for each in self._waiting if wanted(each[2])]
+        heapify(self._waiting)
+
+    def charge(self, key: str, cost: float) -> None:
+        """Count service; it is free while no key waits."""
+        if self._waiting:
+            self._served[key] = self._served.get(key, self._start) + cost
+            self._start += cost / (len(self._waiting) + 1)
+
+
+class _Tenant(Generic[T]):
+    def __init__(self) -> None:
+        self.shares = _Shares()
+        #: By connection; none is empty.
+        self.items: dict[str, deque[T]] = {}
+
+
+class FairQueue(Generic[T]):
+    """Items of clients, first in, first out for each connection. `charge` follows each `pop`."""
+
+    def __init__(self) -> None:
+        self._shares = _Shares()
+        #: Those with items.
+        self._tenants: dict[str, _Tenant[T]] = {}
+        self._length = 0
+
+    def __len__(self) -> int:
+        return self._length
+
+    def push(self, client: Client, item: T) -> None:
+        """Add an item behind the others of its connection."""
+        tenant = self._tenants.get(client.tenant)
+        if tenant is None:
+            tenant = self._tenants[client.tenant] = _Tenant()
+            self._shares.enter(client.tenant)
+        items = tenant.items.get(client.connection)
+        if items is None:
+            items = tenant.items[client.connection] = deque()
+            tenant.shares.enter(client.connection)
+        items.append(item)
+        self._length += 1
+
+    def pop(self) -> tuple[Client, T]:
+        """Take the next item of the client with the least service. Raises IndexError if empty."""
+        name = self._shares.first()
+        tenant = self._tenants[name]
+        connection = tenant.shares.first()
+        items = tenant.items[connection]
+        item = items.popleft()
+        self._length -= 1
+        if not items:
+            del tenant.items[connection]
+            tenant.shares.leave()
+            if not tenant.items:
+                del self._tenants[name]
+                self._shares.leave()
+        return Client(name, connection), item
+
+    def charge(self, client: Client, cost: float) -> None:
+        """Count service that a client has had, in any unit that is the same for all."""
+        self._shares.charge(client.tenant, cost)
+        tenant = self._tenants.get(client.tenant)
+        if tenant is not None:
+            tenant.shares.charge(client.connection, cost)
+
+    def remove(self, unwanted: Callable[[T], bool]) -> list[tuple[Client, T]]:
+        """Take out and return the unwanted items."""
+        removed: list[tuple[Client, T]] = []
+        for name, tenant in self._tenants.items():
+            kept: dict[str, deque[T]] = {}
+            for connection, items in tenant.items.items():
+                for item in items:
+                    if unwanted(item):
+                        removed.append((Client(name, connection), item))
+                    else:
+                        kept.setdefault(connection, deque()).append(item)
+            tenant.items = kept
+            tenant.shares.keep(kept.__contains__)
+        self._tenants = {name: tenant for name, tenant in self._tenants.items() if tenant.items}
+        self._shares.keep(self._tenants.__contains__)
+        self._length -= len(removed)
+        return removed
