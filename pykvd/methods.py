@@ -11,6 +11,7 @@ from typing import Generic, NamedTuple, TypeVar
 
 from google.protobuf.message import Message
 
+from pykvd.pb import quota_pb2
 from pykvd.pb import rpc_pb2 as rpc
 
 #: Target of a comparison beside etcd's: the revision of the whole store, given as `mod_revision`.
@@ -149,6 +150,20 @@ ROLE_REVOKE_PERMISSION = Method(
     _auth("RoleRevokePermission"),
     rpc.AuthRoleRevokePermissionRequest,
     rpc.AuthRoleRevokePermissionResponse,
+)
+
+
+def _quotas(name: str) -> str:
+    """A method of pykvd's own service."""
+    return f"/pykvdpb.Quotas/{name}"
+
+
+QUOTA_SET = Method(_quotas("Set"), quota_pb2.QuotaSetRequest, quota_pb2.QuotaSetResponse)
+QUOTA_DELETE = Method(
+    _quotas("Delete"), quota_pb2.QuotaDeleteRequest, quota_pb2.QuotaDeleteResponse
+)
+QUOTA_LIST = Method(
+    _quotas("List"), quota_pb2.QuotaListRequest, quota_pb2.QuotaListResponse, repeatable=True
 )
 
 #: Paths of the methods that change nothing.

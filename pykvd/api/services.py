@@ -19,6 +19,7 @@ from pykvd.api.maintenance import MaintenanceService
 from pykvd.api.migration import MigrationService
 from pykvd.api.overview import OverviewService
 from pykvd.api.passwords import Passwords
+from pykvd.api.prefix_quotas import QuotaService
 from pykvd.api.timeline import TimelineService
 from pykvd.api.tree import TreeService
 from pykvd.api.watch import WatchService
@@ -74,6 +75,7 @@ def make_services(node: Node, config: Config, scratch: Path, quota: Quota) -> Se
     overview = OverviewService(node, access, maintenance.describe)
     tree = TreeService(node, access)
     unary |= MigrationService(node, quota, access).unary()
+    unary |= QuotaService(node, access).unary()
     for service in (kv, lease, cluster, maintenance, auth, timeline, overview, tree):
         unary |= service.unary()
     streams: dict[str, StreamHandler] = {}

@@ -15,6 +15,8 @@ from pykvd.apply.filling import Filling
 from pykvd.apply.guarded import GuardedWrite
 from pykvd.apply.header import HeaderEncoder
 from pykvd.apply.permissions import Permissions
+from pykvd.apply.quota_check import QuotaCheck
+from pykvd.apply.quotas import Quotas
 from pykvd.apply.single_key import PlainPut
 from pykvd.apply.validate import puts_of
 from pykvd.apply.writes import Writer
@@ -70,6 +72,8 @@ class Applier:
         self._clock = clock
         self._min_lease_ttl = min_lease_ttl
         self._writer = Writer(store, self.lessor)
+        self.quotas = Quotas(store, header)
+        self._quota_check = QuotaCheck(store, self.quotas)
         self.filling = Filling(
             store,
             self.lessor,
@@ -78,6 +82,7 @@ class Applier:
             clock=clock,
             end_write=self._end,
             compact=self._compact,
+            check_quotas=self._quota_check.events,
         )
         self._alarmed = self._space_exceeded = self._corrupt = False
         #: The version of an announced downgrade, or empty.
@@ -95,6 +100,9 @@ class Applier:
             Command.DOWNGRADE: self._downgrade,
             Command.LEVEL: self._raise_level,
             Command.FILL: self.filling.fill,
+            Command.QUOTA_SET: self.quotas.set,
+            Command.QUOTA_DELETE: self.quotas.delete,
+            Command.QUOTA_COUNT: self.quotas.count,
         }
         self._run_auth: dict[Command, Handler] = {
             command: partial(self.auth_commands.apply, command)
@@ -106,6 +114,8 @@ class Applier:
             Command.DELETE_RANGE: permissions.check_delete,
             Command.TXN: permissions.check_txn,
             Command.LEASE_REVOKE: permissions.check_revoke,
+            Command.QUOTA_SET: self._check_admin,
+            Command.QUOTA_DELETE: self._check_admin,
         }
 
     def load(self) -> None:
@@ -137,6 +147,7 @@ class Applier:
         }
         self.cluster.load(meta)
         self.filling.load(meta)
+        self.quotas.load(meta)
 
     def wrap(self, wrapper: Callable[[Command, Handler], Handler]) -> None:
         """Replace the handler of every command with what `wrapper` returns for it."""
@@ -156,6 +167,9 @@ class Applier:
         if self.filling.active and command is not Command.FILL:
             return self.filling.run_other(command, request, caller, handler)
         return handler(request)
+
+    def _check_admin(self, caller: Identity | None, _request: Request) -> None:
+        self.auth.check_admin(caller)
 
     def _check_alarms(self, command: Command, request: Request) -> None:
         """Raise if an alarm forbids the command; this is checked before permissions."""
@@ -194,6 +208,8 @@ class Applier:
             self._write(request.key, request.value, 0)
             return self.header(self.store.revision)
         self._writer.check_put(request)
+        if self.quotas.by_prefix:
+            self._quota_check.put(request)
         self.store.begin()
         previous = self._writer.put(request)
         self._end()
@@ -202,6 +218,8 @@ class Applier:
     def _write(self, key: bytes, value: bytes, lease: int) -> None:
         """A write of one key; its lease has been checked."""
         store = self.store
+        if self.quotas.by_prefix:
+            self._quota_check.value(key, value)
         if lease or key in store.lease_of:
             store.begin()
             self._writer.write(key, value, lease)
@@ -222,6 +240,9 @@ class Applier:
             return self._write_guarded(request)
         planned = txn.plan(self.store, request)
         txn.check_plan(self.store, planned, self._writer)
+        if self.quotas.by_prefix:
+            for _ in self._quota_check.operations(txn.operations_of(planned)):
+                pass
         self.store.begin()
         body = txn.run(self.store, planned, self._writer)
         self._end()

@@ -27,6 +27,7 @@ from pykvd.formats import NewerFormatError
 from pykvd.pb import pykvd_pb2 as pb
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.pb.migration_pb2 import FillRequest
+from pykvd.pb.quota_pb2 import QuotaCountRequest, QuotaDeleteRequest, QuotaSetRequest
 
 _BATCH: Final = Struct("<QQQ")
 _COMMAND: Final = Struct("<BI")
@@ -64,6 +65,9 @@ class Command(IntEnum):
     # From feature level 2 on; LEVEL is the first of them in every log.
     LEVEL = 23
     FILL = 30
+    QUOTA_SET = 31
+    QUOTA_DELETE = 32
+    QUOTA_COUNT = 33
 
 
 #: Added to the kind of a command that has the caller's identity.
@@ -95,6 +99,9 @@ REQUEST_TYPES: dict[Command, type[Message]] = {
     Command.DOWNGRADE: rpc.DowngradeRequest,
     Command.LEVEL: pb.LevelRequest,
     Command.FILL: FillRequest,
+    Command.QUOTA_SET: QuotaSetRequest,
+    Command.QUOTA_DELETE: QuotaDeleteRequest,
+    Command.QUOTA_COUNT: QuotaCountRequest,
 }
 
 

@@ -5,7 +5,7 @@ FINISH, or when a client changes a key or grants, renews or revokes a lease. The
 revision may exceed any request, so they can come in parts, which wait in the table `meta`.
 """
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from itertools import groupby
 from struct import Struct
 from typing import Final
@@ -49,6 +49,7 @@ class Filling:
         clock: Callable[[], float],
         end_write: Callable[[], None],
         compact: Callable[[rpc.CompactionRequest], bytes],
+        check_quotas: Callable[[Iterable[Event]], None],
     ) -> None:
         self._store = store
         self._lessor = lessor
@@ -58,6 +59,7 @@ class Filling:
         self._clock = clock
         self._end_write = end_write
         self._compact = compact
+        self._check_quotas = check_quotas
         self._session = self._marked = 0
         self._parts: list[bytes] = []
         #: Whether the cluster is being filled.
@@ -128,6 +130,7 @@ class Filling:
         except DecodeError:
             raise _invalid("changes cannot be parsed") from None
         self._check(changes)
+        self._check_quotas(changes.events)
         self._drop_parts()
         self._repeat(changes)
         self._save()

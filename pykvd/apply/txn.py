@@ -5,7 +5,7 @@ levels are evaluated on the state before it, then the chosen operations are chec
 """
 
 import operator
-from collections.abc import Callable, Generator, Iterable, Sequence
+from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from functools import lru_cache
 from typing import Any
@@ -162,6 +162,16 @@ def plan(store: Store, request: TxnRequest) -> Plan:
     ops = request.success if succeeded else request.failure
     nested = [plan(store, op.request_txn) for op in ops if op.HasField("request_txn")]
     return Plan(succeeded, ops, nested)
+
+
+def operations_of(planned: Plan) -> Iterator[RequestOp]:
+    """The operations that will run, in their order, with inner transactions resolved."""
+    nested = iter(planned.nested)
+    for op in planned.ops:
+        if op.HasField("request_txn"):
+            yield from operations_of(next(nested))
+        else:
+            yield op
 
 
 def check_plan(

@@ -19,6 +19,7 @@ from typing import NamedTuple
 
 from pykvd.mvcc.record import ID_BYTES, MAIN_SHIFT, read_varint
 from pykvd.mvcc.store import COMPACT_KEY
+from pykvd.mvcc.tables import QUOTA_KEY
 
 #: The tables that a restored cluster keeps; it gets new members and a new log position.
 TABLES = ("lease", "alarm", "auth", "user", "role", "time")
@@ -145,7 +146,9 @@ def _split(data: bytes, offset: int, count: int) -> Iterator[bytes]:
 
 def is_kept(table: str, key: bytes) -> bool:
     """Whether an entry of a small table is archived."""
-    return table in TABLES or (table == "meta" and key == COMPACT_KEY)
+    return table in TABLES or (
+        table == "meta" and (key == COMPACT_KEY or key.startswith(QUOTA_KEY))
+    )
 
 
 def revision_of(record_id: int) -> int:

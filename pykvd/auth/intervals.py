@@ -55,6 +55,15 @@ class IntervalSet:
             return False
         return key < end and range_end <= end
 
+    def overlaps(self, key: bytes, range_end: bytes) -> bool:
+        """Whether any key of a range, which is not empty, is in the set."""
+        if self.covers(key):
+            return True
+        following = bisect_right(self._begins, key)
+        return following < len(self._begins) and (
+            range_end == FROM_KEY or self._begins[following] < range_end
+        )
+
     def covers_all(self, keys: Collection[bytes]) -> bool:
         """Whether all of some keys, at least one, are in the set.
 

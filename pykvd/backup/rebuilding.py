@@ -18,7 +18,7 @@ from pykvd.mvcc.backend import DIGEST_KEY
 from pykvd.mvcc.digest import Digest
 from pykvd.mvcc.environment import Environment
 from pykvd.mvcc.record import LEASED, MAIN_SHIFT, key_of, parse
-from pykvd.mvcc.tables import ALARM, LEASE, LEASE_ID
+from pykvd.mvcc.tables import ALARM, LEASE, LEASE_ID, QUOTA_USE_KEY
 from pykvd.mvcc.timeline import TABLE as TIME_TABLE
 from pykvd.offline.snapshot_file import opened
 from pykvd.offline.snapshot_file import revision_of as store_revision
@@ -128,6 +128,9 @@ class _Builder:
         for key, _ in self._environment.table("alarm"):
             if ALARM.unpack(key)[1] == NOSPACE:
                 entries["alarm", key] = None
+        # The use of quotas is that of the snapshot; without it the first start counts again.
+        meta = self._environment.table("meta")
+        entries |= {("meta", key): None for key, _ in meta if key.startswith(QUOTA_USE_KEY)}
         self._environment.write([], [], entries)
         time_ns = replay.timeline().time_of(self._at, replay.end_ns) or 0
         return Rebuilt(self._at, time_ns, replay.inexact)

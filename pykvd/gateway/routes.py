@@ -4,7 +4,7 @@ from typing import Final
 
 from google.protobuf.descriptor import MethodDescriptor, ServiceDescriptor
 
-from pykvd.pb import pykvd_pb2, rpc_pb2, v3election_pb2, v3lock_pb2
+from pykvd.pb import pykvd_pb2, quota_pb2, rpc_pb2, v3election_pb2, v3lock_pb2
 
 PREFIX: Final = "/v3/"
 OLD_PREFIXES: Final = ("/v3beta/", "/v3alpha/")
@@ -85,6 +85,7 @@ _SERVICES: Final = {
         "overview/log": "Log",
         "overview/transfer-leadership": "MoveLeader",
     },
+    "pykvdpb.Quotas": {"quota/set": "Set", "quota/delete": "Delete", "quota/list": "List"},
     "pykvdpb.Tree": {"tree/names": "Names"},
 }
 
@@ -97,7 +98,7 @@ ROUTES: Final = {
 
 _DESCRIPTORS: Final[dict[str, ServiceDescriptor]] = {
     service.full_name: service
-    for module in (rpc_pb2, v3election_pb2, v3lock_pb2, pykvd_pb2)
+    for module in (rpc_pb2, v3election_pb2, v3lock_pb2, pykvd_pb2, quota_pb2)
     for service in module.DESCRIPTOR.services_by_name.values()
 }
 

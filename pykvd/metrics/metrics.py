@@ -5,6 +5,7 @@ from __future__ import annotations
 from itertools import product
 from typing import TYPE_CHECKING
 
+from pykvd.metrics import quotas
 from pykvd.metrics.exposition import Family, counter, counters, labels, render
 from pykvd.metrics.health import HealthCounts
 from pykvd.metrics.process import LoopLag
@@ -68,6 +69,7 @@ class Metrics:
         yield from server.families(self._node, self._config)
         yield from storage.families(self._node, self.clients)
         yield from network.families(self._node, self._prober)
+        yield from quotas.families(self._node.applier.quotas.by_prefix.values())
         yield from self._comparisons()
         if self.backups:
             from pykvd.metrics import backups  # noqa: PLC0415

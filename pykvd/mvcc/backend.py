@@ -176,6 +176,10 @@ class Backend:
                 raise KeyError(record_id)
         return framed
 
+    def head(self, record_id: int, size: int) -> bytes:
+        """At least the first `size` bytes of a record that the index knows."""
+        return self._recent.get(record_id) or self.environment.head(record_id, size)
+
     def get_many(self, record_ids: list[int]) -> list[bytes]:
         """Records that the index knows, in the order asked for."""
         oldest, recent = self._oldest_recent(), self._recent

@@ -227,6 +227,11 @@ class Environment:
         with self._env.begin(self._kv) as txn:
             return txn.get(record_id.to_bytes(ID_BYTES, "big"))
 
+    def head(self, record_id: int, size: int) -> bytes:
+        """The first bytes of a record, without copying the rest; empty if it is missing."""
+        with self._env.begin(self._kv, buffers=True) as txn:
+            return bytes((txn.get(record_id.to_bytes(ID_BYTES, "big")) or b"")[:size])
+
     def get_many(self, record_ids: Iterable[int]) -> list[bytes | None]:
         """The values of records, in the order asked for."""
         names = map(int.to_bytes, record_ids, repeat(ID_BYTES))

@@ -26,6 +26,10 @@ SUB_SHIFT: Final = 3
 #: Bytes of an id as an LMDB key; big endian, so that byte order is revision order.
 ID_BYTES: Final = 12
 
+#: Most bytes of a record before its value, apart from the key.
+HEAD_BYTES: Final = 64
+
+_VALUE_TAG: Final = 0x2A
 _KV_FIELD: Final = b"\x12"
 _BYTES: Final = tuple(bytes((n,)) for n in range(256))
 #: The varints of one byte and of two.
@@ -158,6 +162,19 @@ def keys_of(records: list[bytes]) -> list[bytes]:
         else key_of(framed)
         for framed in records
     ]
+
+
+def value_size(head: bytes) -> int:
+    """The length of a record's value, from the record or its first `HEAD_BYTES` + key's bytes."""
+    _, offset = read_varint(head, 1)
+    length, offset = read_varint(head, offset + 1)
+    offset += length
+    while offset < len(head):
+        tag = head[offset]
+        number, offset = read_varint(head, offset + 1)
+        if tag == _VALUE_TAG:
+            return number
+    return 0
 
 
 def parse(framed: bytes) -> KeyValue:

@@ -11,7 +11,7 @@ False.
 """
 
 from bisect import bisect_left
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
 from itertools import compress, islice
@@ -23,6 +23,7 @@ from pykvd.mvcc.key_runs import KeyRuns
 from pykvd.mvcc.ranges import STEP, RangeReader, Steps, has_filters
 from pykvd.mvcc.record import (
     FRESH,
+    HEAD_BYTES,
     LEASED,
     MAIN_SHIFT,
     TOMBSTONE,
@@ -30,6 +31,7 @@ from pykvd.mvcc.record import (
     encode_key_value,
     encode_tombstones,
     keys_of,
+    value_size,
 )
 from pykvd.pb.rpc_pb2 import RangeRequest, RangeResponse
 
@@ -79,6 +81,8 @@ class Store:
         self.held: Callable[[], object] = lambda: None
         #: Called when a revision is no longer held.
         self.released: Callable[[], object] = lambda: None
+        #: Called before keys get a value, or with None are deleted; set while there are quotas.
+        self.before_change: Callable[[Sequence[bytes], bytes | None], None] | None = None
         #: Lease id of each live key that has one.
         self.lease_of: dict[bytes, int] = {}
         self._main = 0
@@ -159,6 +163,14 @@ class Store:
         if entry is None:
             return None
         return self.backend.get(entry if isinstance(entry, int) else entry[0])
+
+    def size_of(self, key: bytes) -> int:
+        """The bytes of a live key and its value; 0 for any other key."""
+        entry = self.index.live.get(key)
+        if entry is None:
+            return 0
+        record_id = entry if isinstance(entry, int) else entry[0]
+        return len(key) + value_size(self.backend.head(record_id, len(key) + HEAD_BYTES))
 
     def get_all(self, keys: Iterable[bytes]) -> list[bytes]:
         """The framed KeyValues of live keys."""
@@ -277,6 +289,8 @@ class Store:
     def put(self, key: bytes, value: bytes, lease: int) -> int:
         """Put a key; returns the record id of the version before, or 0."""
         self.puts += 1
+        if self.before_change is not None:
+            self.before_change((key,), value)
         record_id, create, version, previous = self.index.put(
             key, self._main, self._sub, lease != 0
         )
@@ -295,6 +309,8 @@ class Store:
         this.
         """
         self.puts += 1
+        if self.before_change is not None:
+            self.before_change((key,), value)
         main = self.revision + 1
         record_id, create, version, _ = self.index.put(key, main, 0, False)
         framed = encode_key_value(key, create, main, version, value, 0)
@@ -305,6 +321,8 @@ class Store:
     def delete(self, *keys: bytes) -> list[tuple[bytes, int]]:
         """Delete live keys; returns those that had a lease, with its id."""
         self.deletes += len(keys)
+        if self.before_change is not None:
+            self.before_change(keys, None)
         ids, leased = self.index.delete(keys, self._main, self._sub)
         tombstones = encode_tombstones(keys)
         self.backend.add_all(ids, tombstones)

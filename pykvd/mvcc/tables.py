@@ -14,3 +14,9 @@ FORMAT_KEY = b"format"
 SNAPSHOT_KEY = b"snapshot_format"
 #: Table `meta`: the cluster's identity, then those that it had before, separated by spaces.
 IDENTITY_KEY = b"identity"
+#: Table `meta`: followed by a prefix, the limits of its quota: bytes, keys, and if it only warns.
+QUOTA_KEY = b"quota/"
+QUOTA_LIMITS = Struct(">qq?")
+#: Table `meta`: followed by a prefix, its bytes and keys, then the first key not counted yet.
+QUOTA_USE_KEY = b"quota_use/"
+QUOTA_USE = Struct(">qq")

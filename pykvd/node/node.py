@@ -529,6 +529,7 @@ class Node:
         self._driver.process()
         self._reads.tick(now)
         self._proposals.tick(now)
+        self.parts.quota_keeper.count()
 
     def _look(self) -> None:
         last = self.raft.status().last_index

@@ -22,6 +22,7 @@ from pykvd.node.leases import LeaseKeeper
 from pykvd.node.machine import Machine
 from pykvd.node.meter import Meter
 from pykvd.node.proposals import Proposals
+from pykvd.node.quotas import QuotaKeeper
 from pykvd.node.raft_core import make_raft
 from pykvd.node.reads import ReadQueue
 from pykvd.node.recent import Recent
@@ -70,6 +71,7 @@ class Parts:
     reconfigurer: Reconfigurer
     feature_level: FeatureLevel
     keeper: LeaseKeeper
+    quota_keeper: QuotaKeeper
     shipper: SnapshotShipper
 
 
@@ -140,6 +142,7 @@ def build_parts(
             checkpoint_interval=config.checkpoint_interval,
             retry_after=config.request_timeout,
         ),
+        quota_keeper=QuotaKeeper(applier.quotas, proposals.propose, lambda: owner.keeps_leases),
         shipper=SnapshotShipper(storage, committer, owner.report_snapshot, story.name),
     )
 

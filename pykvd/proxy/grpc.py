@@ -16,7 +16,7 @@ from pykvd.api.reflection import ReflectionService
 from pykvd.api.tasks import CallTasks
 from pykvd.client.namespace import Namespace
 from pykvd.errors import Code, Failure, RpcError
-from pykvd.pb import migration_pb2, pykvd_pb2
+from pykvd.pb import migration_pb2, pykvd_pb2, quota_pb2
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.proxy.cache import Cache
 from pykvd.proxy.history import History
@@ -41,7 +41,7 @@ if TYPE_CHECKING:
 #: The methods of etcd and of pykvd by path, and whether they answer with a stream.
 _METHODS: Final = {
     f"/{service.full_name}/{method.name}": method.server_streaming
-    for module in (rpc, pykvd_pb2, migration_pb2)
+    for module in (rpc, pykvd_pb2, migration_pb2, quota_pb2)
     for service in module.DESCRIPTOR.services_by_name.values()
     for method in service.methods
 } | {**dict.fromkeys(HEALTH, False), HEALTH_WATCH: True}

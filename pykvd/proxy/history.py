@@ -1,10 +1,11 @@
-"""The methods of Tree and Timeline that name keys, inside a namespace."""
+"""The methods of Tree, Timeline and Quotas that name keys, inside a namespace."""
 
 from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
 from pykvd.api.decode import decode
+from pykvd.methods import QUOTA_LIST
 from pykvd.pb import pykvd_pb2 as pb
 
 if TYPE_CHECKING:
@@ -18,7 +19,7 @@ DELETED: Final = "/pykvdpb.Timeline/Deleted"
 
 
 class History:
-    """Names, History, Deleted."""
+    """Names, History, Deleted, and the List of quotas."""
 
     def __init__(self, upstream: Upstream, namespace: Namespace) -> None:
         self._upstream = upstream
@@ -26,7 +27,12 @@ class History:
 
     def unary(self) -> dict[str, Answer]:
         """The methods by path."""
-        return {NAMES: self._names, HISTORY: self._history, DELETED: self._deleted}
+        return {
+            NAMES: self._names,
+            HISTORY: self._history,
+            DELETED: self._deleted,
+            QUOTA_LIST.path: self._quotas,
+        }
 
     async def _names(self, payload: bytes, deadline: float | None, metadata: Metadata) -> bytes:
         request, prefix = decode(pb.NamesRequest, payload), self._namespace.prefix
@@ -53,3 +59,11 @@ class History:
         self._namespace.leave(response.keys)
         response.next = response.next.removeprefix(self._namespace.prefix)
         return response.SerializeToString()
+
+    async def _quotas(self, payload: bytes, deadline: float | None, metadata: Metadata) -> bytes:
+        answer = await self._upstream.unary(QUOTA_LIST.path, payload, deadline, metadata)
+        found, prefix = QUOTA_LIST.response.FromString(answer), self._namespace.prefix
+        inside = [each for each in found.quotas if each.prefix.startswith(prefix)]
+        for quota in inside:
+            quota.prefix = quota.prefix.removeprefix(prefix)
+        return QUOTA_LIST.response(header=found.header, quotas=inside).SerializeToString()

@@ -26,11 +26,12 @@ TABLE_CHANGES_MAX = 200_000
 TRIM_S = 5.0
 #: Bytes of entries that are decoded in one turn of the loop.
 TURN_BYTES = 64 << 10
-#: Commands that change no user, role, lease or alarm.
+#: Commands that change no user, role, lease, alarm or quota.
 _OF_KEYS = frozenset(
     (
         *(Command.PUT, Command.DELETE_RANGE, Command.TXN, Command.COMPACT),
         *(Command.LEASE_CHECKPOINT, Command.PUBLISH, Command.AUTHENTICATE, Command.DOWNGRADE),
+        Command.QUOTA_COUNT,
     )
 )
 _ENTRY = attrgetter("entry")

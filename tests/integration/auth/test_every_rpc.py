@@ -14,7 +14,7 @@ import grpc
 import pytest
 from google.protobuf.message import Message
 
-from pykvd.pb import migration_pb2, pykvd_pb2, v3election_pb2, v3lock_pb2
+from pykvd.pb import migration_pb2, pykvd_pb2, quota_pb2, v3election_pb2, v3lock_pb2
 from pykvd.pb import rpc_pb2 as rpc
 from tests.harness import (
     PYKVD,
@@ -223,6 +223,16 @@ ROWS = [
         "/pykvdpb.Overview/MoveLeader", rpc.MoveLeaderRequest(targetID=404), rpc.MoveLeaderResponse
     ),
     made("/pykvdpb.Migration/Fill", migration_pb2.FillRequest(), migration_pb2.FillResponse),
+    made(
+        "/pykvdpb.Quotas/Set", quota_pb2.QuotaSetRequest(max_keys=1000), quota_pb2.QuotaSetResponse
+    ),
+    made("/pykvdpb.Quotas/Delete", quota_pb2.QuotaDeleteRequest(), quota_pb2.QuotaDeleteResponse),
+    made(
+        "/pykvdpb.Quotas/List",
+        quota_pb2.QuotaListRequest(),
+        quota_pb2.QuotaListResponse,
+        expected=None,
+    ),
     made("/pykvdpb.Tree/Names", pykvd_pb2.NamesRequest(prefix=KEY), pykvd_pb2.NamesResponse),
     made("/pykvdpb.Timeline/History", pykvd_pb2.HistoryRequest(key=KEY), pykvd_pb2.HistoryResponse),
     made("/pykvdpb.Timeline/Deleted", pykvd_pb2.DeletedRequest(key=KEY), pykvd_pb2.DeletedResponse),

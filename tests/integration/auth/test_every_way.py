@@ -46,7 +46,7 @@ REFUSALS = {each.text for each in (DENIED, INVALID_TOKEN, USER_EMPTY)}
 IN_A_NAMESPACE = (
     *("KV/", "Watch/", "Lease/", "Lock/", "Election/", "Tree/", "Timeline/"),
     *("/MemberList", "Maintenance/Status", "/AuthStatus", "/Authenticate"),
-    *("Overview/Members", "Overview/Log", "Overview/Recent"),
+    *("Overview/Members", "Overview/Log", "Overview/Recent", "Quotas/List"),
 )
 
 

@@ -10,7 +10,7 @@ from pykvd.api.services import make_services
 from pykvd.apply.commands import Command
 from pykvd.config import Config
 from pykvd.errors import Code
-from pykvd.pb import auth_pb2, health_pb2, reflection_pb2, v3election_pb2, v3lock_pb2
+from pykvd.pb import auth_pb2, health_pb2, quota_pb2, reflection_pb2, v3election_pb2, v3lock_pb2
 from pykvd.pb import pykvd_pb2 as pb
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.pb.migration_pb2 import FillRequest
@@ -154,7 +154,10 @@ UNARY: dict[str, Callable[[Member], Message]] = {
         leader=on.candidate(b"vote/2", 2), value=bytes(on.size)
     ),
     ELECTION + "Resign": lambda on: v3election_pb2.ResignRequest(leader=on.candidate(b"vote/2", 2)),
+    "/pykvdpb.Quotas/Set": lambda _: quota_pb2.QuotaSetRequest(max_keys=1),
+    "/pykvdpb.Quotas/List": lambda _: quota_pb2.QuotaListRequest(),
     KV + "DeleteRange": lambda _: rpc.DeleteRangeRequest(**FOLDER, prev_kv=True),
+    "/pykvdpb.Quotas/Delete": lambda _: quota_pb2.QuotaDeleteRequest(),
     KV + "Compact": lambda on: rpc.CompactionRequest(
         revision=on.node.store.revision, physical=True
     ),
