@@ -1,6 +1,10 @@
 ARG BASE=python:3.12-slim-bookworm
 
 FROM ${BASE} AS build
+# With `--build-arg PYKVD_COMPILE=0` the image is pure Python, and built without a compiler.
+ARG PYKVD_COMPILE=1
+RUN [ "$PYKVD_COMPILE" != 1 ] \
+ || { apt-get update && apt-get install --yes --no-install-recommends gcc libc6-dev; }
 WORKDIR /src
 COPY . .
 # The environment leaves out pip, which the final image does not need.

@@ -16,6 +16,7 @@ TESTS ?= tests
 SERVERS ?= pykvd,$(shell command -v cc >/dev/null && echo build/compiled,)etcd
 WORKERS := -n 6 --dist loadfile --no-loadscope-reorder
 ON_COMPILED := PYTHONSAFEPATH=1 PYTHONPATH="$(CURDIR)/build/compiled:$(CURDIR)"
+SOURCES = setup.py $(shell find pykvd pykvctl -type f -not -name '*.pyc')
 MODELS = $(shell grep -rl hypothesis --include='test_*.py' tests)
 # Shown by make, so that a run can be repeated.
 MODEL_SEED ?= $(shell date +%s)
@@ -43,6 +44,7 @@ help:
 	@echo "make lowest       try the oldest packages that pyproject.toml allows"
 	@echo "make dist         build the wheels and the source package, and try them"
 	@echo "make compiled     build the wheel with compiled modules, and run the tests on it"
+	@echo "make build/compiled  only build it; make run then takes it"
 	@echo "make docs         build the pages of docs/ in ./site"
 	@echo "make clean        remove what the above made, except data directories"
 
@@ -52,7 +54,14 @@ run: $(VENV)/.run
 	@echo "  $(BIN)/pykvctl --endpoints $(CLIENT_URL) get greeting"
 	@echo "from another terminal; etcdctl takes the same words. $(CLIENT_URL)/ui shows it in a browser."
 	@echo "Ctrl-C stops it."
-	@exec $(BIN)/pykvd --data-dir $(DATA_DIR) \
+	@if [ ! -d build/compiled ]; then \
+	  echo "This is the pure Python build; after 'make build/compiled' it is the faster, compiled one."; \
+	elif [ -n "$$(find $(SOURCES) -newer build/compiled)" ]; then \
+	  echo "The sources are newer than build/compiled: running them; 'make build/compiled' updates it."; \
+	else \
+	  echo "This is the compiled build of build/compiled."; export $(ON_COMPILED); \
+	fi; \
+	exec $(BIN)/pykvd --data-dir $(DATA_DIR) \
 	  --listen-client-urls $(CLIENT_URL) --advertise-client-urls $(CLIENT_URL) $(FLAGS)
 
 # Without compiled modules every process that a test starts would compile pykvd anew.
@@ -122,16 +131,15 @@ dist: $(VENV)/.dev
 	$(BIN)/python -m build --wheel --outdir dist packaging/client
 	$(BIN)/python -m pytest -m long tests/integration/packaging
 
-build/compiled: $(VENV)/.dev setup.py $(shell find pykvd pykvctl -name '*.py')
+# In an isolated environment, as `PYKVD_COMPILE=1 pip install` builds it.
+build/compiled: $(SOURCES) | $(VENV)/.run
 	rm -rf build dist/pykvd-*-cp3*.whl
-	mkdir -p build dist
-	PYKVD_COMPILE=1 $(BIN)/python -c "from setuptools import build_meta; build_meta.build_wheel('dist')" >build/log 2>&1 \
-	  || { cat build/log; exit 1; }
+	PYKVD_COMPILE=1 $(BIN)/python -m pip wheel --quiet --no-deps --wheel-dir dist .
 	$(BIN)/python -m pip install --quiet --no-deps --target $@ dist/pykvd-*-cp3*.whl
 
 # Left out are tests that break a rule in the running code, which compiled code does not allow, and
 # those that count what the interpreter does.
-compiled: build/compiled
+compiled: build/compiled $(VENV)/.dev
 	$(ON_COMPILED) $(BIN)/pytest -o pythonpath= $(WORKERS) -m "not long" \
 	  --ignore-glob '*/test_broken_*' --ignore-glob '*/test_planted*' --ignore-glob '*/test_growth.py' \
 	  --deselect tests/unit/mvcc/test_backend.py::test_commits_without_records_leave_nothing_in_memory \

@@ -1,11 +1,15 @@
 """Compiles the code that every write runs through, where PYKVD_COMPILE=1 asks for it.
 
-That needs the development tools of pyproject.toml and a C compiler. Without the variable the
-packages are pure Python, and this file adds nothing to pyproject.toml.
+That needs a C compiler and Python's headers; packaging/build_backend.py asks for mypyc. Without the
+variable the packages are pure Python, and this file adds nothing to pyproject.toml.
 """
 
 import os
+import shlex
+import shutil
+import sysconfig
 from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
 
 from setuptools import setup
 from setuptools.command.build_ext import build_ext
@@ -102,10 +106,22 @@ class ParallelBuild(build_ext):
         super().build_extensions()
 
 
+def require_compiler():
+    """Exit now if the C compiler or Python.h is missing, not after a minute of type checking."""
+    compiler = shlex.split(os.environ.get("CC") or sysconfig.get_config_var("CC"))[0]
+    header = Path(sysconfig.get_path("include"), "Python.h")
+    if not (shutil.which(compiler) and header.exists()):
+        raise SystemExit(
+            f"PYKVD_COMPILE=1 needs {compiler} and {header} (apt-get install gcc python3-dev); "
+            "without the variable pykvd installs as pure Python"
+        )
+
+
 extensions = []
 if os.environ.get("PYKVD_COMPILE") == "1":
     from mypyc.build import mypycify
 
+    require_compiler()
     extensions = mypycify(
         COMPILED, opt_level="2", debug_level="0", multi_file=True, group_name="pykvd"
     )

@@ -119,8 +119,8 @@ def _run_and_explain(command: Command, line: Line, session: Session) -> int:
 def needs_package(error: ModuleNotFoundError) -> str:
     """The text for a command that the light package `pykvd-client` lacks a part for."""
     if not (error.name or "").startswith("pykvd"):
-        return f"{error}: pip install 'pykvd-client[pykvctl]'"
-    return f"this command needs the whole package (pip install pykvd): {error}"
+        return f"{error}: install pykvd-client with its extra `pykvctl`"
+    return f"this command needs the whole package, pykvd, in place of pykvd-client: {error}"
 
 
 def show_usage(

@@ -19,7 +19,7 @@ from pykvd.config import (
 from pykvd.config.commandline import parse_arguments
 from pykvd.logs import STREAMS, get_logger, open_log
 from pykvd.oserrors import opening, reason
-from pykvd.version import API_VERSION, VERSION
+from pykvd.version import API_VERSION, VERSION, build
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -125,7 +125,7 @@ def _report(error: ConfigError) -> None:
 
 
 def version_text() -> str:
-    """The output of `--version`, four lines as in etcd."""
+    """The output of `--version`: four lines as in etcd, and the build."""
     import platform  # noqa: PLC0415 - a start does without
 
     system, machine = platform.system().lower(), platform.machine()
@@ -134,4 +134,5 @@ def version_text() -> str:
         f"etcd API Version: {API_VERSION}\n"
         f"Python Version: {platform.python_version()}\n"
         f"OS/Arch: {system}/{machine}\n"
+        f"Build: {build()}\n"
     )

@@ -54,7 +54,7 @@ def make_provider(config: Config) -> TracerProvider:
     except ImportError as error:
         raise ConfigError(
             "--enable-distributed-tracing needs packages that are not installed: "
-            "pip install 'pykvd[tracing]'"
+            "pip install opentelemetry-sdk opentelemetry-exporter-otlp-proto-grpc"
         ) from error
     attributes = {
         "service.name": config.distributed_tracing_service_name,

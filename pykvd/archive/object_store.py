@@ -48,7 +48,6 @@ _NO_CHECKSUMS = re.compile(r"NotImplemented|not implemented|[Uu]nsupported.*chec
 _CAUSE = re.compile(
     r'InvalidCertificate\(\s*(?:Other\(\s*OtherError\(\s*)?(\w+)|(?:message|error): "(.+)"'
 )
-_INSTALL = "install it with: pip install 'pykvd[backup]'"
 
 
 class ObjectStore:
@@ -60,7 +59,7 @@ class ObjectStore:
             import obstore.exceptions  # noqa: PLC0415 - an extra
             import obstore.store  # noqa: PLC0415
         except ImportError:
-            raise ArchiveError(f"{url} needs the package obstore; {_INSTALL}") from None
+            raise ArchiveError(f"{url} needs the package obstore: pip install obstore") from None
         self._library: Any = obstore
         self._errors = (obstore.exceptions.BaseError, OSError)
         self._url = url

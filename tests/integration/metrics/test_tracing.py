@@ -200,5 +200,5 @@ def test_nothing_is_loaded_where_nobody_asks() -> None:
 async def test_missing_packages_are_named(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(sys.modules, "opentelemetry.sdk.resources", None)
     server = Server(config(tmp_path, enable_distributed_tracing=True))
-    with pytest.raises(ConfigError, match=r"pip install 'pykvd\[tracing\]'"):
+    with pytest.raises(ConfigError, match="pip install opentelemetry-sdk"):
         await server.start()

@@ -9,6 +9,7 @@ from pathlib import Path
 
 import pytest
 
+from pykvd import histogram
 from pykvd.version import API_VERSION, VERSION
 
 
@@ -30,6 +31,8 @@ def test_version() -> None:
         f"pykvd Version: {VERSION}",
         f"etcd API Version: {API_VERSION}",
     ]
+    compiled = not histogram.__file__.endswith(".py")
+    assert done.stdout.splitlines()[4:] == ["Build: compiled" if compiled else "Build: pure"]
 
 
 @pytest.mark.parametrize("flag", ["-h", "--help"])

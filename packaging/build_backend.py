@@ -1,0 +1,20 @@
+"""setuptools' build backend, which also asks for what mypyc needs if PYKVD_COMPILE=1 is set."""
+
+import os
+import tomllib
+from pathlib import Path
+from typing import Any
+
+from setuptools import build_meta
+from setuptools.build_meta import *  # noqa: F403 - the other hooks of PEP 517 are setuptools' own
+
+
+def get_requires_for_build_wheel(config_settings: dict[str, Any] | None = None) -> list[str]:
+    """The packages that a build environment needs besides setuptools."""
+    if os.environ.get("PYKVD_COMPILE") != "1":
+        return build_meta.get_requires_for_build_wheel(config_settings)
+    settings = tomllib.loads(Path("pyproject.toml").read_text())
+    project, extras = settings["project"], settings["project"]["optional-dependencies"]
+    # mypyc generates code from types, so it must see those of every package that pykvd imports.
+    imported = project["dependencies"] + extras["backup"] + extras["tracing"]
+    return [*settings["dependency-groups"]["compile"], *imported]
