@@ -24,8 +24,9 @@ from pykvd.mvcc.environment import fsync_directory
 from pykvd.oserrors import opening
 from pykvd.server.descriptors import raise_limit
 from pykvd.server.founding import BootstrapError, FullClusterError
-from pykvd.server.member import RemovedError, Server
+from pykvd.server.member import Server
 from pykvd.server.rejoining import left_file, may_rejoin, set_aside, stay_out
+from pykvd.server.running import RemovedError
 from pykvd.server.systemd import READY, STOPPING, notify
 from pykvd.version import API_VERSION, VERSION, build
 from pykvd.wal import WalError

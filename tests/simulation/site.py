@@ -34,7 +34,7 @@ from pykvd.peer import wire
 from pykvd.raft import InvariantError
 from pykvd.server.addresses import Addresses
 from pykvd.server.founding import BootstrapError, confirm_new, found_member
-from pykvd.server.member import _node_config
+from pykvd.server.running import node_config
 from pykvd.upkeep.autopilot import Autopilot
 from tests.harness.server import memory_directory
 from tests.simulation.disk import Disk, DiskSpeed, SimulatedWalWriter
@@ -167,7 +167,7 @@ class Machine:
             expel_others(storage, random_identity(rng))
             disk.identity = ""
         node = Node(
-            _node_config(config, {}),
+            node_config(config, {}),
             storage,
             make_network=partial(SiteNetwork, self),
             on_failure=self._failed,

@@ -10,7 +10,7 @@ def served_paths() -> set[str]:
 
     async def ask() -> set[str]:
         async with Server(port=None) as server:
-            services = server._services
+            services = server._running.services
             assert services
             return {*services.unary, *services.streams}
 

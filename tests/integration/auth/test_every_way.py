@@ -217,7 +217,7 @@ def test_open_routes_show_no_password(monkeypatch: pytest.MonkeyPatch, tmp_path:
 async def test_the_table_of_routes_is_whole(tmp_path: Path) -> None:
     """A new route has to say who may call it. `test_every_rpc` asks the same of methods."""
     async with pykvd.Server(ALL_ROUTES, data_dir=tmp_path, port=0) as server:
-        served = set(server._endpoints._made().clients.application._routes)
+        served = set(server._running.endpoints._made().clients.application._routes)
     prefixes = PREFIX, *OLD_PREFIXES
     gateway = {path.replace(PREFIX, each) for path in (PREFIX, *ROUTES) for each in prefixes}
     others = {path for path in served - gateway if not path.startswith(OPEN)}

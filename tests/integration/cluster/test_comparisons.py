@@ -35,7 +35,7 @@ def only(monkeypatch: pytest.MonkeyPatch):
 
 
 def monitors(cluster: Together) -> list[ConsistencyMonitor]:
-    return [server._upkeep._monitor for server in cluster.servers.values()]
+    return [server._running.upkeep._monitor for server in cluster.servers.values()]
 
 
 def outcomes(cluster: Together) -> Counter[tuple[str, str]]:

@@ -54,10 +54,10 @@ async def calls(
     """One Put and one Range for each metadata, on a server that traces."""
     server = Server(config(directory))
     async with server:
-        assert server._upkeep
-        assert server._listener
+        assert server._running.upkeep
+        assert server._running.listener
         tracer = CallTracer(traces.provider, rate, Random(7))
-        dispatcher = server._listener._dispatcher
+        dispatcher = server._running.listener._dispatcher
         dispatcher._unary = tracer.unary(dispatcher._unary)
         async with connected(server) as client:
             for each in metadata:

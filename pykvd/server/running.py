@@ -1,0 +1,413 @@
+"""One run of a member: its parts are started in phases, and closed in reverse order."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+from pykvd.api.in_process import InProcessServices
+from pykvd.api.services import make_services
+from pykvd.auth.options import InvalidAuthOptionsError, make_tokens
+from pykvd.config import Config, ConfigError
+from pykvd.config.sizes import RECOMMENDED_REQUEST_BYTES, message_bytes
+from pykvd.damage import DamagedError
+from pykvd.datadir.storage import Storage, open_storage, reading
+from pykvd.listening import by_address, check_free
+from pykvd.logs import get_logger
+from pykvd.node.config import NodeConfig
+from pykvd.node.disaster import RemovedMemberError, expel_others
+from pykvd.node.feature_level import random_identity
+from pykvd.node.machine import THIS_MACHINE
+from pykvd.node.node import Node
+from pykvd.raft import InvariantError
+from pykvd.server.background import Upkeep, open_archive
+from pykvd.server.descriptors import connections
+from pykvd.server.founding import BootstrapError, confirm_new, directory_of, found_member, has_data
+from pykvd.server.listeners import client_limits, listen
+from pykvd.server.machine_memory import usable_memory
+from pykvd.server.opening import report_opened
+from pykvd.transport import Server as Listener
+from pykvd.transport.budget import MemoryBudget
+from pykvd.version import API_VERSION
+
+# HTTP, TLS and the peer network are imported where they are used: a server without them starts
+# sooner.
+if TYPE_CHECKING:
+    from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
+
+    from pykvd.api.services import Services
+    from pykvd.auth.tokens import Tokens
+    from pykvd.config.urls import URL
+    from pykvd.endpoints import Endpoints
+    from pykvd.peer import PeerNetwork
+    from pykvd.tls.configured import MemberTls
+    from pykvd.transport import Http, StreamHandler, UnaryHandler
+    from pykvd.workers.processes import Workers
+
+#: The default of --connection-memory-bytes is the memory divided by this.
+MEMORY_SHARE = 4
+#: The error of a removed member, in etcd's words.
+REMOVED = (
+    "the member has been permanently removed from the cluster; "
+    "the data-dir used by this member must be removed"
+)
+
+_log = get_logger("server")
+
+
+class RemovedError(Exception):
+    """The member was removed from its cluster while it ran."""
+
+
+class RunningMember:
+    """The parts of a member from one start to the next stop.
+
+    `stop` and `kill` also undo a start that failed half way. `on_failure` gets errors of the
+    storage and RemovedError. `network_type` replaces `PeerNetwork`; `workers_type` makes the
+    processes of --workers.
+    """
+
+    def __init__(
+        self,
+        config: Config,
+        on_failure: Callable[[BaseException], None],
+        network_type: Callable[..., PeerNetwork] | None,
+        workers_type: type[Workers] | None,
+    ) -> None:
+        self._config = config
+        self._on_failure = on_failure
+        self._network_type = network_type
+        self._workers_type = workers_type
+        self._budget = MemoryBudget(
+            config.connection_memory_bytes or usable_memory() // MEMORY_SHARE
+        )
+        self.addresses: list[tuple[str, int]] = []
+        #: What the start waits for while there is no node yet.
+        self.waiting_for = "looking for the other members"
+        #: None before the data directory is open, and from the beginning of a stop.
+        self.node: Node | None = None
+        self.upkeep: Upkeep | None = None
+        self.endpoints: Endpoints | None = None
+        self.in_process: InProcessServices | None = None
+        self.services: Services
+        self.listener: Listener
+        self._tls: MemberTls | None = None
+        self._network: PeerNetwork | None = None
+        # The three stages of a stop: take no new work, let calls finish, close.
+        self._refusing = contextlib.ExitStack()
+        self._draining: list[Callable[[float], Awaitable[None]]] = []
+        self._closing = contextlib.AsyncExitStack()
+
+    async def start(self) -> None:
+        """Run the phases of a start; raises what `Server.start` lists."""
+        config = self._config
+        _warn_of_large_requests(config)
+        # First what can refuse the configuration without leaving anything behind.
+        archive = open_archive(config)
+        self._tls = None if config.needs_no_tls else _member_tls(config)
+        tokens = _tokens(config)
+        storage, names = await self._open_storage()
+        self.node = node = self._make_node(storage, tokens, names)
+        self.upkeep = upkeep = Upkeep(node, config, self._tls and self._tls.dialler, archive)
+        self._make_services(node, upkeep)
+        await self._listen_to_peers()
+        await self._join(node, upkeep, storage)
+        await self._listen_to_clients(node, upkeep)
+        _log.info("enabled capabilities for version", cluster_version=API_VERSION[:3])
+        _log.info("ready to serve client requests")
+
+    async def stop(self, grace: float | None) -> None:
+        """Hand leadership over, let calls finish for `grace` seconds, and close."""
+        node, self.node = self.node, None
+        self._refusing.close()
+        if node:
+            await node.hand_over()
+            seconds = node.config.request_timeout if grace is None else grace
+            await asyncio.gather(*(drain(seconds) for drain in self._draining))
+            if self.upkeep:
+                await self.upkeep.finish()
+            with contextlib.suppress(asyncio.CancelledError):
+                await node.stop()
+        await self._closing.aclose()
+
+    async def kill(self) -> None:
+        """Close without announcing or finishing anything."""
+        node, self.node = self.node, None
+        self._refusing.close()
+        if self.upkeep:
+            self.upkeep.abandon()
+        await self._closing.aclose()
+        if node:
+            node.close()
+
+    # The phases of a start
+
+    async def _open_storage(self) -> tuple[Storage, Mapping[str, str]]:
+        """Bootstrap if there are no data. Also returns the names of members learnt on the way."""
+        config, loop = self._config, asyncio.get_running_loop()
+        if not (has_data(config) or config.socket_reuse_port):
+            # A failed start must leave neither a directory nor a registration for discovery.
+            check_free((*config.listen_peer_urls, *config.listen_client_urls))
+        dialler = self._tls and self._tls.dialler
+        founding = await found_member(config, dialler, self._answering, self._note_wait)
+
+        def failed(error: BaseException) -> None:
+            loop.call_soon_threadsafe(self._on_failure, error)
+
+        storage = open_storage(
+            Path(config.data_dir),
+            directory_of(config).wal,
+            founding=founding,
+            sync=not config.unsafe_no_fsync,
+            post=loop.call_soon_threadsafe,
+            on_failure=failed,
+        )
+        report_opened(storage, config)
+        if config.force_new_cluster:
+            _force_new_cluster(storage)
+        return storage, founding.names if founding else {}
+
+    def _make_node(self, storage: Storage, tokens: Tokens, names: Mapping[str, str]) -> Node:
+        """Make the node, which reads the store's small tables. Raises DamagedError."""
+        alone = storage.conf_state.members() == (storage.identity.member_id,)
+        has_peers = bool(self._config.listen_peer_urls) or not alone
+        try:
+            with reading(storage.scratch / "db"):
+                return Node(
+                    node_config(self._config, names),
+                    storage,
+                    make_network=self._make_network if has_peers else None,
+                    on_failure=self._on_failure,
+                    on_removed=lambda: self._on_failure(RemovedError(REMOVED)),
+                    tokens=tokens,
+                )
+        except BaseException as error:
+            storage.close()
+            if isinstance(error, InvariantError):
+                raise DamagedError(f"the log contradicts itself: {error}") from error
+            raise
+
+    def _make_services(self, node: Node, upkeep: Upkeep) -> None:
+        """Make the gRPC services, the HTTP endpoints and the clients' listener, still unbound."""
+        config = self._config
+        self._refusing.callback(upkeep.stop)
+        self._closing.push_async_callback(upkeep.send_last_spans)
+        self.services = services = upkeep.traced(
+            make_services(node, config, node.directory, upkeep.quota)
+        )
+        self._refusing.callback(services.stop)
+        if _listens(config):
+            from pykvd.endpoints import Endpoints  # noqa: PLC0415
+
+            self.endpoints = Endpoints(node, services, config, upkeep.metrics, self._budget)
+            self._add(self.endpoints)
+        self.listener = Listener(
+            unary=services.unary,
+            streams=services.streams,
+            limits=client_limits(config),
+            http=self._clients_http(),
+            timed=config.metrics == "extensive",
+            budget=self._budget,
+            overdue=services.overdue,
+        )
+        self._add(self.listener)
+        upkeep.metrics.clients.append(self.listener.counters)
+
+    async def _listen_to_peers(self) -> None:
+        network, endpoints = self._network, self.endpoints
+        if not (network and endpoints):
+            return
+        listener = Listener(
+            unary=network.unary(),
+            streams=network.streams(),
+            limits=network.limits.listener(),
+            http=endpoints.peers,
+            budget=self._budget,
+        )
+        self._closing.push_async_callback(listener.close)
+        # Again, to come before its listener: peers then get the reason, not a cut connection.
+        self._closing.push_async_callback(network.close)
+        for url in self._config.listen_peer_urls:
+            await listen(self._config, listener, [url], self._tls and self._tls.peers)
+            _log.info("serving peer traffic", address=url)
+
+    async def _join(self, node: Node, upkeep: Upkeep, storage: Storage) -> None:
+        """Check the data and catch up with the cluster; health probes are answered meanwhile."""
+        if self.endpoints:
+            await self.endpoints.listen_early(self._listen_for_clients)
+        if len(storage.conf_state.members()) > 1:
+            await confirm_new(storage, self._tls and self._tls.dialler)
+        await upkeep.prepare()
+        await node.start()
+        if self._network:
+            await self._network.caught_up()
+        upkeep.start()
+        if self.endpoints:
+            await self.endpoints.start()
+
+    async def _listen_to_clients(self, node: Node, upkeep: Upkeep) -> None:
+        workers = self._make_workers(node, upkeep)
+        for urls in by_address(self._config.listen_client_urls):
+            if workers and not urls[0].is_unix:
+                self.addresses.append(workers.listen(urls))
+            else:
+                self.addresses += await self._listen_for_clients(self.listener, urls)
+            for url in urls:
+                how = "securely" if url.is_secure else "insecurely; this is strongly discouraged!"
+                _log.info(f"serving client traffic {how}", address=url)
+        if workers:
+            await workers.start()
+        if self.endpoints:
+            await self.endpoints.listen(self._listen_for_clients)
+        self.in_process = InProcessServices(
+            self.services, max_message_bytes=message_bytes(self._config.max_request_bytes)
+        )
+        self._refusing.callback(self.in_process.close)
+        self._closing.push_async_callback(_seal, self.in_process)
+
+    # What the phases use
+
+    def _add(self, part: Listener | Endpoints | Workers) -> None:
+        """Have a stop drain and close a part that serves clients."""
+        self._draining.append(part.drain)
+        self._closing.push_async_callback(part.close)
+
+    def _note_wait(self, text: str) -> None:
+        self.waiting_for = text
+
+    @contextlib.asynccontextmanager
+    async def _answering(
+        self, unary: Mapping[str, UnaryHandler], streams: Mapping[str, StreamHandler]
+    ) -> AsyncIterator[None]:
+        """Answer other members on the peer port before this one has data."""
+        from pykvd.peer import PeerLimits  # noqa: PLC0415
+
+        limits = PeerLimits().listener()
+        listener = Listener(unary=unary, streams=streams, limits=limits, budget=self._budget)
+        try:
+            for url in self._config.listen_peer_urls:
+                await listen(self._config, listener, [url], self._tls and self._tls.peers)
+            yield
+            await listener.drain(1.0)
+        finally:
+            await listener.close()
+
+    def _make_network(self, node: Node) -> PeerNetwork:
+        from pykvd.peer import PeerLimits, PeerNetwork  # noqa: PLC0415
+
+        self._network = (self._network_type or PeerNetwork)(
+            member_id=node.member_id,
+            cluster_id=node.cluster_id,
+            handler=node,
+            scratch=node.directory / "incoming",
+            limits=PeerLimits(max_connections=connections().peers),
+            tls=(self._tls or _member_tls(self._config)).dialler,
+        )
+        self._closing.push_async_callback(self._network.close)
+        return self._network
+
+    def _make_workers(self, node: Node, upkeep: Upkeep) -> Workers | None:
+        if not self._workers_type:
+            return None
+        from pykvd.workers.processes import Parts  # noqa: PLC0415
+
+        parts = Parts(
+            node=node,
+            services=self.services,
+            http=self._clients_http(),
+            limits=self.listener.limits,
+            tls=self._tls and self._tls.clients,
+            memory=self._budget.limit,
+            counters=upkeep.metrics.clients,
+        )
+        workers = self._workers_type(self._config, parts)
+        self._add(workers)
+        return workers
+
+    def _clients_http(self) -> Http | None:
+        """The HTTP server behind the gRPC addresses, unless HTTP has addresses of its own."""
+        if self.endpoints and not self._config.listen_client_http_urls:
+            return self.endpoints.clients
+        return None
+
+    async def _listen_for_clients(
+        self, listener: Listener, urls: list[URL]
+    ) -> list[tuple[str, int]]:
+        return await listen(self._config, listener, urls, self._tls and self._tls.clients)
+
+
+async def _seal(in_process: InProcessServices) -> None:
+    in_process.seal()
+    await asyncio.sleep(0)  # runs the calls that other threads posted before
+
+
+def _listens(config: Config) -> bool:
+    return bool(
+        config.listen_client_urls
+        or config.listen_client_http_urls
+        or config.listen_metrics_urls
+        or config.listen_peer_urls
+    )
+
+
+def _warn_of_large_requests(config: Config) -> None:
+    if config.max_request_bytes > RECOMMENDED_REQUEST_BYTES:
+        _log.warn(
+            "exceeded recommended request limit",
+            max_request_bytes=config.max_request_bytes,
+            recommended_request_bytes=RECOMMENDED_REQUEST_BYTES,
+        )
+
+
+def _tokens(config: Config) -> Tokens:
+    try:
+        return make_tokens(
+            config.auth_token, config.auth_token_ttl, asyncio.get_running_loop().time
+        )
+    except InvalidAuthOptionsError as error:
+        raise ConfigError(str(error)) from None
+
+
+def _member_tls(config: Config) -> MemberTls:
+    from pykvd.tls.configured import member_tls  # noqa: PLC0415
+
+    return member_tls(config)
+
+
+def _force_new_cluster(storage: Storage) -> None:
+    _log.warn("forcing restart member", local_member_id=f"{storage.identity.member_id:x}")
+    try:
+        expel_others(storage, random_identity(THIS_MACHINE.rng))
+    except RemovedMemberError as error:
+        storage.close()
+        raise BootstrapError(str(error)) from None
+
+
+def node_config(config: Config, names: Mapping[str, str]) -> NodeConfig:
+    """The options that the node needs; `names` are the members' names by peer URL, if known."""
+    return NodeConfig(
+        name=config.name,
+        client_urls=tuple(str(url) for url in config.advertise_client_urls),
+        heartbeat_interval=config.heartbeat_interval / 1000,
+        election_timeout=config.election_timeout / 1000,
+        pre_vote=config.pre_vote,
+        max_request_bytes=config.max_request_bytes,
+        snapshot_count=config.snapshot_count,
+        batch_interval=config.backend_batch_interval,
+        batch_limit=config.backend_batch_limit,
+        snapshot_catchup=config.snapshot_catchup_entries,
+        max_learners=config.max_learners,
+        strict_reconfig=config.strict_reconfig_check,
+        hold_level=config.hold_level,
+        compaction_batch=config.compaction_batch_limit,
+        compaction_pause=config.compaction_sleep_interval,
+        leader_priority=config.leader_priority,
+        slow_apply=config.warning_apply_duration,
+        slow_request=config.warning_unary_request_duration,
+        expected_names={
+            **{str(url): name for name, urls in config.initial_members.items() for url in urls},
+            **names,
+        },
+    )
