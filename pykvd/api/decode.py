@@ -18,6 +18,11 @@ def decode(kind: type[M], payload: bytes) -> M:
     try:
         return kind.FromString(payload)
     except DecodeError as error:
-        if _TOO_DEEP in str(error):
-            raise RpcError(Code.INVALID_ARGUMENT, NESTING_TEXT) from None
-        raise RpcError(Code.INTERNAL, f"grpc: error unmarshalling request: {error}") from None
+        raise malformed(error) from None
+
+
+def malformed(error: DecodeError) -> RpcError:
+    """The API's error for a request that cannot be parsed."""
+    if _TOO_DEEP in str(error):
+        return RpcError(Code.INVALID_ARGUMENT, NESTING_TEXT)
+    return RpcError(Code.INTERNAL, f"grpc: error unmarshalling request: {error}")

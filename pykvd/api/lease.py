@@ -14,10 +14,17 @@ from pykvd.apply.commands import Command
 from pykvd.errors import Code, Failure, RpcError
 from pykvd.logs import get_logger
 from pykvd.mvcc.ranges import STEP
-from pykvd.mvcc.record import varint
 from pykvd.node.node import Node
 from pykvd.node.responder import FutureResponder, Responder
 from pykvd.pb import rpc_pb2 as rpc
+from pykvd.protowire import (
+    LEASE_ID_FIELD,
+    LEASE_STATUS_ID,
+    LEASE_TTL_FIELD,
+    LEASES_LEASE,
+    delimited,
+    varint,
+)
 from pykvd.transport import Call, Stream, StreamHandler, StreamReceiver, UnaryHandler
 
 #: The kinds of calls that members make to the leader.
@@ -209,8 +216,7 @@ class LeaseService:
 
 def _status(lease_id: int) -> bytes:
     """A LeaseStatus in its response."""
-    body = b"\x08" + varint(lease_id)
-    return b"\x12" + varint(len(body)) + body
+    return delimited(LEASES_LEASE, LEASE_STATUS_ID + varint(lease_id))
 
 
 def renew(node: Node, lease_id: int, responder: Responder) -> None:
@@ -276,7 +282,7 @@ class _KeepAlive:
         """Renew here if this member leads, else call the leader."""
         if message != self._request:
             self._lease_id = lease_id = decode(rpc.LeaseKeepAliveRequest, message).ID
-            self._identity = b"\x10" + varint(lease_id) if lease_id else b""
+            self._identity = LEASE_ID_FIELD + varint(lease_id) if lease_id else b""
             self._request = message
         node, lease_id = self._node, self._lease_id
         start = node.header(node.store.revision) + self._identity
@@ -346,7 +352,7 @@ class _KeepAlive:
 
 def _lasting(ttl: int) -> bytes:
     """The TTL in a LeaseKeepAliveResponse; 0, which is left out, says that the lease is gone."""
-    return b"\x18" + varint(ttl) if ttl else b""
+    return LEASE_TTL_FIELD + varint(ttl) if ttl else b""
 
 
 class _Renewal:

@@ -10,13 +10,20 @@ from time import perf_counter
 
 from pykvd.api.access import Access
 from pykvd.api.turns import Assembly, ReadScheduler, check_still_wanted
-from pykvd.apply.txn import check_revision, encode_totals, oldest_revision, read_in_steps
 from pykvd.errors import Code, RpcError
+from pykvd.mvcc.operations import TxnOp
 from pykvd.mvcc.ranges import Totals, has_filters
-from pykvd.mvcc.record import varint
+from pykvd.mvcc.reads import (
+    check_revision,
+    encode_totals,
+    oldest_revision,
+    ranges_of,
+    read_in_steps,
+)
 from pykvd.mvcc.store import is_by_key_unfiltered
 from pykvd.node.node import Node
 from pykvd.pb import rpc_pb2 as rpc
+from pykvd.protowire import RANGE_STREAM_RESPONSE, delimited
 from pykvd.transport import AsyncStream, Call
 
 #: Seconds for which a stream keeps its revision: a slow client must not stop compactions from
@@ -48,9 +55,9 @@ class LongReads:
             return False
         return self.is_long(request.key, request.range_end)
 
-    def is_long_txn(self, request: rpc.TxnRequest) -> bool:
+    def is_long_txn(self, request: TxnOp) -> bool:
         """Whether a transaction of Ranges alone has a long one, or compares a long range."""
-        ranges = (op.request_range for op in (*request.success, *request.failure))
+        ranges = [op.message for op in ranges_of(request.success + request.failure)]
         return any(map(self.is_long_range, ranges)) or any(
             self.is_long(compare.key, compare.range_end) for compare in request.compare
         )
@@ -82,7 +89,7 @@ class LongReads:
         check_revision(self._store, request.revision)
         return request.revision
 
-    async def txn(self, call: Call, request: rpc.TxnRequest, *, local: bool) -> None:
+    async def txn(self, call: Call, request: TxnOp, *, local: bool) -> None:
         """Run a transaction of Ranges alone; comparisons and answers are of one revision."""
         if not local:
             await self._node.read_barrier()
@@ -161,8 +168,7 @@ def _split(kvs: list[bytes], size: int) -> Iterator[list[bytes]]:
 
 def _message(pieces: Iterable[bytes]) -> bytes:
     """A RangeStreamResponse around a RangeResponse."""
-    response = b"".join(pieces)
-    return b"\n" + varint(len(response)) + response
+    return delimited(RANGE_STREAM_RESPONSE, b"".join(pieces))
 
 
 def _check_streamable(request: rpc.RangeRequest) -> None:

@@ -7,17 +7,15 @@ member. A command that is refused raises RpcError and has changed nothing.
 from collections.abc import Callable
 from functools import partial
 
-from pykvd.apply import guarded, txn
+from pykvd.apply import txn
 from pykvd.apply.auth_commands import AuthCommands
 from pykvd.apply.cluster_state import NO_MEMBER, ClusterState
 from pykvd.apply.commands import Command, Request
 from pykvd.apply.filling import Filling
-from pykvd.apply.guarded import GuardedWrite
 from pykvd.apply.header import HeaderEncoder
 from pykvd.apply.permissions import Permissions
 from pykvd.apply.quota_check import QuotaCheck
 from pykvd.apply.quotas import Quotas
-from pykvd.apply.single_key import PlainPut
 from pykvd.apply.validate import puts_of
 from pykvd.apply.writes import Writer
 from pykvd.auth.identity import Identity
@@ -27,12 +25,13 @@ from pykvd.cluster.membership import Member, MemberChange, Membership
 from pykvd.errors import Failure
 from pykvd.lease.lessor import MAX_TTL, Lessor
 from pykvd.mvcc.errors import CompactedError, FutureRevisionError
-from pykvd.mvcc.record import varint
+from pykvd.mvcc.operations import CONVERTERS, DeleteOp, PutOp, TxnOp
 from pykvd.mvcc.store import Event, Store
 from pykvd.mvcc.tables import ALARM, LEASE, LEASE_ID
 from pykvd.mvcc.timeline import TABLE, Entry, Timeline
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.pb.pykvd_pb2 import LevelRequest
+from pykvd.protowire import LEASE_ID_FIELD, LEASE_TTL_FIELD, varint
 
 Handler = Callable[..., bytes]
 
@@ -156,6 +155,8 @@ class Applier:
 
     def apply(self, command: Command, request: Request, caller: Identity | None = None) -> bytes:
         """Run one command for `caller`; returns the serialized response. Raises RpcError."""
+        if type(request) in CONVERTERS:
+            request = CONVERTERS[type(request)](request)
         handler = self._handlers.get(command)
         if handler is None:
             body = self._run_auth[command](request, caller)
@@ -178,10 +179,8 @@ class Applier:
         if not self._space_exceeded:
             return
         grows = command in (Command.PUT, Command.LEASE_GRANT)
-        if isinstance(request, rpc.TxnRequest):
-            grows = any(True for _ in puts_of((*request.success, *request.failure)))
-        elif isinstance(request, GuardedWrite):
-            grows = request.value is not None
+        if isinstance(request, TxnOp):
+            grows = bool(puts_of(request.success + request.failure))
         if grows:
             raise Failure.NO_SPACE.error()
 
@@ -203,41 +202,31 @@ class Applier:
 
     # Keys
 
-    def _put(self, request: rpc.PutRequest | PlainPut) -> bytes:
-        if isinstance(request, PlainPut):
-            self._write(request.key, request.value, 0)
-            return self.header(self.store.revision)
+    def _put(self, request: PutOp) -> bytes:
+        store = self.store
+        has_options = request.prev_kv or request.ignore_value or request.ignore_lease
+        if not (has_options or request.lease or request.key in store.lease_of):
+            if self.quotas.by_prefix:
+                self._quota_check.put(request)
+            events = [store.put_alone(request.key, request.value)]
+            for listener in self.listeners:
+                listener(store.revision, events)
+            return self.header(store.revision)
         self._writer.check_put(request)
         if self.quotas.by_prefix:
             self._quota_check.put(request)
-        self.store.begin()
+        store.begin()
         previous = self._writer.put(request)
         self._end()
-        return self.header(self.store.revision) + previous
+        return self.header(store.revision) + previous
 
-    def _write(self, key: bytes, value: bytes, lease: int) -> None:
-        """A write of one key; its lease has been checked."""
-        store = self.store
-        if self.quotas.by_prefix:
-            self._quota_check.value(key, value)
-        if lease or key in store.lease_of:
-            store.begin()
-            self._writer.write(key, value, lease)
-            self._end()
-        else:
-            event = store.put_alone(key, value)
-            for listener in self.listeners:
-                listener(store.revision, [event])
-
-    def _delete_range(self, request: rpc.DeleteRangeRequest) -> bytes:
+    def _delete_range(self, request: DeleteOp) -> bytes:
         self.store.begin()
         body = self._writer.delete_range(request)
         self._end()
         return self.header(self.store.revision) + body
 
-    def _txn(self, request: rpc.TxnRequest | GuardedWrite) -> bytes:
-        if isinstance(request, GuardedWrite):
-            return self._write_guarded(request)
+    def _txn(self, request: TxnOp) -> bytes:
         planned = txn.plan(self.store, request)
         txn.check_plan(self.store, planned, self._writer)
         if self.quotas.by_prefix:
@@ -248,27 +237,11 @@ class Applier:
         self._end()
         return self.header(self.store.revision) + body
 
-    def _write_guarded(self, write: GuardedWrite) -> bytes:
-        store, key, value, lease = self.store, write.key, write.value, write.lease
-        if write.checks and not guarded.holds(store, write):
-            return self.header(store.revision) + guarded.refused(store, write)
-        if value is None:
-            existed = key in store.index.live
-            if existed:
-                store.begin()
-                self._writer.delete([key])
-                self._end()
-            revision = store.revision
-            return self.header(revision) + guarded.deleted(revision, existed=existed)
-        self._writer.check_lease(lease)
-        self._write(key, value, lease)
-        return self.header(store.revision) + guarded.put(store.revision)
-
-    def read_txn(self, request: rpc.TxnRequest) -> bytes:
+    def read_txn(self, request: TxnOp) -> bytes:
         """Run a transaction that only reads, outside the log."""
         planned = txn.plan(self.store, request)
-        txn.check_plan(self.store, planned, None)
-        return self.header(self.store.revision) + txn.run(self.store, planned, None)
+        txn.check_plan(self.store, planned, self._writer)
+        return self.header(self.store.revision) + txn.run(self.store, planned, self._writer)
 
     def _compact(self, request: rpc.CompactionRequest) -> bytes:
         try:
@@ -291,7 +264,7 @@ class Applier:
         ttl = max(request.TTL, self._min_lease_ttl)
         self.lessor.grant(request.ID, ttl, self._clock())
         self._save_lease(request.ID)
-        identity = b"\x10" + varint(request.ID) + b"\x18" + varint(ttl)
+        identity = LEASE_ID_FIELD + varint(request.ID) + LEASE_TTL_FIELD + varint(ttl)
         return self.header(self.store.revision) + identity
 
     def _save_lease(self, lease_id: int) -> None:

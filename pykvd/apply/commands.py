@@ -20,10 +20,10 @@ from typing import Final, NamedTuple, NoReturn
 from google.protobuf.message import Message
 
 from pykvd import formats
-from pykvd.apply.guarded import GuardedWrite, recognise
-from pykvd.apply.single_key import PlainPut, plain_put
 from pykvd.auth.identity import Identity
 from pykvd.formats import NewerFormatError
+from pykvd.mvcc.decoding import decode_delete, decode_put, decode_txn
+from pykvd.mvcc.operations import DeleteOp, PutOp, RangeOp, TxnOp
 from pykvd.pb import pykvd_pb2 as pb
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.pb.migration_pb2 import FillRequest
@@ -33,8 +33,8 @@ _BATCH: Final = Struct("<QQQ")
 _COMMAND: Final = Struct("<BI")
 
 
-#: The request of a command: a message, or an everyday write in its short form.
-Request = Message | GuardedWrite | PlainPut
+#: The request of a command: a message, or the decoded form of a KV request.
+Request = Message | RangeOp | PutOp | DeleteOp | TxnOp
 
 
 class Command(IntEnum):
@@ -119,20 +119,13 @@ def sign(command: int, payload: bytes, caller: Identity | None) -> tuple[int, by
     return command | _SIGNED, caller.encode() + payload
 
 
-def _parse_put(data: bytes) -> Request:
-    return plain_put(data) or rpc.PutRequest.FromString(data)
-
-
-def _parse_txn(data: bytes) -> Request:
-    return recognise(data) or rpc.TxnRequest.FromString(data)
-
-
 #: By number: calling the enumeration would take a third of the time to decode a Put.
 _PARSERS: dict[int, tuple[Command, Callable[[bytes], Request]]] = {
     int(command): (command, kind.FromString) for command, kind in REQUEST_TYPES.items()
 }
-_PARSERS[Command.PUT] = (Command.PUT, _parse_put)
-_PARSERS[Command.TXN] = (Command.TXN, _parse_txn)
+_PARSERS[Command.PUT] = (Command.PUT, decode_put)
+_PARSERS[Command.DELETE_RANGE] = (Command.DELETE_RANGE, decode_delete)
+_PARSERS[Command.TXN] = (Command.TXN, decode_txn)
 
 
 def _unknown(kind: int) -> NoReturn:

@@ -1,13 +1,22 @@
 """Response headers, encoded once and shared."""
 
-from pykvd.mvcc.record import varint
+from pykvd.protowire import (
+    HEADER_CLUSTER_ID,
+    HEADER_MEMBER_ID,
+    HEADER_RAFT_TERM,
+    HEADER_REVISION,
+    RESPONSE_HEADER,
+    varint,
+)
 
 
 class HeaderEncoder:
     """Makes `ResponseHeader` as field 1 of a response; remembers the last one."""
 
     def __init__(self, cluster_id: int, member_id: int) -> None:
-        self._identity = b"\x08" + varint(cluster_id) + b"\x10" + varint(member_id)
+        self._identity = (
+            HEADER_CLUSTER_ID + varint(cluster_id) + HEADER_MEMBER_ID + varint(member_id)
+        )
         self._term = b""
         self._revision = -1
         self._last = b""
@@ -19,7 +28,7 @@ class HeaderEncoder:
     def set_term(self, term: int) -> None:
         """Use a new raft term from now on."""
         self.term = term
-        self._term = b" " + varint(term) if term else b""
+        self._term = HEADER_RAFT_TERM + varint(term) if term else b""
         self._revision = self._width = -1
 
     def __call__(self, revision: int) -> bytes:
@@ -34,11 +43,5 @@ class HeaderEncoder:
 
     def _fit(self, width: int) -> None:
         self._width = width
-        before = self._identity + (b"\x18" if width else b"")
-        self._head = b"\n" + varint(len(before) + width + len(self._term)) + before
-
-
-def revision_header(revision: int) -> bytes:
-    """The header of an operation inside a transaction: the revision alone."""
-    body = b"\x18" + varint(revision)
-    return b"\n" + varint(len(body)) + body
+        before = self._identity + (HEADER_REVISION if width else b"")
+        self._head = RESPONSE_HEADER + varint(len(before) + width + len(self._term)) + before

@@ -6,22 +6,37 @@ faster than the number of operations, however they are nested.
 """
 
 from bisect import bisect_left, bisect_right
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable
 
 from sortedcontainers import SortedSet
 
 from pykvd.errors import Failure
-from pykvd.pb.rpc_pb2 import DeleteRangeRequest, RequestOp
+from pykvd.mvcc.operations import DeleteOp, Op, PutOp, TxnOp
 
 
-def check_overlaps(ops: Sequence[RequestOp]) -> None:
+def check_overlaps(ops: list[Op], single_keys: bool) -> None:
     """Refuse a key that one branch of a transaction puts twice, or puts and deletes.
 
     Ranges are taken literally, as etcd takes them: a range_end of one zero byte covers nothing
-    here, and a nested deletion does not clash with a put of an earlier sibling.
+    here, and a nested deletion does not clash with a put of an earlier sibling. `single_keys` is
+    the attribute of the transaction.
     """
-    if len(ops) > 1 or (ops and ops[0].HasField("request_txn")):
+    if single_keys:
+        _check_single_keys(ops)
+    elif len(ops) > 1 or (ops and isinstance(ops[0], TxnOp)):
         _touched_by(ops)
+
+
+def _check_single_keys(ops: list[Op]) -> None:
+    puts: set[bytes] = set()
+    for op in ops:
+        if isinstance(op, PutOp):
+            if op.key in puts:
+                raise Failure.DUPLICATE_KEY.error()
+            puts.add(op.key)
+    for op in ops:
+        if isinstance(op, DeleteOp) and op.key in puts:
+            raise Failure.DUPLICATE_KEY.error()
 
 
 class _Ranges:
@@ -83,18 +98,18 @@ class _Touched:
             self.deletes.add(start, end)
 
 
-def _touched_by(ops: Sequence[RequestOp]) -> _Touched:
-    touched, own, nested = _Touched(), _Touched(), []
+def _touched_by(ops: list[Op]) -> _Touched:
+    touched, own = _Touched(), _Touched()
+    nested: list[TxnOp] = []
     count = 0
     for op in ops:
-        match op.WhichOneof("request"):
-            case "request_put":
-                own.puts.add(op.request_put.key)
-                count += 1
-            case "request_delete_range":
-                touched.deletes.add(*_range_of(op.request_delete_range))
-            case "request_txn":
-                nested.append(op.request_txn)
+        if isinstance(op, PutOp):
+            own.puts.add(op.key)
+            count += 1
+        elif isinstance(op, DeleteOp):
+            touched.deletes.add(op.key, op.range_end or op.key + b"\0")
+        elif isinstance(op, TxnOp):
+            nested.append(op)
     if len(own.puts) < count:
         raise Failure.DUPLICATE_KEY.error()
     for request in nested:
@@ -107,7 +122,3 @@ def _touched_by(ops: Sequence[RequestOp]) -> _Touched:
     touched.check(own)
     touched.merge(own)
     return touched
-
-
-def _range_of(request: DeleteRangeRequest) -> tuple[bytes, bytes]:
-    return request.key, request.range_end or request.key + b"\0"

@@ -6,12 +6,11 @@ raise RpcError; none is made while auth is off.
 
 from collections.abc import Collection, Iterable
 
-from pykvd.apply.guarded import GuardedWrite
-from pykvd.apply.single_key import PlainPut
 from pykvd.auth.identity import Identity
 from pykvd.auth.store import AuthStore
 from pykvd.errors import Failure
 from pykvd.lease.lessor import Lessor
+from pykvd.mvcc.operations import DeleteOp, PutOp, RangeOp, TxnOp
 from pykvd.pb import rpc_pb2 as rpc
 
 Caller = Identity | None
@@ -25,63 +24,44 @@ class Permissions:
         self.lessor = lessor
         self.check_read = auth.check_read
 
-    def check_range(self, caller: Caller, request: rpc.RangeRequest) -> None:
+    def check_range(self, caller: Caller, request: RangeOp | rpc.RangeRequest) -> None:
         """A Range reads its range."""
         self._auth.check_read(caller, request.key, request.range_end)
 
-    def check_put(self, caller: Caller, request: rpc.PutRequest | PlainPut) -> None:
+    def check_put(self, caller: Caller, request: PutOp) -> None:
         """A Put writes its key, may read it, and may attach it to a lease.
 
         A caller that attaches a key to a lease may also let the lease expire. So it needs write
         permission for the keys that the lease already has.
         """
         self._auth.check_write(caller, request.key)
-        if isinstance(request, PlainPut):
-            return
         if request.lease:
             self.check_lease_writes(caller, request.lease)
         if request.prev_kv:
             self._auth.check_read(caller, request.key)
 
-    def check_delete(self, caller: Caller, request: rpc.DeleteRangeRequest) -> None:
+    def check_delete(self, caller: Caller, request: DeleteOp) -> None:
         """A DeleteRange writes its range, and may read it."""
         self._auth.check_write(caller, request.key, request.range_end)
         if request.prev_kv:
             self._auth.check_read(caller, request.key, request.range_end)
 
-    def check_txn(self, caller: Caller, request: rpc.TxnRequest | GuardedWrite) -> None:
+    def check_txn(self, caller: Caller, request: TxnOp) -> None:
         """A Txn needs the permissions of all its operations, in both branches and at all levels.
 
         An empty transaction needs no permission, as in etcd.
         """
-        if isinstance(request, GuardedWrite):
-            self._check_guarded(caller, request)
-            return
         for compare in request.compare:
             self._auth.check_read(caller, compare.key, compare.range_end)
-        self._check_ops(caller, request.success)
-        self._check_ops(caller, request.failure)
-
-    def _check_guarded(self, caller: Caller, write: GuardedWrite) -> None:
-        if write.checks:
-            self._auth.check_read(caller, write.key)
-        self._auth.check_write(caller, write.key)
-        if write.lease:
-            self.check_lease_writes(caller, write.lease)
-        if write.reads:
-            self._auth.check_read(caller, write.key)
-
-    def _check_ops(self, caller: Caller, ops: Iterable[rpc.RequestOp]) -> None:
-        for op in ops:
-            match op.WhichOneof("request"):
-                case "request_range":
-                    self.check_range(caller, op.request_range)
-                case "request_put":
-                    self.check_put(caller, op.request_put)
-                case "request_delete_range":
-                    self.check_delete(caller, op.request_delete_range)
-                case "request_txn":
-                    self.check_txn(caller, op.request_txn)
+        for op in request.success + request.failure:
+            if isinstance(op, PutOp):
+                self.check_put(caller, op)
+            elif isinstance(op, RangeOp):
+                self._auth.check_read(caller, op.key, op.range_end)
+            elif isinstance(op, DeleteOp):
+                self.check_delete(caller, op)
+            elif op is not None:
+                self.check_txn(caller, op)
 
     def check_revoke(self, caller: Caller, request: rpc.LeaseRevokeRequest) -> None:
         """A LeaseRevoke deletes the lease's keys."""

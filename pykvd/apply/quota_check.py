@@ -13,9 +13,9 @@ from sortedcontainers import SortedDict
 from pykvd.apply.quotas import PrefixQuota, Quotas
 from pykvd.errors import Failure
 from pykvd.keyrange import FROM_KEY, prefix_end
+from pykvd.mvcc.operations import DeleteOp, Op, PutOp
 from pykvd.mvcc.store import Store
 from pykvd.pb.kv_pb2 import Event
-from pykvd.pb.rpc_pb2 import PutRequest, RequestOp
 
 #: Sizes of stored keys that are looked up in one step.
 STEP_KEYS: Final = 200
@@ -38,22 +38,20 @@ class QuotaCheck:
             growth = len(key) + len(value) - old, int(not old)
             self._conclude([each for each in covering if max(_excess(each, *growth)) > 0])
 
-    def put(self, request: PutRequest) -> None:
+    def put(self, request: PutOp) -> None:
         """Check a Put."""
         if not request.ignore_value:
             self.value(request.key, request.value)
 
-    def operations(self, ops: Iterable[RequestOp]) -> Iterator[None]:
+    def operations(self, ops: Iterable[Op]) -> Iterator[None]:
         """Check the operations that a transaction will run, in their order; yields after a step."""
         sizes: SortedDict[bytes, int] = SortedDict()
         deleted: list[_Range] = []
         for op in ops:
-            if op.HasField("request_put") and not op.request_put.ignore_value:
-                put = op.request_put
-                sizes[put.key] = len(put.key) + len(put.value)
-            elif op.HasField("request_delete_range"):
-                start = op.request_delete_range.key
-                end = op.request_delete_range.range_end or start + b"\0"
+            if isinstance(op, PutOp) and not op.ignore_value:
+                sizes[op.key] = len(op.key) + len(op.value)
+            elif isinstance(op, DeleteOp):
+                start, end = op.key, op.range_end or op.key + b"\0"
                 deleted.append((start, end))
                 for key in list(sizes.irange(start, _bound(end), (True, False))):
                     del sizes[key]

@@ -2,9 +2,10 @@
 
 from pykvd.errors import Failure
 from pykvd.lease.lessor import Lessor
-from pykvd.mvcc.record import parse, varint
+from pykvd.mvcc.operations import DeleteOp, PutOp
+from pykvd.mvcc.record import parse
 from pykvd.mvcc.store import Store
-from pykvd.pb.rpc_pb2 import DeleteRangeRequest, PutRequest
+from pykvd.protowire import DELETE_DELETED, DELETE_PREV_KVS, varint
 
 
 class Writer:
@@ -14,12 +15,12 @@ class Writer:
         self._store = store
         self._lessor = lessor
 
-    def check_put(self, request: PutRequest) -> None:
+    def check_put(self, request: PutOp) -> None:
         """Raise if the lease, or the key whose value or lease is kept, does not exist."""
         self.check_lease(request.lease)
         self._check_key(request)
 
-    def check_put_in_txn(self, request: PutRequest) -> None:
+    def check_put_in_txn(self, request: PutOp) -> None:
         """The same checks in the order that transactions have them (etcd up to 3.6)."""
         self._check_key(request)
         self.check_lease(request.lease)
@@ -29,12 +30,12 @@ class Writer:
         if lease and lease not in self._lessor.leases:
             raise Failure.LEASE_NOT_FOUND.error()
 
-    def _check_key(self, request: PutRequest) -> None:
+    def _check_key(self, request: PutOp) -> None:
         keeps = request.ignore_value or request.ignore_lease
         if keeps and request.key not in self._store.index.live:
             raise Failure.KEY_NOT_FOUND.error()
 
-    def put(self, request: PutRequest) -> bytes:
+    def put(self, request: PutOp) -> bytes:
         """Put; returns the framed `PutResponse.prev_kv` if it was requested and exists."""
         store, key = self._store, request.key
         value, lease = request.value, request.lease
@@ -58,14 +59,16 @@ class Writer:
             if lease:
                 self._lessor.attach(lease, key)
 
-    def delete_range(self, request: DeleteRangeRequest) -> bytes:
+    def delete_range(self, request: DeleteOp) -> bytes:
         """Delete; returns the fields of DeleteRangeResponse after its header."""
         keys = list(self._store.index.keys(request.key, request.range_end))
         previous = b""
         if request.prev_kv:
-            previous = b"".join(b"\x1a" + framed[1:] for framed in self._store.get_all(keys))
+            previous = b"".join(
+                DELETE_PREV_KVS + framed[1:] for framed in self._store.get_all(keys)
+            )
         self.delete(keys)
-        return (b"\x10" + varint(len(keys)) if keys else b"") + previous
+        return (DELETE_DELETED + varint(len(keys)) if keys else b"") + previous
 
     def delete(self, keys: list[bytes]) -> None:
         """Delete live keys."""

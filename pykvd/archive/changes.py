@@ -17,9 +17,10 @@ from struct import Struct
 from struct import error as StructError  # noqa: N812 - it is one
 from typing import NamedTuple
 
-from pykvd.mvcc.record import ID_BYTES, MAIN_SHIFT, read_varint
+from pykvd.mvcc.record import ID_BYTES, MAIN_SHIFT
 from pykvd.mvcc.store import COMPACT_KEY
 from pykvd.mvcc.tables import QUOTA_KEY
+from pykvd.protowire import read_varint
 
 #: The tables that a restored cluster keeps; it gets new members and a new log position.
 TABLES = ("lease", "alarm", "auth", "user", "role", "time")

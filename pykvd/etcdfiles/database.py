@@ -20,13 +20,14 @@ from pykvd.bolt.reader import Bucket, is_bolt, open_map, open_root
 from pykvd.cluster.membership import Member
 from pykvd.datadir.storage import APPLIED, CONF_STATE_KEY
 from pykvd.mvcc.hash import record_key
-from pykvd.mvcc.record import FLAGS, FRESH, LEASED, MAIN_SHIFT, SUB_SHIFT, TOMBSTONE, varint
+from pykvd.mvcc.record import FLAGS, FRESH, LEASED, MAIN_SHIFT, SUB_SHIFT, TOMBSTONE
 from pykvd.mvcc.store import COMPACT_KEY
 from pykvd.mvcc.tables import ALARM, APPLIED_KEY, LEASE, LEASE_ID
 from pykvd.pb.auth_pb2 import Role, User
 from pykvd.pb.etcd_files_pb2 import Lease
 from pykvd.pb.kv_pb2 import KeyValue
 from pykvd.pb.rpc_pb2 import AlarmMember
+from pykvd.protowire import KEY_VALUE, delimited
 from pykvd.raft import ConfState
 
 if TYPE_CHECKING:
@@ -89,7 +90,7 @@ class EtcdDatabase:
                     record_id |= FRESH
                 if kv.lease:
                     record_id |= LEASED
-            yield record_id, b"\x12%b%b" % (varint(len(value)), value)
+            yield record_id, delimited(KEY_VALUE, value)
 
     def newest(self) -> int:
         """The id of the newest record without its flags; 0 if there is no record."""

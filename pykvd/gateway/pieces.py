@@ -9,6 +9,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from pykvd.protowire import skip_field
+
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
@@ -63,36 +65,9 @@ def _runs(data: bytes, size: int) -> Iterator[tuple[int, int]]:
     """Cut between fields, into parts of at least `size` bytes."""
     start = at = 0
     while at < len(data):
-        at = _skip_field(data, at)
+        at = skip_field(data, at)
         if at - start >= size:
             yield start, at
             start = at
     if start < at:
         yield start, at
-
-
-def _skip_field(data: bytes, at: int) -> int:
-    """The end of the field that begins at `at`."""
-    tag, at = _read_varint(data, at)
-    match tag & 7:
-        case 0:
-            return _read_varint(data, at)[1]
-        case 1:
-            return at + 8
-        case 2:
-            length, at = _read_varint(data, at)
-            return at + length
-        case 5:
-            return at + 4
-    raise ValueError(f"wire type {tag & 7}")
-
-
-def _read_varint(data: bytes, at: int) -> tuple[int, int]:
-    value = shift = 0
-    while True:
-        byte = data[at]
-        at += 1
-        value |= (byte & 0x7F) << shift
-        if byte < 0x80:
-            return value, at
-        shift += 7

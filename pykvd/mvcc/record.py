@@ -14,6 +14,7 @@ from collections.abc import Sequence
 from typing import Final
 
 from pykvd.pb.kv_pb2 import KeyValue
+from pykvd.protowire import KEY_VALUE, LOW_VARINTS, SMALL_VARINTS, read_varint, varint
 
 TOMBSTONE: Final = 1
 LEASED: Final = 2
@@ -30,49 +31,13 @@ ID_BYTES: Final = 12
 HEAD_BYTES: Final = 64
 
 _VALUE_TAG: Final = 0x2A
-_KV_FIELD: Final = b"\x12"
-_BYTES: Final = tuple(bytes((n,)) for n in range(256))
-#: The varints of one byte and of two.
-_SMALL: Final = _BYTES[:128] + tuple(low + high for high in _BYTES[1:128] for low in _BYTES[128:])
-#: A key and value below this size make a record whose size is in `_SMALL`.
+#: A key and value below this size make a record whose size is in `SMALL_VARINTS`.
 _SHORT: Final = (1 << 14) - 32
-#: The first two bytes of longer ones.
-_LOW: Final = tuple(low + high for high in _BYTES[128:] for low in _BYTES[128:])
 
 
 def are_fresh(ids: list[int]) -> bool:
     """Whether all records did no more than create a key."""
     return {each & FLAGS for each in ids} == {FRESH}
-
-
-def varint(number: int) -> bytes:
-    """Encode a protobuf varint; a negative int64 takes ten bytes as protobuf has it."""
-    if 0 <= number < 1 << 14:
-        return _SMALL[number]
-    if 0 <= number < 1 << 28:
-        return _LOW[number & 0x3FFF] + _SMALL[number >> 14]
-    number &= (1 << 64) - 1
-    out = bytearray()
-    while number > 127:
-        out.append(number & 127 | 128)
-        number >>= 7
-    out.append(number)
-    return bytes(out)
-
-
-def read_varint(data: bytes, offset: int) -> tuple[int, int]:
-    """Decode the varint at `offset`; returns it and the offset after it."""
-    byte = data[offset]
-    if byte < 128:
-        return byte, offset + 1
-    value, shift = byte & 127, 7
-    while True:
-        offset += 1
-        byte = data[offset]
-        value |= (byte & 127) << shift
-        if byte < 128:
-            return value, offset + 1
-        shift += 7
 
 
 def encode_key_value(
@@ -85,14 +50,14 @@ def encode_key_value(
     if size and not lease and key_size + size < _SHORT and version < _SHORT:
         # Most puts: the table has their numbers, which saves four calls.
         head = b"\n%b%b\x10%b\x18%b %b*%b" % (
-            _SMALL[key_size],
+            SMALL_VARINTS[key_size],
             key,
             create_text,
             mod_text,
-            _SMALL[version],
-            _SMALL[size],
+            SMALL_VARINTS[version],
+            SMALL_VARINTS[size],
         )
-        return b"".join((_KV_FIELD, _SMALL[len(head) + size], head, value))
+        return b"".join((KEY_VALUE, SMALL_VARINTS[len(head) + size], head, value))
     head = b"\n%b%b\x10%b\x18%b %b" % (
         varint(key_size),
         key,
@@ -103,7 +68,7 @@ def encode_key_value(
     if size:
         head += b"*" + varint(size)
     tail = b"0" + varint(lease) if lease else b""
-    return b"".join((_KV_FIELD, varint(len(head) + size + len(tail)), head, value, tail))
+    return b"".join((KEY_VALUE, varint(len(head) + size + len(tail)), head, value, tail))
 
 
 def encode_key(key: bytes, create: int, mod: int, version: int) -> bytes:
@@ -111,11 +76,15 @@ def encode_key(key: bytes, create: int, mod: int, version: int) -> bytes:
     size = len(key)
     if mod >> 28 or version >> 7 or size >> 13:
         return encode_key_value(key, create, mod, version, b"", 0)
-    mod_text = _SMALL[mod] if mod < 1 << 14 else _LOW[mod & 0x3FFF] + _SMALL[mod >> 14]
+    mod_text = (
+        SMALL_VARINTS[mod]
+        if mod < 1 << 14
+        else LOW_VARINTS[mod & 0x3FFF] + SMALL_VARINTS[mod >> 14]
+    )
     create_text = mod_text if create == mod else varint(create)
     return b"\x12%b\n%b%b\x10%b\x18%b %c" % (
-        _SMALL[6 + (size > 127) + size + len(create_text) + len(mod_text)],
-        _SMALL[size],
+        SMALL_VARINTS[6 + (size > 127) + size + len(create_text) + len(mod_text)],
+        SMALL_VARINTS[size],
         key,
         create_text,
         mod_text,
@@ -131,7 +100,7 @@ def encode_tombstones(keys: Sequence[bytes]) -> list[bytes]:
 
 def _tombstone_head(size: int) -> bytes:
     head = b"\n" + varint(size)
-    return _KV_FIELD + varint(len(head) + size) + head
+    return KEY_VALUE + varint(len(head) + size) + head
 
 
 def encode_delete_event(key: bytes, mod: int) -> bytes:
@@ -187,4 +156,4 @@ def without_value(framed: bytes) -> bytes:
     kv = parse(framed)
     kv.ClearField("value")
     body = kv.SerializeToString()
-    return _KV_FIELD + varint(len(body)) + body
+    return KEY_VALUE + varint(len(body)) + body

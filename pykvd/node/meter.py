@@ -7,16 +7,13 @@ slow requests costs the others nothing: a batch knows when its first request cam
 from collections.abc import Callable
 from time import perf_counter, time
 
-from google.protobuf.message import Message
-
 from pykvd.apply.applier import Handler
 from pykvd.apply.commands import Command, Request
-from pykvd.apply.guarded import GuardedWrite
 from pykvd.histogram import DISK_BOUNDS, REQUEST_BOUNDS, Histogram
 from pykvd.logs import get_logger
+from pykvd.mvcc.operations import TxnOp
 from pykvd.node.describe import describe
 from pykvd.node.proposals import Flight, Proposal
-from pykvd.pb.rpc_pb2 import RangeRequest
 
 #: Lines about slow requests in one second; the next line counts those that were left out.
 LINES_PER_SECOND = 10
@@ -59,7 +56,7 @@ class Meter:
         #: Commands other than Puts in the batch that is being applied.
         self._others: list[tuple[str, bool]] = []
         self._others_seconds = 0.0
-        #: Guarded writes of the batch (`apply/guarded.py`), which are timed together with its Puts.
+        #: Transactions of single keys in the batch, which are timed together with its Puts.
         self._direct = 0
         self._direct_failed = 0
 
@@ -70,13 +67,13 @@ class Meter:
         return sum(found.counts) if found else 0
 
     def timed(self, command: Command, handler: Handler) -> Handler:
-        """The handler of a command, timed; Puts and guarded writes are timed by the batch."""
+        """The handler of a command, timed; Puts and Txns of single keys are timed by the batch."""
         if command is Command.PUT:
             return handler
         name = operation(command)
 
         def apply(request: Request, *more: object) -> bytes:
-            if isinstance(request, GuardedWrite):
+            if isinstance(request, TxnOp) and request.single_keys:
                 self._direct += 1
                 try:
                     return handler(request, *more)
@@ -150,22 +147,15 @@ class Meter:
             found = self.request_seconds[name, succeeded] = Histogram(DISK_BOUNDS)
         found.observe_many(seconds * count, count)
 
-    def ranged(
-        self, request: Message | bytes, seconds: float, size: int, waited: float = 0.0
-    ) -> None:
-        """Record a Range that waited for recent state and was answered with `size` bytes.
-
-        The request may be as it was sent.
-        """
+    def ranged(self, request: Request, seconds: float, size: int, waited: float = 0.0) -> None:
+        """Record a Range that waited for recent state and was answered with `size` bytes."""
         self.range_seconds.observe(seconds)
         self._range_requests.observe(waited + seconds)
         if seconds > self._apply_limit:
-            if isinstance(request, bytes):
-                request = RangeRequest.FromString(request)
             self._too_long(seconds, "read-only range ", describe(None, request), size)
 
     def transaction_read(
-        self, request: Message, seconds: float, size: int, waited: float = 0.0
+        self, request: Request, seconds: float, size: int, waited: float = 0.0
     ) -> None:
         """Record a read-only transaction that was answered with `size` bytes."""
         self._requested("ReadonlyTxn", waited + seconds)

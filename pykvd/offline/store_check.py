@@ -41,7 +41,6 @@ from pykvd.mvcc.record import (
     SUB_SHIFT,
     TOMBSTONE,
     parse,
-    read_varint,
 )
 from pykvd.mvcc.seal import Seal, total
 from pykvd.mvcc.store import COMPACT_KEY
@@ -52,6 +51,7 @@ from pykvd.offline.snapshot_file import RestoreError, opened_snapshot
 from pykvd.oserrors import reason
 from pykvd.pb.auth_pb2 import Role, User
 from pykvd.pb.kv_pb2 import KeyValue
+from pykvd.protowire import KEY_VALUE, read_varint
 from pykvd.raft import ConfState
 from pykvd.raft.errors import MessageDecodeError
 
@@ -276,7 +276,7 @@ class _Chains:
 
 def _parse(framed: bytes) -> KeyValue:
     """Parse a record; raises ValueError if its framing is wrong."""
-    if framed[:1] != b"\x12":
+    if framed[:1] != KEY_VALUE:
         raise ValueError("it is not framed as a KeyValue")
     length, start = read_varint(framed, 1)
     if start + length != len(framed):

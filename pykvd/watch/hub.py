@@ -20,8 +20,9 @@ from time import perf_counter
 from typing import Final
 
 from pykvd.histogram import DISK_BOUNDS, Histogram
-from pykvd.mvcc.record import FRESH, MAIN_SHIFT, TOMBSTONE, encode_delete_event, key_of, varint
+from pykvd.mvcc.record import FRESH, MAIN_SHIFT, TOMBSTONE, encode_delete_event, key_of
 from pykvd.mvcc.store import Event, Store
+from pykvd.protowire import EVENT_PREV_KV, WATCH_EVENTS, WATCH_FRAGMENT, WATCH_ID, varint
 from pykvd.watch.watcher import Group, Watcher, WatcherSet
 
 #: Records read per slice of catching up: about two milliseconds of the loop.
@@ -30,8 +31,6 @@ CATCH_UP_RECORDS = 1000
 CATCH_UP_WATCHERS = 512
 #: The gRPC prefix of a message: not compressed, and its length.
 PREFIX_BYTES: Final = 5
-#: WatchResponse.fragment = true.
-MORE_FOLLOWS = b"\x38\x01"
 
 
 class Hub:
@@ -204,8 +203,8 @@ class Hub:
         if with_prev and not event.record_id & FRESH:
             previous = self._store.get_at(event.key, main - 1)
             if previous:
-                body += b"\x1a" + previous[1:]
-        return b"\x5a" + varint(len(body)) + body
+                body += EVENT_PREV_KV + previous[1:]
+        return WATCH_EVENTS + varint(len(body)) + body
 
     def _send(self, watcher: Watcher, header: bytes, events: list[bytes]) -> None:
         """Send events to this watcher alone, if there are any."""
@@ -222,10 +221,10 @@ class Hub:
     def _send_fragments(self, watcher: Watcher, header: bytes, events: list[bytes]) -> None:
         """Pack events greedily into responses below the fragment size (etcd API, fragment)."""
         piece: list[bytes] = []
-        size = empty = len(_response(header, watcher.id, MORE_FOLLOWS)) - PREFIX_BYTES
+        size = empty = len(_response(header, watcher.id, WATCH_FRAGMENT)) - PREFIX_BYTES
         for event in events:
             if piece and size + len(event) >= self._fragment_bytes:
-                body = MORE_FOLLOWS + b"".join(piece)
+                body = WATCH_FRAGMENT + b"".join(piece)
                 watcher.session.send_shared(_response(header, watcher.id, body))
                 piece, size = [], empty
             piece.append(event)
@@ -305,6 +304,6 @@ class Hub:
 
 def _response(header: bytes, watch_id: int, body: bytes) -> bytes:
     """A WatchResponse with its gRPC prefix: not compressed, four bytes of length."""
-    identity = b"\x10" + varint(watch_id) if watch_id else b""
+    identity = WATCH_ID + varint(watch_id) if watch_id else b""
     size = len(header) + len(identity) + len(body)
     return b"".join((size.to_bytes(PREFIX_BYTES, "big"), header, identity, body))

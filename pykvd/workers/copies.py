@@ -12,8 +12,11 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from pykvd.apply.single_key import encode_found
+from google.protobuf.message import DecodeError
+
+from pykvd.mvcc.decoding import decode_range
 from pykvd.mvcc.record import TOMBSTONE
+from pykvd.protowire import RANGE_COUNT_ONE
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
@@ -25,6 +28,19 @@ RECORD_BYTES = 16 << 10
 #: What the copies of one worker may take, with the cost of each beside its bytes.
 TOTAL_BYTES = 64 << 20
 COPY_OVERHEAD = 250
+
+
+def key_to_copy(payload: bytes) -> bytes | None:
+    """The key of a linearizable RangeRequest for one key's newest record; None for any other."""
+    if len(payload) > RECORD_BYTES:
+        return None
+    try:
+        request = decode_range(payload)
+    except DecodeError:
+        return None
+    if request.options is not None or request.revision or request.serializable:
+        return None
+    return request.key or None
 
 
 class CopiedKeys:
@@ -39,10 +55,10 @@ class CopiedKeys:
         if framed and len(framed) > RECORD_BYTES:
             return None
         self._keys.add(key)
-        return encode_found(framed)
+        return framed + RANGE_COUNT_ONE if framed else b""
 
     def changes(self, events: Iterable[Event]) -> Iterator[tuple[bytes, bytes | None]]:
-        """Requests whose copies are out of date, and the new ones; None as with `add`."""
+        """Keys whose copies are out of date, and the new ones; None as with `add`."""
         keys = self._keys
         for event in events:
             key = event.key
@@ -50,7 +66,7 @@ class CopiedKeys:
                 copy = self.add(key, None if event.record_id & TOMBSTONE else event.framed)
                 if copy is None:
                     keys.discard(key)
-                yield b"\n%c%b" % (len(key), key), copy
+                yield key, copy
 
     def clear(self, epoch: int) -> None:
         """All copies are void; those of the worker's `epoch` count from now on, of 0 none do."""
@@ -59,7 +75,7 @@ class CopiedKeys:
 
 
 class Copies:
-    """At a worker: RangeResponses without their headers, by serialized request.
+    """At a worker: RangeResponses without their headers, by key.
 
     None stands for one that is too large: the main process has to be asked.
     """
@@ -71,22 +87,22 @@ class Copies:
         self._copies: dict[bytes, bytes | None] = {}
         self.get = self._copies.get
 
-    def __contains__(self, request: bytes) -> bool:
-        return request in self._copies
+    def __contains__(self, key: bytes) -> bool:
+        return key in self._copies
 
     @property
     def full(self) -> bool:
         """Whether they take too much."""
         return self._held > self._total
 
-    def put(self, request: bytes, copy: bytes | None, epoch: int) -> None:
+    def put(self, key: bytes, copy: bytes | None, epoch: int) -> None:
         """Take a copy that was made in `epoch`."""
         if epoch == self.epoch:
-            before = self._copies.get(request)
-            if before is None and request not in self._copies:
-                self._held += len(request) + COPY_OVERHEAD
+            before = self._copies.get(key)
+            if before is None and key not in self._copies:
+                self._held += len(key) + COPY_OVERHEAD
             self._held += len(copy or b"") - len(before or b"")
-            self._copies[request] = copy
+            self._copies[key] = copy
 
     def clear(self) -> int:
         """Drop all; returns the epoch that begins."""

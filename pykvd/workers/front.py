@@ -7,10 +7,9 @@ import pickle
 from functools import partial
 from typing import TYPE_CHECKING, TypeAlias, cast
 
-from pykvd.apply.single_key import key_in
 from pykvd.methods import RANGE
 from pykvd.workers import channel as kind
-from pykvd.workers.copies import Copies
+from pykvd.workers.copies import Copies, key_to_copy
 from pykvd.workers.link import Head
 
 if TYPE_CHECKING:
@@ -36,8 +35,8 @@ REFUSED_S = 1.0
 _LAST_NUMBER = (1 << 32) - 1
 
 
-_Read: TypeAlias = "tuple[Call, bytes]"
-"""A Range of one key, and its request."""
+_Read: TypeAlias = "tuple[Call, bytes, bytes]"
+"""A Range of one key: its call, its request and the key."""
 
 
 class Front:
@@ -70,7 +69,7 @@ class Front:
             kind.ANSWER: self._answer,
             kind.REFUSAL: self._refuse,
             kind.COPIED: self._copied,
-            kind.TOO_LARGE: lambda _, epoch, request: self._copies.put(request, None, epoch),
+            kind.TOO_LARGE: lambda _, epoch, key: self._copies.put(key, None, epoch),
             **others,
         }
         self.channel = kind.Channel(handlers, lost)
@@ -127,15 +126,13 @@ class Front:
     # Ranges of one key
 
     def _range(self, call: Call, request: bytes) -> None:
-        if request not in self._copies:
-            if key_in(request) is None or self._loop.time() < self._refused_until:
-                self._relay(call, request)
-                return
-            self.tell(kind.COPY, 0, 0, request)
-        elif self._copies.get(request) is None:
+        key = key_to_copy(request) if self._loop.time() >= self._refused_until else None
+        if key is not None and key not in self._copies:
+            self.tell(kind.COPY, 0, 0, key)
+        elif key is None or self._copies.get(key) is None:
             self._relay(call, request)
             return
-        self._reads.append((call, request))
+        self._reads.append((call, request, key))
         self._ask_soon()
 
     def _ask_soon(self) -> None:
@@ -155,8 +152,8 @@ class Front:
             self._drop_copies()
             self._refused_until = self._loop.time() + REFUSED_S
         get = self._copies.get
-        for call, request in reads:
-            answer = get(request)
+        for call, request, key in reads:
+            answer = get(key)
             if answer is not None:
                 call.reply(header + answer)
             elif not call.done:
@@ -165,7 +162,7 @@ class Front:
 
     def _refuse(self, _number: int, code: int, text: bytes) -> None:
         reads, self._asked = self._asked, []
-        for call, _ in reads:
+        for call, _, _ in reads:
             call.fail(code, text.decode())
         self._ask_soon()
 

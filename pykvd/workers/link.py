@@ -7,7 +7,6 @@ from functools import partial
 from typing import TYPE_CHECKING, NamedTuple
 
 from pykvd.api.calls import LocalCall, LocalStream
-from pykvd.apply.single_key import key_in
 from pykvd.status import RpcError
 from pykvd.workers import channel as kind
 from pykvd.workers.copies import CopiedKeys
@@ -135,22 +134,21 @@ class Link:
 
     # Copies
 
-    def _copy(self, _number: int, _extra: int, request: bytes) -> None:
-        key = key_in(request)
+    def _copy(self, _number: int, _extra: int, key: bytes) -> None:
         # While auth is on every read is judged where the rights are.
-        if key is not None and not self._node.auth.enabled:
-            self._send_copy(request, self._copied.add(key, self._node.store.get(key)))
+        if not self._node.auth.enabled:
+            self._send_copy(key, self._copied.add(key, self._node.store.get(key)))
 
     def changed(self, events: Iterable[Event]) -> None:
         """Send new copies of keys that have changed."""
-        for request, copy in self._copied.changes(events):
-            self._send_copy(request, copy)
+        for key, copy in self._copied.changes(events):
+            self._send_copy(key, copy)
 
-    def _send_copy(self, request: bytes, copy: bytes | None) -> None:
+    def _send_copy(self, key: bytes, copy: bytes | None) -> None:
         if copy is None:
-            self.channel.send(kind.TOO_LARGE, 0, self._copied.epoch, request)
+            self.channel.send(kind.TOO_LARGE, 0, self._copied.epoch, key)
         else:
-            self.channel.send(kind.COPIED, len(request), self._copied.epoch, request + copy)
+            self.channel.send(kind.COPIED, len(key), self._copied.epoch, key + copy)
 
     def _ask(self, number: int, extra: int, _payload: bytes) -> None:
         if self._node.can_read:

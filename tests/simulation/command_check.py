@@ -2,8 +2,8 @@
 
 The first member that applies a command tells what came of it; every other must find the same.
 Whether it was permitted, and whether an alarm stood against it, is judged here once more, from the
-state that it met. Everyday transactions run directly on some members and in the general way on the
-others, so that the two are compared too.
+state that it met. Some members get KV requests as protobuf's messages and the others as decoded by
+`mvcc/decoding.py`, so that the two are compared too.
 """
 
 from __future__ import annotations
@@ -15,6 +15,7 @@ from google.protobuf.message import Message
 from pykvd.apply.commands import Command, decode_batch_head
 from pykvd.apply.validate import puts_of
 from pykvd.errors import Failure, RpcError
+from pykvd.mvcc.operations import txn_of
 from pykvd.pb import rpc_pb2 as rpc
 from tests.simulation.auth_model import AuthState, needs
 from tests.simulation.raft_checks import Violation
@@ -157,7 +158,7 @@ class CommandChecks:
 
 def _grows(command: Command, request: Any) -> bool:
     if command is Command.TXN:
-        return bool(list(puts_of((*request.success, *request.failure))))
+        return bool(puts_of([txn_of(request)]))
     return command in (Command.PUT, Command.LEASE_GRANT)
 
 

@@ -19,7 +19,6 @@ import pykvd.upkeep.autopilot
 from pykvd.api.long_reads import LongReads, _Messages
 from pykvd.api.turns import Assembly
 from pykvd.api.watch import _WatchStream
-from pykvd.apply.txn import oldest_revision, read_in_steps
 from pykvd.autopilot.changes import Change, Kind, Steward, to_replace
 from pykvd.autopilot.leadership import Succession
 from pykvd.cluster.announcement import holds_back
@@ -29,6 +28,7 @@ from pykvd.errors import Failure, RpcError
 from pykvd.mvcc.backend import Backend
 from pykvd.mvcc.index import Index
 from pykvd.mvcc.ranges import RangeReader, Totals
+from pykvd.mvcc.reads import oldest_revision, read_in_steps
 from pykvd.mvcc.store import Store
 from pykvd.node.batches import Batches
 from pykvd.node.clock import ClusterClock

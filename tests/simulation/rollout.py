@@ -13,6 +13,7 @@ from pykvd.apply.commands import Command
 from pykvd.apply.validate import compares_store_revision
 from pykvd.levels import HIGHEST, Level
 from pykvd.methods import STORE_REVISION
+from pykvd.mvcc.operations import txn_of
 from pykvd.pb import rpc_pb2 as rpc
 from tests.simulation.call import ClientCall
 from tests.simulation.operation import METHODS, Method
@@ -42,7 +43,7 @@ class Release(Enum):
 def check_readable(process: Process, command: Command, request: Message) -> None:
     """A member of the old release is about to apply a command."""
     is_new = command > Command.DOWNGRADE or (
-        command is Command.TXN and compares_store_revision(request)
+        command is Command.TXN and compares_store_revision(txn_of(request))
     )
     if is_new and process.release is Release.OLD:
         raise Violation(f"m{process.id} is of the old release and meets a new {command.name}")

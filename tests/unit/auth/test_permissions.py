@@ -12,6 +12,7 @@ from pykvd.auth.intervals import IntervalSet
 from pykvd.auth.store import AuthStore
 from pykvd.errors import RpcError
 from pykvd.lease.lessor import Lessor
+from pykvd.mvcc.operations import put_of, txn_of
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.pb.auth_pb2 import Permission
 from tests.harness.models import model_settings
@@ -112,7 +113,7 @@ def test_a_transaction_is_as_allowed_as_its_worst_leaf(
     checks, _, caller = permissions(granted)
     sets = sets_of(granted)
     expected = all(sets[kind].covers(key, end) for kind, key, end in needs(request))
-    assert allowed(checks.check_txn, caller, request) == expected
+    assert allowed(checks.check_txn, caller, txn_of(request)) == expected
 
 
 puts = st.builds(
@@ -129,19 +130,19 @@ def test_a_put_needs_its_key_its_lease_and_its_past(granted: Granted, put: rpc.P
     checks, _, caller = permissions(granted)
     sets = sets_of(granted)
     expected = all(sets[kind].covers(key, end) for kind, key, end in _put_needs(put))
-    assert allowed(checks.check_put, caller, put) == expected
+    assert allowed(checks.check_put, caller, put_of(put)) == expected
 
 
 @model_settings(max_examples=100)
 @given(request=txns(2))
 def test_root_may_do_everything_and_nobody_nothing(request: rpc.TxnRequest) -> None:
     checks, store, _ = permissions([])
-    checks.check_txn(Identity("root", store.revision), request)
+    checks.check_txn(Identity("root", store.revision), txn_of(request))
     if any(True for _ in needs(request)):
         with pytest.raises(RpcError, match="user name is empty"):
-            checks.check_txn(None, request)
+            checks.check_txn(None, txn_of(request))
     else:
-        checks.check_txn(None, request)
+        checks.check_txn(None, txn_of(request))
 
 
 def test_leases() -> None:

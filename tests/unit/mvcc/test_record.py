@@ -7,6 +7,7 @@ from hypothesis import strategies as st
 from pykvd.mvcc import record
 from pykvd.pb.kv_pb2 import Event, KeyValue
 from pykvd.pb.rpc_pb2 import RangeResponse
+from pykvd.protowire import read_varint, varint
 
 int64 = st.one_of(
     st.integers(-(1 << 63), (1 << 63) - 1),
@@ -60,8 +61,8 @@ def test_a_deletion_is_what_protobuf_writes(key: bytes, mod: int) -> None:
 
 @given(number=int64, before=st.binary(max_size=3), behind=st.binary(max_size=3))
 def test_varints_come_back(number: int, before: bytes, behind: bytes) -> None:
-    data = before + record.varint(number) + behind
-    value, offset = record.read_varint(data, len(before))
+    data = before + varint(number) + behind
+    value, offset = read_varint(data, len(before))
     assert value == number & (1 << 64) - 1
     assert offset == len(data) - len(behind)
 
@@ -69,9 +70,9 @@ def test_varints_come_back(number: int, before: bytes, behind: bytes) -> None:
 @pytest.mark.parametrize("bits", [7, 14, 21, 28, 35, 63])
 def test_varints_change_length_at_powers_of_128(bits: int) -> None:
     short = bits // 7
-    assert len(record.varint((1 << bits) - 1)) == short
-    assert len(record.varint(1 << bits)) == short + 1
-    assert len(record.varint(-1)) == 10
+    assert len(varint((1 << bits) - 1)) == short
+    assert len(varint(1 << bits)) == short + 1
+    assert len(varint(-1)) == 10
 
 
 @pytest.mark.parametrize("version", [1, 16_351, 16_384])

@@ -9,6 +9,7 @@ from pykvd.apply.commands import Command
 from pykvd.apply.validate import check_put, check_txn
 from pykvd.auth.identity import ITSELF, Identity
 from pykvd.errors import RpcError
+from pykvd.mvcc.operations import put_of, txn_of
 from pykvd.pb import auth_pb2 as auth
 from pykvd.pb import rpc_pb2 as rpc
 
@@ -37,7 +38,7 @@ def puts(draw: st.DrawFn) -> rpc.PutRequest:
         request.value = draw(st.sampled_from((b"", b"1", b"2")))
     if not request.ignore_lease:
         request.lease = draw(st.sampled_from((0, 0, *LEASES)))
-    check_put(request)
+    check_put(put_of(request))
     return request
 
 
@@ -92,7 +93,7 @@ def txns(depth: int) -> st.SearchStrategy[rpc.TxnRequest]:
 
 def _is_valid(request: rpc.TxnRequest) -> bool:
     try:
-        check_txn(request, 128)
+        check_txn(txn_of(request), 128)
     except RpcError:
         return False
     return True

@@ -7,10 +7,17 @@ from pykvd.apply.commands import Command
 from pykvd.apply.header import HeaderEncoder
 from pykvd.auth.identity import Identity
 from pykvd.errors import RpcError
+from pykvd.mvcc.decoding import decode_txn
+from pykvd.mvcc.operations import TxnOp
 from pykvd.pb import rpc_pb2 as rpc
 from tests.unit.mvcc.disk import Disk
 
 MIN_TTL = 2
+
+
+def decoded(request: rpc.TxnRequest) -> TxnOp:
+    """The transaction as a member finds it in a call or in its log."""
+    return decode_txn(request.SerializeToString())
 
 
 class Machine:
@@ -50,7 +57,7 @@ class Machine:
 
     def txn(self, request: rpc.TxnRequest) -> rpc.TxnResponse:
         """Run a transaction; raises RpcError."""
-        return rpc.TxnResponse.FromString(self.applier.apply(Command.TXN, request))
+        return rpc.TxnResponse.FromString(self.applier.apply(Command.TXN, decoded(request)))
 
     def grant(self, lease_id: int, ttl: int = 60) -> rpc.LeaseGrantResponse:
         """Grant a lease; raises RpcError."""
@@ -63,7 +70,7 @@ class Machine:
         request = rpc.TxnRequest(
             success=[rpc.RequestOp(request_range=rpc.RangeRequest(key=key, range_end=end))]
         )
-        response = rpc.TxnResponse.FromString(self.applier.read_txn(request))
+        response = rpc.TxnResponse.FromString(self.applier.read_txn(decoded(request)))
         return [(kv.key, kv.value) for kv in response.responses[0].response_range.kvs]
 
     def sweep(self) -> None:

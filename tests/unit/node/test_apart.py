@@ -82,7 +82,7 @@ def break_at(key: bytes) -> Callable[[Command, Handler], Handler]:
     def wrap(command: Command, handler: Handler) -> Handler:
         def run(request: Message, *more: object) -> bytes:
             response = handler(request, *more)
-            if key in request.SerializeToString():
+            if key in request.message.SerializeToString():
                 raise ZeroDivisionError("a fault of the program")
             return response
 

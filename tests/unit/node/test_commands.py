@@ -96,6 +96,9 @@ def test_the_numbers_are_the_logs_format() -> None:
         "DOWNGRADE": 22,
         "LEVEL": 23,
         "FILL": 30,
+        "QUOTA_SET": 31,
+        "QUOTA_DELETE": 32,
+        "QUOTA_COUNT": 33,
     }
     data = encode_batch(BatchId(1, 2), 3, [(Command.PUT, b"\n\x01k")])
     assert data.hex() == "01" + "00" * 7 + "02" + "00" * 7 + "03" + "00" * 7 + "01030000000a016b"

@@ -11,7 +11,7 @@ from pykvd.auth.identity import Identity
 from pykvd.pb import auth_pb2
 from pykvd.pb import rpc_pb2 as rpc
 from tests.harness.steps import assert_linear, count_steps
-from tests.unit.node.machine import Machine, delete_op, put_op, range_op, txn_op
+from tests.unit.node.machine import Machine, decoded, delete_op, put_op, range_op, txn_op
 
 Ops = list[rpc.RequestOp]
 
@@ -60,7 +60,7 @@ SHAPES: dict[str, Callable[[int], Ops]] = {
 def test_checking_a_transaction(shape: Callable[[int], Ops]) -> None:
     def prepared(size: int) -> Callable[[], object]:
         request = rpc.TxnRequest(success=shape(size))
-        return lambda: (check_txn(request, 100_000), sum(1 for _ in puts_of(request.success)))
+        return lambda: (check_txn(decoded(request), 100_000), puts_of(decoded(request).success))
 
     # Merging what siblings touch takes n log n.
     once, twice = (count_steps(prepared(size)) for size in (400, 800))
@@ -160,7 +160,7 @@ def test_a_transaction_is_judged_by_its_own_size(machine: Machine) -> None:
         auth.grant_role(role, role)
         request = rpc.TxnRequest(success=[put_op(key(each) + b"k") for each in range(size)])
         caller = Identity(role, auth.revision)
-        permissions.check_txn(caller, request)
-        return lambda: permissions.check_txn(caller, request)
+        permissions.check_txn(caller, decoded(request))
+        return lambda: permissions.check_txn(caller, decoded(request))
 
     assert_linear(prepared, 200)

@@ -16,7 +16,7 @@ from pykvd.pb import rpc_pb2 as rpc
 from pykvd.pb.kv_pb2 import Event, KeyValue
 from pykvd.pb.migration_pb2 import Changes, FillRequest
 from pykvd.pb.pykvd_pb2 import LevelRequest
-from tests.unit.node.machine import Machine, delete_op, put_op, txn_op
+from tests.unit.node.machine import Machine, decoded, delete_op, put_op, txn_op
 
 NO_SPACE = str(Failure.NO_SPACE.error()).encode()
 LEASE = 7
@@ -117,7 +117,7 @@ def compare_with_unlimited(machine, trial, command, request):
     """`trial` has no quotas: it gets the same keys, and shows what the write would do."""
     if command is Command.TXN:
         try:
-            check_txn(request, 128)
+            check_txn(decoded(request), 128)
         except RpcError:
             return
     before, revision = everything(machine), machine.applier.store.revision

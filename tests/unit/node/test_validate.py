@@ -6,16 +6,17 @@ from hypothesis import strategies as st
 
 from pykvd.apply.validate import (
     check_put,
-    check_range,
     check_txn,
     is_read_only,
     is_serializable,
     puts_of,
 )
 from pykvd.errors import Failure, RpcError
+from pykvd.mvcc.operations import put_of, range_of
+from pykvd.mvcc.reads import check_range
 from pykvd.pb.rpc_pb2 import Compare, PutRequest, RangeRequest, RequestOp, TxnRequest
 from tests.harness.models import model_settings
-from tests.unit.node.machine import delete_op, put_op, range_op, txn_op
+from tests.unit.node.machine import decoded, delete_op, put_op, range_op, txn_op
 
 MAX_OPS = 128
 
@@ -27,7 +28,7 @@ def verdict(
     compare = [Compare(key=b"k")] * compares
     request = TxnRequest(compare=compare, success=success, failure=failure)
     try:
-        check_txn(request, MAX_OPS)
+        check_txn(decoded(request), MAX_OPS)
     except RpcError as error:
         wanted = (error.code, error.message)
         (failed,) = [each for each in Failure if (each.code, each.text) == wanted]
@@ -169,55 +170,61 @@ def test_the_order_of_checks() -> None:
     many = [put_op(b"")] * 129
     request = TxnRequest(compare=[Compare()], success=many)
     with pytest.raises(RpcError, match="too many operations"):
-        check_txn(request, MAX_OPS)
+        check_txn(decoded(request), MAX_OPS)
     request = TxnRequest(compare=[Compare()], success=[RequestOp()])
     with pytest.raises(RpcError, match="key is not provided"):
-        check_txn(request, MAX_OPS)
+        check_txn(decoded(request), MAX_OPS)
     request = TxnRequest(success=[put_op(b"k", ignore_value=True)], failure=[put_op(b"")])
     with pytest.raises(RpcError, match="value is provided"):
-        check_txn(request, MAX_OPS)
+        check_txn(decoded(request), MAX_OPS)
     request = TxnRequest(success=[put_op(b"k"), put_op(b"k")], failure=[put_op(b"")])
     with pytest.raises(RpcError, match="key is not provided"):
-        check_txn(request, MAX_OPS)
+        check_txn(decoded(request), MAX_OPS)
 
 
 def test_ranges() -> None:
-    check_range(RangeRequest(key=b"k", limit=-1, revision=-5))
+    check_range(range_of(RangeRequest(key=b"k", limit=-1, revision=-5)))
     for broken, text in (
         (RangeRequest(), "key is not provided"),
         (RangeRequest(key=b"k", sort_order=9), "invalid sort option"),  # type: ignore[arg-type]  # open enum
         (RangeRequest(key=b"k", sort_target=-1), "invalid sort option"),  # type: ignore[arg-type]  # open enum
     ):
         with pytest.raises(RpcError, match=text):
-            check_range(broken)
+            check_range(range_of(broken))
 
 
 def test_puts() -> None:
-    check_put(PutRequest(key=b"k"))
+    check_put(put_of(PutRequest(key=b"k")))
     with pytest.raises(RpcError, match="key is not provided"):
-        check_put(PutRequest(value=b"v", ignore_value=True))
+        check_put(put_of(PutRequest(value=b"v", ignore_value=True)))
     with pytest.raises(RpcError, match="value is provided"):
-        check_put(PutRequest(key=b"k", value=b"v", ignore_value=True, ignore_lease=True, lease=1))
+        check_put(
+            put_of(PutRequest(key=b"k", value=b"v", ignore_value=True, ignore_lease=True, lease=1))
+        )
 
 
 def test_which_transactions_skip_the_log() -> None:
     read = TxnRequest(success=[range_op(b"k")], failure=[range_op(b"l")])
-    assert is_read_only(TxnRequest())
-    assert is_read_only(read)
-    assert not is_read_only(TxnRequest(success=[range_op(b"k"), put_op(b"k")]))
-    assert not is_read_only(TxnRequest(failure=[delete_op(b"k")]))
+    assert is_read_only(decoded(TxnRequest()))
+    assert is_read_only(decoded(read))
+    assert not is_read_only(decoded(TxnRequest(success=[range_op(b"k"), put_op(b"k")])))
+    assert not is_read_only(decoded(TxnRequest(failure=[delete_op(b"k")])))
     # A nested one makes it a write, even if it only reads.
-    assert not is_read_only(TxnRequest(success=[txn_op([range_op(b"k")])]))
-    assert not is_serializable(TxnRequest())
-    assert not is_serializable(read)
+    assert not is_read_only(decoded(TxnRequest(success=[txn_op([range_op(b"k")])])))
+    assert not is_serializable(decoded(TxnRequest()))
+    assert not is_serializable(decoded(read))
     for op in (read.success[0], read.failure[0]):
         op.request_range.serializable = True
-    assert is_serializable(read)
+    assert is_serializable(decoded(read))
 
 
 def test_puts_are_found_at_every_depth() -> None:
     ops = [put_op(b"a"), txn_op([put_op(b"b"), range_op(b"x")], [txn_op([], [put_op(b"c")])])]
-    assert [put.key for put in puts_of(ops)] == [b"a", b"b", b"c"]
+    assert [put.key for put in puts_of(decoded(TxnRequest(success=ops)).success)] == [
+        b"a",
+        b"b",
+        b"c",
+    ]
 
 
 def test_the_operations_of_all_levels_count_together() -> None:

@@ -5,9 +5,9 @@ from __future__ import annotations
 from pykvd.mvcc.record import encode_key_value
 from pykvd.mvcc.store import Event
 from pykvd.pb.rpc_pb2 import RangeRequest, RangeResponse
-from pykvd.workers.copies import RECORD_BYTES, CopiedKeys, Copies
+from pykvd.workers.copies import RECORD_BYTES, CopiedKeys, Copies, key_to_copy
 
-REQUEST = RangeRequest(key=b"k").SerializeToString()
+KEY = b"k"
 
 
 def put(key: bytes, value: bytes, revision: int = 2) -> Event:
@@ -21,12 +21,23 @@ def value(copy: bytes | None) -> list[bytes]:
     return [kv.value for kv in response.kvs]
 
 
+def test_which_ranges_a_copy_answers() -> None:
+    def key(**fields) -> bytes | None:
+        return key_to_copy(RangeRequest(**{"key": KEY, **fields}).SerializeToString())
+
+    assert key() == key(limit=1) == KEY
+    assert key(key=KEY * 200) == KEY * 200
+    others = "revision serializable keys_only count_only sort_order min_mod_revision"
+    assert {key(**{name: 1}) for name in others.split()} == {None}
+    assert key(range_end=b"l") is key(key=b"") is key_to_copy(b"\n\x05k") is None
+
+
 def test_a_copy_follows_its_key() -> None:
     keys = CopiedKeys()
     assert value(keys.add(b"k", None)) == []
     events = [put(b"k", b"1"), put(b"other", b"2"), Event(b"k", 3 << 32 | 1, b"")]
     told = list(keys.changes(events))
-    assert [request for request, _ in told] == [REQUEST, REQUEST]
+    assert [key for key, _ in told] == [KEY, KEY]
     assert [value(copy) for _, copy in told] == [[b"1"], []]
 
 
@@ -36,19 +47,19 @@ def test_large_records_are_not_copied() -> None:
     assert keys.add(b"k", large.framed) is None
     assert list(keys.changes([put(b"k", b"small")])) == []
     keys.add(b"k", put(b"k", b"small").framed)
-    assert list(keys.changes([large, put(b"k", b"small")])) == [(REQUEST, None)]
+    assert list(keys.changes([large, put(b"k", b"small")])) == [(KEY, None)]
 
 
 def test_copies_of_an_earlier_epoch_do_not_count() -> None:
     copies = Copies()
     before = copies.epoch
-    copies.put(REQUEST, b"old", before)
+    copies.put(KEY, b"old", before)
     assert copies.clear() != before
-    copies.put(REQUEST, b"old", before)
-    assert REQUEST not in copies
-    copies.put(REQUEST, None, copies.epoch)
-    assert REQUEST in copies
-    assert copies.get(REQUEST) is None
+    copies.put(KEY, b"old", before)
+    assert KEY not in copies
+    copies.put(KEY, None, copies.epoch)
+    assert KEY in copies
+    assert copies.get(KEY) is None
 
 
 def test_copies_are_bounded() -> None:

@@ -1,18 +1,19 @@
-"""Everyday writes run directly: the same answers, records and events as the general way."""
+"""Requests decoded from their bytes are those that protobuf parses, and have the same effect."""
 
 from collections.abc import Iterable
 from typing import TYPE_CHECKING, Any
 
 import pytest
+from google.protobuf.message import DecodeError
 from hypothesis import given
 from hypothesis import strategies as st
 
 from pykvd.apply.commands import Command
-from pykvd.apply.guarded import MAX_CHECKS, GuardedWrite, recognise
-from pykvd.apply.single_key import plain_put
-from pykvd.apply.validate import check_txn, is_read_only
 from pykvd.auth.identity import Identity
+from pykvd.mvcc.decoding import decode_delete, decode_put, decode_range, decode_txn
+from pykvd.mvcc.operations import CONVERTERS
 from pykvd.pb import rpc_pb2 as rpc
+from pykvd.protowire import delimited, varint
 from tests.harness.models import model_settings
 from tests.unit.node.histories import Entry, auth_entries, compares, deletes, entries, keys, puts
 from tests.unit.node.machine import Machine, delete_op, put_op, range_op
@@ -21,6 +22,12 @@ from tests.unit.node.test_determinism import ROOT_EXISTS, begin, state
 if TYPE_CHECKING:
     from pykvd.mvcc.store import Event
 
+DECODERS = {
+    rpc.RangeRequest: decode_range,
+    rpc.PutRequest: decode_put,
+    rpc.DeleteRangeRequest: decode_delete,
+    rpc.TxnRequest: decode_txn,
+}
 Compare = rpc.Compare
 OPERANDS = {
     Compare.VERSION: "version",
@@ -104,15 +111,14 @@ class Watched(Machine):
 def direct(entry: Entry) -> tuple[Command, Any, Identity | None]:
     """The entry as a member that finds it in its log runs it."""
     command, request, *caller = entry
-    short = {Command.PUT: plain_put, Command.TXN: recognise}.get(command)
-    if short:
-        request = short(request.SerializeToString()) or request  # type: ignore[assignment]
+    if decode := DECODERS.get(type(request)):
+        request = decode(request.SerializeToString())
     return command, request, caller[0] if caller else None
 
 
 @model_settings(max_examples=60)
 @given(log=logs)
-def test_the_direct_way_is_the_general_way(log: list[Entry]) -> None:
+def test_decoded_requests_have_the_effect_of_messages(log: list[Entry]) -> None:
     one, other = Watched(), Watched()
     try:
         assert one.run(map(direct, log)) == other.run(log)
@@ -121,18 +127,24 @@ def test_the_direct_way_is_the_general_way(log: list[Entry]) -> None:
         other.close()
 
 
-def rebuilt(write: GuardedWrite) -> rpc.TxnRequest:
-    """The request that was recognised, from what is known of it."""
-    relations = {"eq": 0, "gt": 1, "lt": 2, "ne": 3}
-    checks = [
-        compare(write.key, target, operand, relations[relation.__name__])
-        for target, relation, operand in write.checks
-    ]
-    success = delete_op(write.key)
-    if write.value is not None:
-        success = put_op(write.key, write.value, lease=write.lease)
-    failure = [range_op(write.key)] if write.reads else []
-    return rpc.TxnRequest(compare=checks, success=[success], failure=failure)
+def fields(op: Any) -> object:
+    """All attributes of a decoded request, at every depth."""
+    if isinstance(op, list):
+        return [fields(each) for each in op]
+    if type(op).__module__ != "pykvd.mvcc.operations":
+        return op
+    names = [name for name in dir(op) if not name.startswith("_") and name != "message"]
+    return {name: fields(getattr(op, name)) for name in names}
+
+
+def check_decoding(kind: Any, data: bytes) -> None:
+    try:
+        message = kind.FromString(data)
+    except DecodeError:
+        with pytest.raises(DecodeError):
+            DECODERS[kind](data)
+    else:
+        assert fields(DECODERS[kind](data)) == fields(CONVERTERS[kind](message)), data
 
 
 @st.composite
@@ -148,15 +160,43 @@ def payloads(draw: st.DrawFn) -> bytes:
 
 @model_settings(max_examples=500)
 @given(data=payloads())
-def test_what_is_recognised_is_the_whole_request(data: bytes) -> None:
-    write = recognise(data)
-    if write is None:
-        return
-    request = rpc.TxnRequest.FromString(data)
-    assert rebuilt(write) == request == write.message
-    # What the service leaves out for it would have passed.
-    check_txn(request, MAX_CHECKS)
-    assert not is_read_only(request)
+def test_changed_transactions_are_decoded_as_by_protobuf(data: bytes) -> None:
+    check_decoding(rpc.TxnRequest, data)
+
+
+#: Varints at the limits of each length, with needless bytes, too long, and cut short.
+VARINTS = [
+    *map(varint, (0, 1, 2, 3, 100, 127, 128, 16383, 16384, 1 << 21, 1 << 32, (1 << 63) - 1, -1)),
+    *(b"\x81\x00", b"\x81\x80\x00", b"\xff" * 9 + b"\x02", b"\x80" * 10 + b"\x01", b"\x80"),
+]
+
+
+def test_every_field_is_decoded_as_by_protobuf() -> None:
+    """Each tag with each varint, before and after other fields, alone and in a transaction."""
+    key, mod = b"\x0a\x01k", b"\x10\x02\x1a\x01k\x30\x07"
+    for tag in (each for each in range(0x72) if each & 7 in (0, 2)):
+        for field in (b"%c%b%b" % (tag, each, rest) for each in VARINTS for rest in (b"", b"x")):
+            for data in (key + field, field + key):
+                for kind in DECODERS:
+                    check_decoding(kind, data)
+            for op_tag in (b"\x0a", b"\x12", b"\x1a"):
+                op = delimited(op_tag, key + field)
+                check_decoding(rpc.TxnRequest, delimited(b"\x12", op) + delimited(b"\x1a", op + op))
+                check_decoding(rpc.TxnRequest, delimited(b"\x1a", op))
+            for data in (mod + field, field + mod):
+                check_decoding(rpc.TxnRequest, delimited(b"\x0a", data))
+
+
+@pytest.mark.parametrize("size", [1, 127, 128, 16_383, 16_384, 1 << 21])
+def test_keys_and_values_of_every_length(size: int) -> None:
+    request = rpc.PutRequest(key=b"k" * size, value=bytes(size))
+    assert decode_put(request.SerializeToString()).message == request
+
+
+def test_requests_that_are_cut_short() -> None:
+    whole = rpc.TxnRequest(compare=[MOD], success=[put_op(LONG, LONG)]).SerializeToString()
+    for size in range(len(whole)):
+        check_decoding(rpc.TxnRequest, whole[:size])
 
 
 KEY, LONG = b"/registry/pods/default/web-0", b"k" * 200
@@ -179,7 +219,9 @@ MOD = compare(KEY, Compare.MOD, 1234)
     ],
     ids=["put", "guarded", "update", "delete", "create", "long"],
 )
-def test_everyday_transactions_are_recognised(request_: rpc.TxnRequest) -> None:
-    write = recognise(request_.SerializeToString())
-    assert write
-    assert rebuilt(write) == request_
+def test_everyday_transactions_come_back(request_: rpc.TxnRequest) -> None:
+    request = decode_txn(request_.SerializeToString())
+    assert request.single_keys
+    assert fields(CONVERTERS[rpc.TxnRequest](request.message)) == fields(request)
+    assert request.message.success == request_.success
+    assert request.message.failure == request_.failure
