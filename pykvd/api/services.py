@@ -62,6 +62,7 @@ class Services:
 def make_services(node: Node, config: Config, scratch: Path, quota: Quota) -> Services:
     """The services of `node`; `scratch` is a directory for temporary files."""
     access = Access(node, client_cert_auth=config.client_cert_auth)
+    node.parts.scheduler.identify = access.client
     passwords = Passwords(config.bcrypt_cost, clock=asyncio.get_running_loop().time)
     kv = KVService(node, quota, access, max_txn_ops=config.max_txn_ops)
     lease = LeaseService(node, quota, access)

@@ -90,7 +90,14 @@ class Endpoints:
         http = self._made().starting
         # Without HTTP/2, so that gRPC clients keep to the members that serve.
         limits = Limits(http2=False)
-        listener = Listener(unary={}, streams={}, limits=limits, http=http, budget=budget)
+        listener = Listener(
+            unary={},
+            streams={},
+            limits=limits,
+            http=http,
+            budget=budget,
+            scheduler=node.parts.scheduler,
+        )
         try:
             for group in by_address(config.listen_client_http_urls or config.listen_client_urls):
                 with suppress(OSError):  # the start reports it when it needs the port

@@ -8,14 +8,15 @@ from typing import TYPE_CHECKING, Protocol, cast
 from pykvd.http.exchange import Exchange, Site
 from pykvd.http.message import Head, Headers, Response, render_head
 from pykvd.http.parser import BadRequestError, RequestParser
+from pykvd.transport.scheduler import SLICE_S
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Mapping
 
     from pykvd.transport.budget import MemoryBudget
+    from pykvd.transport.scheduler import Scheduler
 
 _CONTINUE = b"HTTP/1.1 100 Continue\r\n\r\n"
-_REQUESTS_A_TURN = 8
 _BODILESS = frozenset({204, 304})
 
 
@@ -24,10 +25,8 @@ class ConnectionOwner(Site, Protocol):
 
     draining: bool
     budget: MemoryBudget
+    scheduler: Scheduler
     time: Callable[[], float]
-
-    def call_soon(self, callback: Callable[[], None], /) -> object:
-        """Call back in the next turn of the loop."""
 
     def admit(self, connection: HttpConnection) -> None:
         """Count a connection in."""
@@ -46,6 +45,9 @@ class HttpConnection(asyncio.Protocol):
     def __init__(self, server: ConnectionOwner, peer: str) -> None:
         self.congested = False
         self.peer = peer
+        #: The headers of the last request, which show the connection's user.
+        self.metadata: Mapping[str, str] = {}
+        self.common_name = ""
         self.secure = False
         self._server = server
         self._limits = server.limits
@@ -87,7 +89,9 @@ class HttpConnection(asyncio.Protocol):
             return
         self._parser.feed(data)
         self._serve()
-        if self._busy and self._parser.buffered > self._limits.max_pipelined_bytes:
+        if (
+            self._busy or self._serving
+        ) and self._parser.buffered > self._limits.max_pipelined_bytes:
             self._reading_paused = True
             self._transport.pause_reading()
         if self.noted or not self._parser.idle or self.congested:
@@ -111,7 +115,7 @@ class HttpConnection(asyncio.Protocol):
         """The client sends nothing more: answer its requests, but end streams."""
         self._half_closed = True
         exchange = self._exchange
-        if not self._busy or self._closing or self.secure:
+        if not (self._busy or self._serving) or self._closing or self.secure:
             return False
         if exchange is not None and exchange.started:
             exchange.gone()
@@ -156,21 +160,29 @@ class HttpConnection(asyncio.Protocol):
     def _serve(self) -> None:
         """Begin the next requests, as long as their answers come at once.
 
-        Only a few in a turn of the loop, so that other connections get theirs. None while the
-        client does not read its answers.
+        Clients take turns when the server is busy. None is begun while the client does not read its
+        answers.
         """
         if self._serving:
             return
         self._serving = True
-        for _ in range(_REQUESTS_A_TURN):
-            if self._busy or self._closing or not self._serve_one():
-                self._serving = False
-                return
-        self._server.call_soon(self._go_on)
+        scheduler = self._server.scheduler
+        if not scheduler.busy:
+            started = scheduler.clock()
+            self._take_turn(started + SLICE_S)
+            scheduler.spend(scheduler.clock() - started)
+        if self._serving:
+            scheduler.submit(self, self._take_turn)
 
-    def _go_on(self) -> None:
+    def _take_turn(self, until: float) -> bool:
+        """Serve waiting requests (`scheduler.Job`)."""
+        while not self._busy and not self._closing and self._serve_one():
+            if not self._busy and self._server.scheduler.clock() > until:
+                return True
         self._serving = False
-        self._serve()
+        if not self._busy:
+            self._resume_reading()
+        return False
 
     @property
     def _busy(self) -> bool:
@@ -195,6 +207,7 @@ class HttpConnection(asyncio.Protocol):
 
     def _handle(self, head: Head, body: bytes) -> None:
         self._answered = True
+        self.metadata = head.headers
         self._expected = None
         self._deadline = None
         last = self._server.draining or (self._half_closed and self._parser.idle)

@@ -13,6 +13,7 @@ from pykvd.http.connection import HttpConnection
 from pykvd.http.limits import HttpLimits
 from pykvd.http.stream import HttpStream
 from pykvd.transport.budget import MemoryBudget
+from pykvd.transport.scheduler import Scheduler
 from pykvd.transport.server import DRAIN_LOOK_S, FAREWELL_S
 
 if TYPE_CHECKING:
@@ -41,13 +42,14 @@ class HttpServer:
         refusal: Callable[[int, str, Head | None], Response],
         limits: HttpLimits | None = None,
         budget: MemoryBudget | None = None,
+        scheduler: Scheduler | None = None,
     ) -> None:
         self.application = application
         self.refusal = refusal
         self.limits = limits or HttpLimits()
         loop = asyncio.get_running_loop()
         self.time = loop.time
-        self.call_soon = loop.call_soon
+        self.scheduler = scheduler or Scheduler()
         self.draining = False
         self.budget = budget or MemoryBudget()
         self._connections: dict[HttpConnection, None] = {}

@@ -8,6 +8,8 @@ from pykvd.mvcc.backend import Backend
 
 #: Most bytes of changes that are only in the log yet; beyond it requests are refused.
 UNCOMMITTED_BYTES_MAX: Final = 256 << 20
+#: Above this, proposals are slowed down, so that it seldom comes to that.
+UNCOMMITTED_BYTES_SLOW: Final = UNCOMMITTED_BYTES_MAX // 2
 #: Bytes beside the request that etcd counts against --max-request-bytes.
 ENVELOPE_BYTES: Final = 18
 #: Bytes that etcd counts for the caller's identity, beside the name.

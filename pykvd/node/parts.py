@@ -13,6 +13,7 @@ from pykvd.datadir.committer import Committer
 from pykvd.datadir.compaction_hashes import CompactionHashes
 from pykvd.datadir.storage import Storage
 from pykvd.datadir.sweeper import Sweeper
+from pykvd.node.admission import UNCOMMITTED_BYTES_SLOW
 from pykvd.node.audit import Audit
 from pykvd.node.batches import Batches
 from pykvd.node.config import NodeConfig
@@ -30,6 +31,7 @@ from pykvd.node.reconfigurer import Reconfigurer
 from pykvd.node.shipper import SnapshotShipper
 from pykvd.node.story import Story
 from pykvd.raft import RawNode
+from pykvd.transport.scheduler import Scheduler
 from pykvd.wal import Wal
 from pykvd.watch.hub import Hub
 
@@ -66,6 +68,8 @@ class Parts:
     compaction_hashes: CompactionHashes
     """What compactions hashed before they removed anything."""
     sweeper: Sweeper
+    scheduler: Scheduler
+    """Shares the loop's time among the clients."""
     proposals: Proposals
     batches: Batches
     reconfigurer: Reconfigurer
@@ -99,7 +103,15 @@ def build_parts(
     driver = RaftDriver(raft, log, owner)
     committer = _make_committer(config, storage, driver)
     hashes, sweeper = _make_sweeper(config, storage, committer)
-    proposals = Proposals(driver, member_id, config.request_timeout, machine.time_ns)
+    scheduler = Scheduler(machine.stopwatch)
+    proposals = Proposals(
+        driver,
+        member_id,
+        config.request_timeout,
+        machine.time_ns,
+        hold=scheduler.hold,
+        store_lags=lambda: storage.backend.uncommitted_bytes > UNCOMMITTED_BYTES_SLOW,
+    )
     hub = Hub(
         storage.store,
         header=applier.header,
@@ -122,6 +134,7 @@ def build_parts(
         committer=committer,
         compaction_hashes=hashes,
         sweeper=sweeper,
+        scheduler=scheduler,
         proposals=proposals,
         batches=Batches(applier, proposals, meter=meter, audit=audit),
         reconfigurer=Reconfigurer(

@@ -1,4 +1,8 @@
-"""Proposals: batched into one raft entry per turn of the loop, and answered when it is applied."""
+"""Proposals: batched into one raft entry per turn of the loop, and answered when it is applied.
+
+While everything that waits fits into one entry, no client is identified. Otherwise the commands go
+through the `Backlog`, where clients take turns.
+"""
 
 import asyncio
 from collections.abc import Callable, Sequence
@@ -9,20 +13,31 @@ from google.protobuf.message import Message
 from pykvd.apply.commands import BatchId, Command, Request, encode_batch, sign
 from pykvd.auth.identity import Identity
 from pykvd.errors import Code, Failure
+from pykvd.node.backlog import COMMAND_COST, ENTRY_COST_MIN, Backlog, EntryLimit
 from pykvd.node.driver import RaftDriver
 from pykvd.node.responder import FutureResponder, Responder, Waiting, refuse
 from pykvd.raft import NONE, ProposalDropped
 
 #: Batches in flight at a time; a second one keeps the disks busy while the first is applied.
 MAX_IN_FLIGHT: Final = 2
-#: Most request bytes in one entry: it has to fit a message, and applying it must not take long.
-ENTRY_BYTES_MAX: Final = 8 << 20
+#: A long backlog is searched for late commands at every nth tick only.
+SWEEP_TICKS: Final = 5
+SHORT_BACKLOG: Final = 1000
 
 
 class Proposal:
-    """A command to replicate; `since` is the time of the last tick before it arrived."""
+    """A command to replicate; `since` is a time at most a tick before it arrived."""
 
-    __slots__ = ("as_leader", "caller", "command", "payload", "request", "responder", "since")
+    __slots__ = (
+        "as_leader",
+        "caller",
+        "command",
+        "cost",
+        "payload",
+        "request",
+        "responder",
+        "since",
+    )
 
     def __init__(
         self,
@@ -41,6 +56,7 @@ class Proposal:
         self.as_leader = as_leader
         self.caller = caller
         self.since = since
+        self.cost = len(payload) + COMMAND_COST
 
 
 class Flight(NamedTuple):
@@ -56,10 +72,20 @@ class Flight(NamedTuple):
 
 
 class Proposals:
-    """Proposals that are not applied yet. Each is answered within `timeout` seconds."""
+    """Proposals that are not applied yet. Each is answered within `timeout` seconds.
+
+    `hold` is as for `Backlog`. While `store_lags()`, one small entry is proposed at each tick.
+    """
 
     def __init__(
-        self, driver: RaftDriver, member_id: int, timeout: float, time_ns: Callable[[], int]
+        self,
+        driver: RaftDriver,
+        member_id: int,
+        timeout: float,
+        time_ns: Callable[[], int],
+        *,
+        hold: Callable[[str, bool], None],
+        store_lags: Callable[[], bool],
     ) -> None:
         self._driver = driver
         self._raft = driver.raft
@@ -69,9 +95,21 @@ class Proposals:
         self._loop = asyncio.get_running_loop()
         # Higher than before a restart: entries of that time may still be in the log.
         self._sequence = time_ns()
+        self._now = self._loop.time
+        #: Commands that have arrived since the last entry was made, and their cost.
         self._batch: list[Proposal] = []
+        self._batch_cost = 0
         self._batch_begun = 0.0
-        self._ticked = self._loop.time()
+        self._ticked = self._now()
+        self.backlog = Backlog(hold)
+        #: Batches that did not get into the log; they come before all others.
+        self._again: list[list[Proposal]] = []
+        self._limit = EntryLimit()
+        self._store_lags = store_lags
+        self._throttled = False
+        self._ticks = 0
+        #: When a batch of this member was last committed.
+        self._committed_at = 0.0
         self._flush_armed = False
         #: Batches up to this one no longer count as in flight.
         self._settled = self._sequence
@@ -79,11 +117,19 @@ class Proposals:
         self._stopped = False
         #: Proposals that were answered with a failure before they were applied.
         self.failed = 0
+        #: Those of them that were refused because of overload.
+        self.refused = 0
 
     @property
     def pending(self) -> int:
         """Proposals that wait to be applied."""
-        return len(self._batch) + sum(len(each.proposals) for each in self._waiting.values())
+        batches = [self._batch, *self._again, *(each.proposals for each in self._waiting.values())]
+        return len(self.backlog) + sum(map(len, batches))
+
+    @property
+    def queued(self) -> bool:
+        """Whether commands wait to be proposed."""
+        return bool(self._batch or self._again or self.backlog.cost)
 
     def deadline(self) -> float:
         """The deadline, on the loop's clock, of a request that begins now."""
@@ -107,10 +153,10 @@ class Proposals:
         if self._stopped:
             raise Failure.STOPPED.error()
         if not self._batch:
-            self._batch_begun = self._loop.time()
-        self._batch.append(
-            Proposal(command, payload, request, responder, as_leader, caller, self._ticked)
-        )
+            self._batch_begun = self._now()
+        proposal = Proposal(command, payload, request, responder, as_leader, caller, self._ticked)
+        self._batch.append(proposal)
+        self._batch_cost += proposal.cost
         if not self._flush_armed:
             self.arm()
 
@@ -132,18 +178,45 @@ class Proposals:
 
     def arm(self) -> None:
         """Propose the gathered commands at the end of this turn of the loop."""
-        if self._batch and not self._flush_armed:
+        if not self._flush_armed and (self._batch or self.backlog.cost or self._again):
             self._flush_armed = True
             self._loop.call_soon(self._flush)
 
     def _flush(self) -> None:
         self._flush_armed = False
-        if not self._batch or self._stopped or self._raft.leader == NONE:
+        backlog = self.backlog
+        if (
+            backlog.cost
+            or self._batch_cost > self._limit.cost
+            or backlog.estimates
+            or self._throttled
+        ):
+            self._queue_batch()
+        if not self._throttled:
+            self._propose_entry(self._limit.cost)
+
+    def _queue_batch(self) -> None:
+        """Move the commands that have arrived to the backlog."""
+        batch, self._batch, self._batch_cost = self._batch, [], 0
+        for each in batch:
+            each.since = max(each.since, self._batch_begun)
+        self._refuse([each for each in batch if not self.backlog.add(each)])
+
+    def _next_batch(self, limit: int) -> list[Proposal]:
+        if self._again:
+            return self._again.pop(0)
+        if self.backlog.cost:
+            return self.backlog.take(limit)
+        batch, self._batch, self._batch_cost = self._batch, [], 0
+        return batch
+
+    def _propose_entry(self, limit: int) -> None:
+        if self._raft.leader == NONE or self._sequence - self._settled >= MAX_IN_FLIGHT:
             return
-        if self._sequence - self._settled >= MAX_IN_FLIGHT:
-            return
-        batch, self._batch = _split(self._drop_abandoned())
+        waited = bool(self.backlog.cost or self._again)
+        batch = _drop_abandoned(self._next_batch(limit))
         if not batch:
+            self.arm()
             return
         self._sequence += 1
         commands = [
@@ -157,23 +230,11 @@ class Proposals:
             self._raft.propose(data)
         except ProposalDropped:
             self._sequence -= 1
-            self._batch = batch + self._batch
+            self._again.insert(0, batch)
             return
-        begun, sent = self._batch_begun, self._loop.time()
-        self._waiting[self._sequence] = Flight(begun, sent, self._raft.term, batch)
+        begun = min(each.since for each in batch) if waited else self._batch_begun
+        self._waiting[self._sequence] = Flight(begun, self._now(), self._raft.term, batch)
         self._driver.process()
-
-    def _drop_abandoned(self) -> list[Proposal]:
-        """Drop gathered commands whose callers have given up; returns the others.
-
-        They may have waited long, for a leader or for earlier batches. A command that its caller
-        has given up must not take effect later.
-        """
-        wanted = [each for each in self._batch if not each.responder.done]
-        if len(wanted) < len(self._batch):
-            dropped = [each for each in self._batch if each.responder.done]
-            _fail(dropped, Code.CANCELLED, "context canceled")
-        return wanted
 
     def take(self, batch: BatchId) -> Flight | None:
         """Take the proposals of a batch that is being applied, if they are ours and still wait."""
@@ -181,7 +242,11 @@ class Proposals:
             return None
         # Earlier batches are applied too, or were lost on the way to the leader.
         self._settled = max(self._settled, batch.sequence)
-        return self._waiting.pop(batch.sequence, None)
+        flight = self._waiting.pop(batch.sequence, None)
+        if flight is not None:
+            self._committed_at = now = self._now()
+            self._limit.observe(now - flight.sent, full=self.backlog.cost > 0)
+        return flight
 
     def tick(self, now: float) -> None:
         """Fail proposals whose time is over; try again to propose the others."""
@@ -191,24 +256,51 @@ class Proposals:
             self._settled = max(self._settled, number)
             self._fail(self._waiting.pop(number).proposals, Failure.TIMEOUT)
         self._ticked = now
-        if self._batch:
+        self._ticks += 1
+        if len(self.backlog) <= SHORT_BACKLOG or self._ticks % SWEEP_TICKS == 0:
             self._give_up(sent_before)
-            self._flush()
+        self.backlog.age()
+        self._throttled = self._store_lags()
+        self._flush()
+        if self._throttled:
+            self._propose_entry(ENTRY_COST_MIN)
+
+    def _remove(self, unwanted: Callable[[Proposal], bool]) -> list[Proposal]:
+        """Take out and return the unwanted commands among those that are not proposed yet."""
+        removed = self.backlog.remove(unwanted)
+        for batch in (*self._again, self._batch):
+            kept: list[Proposal] = []
+            for each in batch:
+                (removed if unwanted(each) else kept).append(each)
+            batch[:] = kept
+        self._batch_cost = sum(each.cost for each in self._batch)
+        return removed
 
     def _give_up(self, since_before: float) -> None:
-        """Fail commands that have waited too long to be proposed.
+        """Fail commands that have waited too long to be proposed; they never take effect.
 
-        They never take effect, so clients may repeat them: etcd answers DEADLINE_EXCEEDED too.
+        If other commands were committed meanwhile, the cause is overload, and clients should not
+        repeat them at once. Otherwise they may: etcd answers DEADLINE_EXCEEDED too.
         """
-        waiting = self._drop_abandoned()
-        late = [each for each in waiting if each.since < since_before]
-        self._batch = [each for each in waiting if each.since >= since_before]
-        self.failed += len(late)
-        _fail(late, Code.DEADLINE_EXCEEDED, "context deadline exceeded")
+        if not self.queued:
+            return
+        late = _drop_abandoned(
+            self._remove(lambda each: each.since < since_before or each.responder.done)
+        )
+        if self._committed_at > since_before + self._timeout / 2:
+            self._refuse(late)
+        else:
+            self.failed += len(late)
+            _fail(late, Code.DEADLINE_EXCEEDED, "context deadline exceeded")
+
+    def _refuse(self, proposals: list[Proposal]) -> None:
+        self.refused += len(proposals)
+        self._fail(proposals, Failure.TOO_MANY_REQUESTS)
 
     def leader_changed(self) -> None:
         """Stop counting batches in flight against MAX_IN_FLIGHT: the old leader may lose them."""
         self._settled = self._sequence
+        self._limit = EntryLimit()
         self.arm()
 
     def term_begun(self, term: int) -> None:
@@ -218,9 +310,10 @@ class Proposals:
         and leaders take no proposals that were sent to an earlier one.
         """
         numbers = [number for number, each in self._waiting.items() if each.term < term]
-        lost = [each for number in numbers for each in self._waiting.pop(number).proposals]
-        self._fail([each for each in lost if each.as_leader], Failure.NOT_LEADER)
-        self._batch = [each for each in lost if not each.as_leader] + self._batch
+        lost = [self._waiting.pop(number).proposals for number in numbers]
+        self._again[:0] = [[each for each in batch if not each.as_leader] for batch in lost]
+        duties = [each for batch in lost for each in batch if each.as_leader]
+        self._fail(duties, Failure.NOT_LEADER)
         self.arm()
 
     def snapshot_installed(self) -> None:
@@ -236,16 +329,14 @@ class Proposals:
 
     def drop_duties(self) -> None:
         """Fail commands that only a leader may propose: the next one decides by its own clock."""
-        duties = [proposal for proposal in self._batch if proposal.as_leader]
-        self._batch = [proposal for proposal in self._batch if not proposal.as_leader]
-        self._fail(duties, Failure.NOT_LEADER)
+        self._fail(self._remove(lambda each: each.as_leader), Failure.NOT_LEADER)
 
     def stop(self) -> None:
         """Fail all waiting proposals and refuse new ones."""
         self._stopped = True
         waiting = [each for flight in self._waiting.values() for each in flight.proposals]
-        waiting += self._batch
-        self._waiting, self._batch = {}, []
+        waiting += self._remove(lambda _: True)
+        self._waiting, self._again = {}, []
         self._fail(waiting, Failure.STOPPED)
 
     def _fail(self, proposals: Sequence[Proposal], failure: Failure) -> None:
@@ -253,14 +344,17 @@ class Proposals:
         _fail(proposals, failure.code, failure.text)
 
 
-def _split(proposals: list[Proposal]) -> tuple[list[Proposal], list[Proposal]]:
-    """Split into what the next entry holds, at least one proposal, and what has to wait."""
-    size = 0
-    for position, proposal in enumerate(proposals):
-        size += len(proposal.payload)
-        if size > ENTRY_BYTES_MAX and position:
-            return proposals[:position], proposals[position:]
-    return proposals, []
+def _drop_abandoned(batch: list[Proposal]) -> list[Proposal]:
+    """Drop commands whose callers have given up; returns the others.
+
+    They may have waited long, for a leader or for earlier batches. A command that its caller has
+    given up must not take effect later.
+    """
+    wanted = [each for each in batch if not each.responder.done]
+    if len(wanted) < len(batch):
+        dropped = [each for each in batch if each.responder.done]
+        _fail(dropped, Code.CANCELLED, "context canceled")
+    return wanted
 
 
 def _fail(proposals: Sequence[Proposal], code: int, text: str) -> None:

@@ -40,6 +40,7 @@ class FutureResponder:
 
     def __init__(self, call: Waiting | None = None) -> None:
         self._call = call
+        self.peer: str = getattr(call, "peer", "")
         self.future: asyncio.Future[bytes] = asyncio.get_running_loop().create_future()
 
     @property

@@ -17,6 +17,9 @@ ENTRY_BYTES: Final = 21
 
 REPEATED: Final = frozenset({MessageKind.APPEND, MessageKind.COMMIT, MessageKind.HEARTBEAT})
 """Kinds that a leader repeats by itself; they are dropped first."""
+HEARTBEATS: Final = frozenset({MessageKind.HEARTBEAT, MessageKind.HEARTBEAT_RESPONSE})
+"""Kinds that pass the others when more than `PASS_BYTES` wait: leadership depends on them."""
+PASS_BYTES: Final = 64 << 10
 _COMMITTING: Final = frozenset({MessageKind.APPEND, MessageKind.COMMIT})
 
 
@@ -39,7 +42,9 @@ def _supersedes(message: Message, last: Message) -> bool:
 
 
 class SendQueue:
-    """First in, first out. When full, it drops the oldest message that Raft repeats, or the oldest.
+    """First in, first out, but for heartbeats.
+
+    When full, it drops the oldest message that Raft repeats, or the oldest.
 
     Invariants: `size` is the sum over the queue, and above `max_bytes` only for a single message.
     """
@@ -64,9 +69,18 @@ class SendQueue:
         ):
             self._drop_one()
             dropped += 1
-        self._queue.append((message, size))
+        if self.size > PASS_BYTES and message.kind in HEARTBEATS:
+            self._queue.insert(self._heartbeats_in_front(), (message, size))
+        else:
+            self._queue.append((message, size))
         self.size += size
         return dropped
+
+    def _heartbeats_in_front(self) -> int:
+        for position, (message, _) in enumerate(self._queue):
+            if message.kind not in HEARTBEATS:
+                return position
+        return len(self._queue)
 
     def _drop_one(self) -> None:
         queue = self._queue

@@ -5,8 +5,8 @@ Its driver passes received bytes and the time to `receive` and `tick`, and write
 event objects. `wake` notifies the driver of output that none of its own calls produced.
 
 Rules:
-- Every frame of one `receive` is handled in one pass over the same buffer; only an incomplete
-  frame is kept.
+- The frames of one `receive` are handled in one pass over the same buffer; only an incomplete
+  frame is kept, and what the time did not suffice for.
 - A connection error raises `Http2ConnectionError` inside and becomes GOAWAY, a stream error becomes
   RST_STREAM. `receive` never raises, whatever a peer sends.
 - `Limits` bounds all memory and work that a peer can cause.
@@ -14,6 +14,7 @@ Rules:
 
 from __future__ import annotations
 
+from math import inf
 from typing import TYPE_CHECKING, Final
 
 from pykvd.status import Code
@@ -26,7 +27,7 @@ from pykvd.transport.request import MalformedRequestError
 from pykvd.transport.request_decoder import RequestDecoder
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Mapping
 
     from pykvd.transport.deadlines import DeadlineWheel
     from pykvd.transport.limits import Limits
@@ -60,6 +61,7 @@ class ServerConnection(ControlFrames):
         "_block_flags",
         "_block_frames",
         "_block_stream_id",
+        "_clock",
         "_continuing",
         "_keepalive",
         "_last_received",
@@ -73,6 +75,7 @@ class ServerConnection(ControlFrames):
         "common_name",
         "counters",
         "deadlines",
+        "interrupted",
         "max_message_bytes",
         "opening_ended",
         "peer",
@@ -89,8 +92,13 @@ class ServerConnection(ControlFrames):
         wake: Callable[[], None],
         peer: str,
         now: float,
+        clock: Callable[[], float] = float,
     ) -> None:
+        """`clock` gives the time that `receive` compares with its `until`."""
         super().__init__(limits, wake, now)
+        self._clock = clock
+        self.interrupted = False
+        """Whether the last `receive` ran out of time; the next one continues, also without data."""
         self.deadlines = deadlines
         self.counters = counters
         self.peer = peer
@@ -113,10 +121,23 @@ class ServerConnection(ControlFrames):
         self._continuing = False
         self._block_stream_id = self._block_flags = self._block_frames = self._block_bytes = 0
 
+    @property
+    def metadata(self) -> Mapping[str, str | bytes]:
+        """The metadata of a recent request, which shows the connection's user."""
+        head = self._requests.newest
+        try:
+            return head.metadata if head else {}
+        except ValueError:
+            return {}
+
     # Input.
 
-    def receive(self, data: bytes, now: float) -> None:
-        """Process data received at time `now`; the output is in `take_output`."""
+    def receive(self, data: bytes, now: float, until: float = inf) -> None:
+        """Process data received at time `now`; the output is in `take_output`.
+
+        No frame but the first is begun after the time `until`.
+        """
+        self.interrupted = False
         if self.closing:
             return
         self.now = self._last_received = now
@@ -130,7 +151,7 @@ class ServerConnection(ControlFrames):
         try:
             position = 0 if self._preface_done else self._start(data)
             if self._preface_done:
-                position = self._parse(data, position)
+                position = self._parse(data, position, until)
         except Http2ConnectionError as fault:
             self.terminate(fault.code, fault.debug)
             return
@@ -164,8 +185,8 @@ class ServerConnection(ControlFrames):
         extra = limits.connection_window_bytes - frames.DEFAULT_WINDOW
         return opening + frames.window_update_frame(0, extra) if extra > 0 else opening
 
-    def _parse(self, data: bytes, position: int) -> int:
-        """Process all complete frames from `position`; returns the position after them."""
+    def _parse(self, data: bytes, position: int, until: float) -> int:
+        """Process complete frames from `position`; returns the position after them."""
         end = len(data)
         streams = self.streams
         while end - position >= 9:
@@ -207,6 +228,9 @@ class ServerConnection(ControlFrames):
                 self._on_other(data, start, stop, kind, flags, stream_id)
             if self.closing:
                 return end
+            if position < end and self._clock() > until:
+                self.interrupted = True
+                break
         self._need = 9
         return position
 

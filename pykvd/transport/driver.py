@@ -9,10 +9,10 @@ from __future__ import annotations
 
 import asyncio
 import socket
-from time import monotonic
 from typing import TYPE_CHECKING, Protocol, cast
 
 from pykvd.transport.frames import CLIENT_PREFACE, ErrorCode
+from pykvd.transport.scheduler import SLICE_S
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -22,16 +22,13 @@ if TYPE_CHECKING:
     from pykvd.transport.budget import MemoryBudget
     from pykvd.transport.connection import ServerConnection
     from pykvd.transport.limits import Limits
+    from pykvd.transport.scheduler import Scheduler
     from pykvd.transport.statistics import Counters
 
 # The shortest beginning of the preface that no HTTP/1.1 request shares ("PRI " could be a method).
 _HTTP2_MARK = CLIENT_PREFACE[:14]
 #: A record of a handshake (RFC 8446 5.1).
 _TLS_MARK = b"\x16"
-#: Longest time, in seconds, for the input of one connection in a turn of the loop; the rest waits
-#: for the next turn, and reading pauses. The time is checked after each piece of this size.
-SLICE = 0.01
-PIECE_BYTES = 16 << 10
 _TCP_USER_TIMEOUT = getattr(socket, "TCP_USER_TIMEOUT", None)
 
 
@@ -41,6 +38,7 @@ class SocketOwner(Protocol):
     limits: Limits
     counters: Counters
     budget: MemoryBudget
+    scheduler: Scheduler
     logger: Logger
     time: Callable[[], float]
 
@@ -77,8 +75,12 @@ class Http2Protocol(asyncio.Protocol):
         self._head = b""
         self._speaking = False
         self._lost = False
+        #: Whether input waits for its turn in the scheduler.
+        self._waiting = False
+        #: The part of it that the connection does not have yet.
         self._rest = b""
-        self._reading_paused = False
+        #: Reading stops while input waits and more has come, and while the client does not read.
+        self._backed_up = self._reading_paused = False
         self._cut_handle: asyncio.TimerHandle | None = None
         self.noted = False
 
@@ -111,45 +113,52 @@ class Http2Protocol(asyncio.Protocol):
             if not data:
                 return
         self._server.counters.bytes_received += len(data)
-        if self._rest:
+        if self._waiting:
             self._rest += data
+            self._backed_up = True
+            self._transport.pause_reading()
+            return
+        scheduler = self._server.scheduler
+        if scheduler.busy or (scheduler.held and self._connection.peer in scheduler.held):
+            self._rest = data
         else:
-            self._handle(data)
+            started = scheduler.clock()
+            self._handle(data, started + SLICE_S)
+            scheduler.spend(scheduler.clock() - started)
+            if not self._connection.interrupted:
+                return
+        self._waiting = True
+        scheduler.submit(self._connection, self._take_turn)
 
-    def _handle(self, data: bytes) -> None:
+    def _handle(self, data: bytes, until: float) -> None:
         connection = self._connection
         server = self._server
         connection.dirty = True  # no wake-up for output that leaves right below
         try:
-            if len(data) <= PIECE_BYTES:
-                connection.receive(data, server.time())
-            else:
-                self._handle_pieces(data)
+            connection.receive(data, server.time(), until)
         except Exception:
             server.logger.exception("internal error on the connection of %s", connection.peer)
             connection.terminate(ErrorCode.INTERNAL_ERROR, "internal error")
         self.flush()
 
-    def _handle_pieces(self, data: bytes) -> None:
-        end = monotonic() + SLICE
-        for start in range(0, len(data), PIECE_BYTES):
-            if monotonic() > end:
-                self._rest = data[start:]
-                self._transport.pause_reading()
-                self._server.call_later(0, self._handle_rest)
-                return
-            self._connection.receive(data[start : start + PIECE_BYTES], self._server.time())
-
-    def _handle_rest(self) -> None:
+    def _take_turn(self, until: float) -> bool:
+        """Handle waiting input (`scheduler.Job`)."""
         if self._lost:
-            return
+            return False
         data, self._rest = self._rest, b""
-        self._handle(data)
-        if not self._rest and not self._reading_paused and not self._lost:
-            self._transport.resume_reading()
+        self._handle(data, until)
+        self._waiting = self._connection.interrupted
+        if self._backed_up and not self._waiting and not self._lost:
+            self._backed_up = False
+            if not self._reading_paused:
+                self._transport.resume_reading()
+        return self._waiting
 
     def eof_received(self) -> bool:
         """Close: gRPC connections need both directions."""
+        if self._waiting:
+            # The last messages of a stream count even if their sender has left.
+            self._take_turn(self._server.scheduler.clock() + SLICE_S)
         return False
 
     def pause_writing(self) -> None:
@@ -161,7 +170,7 @@ class Http2Protocol(asyncio.Protocol):
         self._connection.set_writable(True)
         if self._reading_paused:
             self._reading_paused = False
-            if not self._rest:
+            if not self._backed_up:
                 self._transport.resume_reading()
 
     def connection_lost(self, exc: Exception | None) -> None:
@@ -276,7 +285,9 @@ def _describe_peer(transport: asyncio.BaseTransport) -> str:
     if isinstance(address, tuple):
         host, port = address[:2]
         return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
-    return f"unix:{address or ''}"
+    # Clients of a unix socket seldom have a name; the descriptor tells their connections apart.
+    sock = transport.get_extra_info("socket")
+    return f"unix:{address or (sock.fileno() if sock else '')}"
 
 
 def _set_socket_options(sock: socket.socket | None, keepalive_timeout: float) -> None:

@@ -28,7 +28,7 @@ Request = tuple[RequestHead, str | None]
 class RequestDecoder:
     """Decodes the requests of one connection. It must get every header block, in order."""
 
-    __slots__ = ("_blocks", "_hpack", "_lists", "_longest", "_route", "_with_deadlines")
+    __slots__ = ("_blocks", "_hpack", "_lists", "_longest", "_route", "_with_deadlines", "newest")
 
     def __init__(self, route: Callable[[RequestHead], None], max_list_bytes: int) -> None:
         self._hpack = HpackDecoder(max_list_bytes)
@@ -37,6 +37,8 @@ class RequestDecoder:
         self._blocks: dict[bytes, Request] = {}
         self._lists: dict[tuple[Field, ...], RequestHead] = {}
         self._route = route
+        self.newest: RequestHead | None = None
+        """The last head that differed from all before it."""
 
     def decode(self, block: bytes) -> Request:
         """The request of one header block.
@@ -95,7 +97,7 @@ class RequestDecoder:
                 self._blocks.clear()
 
     def _new_head(self, fields: tuple[Field, ...]) -> RequestHead:
-        head = RequestHead(fields)
+        self.newest = head = RequestHead(fields)
         self._route(head)
         if sum(size for _, _, size in fields) <= self._longest:
             if len(self._lists) >= MAX_CACHED_LISTS:

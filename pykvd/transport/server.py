@@ -22,6 +22,7 @@ from pykvd.transport.deadlines import DeadlineWheel
 from pykvd.transport.dispatch import Dispatcher, is_grpc
 from pykvd.transport.driver import Http2Protocol
 from pykvd.transport.limits import Limits
+from pykvd.transport.scheduler import Scheduler
 from pykvd.transport.statistics import Counters, Statistics
 
 if TYPE_CHECKING:
@@ -58,15 +59,17 @@ class Server:
         timed: bool = False,
         budget: MemoryBudget | None = None,
         overdue: Mapping[str, tuple[int, str]] | None = None,
+        scheduler: Scheduler | None = None,
     ) -> None:
         """`unary` and `streams` map full paths to handlers.
 
         `overdue` has the errors of methods that answer something else than DEADLINE_EXCEEDED after
         the client's deadline (see `Dispatcher`). `http` serves the clients of HTTP/1.1, and those
         of HTTP/2 that do not speak gRPC. With `timed` the `counters` include the duration of calls.
-        Listeners may share a `budget`.
+        Listeners may share a `budget` and a `scheduler`.
         """
         self.budget = budget or MemoryBudget()
+        self.scheduler = scheduler or Scheduler()
         self.limits = limits or Limits()
         self.logger = logger or logging.getLogger("pykvd.transport")
         self.counters = Counters()
@@ -251,6 +254,7 @@ class Server:
             wake=lambda: self.wake(protocol),
             peer=peer,
             now=self.time(),
+            clock=self.scheduler.clock,
         )
 
     def _route(self, head: RequestHead) -> None:

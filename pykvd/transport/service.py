@@ -38,7 +38,7 @@ class Caller(Protocol):
 
     @property
     def peer(self) -> str:
-        """The client's address: `127.0.0.1:4242`, `[::1]:4242` or `unix:<path>`."""
+        """The client's address: `127.0.0.1:4242`, `[::1]:4242` or `unix:<path or number>`."""
 
     @property
     def common_name(self) -> str:

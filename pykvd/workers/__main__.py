@@ -16,6 +16,7 @@ import uvloop
 from pykvd.logs import open_log
 from pykvd.transport import Server
 from pykvd.transport.budget import MemoryBudget
+from pykvd.transport.scheduler import Scheduler
 from pykvd.version import VERSION
 from pykvd.workers import channel as kind
 from pykvd.workers.front import Front
@@ -38,10 +39,12 @@ class Worker:
         self._loop = asyncio.get_running_loop()
         self._begun: asyncio.Future[Setup] = self._loop.create_future()
         self._draining: asyncio.Future[float] = self._loop.create_future()
+        self._scheduler = Scheduler()
         self._front = Front(
             {
                 kind.SETUP: lambda _, __, payload: self._begun.set_result(pickle.loads(payload)),  # noqa: S301 - of our parent
                 kind.DRAIN: lambda _, extra, __: self._draining.set_result(extra / 1000),
+                kind.HOLD: lambda _, held, peer: self._scheduler.hold(peer.decode(), bool(held)),
             },
             # The main process is gone: end at once, so that clients connect to another member.
             lambda: os._exit(0),
@@ -72,6 +75,7 @@ class Worker:
             timed=setup.timed,
             budget=MemoryBudget(setup.memory),
             overdue=setup.overdue,
+            scheduler=self._scheduler,
         )
         server.counters.copy_from(setup.counters)
         return server

@@ -50,6 +50,7 @@ COPIED: Final = 25  # number: bytes of the key; extra: epoch; payload: key and c
 TOO_LARGE: Final = 26  # extra: epoch; payload: a key of which there is no copy any more
 DRAIN: Final = 27  # extra: milliseconds that calls have to end
 REFUSAL: Final = 28  # instead of ANSWER, for all reads that wait for it; as FAILURE
+HOLD: Final = 29  # extra: 1 to stop reading a connection, 0 to resume; payload: its address
 
 #: A channel has the loop for so many seconds, and then to the end of a batch.
 SLICE: Final = 0.01

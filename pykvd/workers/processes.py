@@ -103,6 +103,7 @@ class Workers:
         if self._parts.http:
             await self._open_entrance(self._parts.http)
         self._parts.node.applier.listeners.append(self._changed)
+        self._parts.node.parts.scheduler.on_hold.append(self._hold)
         serving = [self._loop.create_future() for _ in self._sockets]
         for slot, ready in enumerate(serving):
             self._tasks.append(self._loop.create_task(self._keep(slot, ready)))
@@ -112,6 +113,10 @@ class Workers:
     def _changed(self, _revision: int, events: list[Event]) -> None:
         for link in self._links.values():
             link.changed(events)
+
+    def _hold(self, peer: str, held: bool) -> None:
+        for link in self._links.values():
+            link.channel.send(kind.HOLD, 0, held, peer.encode())
 
     async def _open_entrance(self, http: Http) -> None:
         # Only this user may enter the directory, and so reach the socket.

@@ -1,6 +1,7 @@
 """Sockets of every bad kind, against a server with short limits on this loop."""
 
 import asyncio
+import time
 from contextlib import suppress
 from dataclasses import replace
 
@@ -226,21 +227,22 @@ async def test_who_sends_far_ahead_takes_turns_with_others() -> None:
 
     def count(exchange: Exchange) -> None:
         counts[-1] += 1
+        time.sleep(0.001)
         exchange.respond(Response(200))
 
     def next_turn() -> None:
         counts.append(0)
-        if sum(counts) < 2000:
+        if sum(counts) < 200:
             loop.call_soon(next_turn)
 
     async with serving({"/echo": count}, PATIENT) as (address, _):
         with Connection(address) as client:
-            sending = asyncio.create_task(asyncio.to_thread(client.send, GET * 2000))
+            sending = asyncio.create_task(asyncio.to_thread(client.send, GET * 200))
             next_turn()
-            for _ in range(2000):
+            for _ in range(200):
                 assert (await asyncio.to_thread(client.answer)).status == 200
             await sending
-    assert sum(counts) == 2000
+    assert sum(counts) == 200
     assert max(counts) <= 16
 
 

@@ -9,8 +9,8 @@ from typing import cast
 import pytest
 
 from pykvd.transport import Call, Limits, Server, frame_message, frames
-from pykvd.transport.driver import PIECE_BYTES
 from pykvd.transport.request import RequestHead
+from pykvd.transport.scheduler import SLICE_S
 from tests.integration.transport.raw import Raw
 from tests.integration.transport.service import (
     ECHO,
@@ -202,7 +202,7 @@ async def test_a_flood_takes_turns_with_others(clients: list[Raw]) -> None:
         answers = [(await raw.frame_of(frames.DATA))[1] for _ in messages]
         assert answers == [frame_message(message[:3]) for message in messages]
         await counting
-        assert max(seen.count(turn) for turn in seen) < 2 * PIECE_BYTES / len(messages[0])
+        assert max(seen.count(turn) for turn in seen) <= 2 * (SLICE_S / 0.001 + 1)
 
 
 async def test_large_reply_as_the_client_opens_its_window(clients: list[Raw]) -> None:

@@ -5,8 +5,8 @@ from pathlib import Path
 import pytest
 
 from pykvd.apply.commands import BatchId, Command, encode_batch
+from pykvd.node.backlog import ENTRY_COST_MIN
 from pykvd.node.node import Node
-from pykvd.node.proposals import ENTRY_BYTES_MAX
 from pykvd.node.responder import FutureResponder
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.raft import Entry as RaftEntry
@@ -52,7 +52,7 @@ async def test_an_entry_is_bounded_however_much_is_proposed_at_once(node: Node) 
     await turn()
     assert log.held
     [entry] = [record for record in log.last if isinstance(record, Entry)]
-    assert len(entry.data) < ENTRY_BYTES_MAX + (1 << 20)
+    assert len(entry.data) < ENTRY_COST_MIN + (1 << 20)
     while log.held:
         log.held.pop(0)()
         await turn()

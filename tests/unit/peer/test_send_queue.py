@@ -115,4 +115,14 @@ def test_the_largest_request_is_not_dropped_for_what_comes_after_it() -> None:
     queue = SendQueue(limits.queue_bytes, limits.queue_messages)
     queue.push(largest)
     assert sum(queue.push(make(MessageKind.HEARTBEAT, n)) for n in range(100)) == 0
+    assert len(queue.take(limits.max_batch_bytes)) == 100
     assert queue.take(limits.max_batch_bytes) == [largest]
+
+
+def test_heartbeats_pass_large_appends() -> None:
+    queue = SendQueue(max_bytes=8 << 20, max_messages=10)
+    appends = [make(MessageKind.APPEND, number, 1 << 20) for number in range(3)]
+    beats = [make(MessageKind.HEARTBEAT, 4), make(MessageKind.HEARTBEAT_RESPONSE, 5)]
+    for message in (*appends, *beats):
+        queue.push(message)
+    assert queue.take(8 << 20) == beats + appends
