@@ -52,6 +52,7 @@ nav:
       - Deploying: deploying.md
       - Console: console.md
       - Operating: operating.md
+      - Quotas for a prefix: quotas.md
       - Upgrading: upgrading.md
       - Backups: backups.md
       - Security: security.md

@@ -110,6 +110,7 @@ def _run_and_explain(command: Command, line: Line, session: Session) -> int:
     else:
         return ExitCode.SUCCESS
     session.hint_at_connection()
+    session.name_full_prefixes()
     found = session.why_unanswered()
     if found:
         session.streams.error_line(found.text)

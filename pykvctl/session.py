@@ -192,12 +192,26 @@ class Session:
         debug = self.given.get("debug") or self.environ.get("ETCDCTL_DEBUG")
         return self.streams.stderr.isatty() and not debug
 
+    def warn(self, text: str) -> None:
+        """Write a warning to standard error."""
+        self.streams.error_line(f"Warning: {text}")
+
     def hint_at_connection(self) -> None:
         """After a failure say why no server was reached, unless that was said while waiting."""
         reasons = {k: v for client in self._clients for k, v in client.unreachable().items()}
         if reasons and not self._has_told:
             hint(self.streams, f"no answer from {_listed(reasons)}")
             hint_tls(self.streams, reasons.values())
+
+    def name_full_prefixes(self) -> None:
+        """After a write that was refused for lack of space, print the quotas that explain it."""
+        for client in self._clients:
+            if client.out_of_space:
+                from pykvctl.connection.full_prefixes import full_prefixes  # noqa: PLC0415
+                from pykvctl.output.quotas import describe  # noqa: PLC0415  # seldom used
+
+                for quota in full_prefixes(client):
+                    self.streams.error_line(f"No room in the quota of {describe(quota)}")
 
     def why_unanswered(self) -> "Leaderless | None":
         """After a call that was not answered: how the cluster is without a leader, if it is.

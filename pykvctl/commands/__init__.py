@@ -47,6 +47,7 @@ ROOT = Group(
         "tree": f"{_PACKAGE}.tree:tree",
         "doctor": f"{_PACKAGE}.doctor:doctor",
         "top": f"{_PACKAGE}.top:top",
+        "quota": f"{_PACKAGE}.quota:quota",
         "backup": f"{_PACKAGE}.backup:backup",
         "ui": f"{_PACKAGE}.ui:ui",
         "verify": f"{_PACKAGE}.data_dir:verify",

@@ -181,7 +181,7 @@ def _convert(session: Session, part: str, wanted: str) -> None:
         return
     try:
         with progress_of_bytes(session, "converting snapshot") as progress:
-            convert_snapshot(Path(part), Path(part), progress, replace=True)
+            convert_snapshot(Path(part), Path(part), progress, replace=True, warn=session.warn)
     except RestoreError as error:
         raise CommandError(str(error), ExitCode.INTERRUPTED) from None
 

@@ -16,8 +16,8 @@ from pykvctl.terminal.fancy import progress_of_bytes
     "convert",
     usage="convert <filename> <new filename>",
     short_help="Writes a snapshot of pykvd as one of etcd, and the other way round",
-    help="Revisions, versions, leases, users, roles and alarms stay what they are.\n"
-    "`etcdutl snapshot restore` of etcd 3.5 and newer takes the file.",
+    help="Revisions, versions, leases, users, roles and alarms stay what they are; quotas\n"
+    "of prefixes are left out. `etcdutl snapshot restore` of etcd 3.5 and newer takes the file.",
 )
 @unpack_limit
 def convert(session: Session, args: list[str], max_unpacked_bytes: int) -> None:
@@ -31,7 +31,7 @@ def convert(session: Session, args: list[str], max_unpacked_bytes: int) -> None:
             snapshot_input(session, args[0], max_unpacked_bytes, near=target.parent) as file,
             progress_of_bytes(session, "converting snapshot") as progress,
         ):
-            return convert_snapshot(file, target, progress)
+            return convert_snapshot(file, target, progress, warn=session.warn)
 
     if not is_stream(session, args[1]):
         session.streams.line(f"Snapshot of {write(Path(args[1]))} saved at {args[1]}")

@@ -77,11 +77,13 @@ class Client:
             timeout=math.inf,
             max_request_bytes=self._send_limit,
         )
+        self.out_of_space: dict[str, bytes] = {}
+        """The last request of each method that failed with "database space exceeded"."""
         self.runner = Runner(self._dial)
 
     def _dial(self, text: str) -> FlagTransport:
         endpoint = parse_endpoint(text)
-        return FlagTransport(endpoint, self.flags, self.proxy(endpoint))
+        return FlagTransport(endpoint, self.flags, self.proxy(endpoint), self.out_of_space)
 
     def proxy(self, endpoint: Endpoint) -> str:
         """The URL of the HTTP proxy in front of an endpoint; empty if there is none."""

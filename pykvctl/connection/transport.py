@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 from pykvctl.connection.dialing import reworded
 from pykvctl.errors import CommandError
 from pykvd.client.arguments import MAX_SECONDS
+from pykvd.client.errors import NoSpace
 from pykvd.client.transport import CallError
 from pykvd.client.wire.blocking import BlockingTransport
 from pykvd.client.wire.limits import Times
@@ -35,9 +36,15 @@ def uses_tls(endpoint: Endpoint, flags: GlobalFlags) -> bool:
 
 
 class FlagTransport:
-    """See `pykvd.client.transport.Transport`. With a `proxy` grpcio carries the calls."""
+    """See `pykvd.client.transport.Transport`. With a `proxy` grpcio carries the calls.
 
-    def __init__(self, endpoint: Endpoint, flags: GlobalFlags, proxy: str = "") -> None:
+    A request that fails with "database space exceeded" is stored in `out_of_space`, by its path.
+    """
+
+    def __init__(
+        self, endpoint: Endpoint, flags: GlobalFlags, proxy: str, out_of_space: dict[str, bytes]
+    ) -> None:
+        self._out_of_space = out_of_space
         self._endpoint = endpoint
         self._limit = flags.max_recv_bytes
         self._metadata: Metadata = (API_VERSION,)
@@ -52,6 +59,8 @@ class FlagTransport:
                 path, request, _finite(deadline), self._metadata + metadata
             )
         except CallError as failure:
+            if failure.message == NoSpace.text:
+                self._out_of_space[path] = request
             raise reworded(failure, self._endpoint) from None
         _check_size(reply, self._limit)
         return reply

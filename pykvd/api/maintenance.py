@@ -173,7 +173,10 @@ class MaintenanceService:
         with self._telling("snapshot"):
             if self._snapshot_format == "etcd":
                 from pykvd.api.etcd_snapshot import etcd_database  # noqa: PLC0415  # seldom used
+                from pykvd.etcdfiles.conversion import QUOTAS_LEFT_OUT  # noqa: PLC0415
 
+                if self._node.applier.quotas.by_prefix:
+                    _log.warn(QUOTAS_LEFT_OUT)
                 async with etcd_database(self._backend, self._scratch, self._converting) as made:
                     await _send_file(stream, *made)
             else:

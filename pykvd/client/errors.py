@@ -224,7 +224,7 @@ class FutureRevision(OutOfRange):
 
 
 class NoSpace(ResourceExhausted):
-    """The quota is used up; writes fail until space is made and the alarm is disarmed."""
+    """The quota of a prefix is used up, or that of the store, which also raises an alarm."""
 
     text = "etcdserver: mvcc: database space exceeded"
 

@@ -248,6 +248,21 @@ class Alarm(NamedTuple):
     kind: str
 
 
+class Quota(NamedTuple):
+    """The limits of a prefix, None for no limit, and its use."""
+
+    prefix: bytes
+    max_bytes: int | None
+    max_keys: int | None
+    warn: bool
+    """Whether writes beyond the limits are only logged and counted."""
+    used_bytes: int | None
+    """Bytes of the live keys and their values; None if the user may not read the whole prefix."""
+    used_keys: int | None
+    counting: bool
+    """Whether the keys that existed before it are still being counted; it refuses nothing yet."""
+
+
 class Permission(NamedTuple):
     """A permission of a role: `read`, `write` or `readwrite` for a range."""
 

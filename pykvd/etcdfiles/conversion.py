@@ -30,6 +30,7 @@ Progress = Callable[[int], object]
 
 Entry = tuple[bytes, bytes]
 
+QUOTAS_LEFT_OUT = "the quotas of prefixes are left out: etcd's format has none"
 #: Bytes of records in one transaction.
 _COMMIT_BYTES = 8 << 20
 #: The store's file is reopened after this many bytes: LMDB maps it, and the pages read would count

@@ -6,9 +6,10 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from pykvd.etcdfiles.conversion import fill_store, write_database
+from pykvd.etcdfiles.conversion import QUOTAS_LEFT_OUT, fill_store, write_database
 from pykvd.etcdfiles.database import is_etcd
 from pykvd.mvcc.environment import fsync_directory
+from pykvd.mvcc.tables import QUOTA_KEY
 from pykvd.offline.snapshot_file import RestoreError, check_digest, digest_of, opened, opened_etcd
 from pykvd.oserrors import reason
 from pykvd.system import sync_file
@@ -23,11 +24,17 @@ def format_of(path: Path) -> str:
 
 
 def convert_snapshot(
-    source: Path, target: Path, progress: Progress, *, replace: bool = False
+    source: Path,
+    target: Path,
+    progress: Progress,
+    *,
+    replace: bool = False,
+    warn: Callable[[str], object] = lambda _: None,
 ) -> str:
     """Write `source` to the file `target` in the other format, and return its name.
 
     Without `replace` the target must not exist. It is written atomically. Raises RestoreError.
+    `warn` gets a text about what the other format cannot hold.
     """
     size = check_digest(source)
     if not replace and os.path.lexists(target):
@@ -38,9 +45,10 @@ def convert_snapshot(
             with opened_etcd(source) as database:
                 fill_store(database, part.parent, lambda done: progress(done, size))
         else:
-            # Only checks that it is a complete store; the conversion opens it again.
-            with opened(source, size, readonly=True):
-                pass
+            # This checks that it is a complete store; the conversion opens it again.
+            with opened(source, size, readonly=True) as environment:
+                if any(key.startswith(QUOTA_KEY) for key, _ in environment.table("meta")):
+                    warn(QUOTAS_LEFT_OUT)
             with part.open("xb", buffering=1 << 20) as file:
                 write_database(source, file, lambda done: progress(done, size))
     return format_of(target)

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any, Self, TypeVar, Unpack, overload
 
 from pykvd.client import arguments, calls, formats, leases, requests, settings
 from pykvd.client.aio import recipes, stm
-from pykvd.client.aio.admin import Auth, Cluster, Maintenance
+from pykvd.client.aio.admin import Auth, Cluster, Maintenance, Quotas
 from pykvd.client.aio.lease import Lease, LeaseTask
 from pykvd.client.aio.runner import Runner
 from pykvd.client.aio.starting import AwaitableContext
@@ -100,6 +100,7 @@ class AsyncClient:
         self._leases = LeaseTask(self._runner, leases.Keeper(self._engine))
         self.cluster = Cluster(self._runner, self._engine)
         self.maintenance = Maintenance(self._runner, self._engine)
+        self.quotas = Quotas(self._runner, self._engine)
         self.auth = Auth(self._runner, self._engine)
         self._is_view = False
 
@@ -118,7 +119,7 @@ class AsyncClient:
         """A view in which every key, lock and queue lies below `prefix`.
 
         It shares this client's connections and login; closing it does nothing. `cluster`,
-        `maintenance`, `auth`, `leases` and `compact` still concern the whole cluster.
+        `maintenance`, `quotas`, `auth`, `leases` and `compact` still concern the whole cluster.
         """
         from pykvd.client.view import in_namespace  # noqa: PLC0415 - starts sooner
 

@@ -1,4 +1,4 @@
-"""Calls for operators: members, maintenance, users and roles.
+"""Calls for operators: members, maintenance, quotas, users and roles.
 
 `endpoint` is the member to call; by default any.
 """
@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Self
 
-from pykvd.client import calls, requests
+from pykvd.client import calls, quotas, requests
 from pykvd.client.forking import Owner
 from pykvd.client.snapshots import Snapshot
 
@@ -26,6 +26,7 @@ if TYPE_CHECKING:
         HashResult,
         Member,
         Permission,
+        Quota,
         Status,
     )
 
@@ -144,6 +145,38 @@ class SnapshotReader:
 
     def __exit__(self, *_: object) -> None:
         self.close()
+
+
+class Quotas:
+    """Limits on the live keys below a prefix, which etcd does not have; `Client.quotas`."""
+
+    def __init__(self, runner: Runner, engine: Engine) -> None:
+        self._runner = runner
+        self._engine = engine
+
+    def set(
+        self,
+        prefix: Data,
+        *,
+        max_bytes: int | None = None,
+        max_keys: int | None = None,
+        warn: bool = False,
+        timeout: float | None = None,
+    ) -> Quota:
+        """Create the quota of a prefix, or replace its limits; writes beyond it raise NoSpace.
+
+        If the prefix has many keys, the result is still `counting`; `list` shows when that ends.
+        """
+        request = quotas.set_request(prefix, max_bytes, max_keys, warn=warn)
+        return self._runner.run(quotas.set_(self._engine, request, timeout))
+
+    def delete(self, prefix: Data, *, timeout: float | None = None) -> None:
+        """Remove the quota of a prefix; raises NotFound if it has none."""
+        self._runner.run(quotas.delete(self._engine, prefix, timeout))
+
+    def list(self, *, timeout: float | None = None) -> list[Quota]:
+        """The quotas over keys that the user may read or write, with their use."""
+        return self._runner.run(quotas.list_(self._engine, timeout))
 
 
 class Auth:

@@ -11,7 +11,7 @@ from pykvd.client.errors import LeaseNotFound
 from pykvd.client.recipes.session import Session
 from pykvd.client.recipes.stm import Memory
 from pykvd.client.sync import recipes, stm
-from pykvd.client.sync.admin import Auth, Cluster, Maintenance
+from pykvd.client.sync.admin import Auth, Cluster, Maintenance, Quotas
 from pykvd.client.sync.lease import Lease, LeaseThread
 from pykvd.client.sync.runner import Runner
 from pykvd.client.sync.watch import Watch
@@ -105,6 +105,7 @@ class Client:
         self._leases = LeaseThread(self._runner, leases.Keeper(self._engine))
         self.cluster = Cluster(self._runner, self._engine)
         self.maintenance = Maintenance(self._runner, self._engine)
+        self.quotas = Quotas(self._runner, self._engine)
         self.auth = Auth(self._runner, self._engine)
         self._is_view = False
 
@@ -123,7 +124,7 @@ class Client:
         """A view in which every key, lock and queue lies below `prefix`.
 
         It shares this client's connections and login; closing it does nothing. `cluster`,
-        `maintenance`, `auth`, `leases` and `compact` still concern the whole cluster.
+        `maintenance`, `quotas`, `auth`, `leases` and `compact` still concern the whole cluster.
         """
         from pykvd.client.view import in_namespace  # noqa: PLC0415 - starts sooner
 

@@ -4,6 +4,7 @@ import { call, isLacking, session } from "./api.js";
 import { button, failure, h, icon, replace } from "./dom.js";
 import { count, hex, hour, seconds, size, time } from "./format.js";
 import { plot } from "./plot.js";
+import { drawQuotas } from "./quotas.js";
 import { rights } from "./rights.js";
 import * as upkeep from "./upkeep.js";
 
@@ -33,6 +34,7 @@ export function mount(root) {
   const summary = h("p", { class: "note" }, "…");
   const alarms = h("div", {});
   const table = h("div", { class: "cards" });
+  const quotas = h("div", {});
   const plots = h("div", { class: "plots" });
   const log = h("ul", { class: "links log" });
   const tools = h("div", { class: "actions" });
@@ -49,6 +51,8 @@ export function mount(root) {
       h("h2", {}, "Members"),
       table,
       tools,
+      h("h2", {}, "Quotas"),
+      quotas,
       h("h2", {}, "The last hour"),
       plots,
       h("h2", {}, "Cluster events"),
@@ -61,8 +65,9 @@ export function mount(root) {
       try {
         const [found, allowed] = await Promise.all([members(signal), rights()]);
         draw(found, allowed.root);
-        // Not awaited: without a majority this call gets no answer, and the page must still show.
+        // Not awaited: without a majority these calls get no answer, and the page must still show.
         call("maintenance/alarm", {}, { signal }).then((reply) => warn(reply.alarms ?? [], found, allowed.root), () => {});
+        drawQuotas(quotas, allowed.root, signal);
         await listen();
         if (Date.now() - drawn >= PLOT_MS) {
           drawn = Date.now();

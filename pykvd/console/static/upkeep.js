@@ -9,7 +9,7 @@ import { revisionAt } from "./past.js";
 const nameOf = (member) => member.name || hex(member.ID);
 
 /** Ask for confirmation, run the action, and show the result. `act` gets the dialog's place for progress. */
-async function confirm(title, texts, action, act, { kind = "primary", fields = [], done, again = () => {} } = {}) {
+export async function confirm(title, texts, action, act, { kind = "primary", fields = [], done, again = () => {} } = {}) {
   const acted = await dialog(title, (close) => {
     const told = h("div", { role: "status" });
     const go = button(

@@ -1,0 +1,49 @@
+"""Finds the quotas that explain a "database space exceeded".
+
+The error cannot name the prefix: etcd's clients recognise it by its exact text.
+"""
+
+from collections.abc import Iterator
+from typing import TYPE_CHECKING
+
+from pykvctl.errors import RequestError
+from pykvd.methods import PUT, QUOTA_LIST, TXN
+from pykvd.pb import rpc_pb2 as rpc
+from pykvd.pb.quota_pb2 import Quota, QuotaListRequest
+
+if TYPE_CHECKING:
+    from pykvctl.connection.client import Client
+
+_TIMEOUT_S = 2.0
+
+
+def full_prefixes(client: "Client") -> list[Quota]:
+    """The quotas without room for the refused puts of a client; else those whose use is hidden."""
+    refused = client.out_of_space
+    puts = list(_puts(rpc.TxnRequest.FromString(refused.get(TXN.path, b""))))
+    if PUT.path in refused:
+        puts.append(rpc.PutRequest.FromString(refused[PUT.path]))
+    try:
+        quotas = client.unary(QUOTA_LIST, QuotaListRequest(), _TIMEOUT_S, quiet=True).quotas
+    except RequestError:
+        return []
+    full, hidden = [], []
+    for quota in quotas:
+        sizes = [len(put.key) + len(put.value) for put in puts if put.key.startswith(quota.prefix)]
+        if quota.warn or quota.counting or not sizes:
+            continue
+        if 0 < quota.max_bytes < quota.used_bytes + sum(
+            sizes
+        ) or 0 < quota.max_keys < quota.used_keys + len(sizes):
+            full.append(quota)
+        elif quota.use_hidden:
+            hidden.append(quota)
+    return full or hidden
+
+
+def _puts(request: rpc.TxnRequest) -> Iterator[rpc.PutRequest]:
+    for op in (*request.success, *request.failure):
+        if op.HasField("request_put"):
+            yield op.request_put
+        elif op.HasField("request_txn"):
+            yield from _puts(op.request_txn)

@@ -1,0 +1,35 @@
+"""The quotas of prefixes on the cluster's page."""
+
+import pytest
+
+from pykvd import Client
+from tests.harness import PYKVD, running
+from tests.integration.console.browser import console
+
+pytestmark = pytest.mark.long
+
+
+def test_set_edit_and_delete(browser):
+    with (
+        running(PYKVD) as server,
+        Client(server.endpoint) as client,
+        console(browser, server.url) as tab,
+    ):
+        client.put("/a/1", "v")
+        page = tab.open("#/cluster")
+        dialog = page.get_by_role("dialog")
+        page.get_by_role("button", name="Set a quota").click()
+        dialog.get_by_label("Prefix").fill("/a/")
+        dialog.get_by_label("Maximum size").fill("1.5")
+        dialog.get_by_role("button", name="Save").click()
+        page.get_by_text("5 bytes of 1.5 MiB").wait_for()
+        page.get_by_role("button", name="Edit the quota of /a/").click()
+        dialog.get_by_label("Maximum keys").fill("10")
+        dialog.get_by_label("Only warn").check()
+        dialog.get_by_role("button", name="Save").click()
+        page.get_by_text("warns only").wait_for()
+        assert [each[:4] for each in client.quotas.list()] == [(b"/a/", 3 << 19, 10, True)]
+        page.get_by_role("button", name="Delete the quota of /a/").click()
+        dialog.get_by_role("button", name="Delete").click()
+        page.get_by_text("No prefix has a quota").wait_for()
+        assert client.quotas.list() == []
