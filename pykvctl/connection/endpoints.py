@@ -3,6 +3,7 @@
 from typing import NamedTuple
 
 from pykvd.client.wire.endpoint import Endpoint as Place
+from pykvd.hostport import InvalidPortError, MissingPortError, split_host_port
 
 
 class Endpoint(NamedTuple):
@@ -21,17 +22,18 @@ class Endpoint(NamedTuple):
         """The host and port, or the path; raises ValueError with Go's text."""
         if self.target.startswith("unix:"):
             return Place(self.text, path=self.target.removeprefix("unix:"))
-        host, colon, port = self.target.rpartition(":")
-        if not colon or port.endswith("]"):
-            raise ValueError(f"address {self.address}: missing port in address")
-        if not (port.isascii() and port.isdigit() and len(port) < 6 and int(port) < 1 << 16):
-            raise ValueError(f"address {self.address}: invalid port")
+        try:
+            host, port = split_host_port(self.target, bare_ipv6=True)
+        except MissingPortError:
+            raise ValueError(f"address {self.address}: missing port in address") from None
+        except InvalidPortError:
+            raise ValueError(f"address {self.address}: invalid port") from None
         # Python's resolver raises UnicodeError for such names.
         if not host.isascii() or any(
             not 0 < len(n) < 64 for n in host.removesuffix(".").split(".")
         ):
             raise ValueError(f"address {self.address}: invalid host name")
-        return Place(self.text, host.strip("[]"), int(port))
+        return Place(self.text, host, port)
 
 
 _SCHEMES: dict[str, tuple[bool | None, bool]] = {

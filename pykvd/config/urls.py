@@ -8,11 +8,11 @@ from dataclasses import dataclass
 from functools import total_ordering
 
 from pykvd.config.values import quote
+from pykvd.hostport import InvalidPortError, MissingPortError, split_host_port
 
 _SCHEME = re.compile(r"([a-zA-Z][a-zA-Z0-9+.-]*):")
 _SECURE = frozenset({"https", "unixs"})
 _UNIX = frozenset({"unix", "unixs"})
-_MAX_PORT = 65535
 
 
 @total_ordering
@@ -157,10 +157,10 @@ def _unparsable(text: str) -> str:
 
 def _host_and_port(text: str, address: str) -> tuple[str, int]:
     """Split `host:port`, `[v6]:port` or `:port`."""
-    host, colon, port = address.rpartition(":")
-    bracketed = host.startswith("[") and host.endswith("]")
-    if not colon or not port or (":" in host and not bracketed):
-        raise ValueError(f'URL address does not have the form "host:port": {text}')
-    if not (port.isascii() and port.isdigit()) or int(port) > _MAX_PORT:
-        raise ValueError(f"parse {quote(text)}: invalid port {quote(':' + port)} after host")
-    return (host[1:-1] if bracketed else host), int(port)
+    try:
+        return split_host_port(address)
+    except MissingPortError:
+        raise ValueError(f'URL address does not have the form "host:port": {text}') from None
+    except InvalidPortError as error:
+        port = quote(f":{error}")
+        raise ValueError(f"parse {quote(text)}: invalid port {port} after host") from None

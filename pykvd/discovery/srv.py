@@ -15,6 +15,10 @@ class Host(NamedTuple):
     name: str
     port: int
 
+    def url(self, scheme: str) -> str:
+        """The URL of the server."""
+        return f"{scheme}://{self.name}:{self.port}"
+
 
 def lookup(service: str, domain: str) -> list[Host]:
     """The servers of a service over TCP, by priority and weight.
@@ -44,6 +48,22 @@ def lookup(service: str, domain: str) -> list[Host]:
         raise LookupFailed(f"lookup {name}: no such host")
     records.sort(key=lambda record: (record.priority, -record.weight))
     return [Host(record.target.to_text(omit_final_dot=True), record.port) for record in records]
+
+
+def lookup_clients(domain: str, suffix: str) -> dict[str, list[Host]]:
+    """A cluster's servers for clients by URL scheme, https first.
+
+    Raises LookupFailed if there are no records for either scheme.
+    """
+    found, failures = {}, []
+    for service, scheme in (("etcd-client-ssl", "https"), ("etcd-client", "http")):
+        try:
+            found[scheme] = lookup(with_suffix(service, suffix), domain)
+        except LookupFailed as error:
+            failures.append(str(error))
+    if not found:
+        raise LookupFailed(f"dns lookup errors: {' and '.join(failures)}")
+    return found
 
 
 def with_suffix(service: str, suffix: str) -> str:

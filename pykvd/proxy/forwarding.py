@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import asyncio
-from contextlib import suppress
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, cast
+from typing import TYPE_CHECKING
 
 from pykvd.config.values import format_duration
+from pykvd.hostport import join_host_port
 from pykvd.listening import if_available, other_wildcard
 from pykvd.logs import get_logger
+from pykvd.transport.splice import SplicedSocket
 
 if TYPE_CHECKING:
     from collections.abc import Coroutine, Iterable
@@ -31,7 +32,7 @@ class Remote:
     @property
     def address(self) -> str:
         """The endpoint as `host:port`."""
-        return f"[{self.host}]:{self.port}" if ":" in self.host else f"{self.host}:{self.port}"
+        return join_host_port(self.host, self.port)
 
 
 class Forwarder:
@@ -45,7 +46,7 @@ class Forwarder:
         self._retry_delay = retry_delay
         self._next = 0
         self._servers: list[asyncio.Server] = []
-        self._ends: set[_End] = set()
+        self._sockets: set[SplicedSocket] = set()
         self._tasks: set[asyncio.Task[None]] = set()
 
     @property
@@ -63,12 +64,12 @@ class Forwarder:
         if not self._tasks:
             self._run(self._monitor())
         loop = asyncio.get_running_loop()
-        server = await loop.create_server(lambda: _End(self), host or None, port)
+        server = await loop.create_server(self._accept, host or None, port)
         self._servers.append(server)
         port = int(server.sockets[0].getsockname()[1])
         if other := other_wildcard(host, port):
             with if_available(other, port):
-                self._servers.append(await loop.create_server(lambda: _End(self), other, port))
+                self._servers.append(await loop.create_server(self._accept, other, port))
         return port
 
     async def close(self) -> None:
@@ -77,8 +78,8 @@ class Forwarder:
             server.close()
         for task in self._tasks:
             task.cancel()
-        for end in list(self._ends):
-            end.transport.abort()
+        for each in list(self._sockets):
+            each.transport.abort()
         for server in self._servers:
             await server.wait_closed()
 
@@ -87,18 +88,14 @@ class Forwarder:
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
 
-    # For the connections
+    def _accept(self) -> SplicedSocket:
+        return SplicedSocket(self._connected, self._sockets.discard)
 
-    def connected(self, client: _End) -> None:
-        """Find an endpoint for a new client."""
-        self._ends.add(client)
+    def _connected(self, client: SplicedSocket) -> None:
+        self._sockets.add(client)
         self._run(self._serve(client))
 
-    def forget(self, end: _End) -> None:
-        """Forget a closed connection."""
-        self._ends.discard(end)
-
-    async def _serve(self, client: _End) -> None:
+    async def _serve(self, client: SplicedSocket) -> None:
         for remote in self._in_turn():
             if client.transport.is_closing():
                 return
@@ -108,12 +105,7 @@ class Forwarder:
                 self._deactivate(remote, error)
                 continue
             remote.active = True
-            self._ends.add(server)
-            if client.transport.is_closing():
-                server.transport.close()
-                return
-            server.join(client)
-            client.join(server)
+            client.splice(server)
             return
         client.transport.abort()
 
@@ -124,12 +116,12 @@ class Forwarder:
         order = [self._remotes[(first + step) % count] for step in range(count)]
         return sorted(order, key=lambda remote: not remote.active)
 
-    async def _dial(self, remote: Remote) -> _End:
+    async def _dial(self, remote: Remote) -> SplicedSocket:
         async with asyncio.timeout(DIAL_TIMEOUT):
             loop = asyncio.get_running_loop()
-            _, end = await loop.create_connection(lambda: _End(None), remote.host, remote.port)
-        end.owner = self
-        return end
+            made = SplicedSocket(self._sockets.add, self._sockets.discard)
+            await loop.create_connection(lambda: made, remote.host, remote.port)
+        return made
 
     def _deactivate(self, remote: Remote, error: OSError) -> None:
         if remote.active:
@@ -158,71 +150,3 @@ class Forwarder:
                 else:
                     remote.active = True
                     _log.info("activated", address=remote.address)
-
-
-class _End(asyncio.Protocol):
-    """One of the two sockets of a forwarded connection."""
-
-    transport: asyncio.Transport
-
-    def __init__(self, forwarder: Forwarder | None) -> None:
-        """`forwarder` is given for a client, who still needs an endpoint."""
-        self._forwarder = forwarder
-        self.owner = forwarder
-        self.other: _End | None = None
-        #: Bytes received before the other side was connected.
-        self._early: list[bytes] = []
-        self.has_ended = False
-
-    def join(self, other: _End) -> None:
-        """Connect the other side, and forward the bytes received so far."""
-        self.other = other
-        for data in self._early:
-            other.transport.write(data)
-        if self._early:
-            self._early.clear()
-            self.transport.resume_reading()
-        if self.has_ended:
-            other.transport.write_eof()
-
-    def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """Take the socket."""
-        self.transport = cast("asyncio.Transport", transport)
-        if self._forwarder:
-            self._forwarder.connected(self)
-
-    def data_received(self, data: bytes) -> None:
-        """Forward bytes."""
-        if self.other:
-            self.other.transport.write(data)
-        else:
-            self._early.append(data)
-            self.transport.pause_reading()
-
-    def eof_received(self) -> bool:
-        """Forward the end of this direction; the other one stays open."""
-        self.has_ended = True
-        if self.other:
-            with suppress(OSError, RuntimeError):  # it has ended as well
-                self.other.transport.write_eof()
-            if self.other.has_ended:
-                self.transport.close()
-        return True
-
-    def pause_writing(self) -> None:
-        """Stop reading from the other side: this one takes data too slowly."""
-        if self.other:
-            self.other.transport.pause_reading()
-
-    def resume_writing(self) -> None:
-        """Read from the other side again."""
-        if self.other and not self.other.transport.is_closing():
-            self.other.transport.resume_reading()
-
-    def connection_lost(self, exc: Exception | None) -> None:
-        """End the other side too."""
-        del exc
-        if self.owner:
-            self.owner.forget(self)
-        if self.other:
-            self.other.transport.close()

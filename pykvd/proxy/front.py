@@ -20,7 +20,7 @@ from pykvd.config.errors import ConfigError
 from pykvd.logs import get_logger
 from pykvd.oserrors import reason
 from pykvd.pb import rpc_pb2 as rpc
-from pykvd.proxy.gateway import GatewayError, discover
+from pykvd.proxy.gateway import GatewayError, discover, parse_listen_address
 from pykvd.proxy.grpc import GrpcProxy
 from pykvd.proxy.pages import Pages
 from pykvd.proxy.upstream import Upstream
@@ -152,13 +152,10 @@ def _check(options: FrontOptions) -> None:
 
 
 async def _listen(listener: Listener, address: str, tls: TlsServer | None) -> None:
-    scheme, _, authority = address.rpartition("://")
-    host, colon, port = authority.rpartition(":")
-    if not colon or not port.isdecimal():
-        raise GatewayError(f"failed to validate listen address: {address}")
-    place = host.strip("[]") or "0.0.0.0"  # noqa: S104 - the meaning of `:23790`
+    host, port = parse_listen_address(address)
+    host = host or "0.0.0.0"  # noqa: S104 - the meaning of `:23790`
     try:
-        await listener.listen_tcp(place, int(port), tls=None if scheme == "http" else tls)
+        await listener.listen_tcp(host, port, tls=None if address.startswith("http://") else tls)
     except OSError as error:
         raise GatewayError(f"listen tcp {address}: bind: {reason(error)}") from None
 
@@ -216,7 +213,7 @@ def _server_tls(options: FrontOptions) -> TlsServer | None:
     check_tls_versions(*versions, options.listen_cipher_suites)
     cert, key = options.cert_file, options.key_file
     if options.auto_tls and not cert:
-        host = options.listen_addr.rpartition(":")[0].strip("[]")
+        host, _ = parse_listen_address(options.listen_addr)
         pair = self_signed(
             Path(options.data_dir, *_FIXTURES), [host], options.self_signed_cert_validity
         )

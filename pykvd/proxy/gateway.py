@@ -5,18 +5,17 @@ from __future__ import annotations
 import asyncio
 import re
 import socket
+from contextlib import suppress
 from typing import TYPE_CHECKING
 
-from pykvd.discovery.srv import Host, LookupFailed, lookup, with_suffix
+from pykvd.discovery.srv import Host, LookupFailed, lookup_clients
+from pykvd.hostport import split_host_port
 from pykvd.logs import get_logger
 from pykvd.oserrors import reason
 from pykvd.proxy.forwarding import DIAL_TIMEOUT, Forwarder
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
-
-#: The SRV services for clients, and the URL scheme of each.
-SERVICES = (("etcd-client-ssl", "https"), ("etcd-client", "http"))
 
 _log = get_logger("gateway")
 
@@ -37,9 +36,7 @@ async def start_gateway(
     retry_delay: float,
 ) -> None:
     """Forward until `stop` is set. Raises GatewayError, OSError."""
-    host, colon, port = listen_addr.rpartition(":")
-    if not colon or not port.isdecimal():
-        raise GatewayError(f"failed to validate listen address: {listen_addr}")
+    host, port = parse_listen_address(listen_addr)
     if discovery_srv:
         endpoints = await discover(
             discovery_srv, discovery_srv_name, trusted_ca_file, insecure=insecure_discovery
@@ -47,12 +44,11 @@ async def start_gateway(
     found = [parse_endpoint(endpoint) for endpoint in endpoints]
     if not found:
         raise GatewayError("no endpoints found")
-    host = host.strip("[]")
-    await _check_loop(found, host, int(port), listen_addr)
+    await _check_loop(found, host, port, listen_addr)
     forwarder = Forwarder(found, retry_delay)
     try:
         try:
-            await forwarder.listen(host, int(port))
+            await forwarder.listen(host, port)
         except OSError as error:
             raise GatewayError(f"listen tcp {listen_addr}: bind: {reason(error)}") from None
         _log.info("ready to proxy client requests", endpoints=forwarder.endpoints)
@@ -61,16 +57,21 @@ async def start_gateway(
         await forwarder.close()
 
 
+def parse_listen_address(text: str) -> tuple[str, int]:
+    """Return host and port of `--listen-addr`, with or without a scheme. Raises GatewayError."""
+    try:
+        return split_host_port(text.rpartition("://")[2], bare_ipv6=True)
+    except ValueError:
+        raise GatewayError(f"failed to validate listen address: {text}") from None
+
+
 def parse_endpoint(text: str) -> Host:
     """Return host and port of an endpoint, with or without a scheme. Raises GatewayError."""
-    address = re.sub(r"^[a-z]+://", "", text).partition("/")[0]
-    if not re.search(r":[0-9]+$", address):
-        address += ":2379"
-    host, _, port = address.rpartition(":")
-    bare = host[1:-1] if host.startswith("[") and host.endswith("]") else host
-    if not bare or (":" in bare and bare == host) or int(port) > 65535:
-        raise GatewayError(f'error parsing endpoint "{text}"')
-    return Host(bare, int(port))
+    with suppress(ValueError):
+        host = Host(*split_host_port(re.sub(r"^[a-z]+://", "", text).partition("/")[0], 2379))
+        if host.name:
+            return host
+    raise GatewayError(f'error parsing endpoint "{text}"')
 
 
 async def discover(domain: str, suffix: str, ca: str, *, insecure: bool) -> list[str]:
@@ -79,23 +80,16 @@ async def discover(domain: str, suffix: str, ca: str, *, insecure: bool) -> list
     Unless `insecure` is set they must use TLS with a certificate for the domain. Raises
     GatewayError.
     """
-    found: list[str] = []
-    failures = []
-    for service, scheme in SERVICES:
-        try:
-            hosts = await asyncio.to_thread(lookup, with_suffix(service, suffix), domain)
-        except LookupFailed as error:
-            failures.append(str(error))
-            continue
-        if not insecure and scheme == "https":
-            hosts = [host for host in hosts if await _is_trusted(host, domain, ca)]
-        elif not insecure:
-            _log.warn("left out endpoints without TLS: use --insecure-discovery", found=hosts)
-            continue
-        found += [f"{scheme}://{host.name}:{host.port}" for host in hosts]
-    if len(failures) == len(SERVICES):
-        raise GatewayError(f"dns lookup errors: {' and '.join(failures)}")
-    return found
+    try:
+        found = await asyncio.to_thread(lookup_clients, domain, suffix)
+    except LookupFailed as error:
+        raise GatewayError(str(error)) from None
+    if not insecure:
+        if plain := found.pop("http", None):
+            _log.warn("left out endpoints without TLS: use --insecure-discovery", found=plain)
+        secure = found.get("https", [])
+        found["https"] = [host for host in secure if await _is_trusted(host, domain, ca)]
+    return [host.url(scheme) for scheme, hosts in found.items() for host in hosts]
 
 
 async def _is_trusted(host: Host, domain: str, ca: str) -> bool:

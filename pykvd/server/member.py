@@ -8,6 +8,7 @@ import warnings
 from typing import TYPE_CHECKING, Self
 
 from pykvd.damage import DamagedError
+from pykvd.hostport import join_host_port
 from pykvd.raft import InvariantError
 from pykvd.server.place import EmbeddedSettings, PathLike
 from pykvd.server.running import RunningMember
@@ -82,8 +83,7 @@ class Server:
     def endpoint(self) -> str:
         """The address for clients, `host:port` or `unix:path`. Raises RuntimeError without one."""
         if self.addresses:
-            host, port = self.addresses[0]
-            return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
+            return join_host_port(*self.addresses[0])
         if self.in_process and self.config.listen_client_urls:
             return f"unix:{self.config.listen_client_urls[0].socket_path}"
         raise RuntimeError("the server has no endpoint: it is not running or has no port")

@@ -16,8 +16,6 @@ TICKS_PER_SECOND = 1000
 COARSE_PER_SECOND = 100
 NEAR = 0.1
 HORIZON = 10.0
-#: The number of coarse ticks up to the horizon, plus that of near ones.
-MAX_SLOTS = int(HORIZON * COARSE_PER_SECOND + NEAR * TICKS_PER_SECOND) + 2
 _COARSE = TICKS_PER_SECOND // COARSE_PER_SECOND
 
 Slot = dict["Expiring", None]

@@ -1,6 +1,6 @@
 """The file operations of the log, as an interface, so that tests can make disks fail.
 
-`OsFileSystem` is the real one; `memory_filesystem.MemoryFileSystem` loses unsynced data on a crash.
+`OsFileSystem` is the real one; the tests have one in memory that loses unsynced data on a crash.
 All methods raise `OSError`.
 """
 

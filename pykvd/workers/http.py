@@ -11,11 +11,10 @@ import asyncio
 from typing import TYPE_CHECKING, cast
 
 from pykvd.transport.frames import ErrorCode
+from pykvd.transport.splice import SplicedSocket
 from pykvd.transport.stream import Http2Stream
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
-
     from pykvd.http.connection import HttpConnection
     from pykvd.transport import Http
     from pykvd.transport.connection import ServerConnection
@@ -29,36 +28,38 @@ class Passage:
 
     def __init__(self, path: str) -> None:
         self._path = path
+        self._clients: set[SplicedSocket] = set()
         self._tasks: set[asyncio.Task[None]] = set()
 
     @property
     def connections(self) -> int:
-        """Connections that are passed on."""
-        return len(self._tasks)
+        """Connections that are relayed."""
+        return len(self._clients)
 
     def make_protocol(self, peer: str) -> asyncio.Protocol:
         """The protocol of a client's socket."""
-        return _End(lambda client: self._pass_on(client, peer))
+        return SplicedSocket(lambda client: self._relay(client, peer), self._clients.discard)
 
     def open_stream(self, head: RequestHead) -> None:
         """Have a request on HTTP/2 sent again on a connection of its own."""
         head.open, head.target = _Elsewhere, None
 
-    def _pass_on(self, client: _End, peer: str) -> None:
+    def _relay(self, client: SplicedSocket, peer: str) -> None:
+        client.transport.set_write_buffer_limits(high=_BUFFER_BYTES)
+        self._clients.add(client)
         task = asyncio.get_running_loop().create_task(self._connect(client, peer))
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
 
-    async def _connect(self, client: _End, peer: str) -> None:
-        """Join the client's socket with one to the main process until both have ended."""
+    async def _connect(self, client: SplicedSocket, peer: str) -> None:
+        """Splice the client's socket with a new one to the main process."""
         secure = client.transport.get_extra_info("ssl_object") is not None
-        server = _End()
+        server = SplicedSocket()
         try:
-            loop = asyncio.get_running_loop()
-            await loop.create_unix_connection(lambda: server, self._path)
+            await asyncio.get_running_loop().create_unix_connection(lambda: server, self._path)
+            server.transport.set_write_buffer_limits(high=_BUFFER_BYTES)
             server.transport.write(f"{int(secure)} {peer}\n".encode())
-            client.join(server)
-            await asyncio.gather(client.ended.wait(), server.ended.wait())
+            client.splice(server)
         except OSError:
             client.transport.abort()
 
@@ -73,65 +74,6 @@ class _Elsewhere(Http2Stream):
     ) -> None:
         super().__init__(connection, stream_id)
         connection.reset_stream(self, ErrorCode.HTTP_1_1_REQUIRED)
-
-
-class _End(asyncio.Protocol):
-    """One of two sockets whose bytes go to the other; a slow reader stops the other's reading."""
-
-    def __init__(self, made: Callable[[_End], None] = lambda _: None) -> None:
-        self.transport: asyncio.Transport
-        self.ended = asyncio.Event()
-        self._made = made
-        self._other: _End | None = None
-        self._early = b""
-
-    def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """Wait for the other socket."""
-        self.transport = cast("asyncio.Transport", transport)
-        self.transport.set_write_buffer_limits(high=_BUFFER_BYTES)
-        self._made(self)
-
-    def join(self, other: _End) -> None:
-        """Exchange bytes with `other` from now on, what came before included."""
-        self._other, other._other = other, self
-        other.transport.write(self._early)
-        self._early = b""
-        if self.ended.is_set():
-            other.transport.close()
-        else:
-            self.transport.resume_reading()
-
-    def data_received(self, data: bytes) -> None:
-        """Pass bytes on."""
-        if self._other:
-            self._other.transport.write(data)
-        else:
-            self._early += data
-            self.transport.pause_reading()
-
-    def eof_received(self) -> bool:
-        """Pass the end on; the other direction may continue."""
-        if not self._other or not self._other.transport.can_write_eof():
-            return False
-        self._other.transport.write_eof()
-        return self.transport.can_write_eof()
-
-    def pause_writing(self) -> None:
-        """The socket is full."""
-        if self._other:
-            self._other.transport.pause_reading()
-
-    def resume_writing(self) -> None:
-        """The socket has room."""
-        if self._other and not self._other.ended.is_set():
-            self._other.transport.resume_reading()
-
-    def connection_lost(self, exc: Exception | None) -> None:
-        """End the other one too, after what it has still to send."""
-        del exc
-        self.ended.set()
-        if self._other:
-            self._other.transport.close()
 
 
 class Entrance(asyncio.Protocol):

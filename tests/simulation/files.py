@@ -1,6 +1,6 @@
 """Real files that lose on a crash what a real disk may lose.
 
-The model is that of `pykvd.wal.memory_filesystem`: of what was written since a file's last sync
+The model is that of `tests.harness.memory_filesystem`: of what was written since a file's last sync
 each sector is there or not, and the changes of names since the last `fsync_dir` are there up to one
 of them. What may be lost is remembered and taken back at the crash, so that the
 product's own code can look at the files by any way at any time.
@@ -12,7 +12,7 @@ import os
 from typing import TYPE_CHECKING, NamedTuple
 
 from pykvd.wal.filesystem import OsFileSystem
-from pykvd.wal.memory_filesystem import SECTOR_BYTES
+from tests.harness.memory_filesystem import SECTOR_BYTES
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence

@@ -1,6 +1,5 @@
 """Numbers, durations and quoting as Go has them."""
 
-from importlib import import_module
 
 import pytest
 from hypothesis import given
@@ -180,10 +179,3 @@ def test_a_quoted_string_reads_back(value: bytes) -> None:
 def test_bad_escapes_are_refused(body: bytes) -> None:
     with pytest.raises(ValueError, match="invalid syntax"):
         unquote(body)
-
-
-@pytest.mark.parametrize("module", ["durations", "numbers", "quoting"])
-def test_the_earlier_import_path_holds_the_same(module: str) -> None:
-    earlier, present = (import_module(f"{p}.gotext.{module}") for p in ("pykvctl", "pykvd"))
-    assert earlier.__all__
-    assert all(getattr(earlier, name) is getattr(present, name) for name in earlier.__all__)

@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-import re
 from errno import ECONNREFUSED
 from typing import NamedTuple
 
+from pykvd.hostport import join_host_port, split_host_port
+
 DEFAULT_PORT = 2379
 _UNIX = ("unix", "unixs")
-_HOST_AND_PORT = re.compile(r"([a-z0-9.-]+):([1-9][0-9]{0,4})")
 
 
 def nothing_listens(error: BaseException) -> bool:
@@ -35,7 +35,7 @@ class Endpoint(NamedTuple):
         """The `:authority` of calls."""
         if self.path:
             return "localhost"
-        return f"[{self.host}]:{self.port}" if ":" in self.host else f"{self.host}:{self.port}"
+        return join_host_port(self.host, self.port)
 
     @classmethod
     def parse(cls, text: str) -> Endpoint:
@@ -46,19 +46,18 @@ class Endpoint(NamedTuple):
             if not path:
                 raise ValueError(f"endpoint {text!r} has no path")
             return cls(text, path=path, secure=scheme == "unixs")
-        plain = _HOST_AND_PORT.fullmatch(text)
-        if plain and int(plain[2]) < 1 << 16:
-            return cls(text, host=plain[1], port=int(plain[2]))
-        from urllib.parse import urlsplit  # noqa: PLC0415 - host:port starts sooner without
-
-        parts = urlsplit(text if "://" in text else f"//{text}")
-        if parts.scheme not in {"", "http", "https"}:
+        scheme, _, rest = text.partition("://") if "://" in text else ("", "", text)
+        scheme, address = scheme.lower(), rest.strip().rstrip("/")
+        if scheme not in {"", "http", "https"}:
             raise ValueError(f"endpoint {text!r} has an unknown scheme")
+        plain = not any(sign in address for sign in "/?#@")
         try:
-            port = parts.port
+            host, port = split_host_port(address, DEFAULT_PORT) if plain else ("", 0)
         except ValueError:
             raise ValueError(f"endpoint {text!r} has no valid port") from None
-        if not parts.hostname or parts.path.strip("/") or parts.query or parts.username:
+        if not host:
             raise ValueError(f"endpoint {text!r} is not a host and a port")
-        secure = parts.scheme == "https" if parts.scheme else None
-        return cls(text, host=parts.hostname, port=port or DEFAULT_PORT, secure=secure)
+        secure = scheme == "https" if scheme else None
+        # The zone of an IPv6 address is the name of an interface, and keeps its case.
+        name, percent, zone = host.partition("%")
+        return cls(text, name.lower() + percent + zone, port or DEFAULT_PORT, secure=secure)

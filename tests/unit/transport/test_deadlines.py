@@ -3,7 +3,17 @@
 from hypothesis import given
 from hypothesis import strategies as st
 
-from pykvd.transport.deadlines import MAX_SLOTS, DeadlineWheel, Slot
+from pykvd.transport.deadlines import (
+    COARSE_PER_SECOND,
+    HORIZON,
+    NEAR,
+    TICKS_PER_SECOND,
+    DeadlineWheel,
+    Slot,
+)
+
+#: The number of coarse ticks up to the horizon, plus that of near ones.
+MAX_SLOTS = int(HORIZON * COARSE_PER_SECOND + NEAR * TICKS_PER_SECOND) + 2
 
 
 class Entry:

@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 from pykvd.wal import Entry, HardState, Metadata, Record, Snapshot, Wal
 
 if TYPE_CHECKING:
-    from pykvd.wal.memory_filesystem import MemoryFileSystem
+    from tests.harness.memory_filesystem import MemoryFileSystem
 
 DIRECTORY = Path("/data/member/wal")
 SALT = 0x5A17

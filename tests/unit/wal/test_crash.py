@@ -8,7 +8,7 @@ from random import Random
 import pytest
 
 from pykvd.wal import Entry, HardState, Record, Snapshot, Wal, WalFailed, WalNotFound
-from pykvd.wal.memory_filesystem import MemoryFileSystem
+from tests.harness.memory_filesystem import MemoryFileSystem
 from tests.unit.wal.support import DIRECTORY, SALT
 
 SEGMENT_BYTES = 2000

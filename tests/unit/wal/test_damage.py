@@ -7,8 +7,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from pykvd.wal import HardState, Record, Replay, Wal, WalDamaged
-from pykvd.wal.memory_filesystem import MemoryFileSystem
 from pykvd.wal.record import HEADER_BYTES, decode_frame
+from tests.harness.memory_filesystem import MemoryFileSystem
 from tests.harness.models import model_settings
 from tests.unit.wal.support import DIRECTORY, create, entries, only_segment
 

@@ -19,7 +19,7 @@ from pykvd.wal import (
     WalNotFound,
 )
 from pykvd.wal.log import EXTENT_BYTES
-from pykvd.wal.memory_filesystem import MemoryFileSystem
+from tests.harness.memory_filesystem import MemoryFileSystem
 from tests.unit.wal.support import DIRECTORY, create, entries
 
 if TYPE_CHECKING:

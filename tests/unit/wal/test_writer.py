@@ -9,8 +9,8 @@ from typing import TYPE_CHECKING
 import pytest
 
 from pykvd.wal import Record, Snapshot, Wal, WalDiskFull, WalFailed, WalWriter
-from pykvd.wal.memory_filesystem import MemoryFileSystem
 from pykvd.wal.writer import QUICK_S
+from tests.harness.memory_filesystem import MemoryFileSystem
 from tests.harness.wait import wait_until
 from tests.unit.wal.support import DIRECTORY, create, entries
 

@@ -112,7 +112,7 @@ class MemoryFileSystem:
         file.durable = bytearray(content)
         file.dirty.clear()
 
-    def make_dirs(self, path: Path) -> None:  # noqa: ARG002
+    def make_dirs(self, path: Path) -> None:
         """See `FileSystem`; does nothing, as directories need not exist."""
         self._maybe_fail("make_dirs")
 
@@ -182,7 +182,7 @@ class MemoryFileSystem:
         self._maybe_fail("unlink")
         self._change_names(lambda names: names.__delitem__(path))
 
-    def fsync_dir(self, path: Path) -> None:  # noqa: ARG002
+    def fsync_dir(self, path: Path) -> None:
         """See `FileSystem`; there is one journal for all directories, as in ext4."""
         self._maybe_fail("fsync_dir")
         self._pending.clear()

@@ -1,1 +1,0 @@
-"""The import path of `pykvd.gotext` in earlier versions."""

@@ -1,0 +1,40 @@
+"""`host:port` and `[IPv6]:port`, split and joined. Callers word errors as etcd's program does."""
+
+MAX_PORT = 65535
+
+
+class MissingPortError(ValueError):
+    """The address has no port, or an IPv6 address lacks its brackets."""
+
+
+class InvalidPortError(ValueError):
+    """The port is not a number up to 65535."""
+
+
+def split_host_port(
+    address: str, default_port: int | None = None, *, bare_ipv6: bool = False
+) -> tuple[str, int]:
+    """Return the host, without brackets and empty for `:port`, and the port.
+
+    `bare_ipv6` also takes `::1:2379`. Raises MissingPortError, InvalidPortError.
+    """
+    host, colon, port = address.rpartition(":")
+    if not colon or port.endswith("]"):
+        host, port = address, ""
+    if host.startswith("[") and host.endswith("]"):
+        host = host[1:-1]
+    elif ":" in host and not bare_ipv6:
+        raise MissingPortError(address)
+    if not port:
+        if default_port is None:
+            raise MissingPortError(address)
+        return host, default_port
+    digits = port.lstrip("0") or "0"
+    if not (port.isascii() and port.isdigit() and len(digits) <= 5 and int(digits) <= MAX_PORT):
+        raise InvalidPortError(port)
+    return host, int(digits)
+
+
+def join_host_port(host: str, port: int) -> str:
+    """The text that `split_host_port` reads."""
+    return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"

@@ -1,0 +1,89 @@
+"""Copies bytes between two sockets, with flow control and half-close."""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import suppress
+from typing import TYPE_CHECKING, cast
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+
+class SplicedSocket(asyncio.Protocol):
+    """One of two sockets whose bytes go to the other. Until `splice` it reads no further."""
+
+    transport: asyncio.Transport
+
+    def __init__(
+        self,
+        on_connect: Callable[[SplicedSocket], None] = lambda _: None,
+        on_close: Callable[[SplicedSocket], None] = lambda _: None,
+    ) -> None:
+        self._on_connect = on_connect
+        self._on_close = on_close
+        self._other: SplicedSocket | None = None
+        self._early = b""
+        self._got_eof = False
+
+    def splice(self, other: SplicedSocket) -> None:
+        """Exchange bytes with `other` from now on, beginning with those received so far."""
+        self._other, other._other = other, self
+        self._catch_up(other)
+        other._catch_up(self)
+
+    def _catch_up(self, other: SplicedSocket) -> None:
+        early, self._early = self._early, b""
+        if early:
+            self._read_on()
+            other.transport.write(early)
+        if self.transport.is_closing():
+            other.transport.close()
+        elif self._got_eof and not self.eof_received():
+            self.transport.close()
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        """Keep the transport."""
+        self.transport = cast("asyncio.Transport", transport)
+        self._on_connect(self)
+
+    def data_received(self, data: bytes) -> None:
+        """Forward the bytes."""
+        if self._other:
+            self._other.transport.write(data)
+        else:
+            self._early += data
+            self.transport.pause_reading()
+
+    def eof_received(self) -> bool:
+        """Forward the end of this direction; returns whether the other direction stays open."""
+        self._got_eof = True
+        other = self._other
+        if other:
+            # TLS has no half-close.
+            if other._got_eof or not other.transport.can_write_eof():
+                return False
+            with suppress(OSError, RuntimeError):  # it has closed meanwhile
+                other.transport.write_eof()
+        return self.transport.can_write_eof()
+
+    def pause_writing(self) -> None:
+        """Stop reading from the other socket while this one is full."""
+        if self._other:
+            self._other.transport.pause_reading()
+
+    def resume_writing(self) -> None:
+        """Read from the other socket again."""
+        if self._other:
+            self._other._read_on()
+
+    def _read_on(self) -> None:
+        if not self.transport.is_closing():
+            self.transport.resume_reading()
+
+    def connection_lost(self, exc: Exception | None) -> None:
+        """Close the other socket too, after it has sent what it holds."""
+        del exc
+        self._on_close(self)
+        if self._other:
+            self._other.transport.close()
