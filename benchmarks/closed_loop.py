@@ -7,10 +7,11 @@ from array import array
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
 
-from benchmarks.connection import Connection, connect
+from benchmarks.connection import Connection, PingBudget, connect
 from benchmarks.errors import BenchmarkError, CallError
 from benchmarks.headers import Method
 from benchmarks.histogram import Histogram
+from pykvd.tls.self_signed import KeyPair
 
 _DRAIN_SECONDS = 15.0
 
@@ -23,6 +24,7 @@ class Share:
     """The part of a workload that one process makes, and when (monotonic nanoseconds).
 
     `port` is that of the only server or of the leader, `followers` has those of other members.
+    `certificate` is the client's, where the servers require one.
     """
 
     port: int
@@ -31,6 +33,7 @@ class Share:
     begin_ns: int
     end_ns: int
     followers: tuple[int, ...] = ()
+    certificate: KeyPair | None = None
 
     @property
     def authority(self) -> str:
@@ -137,7 +140,7 @@ class ClosedLoop:
 
     `source` makes the calls of one process; replies of fewer than `min_reply_bytes` on average
     are an error. With `all_members` the connections go to the members of a cluster by turns,
-    with `tls` over TLS. `caller` makes each caller.
+    with `tls` over TLS; with `pings` they send PINGs as Go's client. `caller` makes each caller.
     """
 
     callers: int
@@ -146,6 +149,7 @@ class ClosedLoop:
     min_reply_bytes: int = 1
     all_members: bool = False
     tls: bool = False
+    pings: bool = False
     caller: Callable[[Connection, CallSource, Recorder], Caller] = Caller
 
     async def __call__(self, share: Share) -> Outcome:
@@ -156,6 +160,7 @@ class ClosedLoop:
         try:
             per_connection = self.callers // self.connections
             for connection in connections:
+                connection.pings = PingBudget() if self.pings else None
                 start_callers(connection, per_connection, next_call, recorder, self.caller)
             outcome = await recorder.outcome()
         finally:
@@ -169,7 +174,7 @@ class ClosedLoop:
         ports = (share.port, *share.followers) if self.all_members else (share.port,)
         first = count * share.index
         return [
-            await connect(ports[number % len(ports)], tls=self.tls)
+            await connect(ports[number % len(ports)], tls=self.tls, certificate=share.certificate)
             for number in range(first, first + count)
         ]
 

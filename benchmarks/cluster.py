@@ -4,10 +4,11 @@ import asyncio
 import shutil
 import tempfile
 import time
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 
+from benchmarks.certificate import make_certificate, mutual_tls_flags
 from benchmarks.closed_loop import close_all, connect_many
 from benchmarks.connection import call
 from benchmarks.errors import BenchmarkError, CallError
@@ -22,14 +23,30 @@ _POLL_SECONDS = 0.01
 
 
 class Cluster:
-    """Three servers with one data directory each below `directory`."""
+    """Three servers with one data directory each below `directory`, and further `flags`.
 
-    def __init__(self, name: str, directory: Path) -> None:
+    With `secure` the peers use mutual TLS, and so do clients at the members' TLS ports.
+    """
+
+    def __init__(
+        self, name: str, directory: Path, flags: Sequence[str] = (), *, secure: bool = False
+    ) -> None:
         self.name = name
-        members = [Member(f"n{number}", directory / f"n{number}") for number in range(_MEMBERS)]
+        self.certificate = make_certificate(directory) if secure else None
+        members = [
+            Member(
+                f"n{number}", directory / f"n{number}", peer_scheme="https" if secure else "http"
+            )
+            for number in range(_MEMBERS)
+        ]
+        self._servers: dict[int, Server] = {}
         for member in members:
             member.directory.mkdir()
-        self._servers = {member.port: Server(name, member, members) for member in members}
+            own = [*flags]
+            if self.certificate:
+                own += mutual_tls_flags(self.certificate)
+                own.append(f"--listen-client-urls={member.url},{member.tls_url}")
+            self._servers[member.port] = Server(name, member, members, own)
 
     def start(self) -> None:
         """Start all members and wait for each; raises BenchmarkError."""
@@ -47,6 +64,10 @@ class Cluster:
         """Raise BenchmarkError, with the end of its log, when a member has exited."""
         for server in self._servers.values():
             server.check()
+
+    def processor_seconds(self) -> float:
+        """CPU time of all members since their start."""
+        return sum(server.processor_seconds() for server in self._servers.values())
 
     def server(self, port: int) -> Server:
         """The member that serves clients at `port`."""
@@ -89,10 +110,12 @@ async def _status(port: int) -> rpc_pb2.StatusResponse:
 
 
 @contextmanager
-def fresh_cluster(name: str, data_root: Path) -> Iterator[Cluster]:
+def fresh_cluster(
+    name: str, data_root: Path, flags: Sequence[str] = (), *, secure: bool = False
+) -> Iterator[Cluster]:
     """A cluster that is not started yet; afterwards it is ended and its data is removed."""
     directory = Path(tempfile.mkdtemp(prefix="benchmark-", dir=data_root.resolve()))
-    cluster = Cluster(name, directory)
+    cluster = Cluster(name, directory, flags, secure=secure)
     try:
         yield cluster
     finally:

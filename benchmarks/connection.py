@@ -7,10 +7,12 @@ of a stream outlasts any workload here. The calls of one read share one write.
 """
 
 import asyncio
+import math
 import ssl
 import time
 from collections import deque
 from dataclasses import dataclass
+from functools import cache
 from typing import TYPE_CHECKING, Protocol, cast
 from urllib.parse import unquote
 
@@ -22,9 +24,12 @@ from benchmarks.headers import HeaderEncoder, Method, ResponseHeaders
 if TYPE_CHECKING:
     from collections.abc import Callable
 
+    from pykvd.tls.self_signed import KeyPair
+
 _RECEIVE_WINDOW = 1 << 30
 _CONNECT_SECONDS = 20.0
 _CALL_SECONDS = 60.0
+_BANDWIDTH_PING = frames.frame(frames.PING, 0, 0, bytes((2, 4, 16, 16, 9, 14, 7, 7)))
 _pack_header = FRAME_HEADER.pack
 _unpack_header = FRAME_HEADER.unpack_from
 
@@ -50,6 +55,13 @@ class _OpenStream:
     waiting: deque[bytes]
 
 
+@dataclass(slots=True)
+class PingBudget:
+    """How many more PINGs the connections that share it may send."""
+
+    left: float = math.inf
+
+
 class Connection(asyncio.Protocol):
     """One connection; `connect` makes it. `now_ns` is the monotonic time of the last read."""
 
@@ -58,6 +70,10 @@ class Connection(asyncio.Protocol):
         self.max_streams = 1 << 31
         #: Gets all whole frames of a read as they are, instead of the streams their DATA.
         self.tap: Callable[[bytes], None] | None = None
+        #: With it the connection estimates its bandwidth as grpc-go does: when DATA arrives and no
+        #: PING is unanswered, it sends a WINDOW_UPDATE and a PING.
+        self.pings: PingBudget | None = None
+        self._pinging = False
         self._transport: asyncio.Transport | None = None
         self._settled = asyncio.get_running_loop().create_future()
         self._encoder = HeaderEncoder()
@@ -145,7 +161,7 @@ class Connection(asyncio.Protocol):
         self.now_ns = time.monotonic_ns()
         if self._rest:
             data = self._rest + data
-        position, end = 0, len(data)
+        position, end, consumed = 0, len(data), self._consumed
         streams = self._streams if self.tap is None else {}
         while end - position >= FRAME_HEADER_SIZE:
             high, low, kind, flags, number = _unpack_header(data, position)
@@ -166,10 +182,18 @@ class Connection(asyncio.Protocol):
         self._rest = data[position:]
         if self.tap is not None:
             self.tap(data[:position])
-        if self._consumed > _RECEIVE_WINDOW // 2:
-            self._out.append(frames.window_update(0, self._consumed))
-            self._consumed = 0
+        if self._consumed > consumed and self.pings and self.pings.left >= 1 and not self._pinging:
+            self.pings.left -= 1
+            self._pinging = True
+            self._renew_window()
+            self._out.append(_BANDWIDTH_PING)
+        elif self._consumed > _RECEIVE_WINDOW // 2:
+            self._renew_window()
         self.flush()
+
+    def _renew_window(self) -> None:
+        self._out.append(frames.window_update(0, self._consumed))
+        self._consumed = 0
 
     def _headers(self, flags: int, number: int, block: bytes) -> None:
         if flags & (frames.PADDED | frames.PRIORITY):
@@ -194,6 +218,8 @@ class Connection(asyncio.Protocol):
                 self._settings(frames.parse_settings(payload))
             case frames.PING if not flags & frames.ACK:
                 self._out.append(frames.frame(frames.PING, frames.ACK, 0, payload))
+            case frames.PING:
+                self._pinging = False
             case frames.WINDOW_UPDATE:
                 self._window_update(number, int.from_bytes(payload))
             case frames.DATA:
@@ -273,19 +299,24 @@ class _Reply:
             self.done.set_exception(error)
 
 
-def _tls_context() -> ssl.SSLContext:
+@cache
+def _tls_context(certificate: "KeyPair | None") -> ssl.SSLContext:
     """For any server: what is measured is not who it is."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname = False
     context.verify_mode = ssl.CERT_NONE
     context.set_alpn_protocols(["h2"])
+    if certificate:
+        context.load_cert_chain(certificate.certificate, certificate.key)
     return context
 
 
-async def connect(port: int, *, tls: bool = False) -> Connection:
+async def connect(
+    port: int, *, tls: bool = False, certificate: "KeyPair | None" = None
+) -> Connection:
     """Connect to 127.0.0.1:`port`; raises OSError, or CallError when it does not speak HTTP/2."""
     loop = asyncio.get_running_loop()
-    context = _tls_context() if tls else None
+    context = _tls_context(certificate) if tls else None
     _, connection = await loop.create_connection(Connection, "127.0.0.1", port, ssl=context)
     try:
         async with asyncio.timeout(_CONNECT_SECONDS):

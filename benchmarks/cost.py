@@ -7,52 +7,23 @@ work keeps the machine busy, rates say little, but what a call costs still can b
 import argparse
 import statistics
 import sys
-import tempfile
-import threading
-import time
 from collections.abc import Sequence
-from pathlib import Path
 
-import uvloop
-
-from benchmarks.generator import CONNECT_SECONDS, Duration, Generator
-from benchmarks.servers import Server, fresh_server, server_name
-from benchmarks.settle import settle
+from benchmarks.generator import Duration, Generator
+from benchmarks.measuring import measure_on, started_for
+from benchmarks.servers import server_name
 from benchmarks.workload import Workload
-from benchmarks.workloads import BY_NAME, dataset
-
-
-class Probe(threading.Thread):
-    """Reads a server's processor time when the measured time begins and when it ends."""
-
-    def __init__(self, server: Server, duration: Duration) -> None:
-        super().__init__()
-        self._server = server
-        self._duration = duration
-        self.seconds = 0.0
-
-    def run(self) -> None:
-        """Runs beside the load."""
-        time.sleep(CONNECT_SECONDS + self._duration.warm_up_seconds)
-        before = self._server.processor_seconds()
-        time.sleep(self._duration.measured_seconds)
-        self.seconds = self._server.processor_seconds() - before
+from benchmarks.workloads import BY_NAME
 
 
 def measure(
     generator: Generator, workload: Workload, checkout: str, duration: Duration
 ) -> tuple[float, float]:
     """Microseconds of processor time for each call, and calls a second."""
-    with fresh_server(checkout, Path(tempfile.gettempdir())) as server:
-        server.start()
-        if workload.needs_keys:
-            uvloop.run(dataset.load(server.port, dataset.KEY_COUNT, dataset.VALUE_SIZE))
-        settle(server.port)
-        probe = Probe(server, duration)
-        probe.start()
-        rate = generator.measure(workload, server.port, duration).value
-        probe.join()
-    return probe.seconds / (rate * duration.measured_seconds) * 1e6, rate
+    with started_for(workload, checkout) as servers:
+        figures = measure_on(servers, generator, workload, duration)
+    assert figures.cpu_us is not None
+    return figures.cpu_us, figures.value
 
 
 def main(arguments: Sequence[str]) -> None:

@@ -4,7 +4,7 @@ import asyncio
 import gc
 import multiprocessing
 import time
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from concurrent.futures import Future, ProcessPoolExecutor
 from dataclasses import dataclass
 from typing import Self
@@ -15,8 +15,8 @@ from benchmarks.closed_loop import Outcome, Share
 from benchmarks.errors import BenchmarkError
 from benchmarks.workload import Figures, Workload
 from benchmarks.workloads import BY_NAME
+from pykvd.tls.self_signed import KeyPair
 
-CONNECT_SECONDS = 0.4  # before the warm-up, for connections and watchers
 _PATIENCE_SECONDS = 60.0
 
 
@@ -47,28 +47,47 @@ class Generator:
         self._pool.shutdown(cancel_futures=True)
 
     def measure(
-        self, workload: Workload, port: int, duration: Duration, followers: Iterable[int] = ()
+        self,
+        workload: Workload,
+        port: int,
+        duration: Duration,
+        followers: Iterable[int] = (),
+        *,
+        certificate: KeyPair | None = None,
+        cpu_seconds: Callable[[], float] | None = None,
     ) -> Figures:
         """Run `workload` on the server at `port`, or on the cluster that it leads.
 
-        Raises BenchmarkError for any failed call.
+        `cpu_seconds` gives the servers' CPU time; it is called when the measured time begins and
+        when it ends. Raises BenchmarkError for any failed call.
         """
         processes = 1 if workload.single_process else self._processes
-        begin = time.monotonic() + CONNECT_SECONDS + duration.warm_up_seconds
+        begin = time.monotonic() + workload.connect_seconds + duration.warm_up_seconds
         begin_ns = int(begin * 1e9)
         end_ns = begin_ns + int(duration.measured_seconds * 1e9)
         shares = [
             self._pool.submit(
                 _run_share,
                 workload.row.name,
-                Share(port, index, processes, begin_ns, end_ns, tuple(followers)),
+                Share(port, index, processes, begin_ns, end_ns, tuple(followers), certificate),
             )
             for index in range(processes)
         ]
-        outcome = _merge(shares, duration)
+        try:
+            cores = _cores(cpu_seconds, begin, duration) if cpu_seconds else None
+        finally:
+            outcome = _merge(shares, duration)
         if not outcome.latencies.count:
             raise BenchmarkError("nothing was answered in the measured time")
-        return workload.figures(outcome, duration.measured_seconds)
+        return workload.figures(outcome, duration.measured_seconds, cores)
+
+
+def _cores(cpu_seconds: Callable[[], float], begin: float, duration: Duration) -> float:
+    """How many cores the servers keep busy in the measured time."""
+    time.sleep(max(0, begin - time.monotonic()))
+    before, began = cpu_seconds(), time.monotonic()
+    time.sleep(max(0, begin + duration.measured_seconds - began))
+    return (cpu_seconds() - before) / (time.monotonic() - began)
 
 
 def _merge(shares: list[Future[Outcome]], duration: Duration) -> Outcome:

@@ -33,6 +33,7 @@ class Results:
             median(one.value for one in rounds),
             _median_of(one.p50_ms for one in rounds),
             _median_of(one.p99_ms for one in rounds),
+            cpu_us=_median_of(one.cpu_us for one in rounds),
         )
 
 
@@ -44,6 +45,8 @@ def met(row: Row, subject: Figures, baseline: Figures) -> bool | None:
     good = ratio >= row.target if row.higher_is_better else ratio <= row.target
     if row.p99_target is not None and subject.p99_ms is not None and baseline.p99_ms is not None:
         good = good and subject.p99_ms / baseline.p99_ms <= row.p99_target
+    if row.cpu_target is not None and subject.cpu_us and baseline.cpu_us:
+        good = good and baseline.cpu_us / subject.cpu_us >= row.cpu_target
     return good
 
 
@@ -51,10 +54,16 @@ def table(rows: Iterable[Row], servers: Sequence[str], results: Results) -> str:
     """The table in Markdown, with columns of equal width."""
     head = ["workload", "what", "unit", "better"]
     for server in servers:
-        head += [server, f"{server} p50 / p99 ms"]
+        head += [server, f"{server} CPU us", f"{server} p50 / p99 ms"]
     for server in servers:
         if server != BASELINE:
-            head += [f"ratio {server}/{BASELINE}", "p99 ratio", "target", "met"]
+            head += [
+                f"ratio {server}/{BASELINE}",
+                f"CPU {BASELINE}/{server}",
+                "p99 ratio",
+                "target",
+                "met",
+            ]
     return _align([head, *(_cells(row, servers, results) for row in rows)])
 
 
@@ -65,6 +74,7 @@ def _cells(row: Row, servers: Sequence[str], results: Results) -> list[str]:
         failed = (row.name, server) in results.errors
         cells += [
             "failed" if failed else _number(figures.value if figures else None),
+            _number(figures.cpu_us if figures else None),
             _percentiles(figures),
         ]
     baseline = results.median(row.name, BASELINE)
@@ -76,18 +86,23 @@ def _cells(row: Row, servers: Sequence[str], results: Results) -> list[str]:
 
 def _comparison(row: Row, subject: Figures | None, baseline: Figures | None) -> list[str]:
     if subject is None or baseline is None:
-        return ["-", "-", _target(row), "-"]
+        return ["-", "-", "-", _target(row), "-"]
     p99_ratio = "-"
     if subject.p99_ms is not None and baseline.p99_ms is not None:
         p99_ratio = f"{subject.p99_ms / baseline.p99_ms:.2f}"
+    cpu_ratio = (
+        f"{baseline.cpu_us / subject.cpu_us:.2f}" if subject.cpu_us and baseline.cpu_us else "-"
+    )
     verdict = {True: "yes", False: "NO", None: "-"}[met(row, subject, baseline)]
-    return [f"{subject.value / baseline.value:.2f}", p99_ratio, _target(row), verdict]
+    return [f"{subject.value / baseline.value:.2f}", cpu_ratio, p99_ratio, _target(row), verdict]
 
 
 def _target(row: Row) -> str:
     if row.target is None:
         return "-"
     text = f"{'>=' if row.higher_is_better else '<='} {row.target:g}"
+    if row.cpu_target is not None:
+        text += f", CPU >= {row.cpu_target:g}"
     return text if row.p99_target is None else f"{text}, p99 <= {row.p99_target:g}"
 
 

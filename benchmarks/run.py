@@ -11,18 +11,15 @@ from dataclasses import replace
 from functools import partial
 from pathlib import Path
 
-import uvloop
-
 from benchmarks import failover, report, scale
 from benchmarks.cluster import Cluster, fresh_cluster
 from benchmarks.errors import BenchmarkError
 from benchmarks.generator import Duration, Generator
 from benchmarks.machine import describe
+from benchmarks.measuring import load_keys, measure_on
 from benchmarks.servers import COMMANDS, Server, fresh_server, server_names
-from benchmarks.settle import settle
 from benchmarks.workload import Workload
-from benchmarks.workloads import WORKLOADS, dataset
-from benchmarks.workloads.cluster import CLUSTER_WORKLOADS
+from benchmarks.workloads import CLUSTER_WORKLOADS, SECURE_WORKLOADS, WORKLOADS
 
 _MILLION = 1_000_000
 
@@ -34,6 +31,13 @@ def parse_arguments(arguments: Sequence[str]) -> argparse.Namespace:
     parser.add_argument("--seconds", type=float, help="measured for each workload (default 2.5)")
     parser.add_argument("--keys", type=int, help="for memory and restart (default 1000000)")
     parser.add_argument("--only", default="", metavar="PATTERN", help="rows matching this regex")
+    parser.add_argument(
+        "--real-clients",
+        dest="only",
+        action="store_const",
+        const="^(go-|kubernetes)",
+        help="only the rows that imitate Go's client and Kubernetes",
+    )
     parser.add_argument(
         "--servers",
         type=server_names,
@@ -67,6 +71,7 @@ class Benchmark:
         self._workloads = [one for one in WORKLOADS if wanted.search(one.row.name)]
         self._scale_rows = [row for row in scale.ROWS if wanted.search(row.name)]
         self._cluster_workloads = [one for one in CLUSTER_WORKLOADS if wanted.search(one.row.name)]
+        self._secure_workloads = [one for one in SECURE_WORKLOADS if wanted.search(one.row.name)]
         self._failover_rows = [row for row in failover.ROWS if wanted.search(row.name)]
         self._duration = Duration(options.seconds / 4, options.seconds)
 
@@ -84,7 +89,7 @@ class Benchmark:
         keys = f"{self._options.keys:,}"
         rows = [workload.row for workload in self._workloads]
         rows += [replace(row, about=row.about.format(keys)) for row in self._scale_rows]
-        rows += [workload.row for workload in self._cluster_workloads]
+        rows += [workload.row for workload in self._cluster_workloads + self._secure_workloads]
         rows += self._failover_rows
         return report.table(rows, self._options.servers, self.results)
 
@@ -95,6 +100,8 @@ class Benchmark:
         )
         clusters = [fresh_cluster(name, root) for name in names]
         self._measure_fresh(generator, clusters, self._cluster_workloads)
+        clusters = [fresh_cluster(name, root, secure=True) for name in names]
+        self._measure_fresh(generator, clusters, self._secure_workloads)
         for rows, measure in (self._scale_rows, self._scale), (self._failover_rows, self._failover):
             for name in names if rows else ():
                 self._guard([row.name for row in rows], name, partial(measure, name))
@@ -115,7 +122,7 @@ class Benchmark:
             for workload in workloads:
                 if workload.row.name in with_keys[:1]:
                     for server in servers:
-                        self._guard(with_keys, server.name, partial(_load_keys, server))
+                        self._guard(with_keys, server.name, partial(load_keys, server))
                 for server in servers:
                     if (workload.row.name, server.name) not in self.results.errors:
                         self._measure_workload(generator, workload, server)
@@ -124,19 +131,12 @@ class Benchmark:
         self, generator: Generator, workload: Workload, server: Server | Cluster
     ) -> None:
         def measure() -> None:
-            server.check()
-            port, *followers = server.ports()
-            settle(port)
-            if workload.prepare:
-                uvloop.run(workload.prepare(port))
-            if workload.tls and isinstance(server, Server):
-                port = server.tls_port
-            figures = generator.measure(workload, port, self._duration, followers)
+            figures = measure_on(server, generator, workload, self._duration)
             self.results.add(workload.row.name, server.name, figures)
             _say(
                 f"  {workload.row.name}, {server.name}: {figures.value:,.6g} {workload.row.unit}, "
                 f"p50 {figures.p50_ms:.3g} ms, p99 {figures.p99_ms:.3g} ms, "
-                f"generator {figures.generator_busy:.2f} cores"
+                f"CPU {figures.cpu_us:.1f} us, generator {figures.generator_busy:.2f} cores"
             )
 
         self._guard([workload.row.name], server.name, measure)
@@ -166,10 +166,6 @@ class Benchmark:
 
 def _names(workloads: Iterable[Workload]) -> list[str]:
     return [workload.row.name for workload in workloads]
-
-
-def _load_keys(server: Server | Cluster) -> None:
-    uvloop.run(dataset.load(server.ports()[0], dataset.KEY_COUNT, dataset.VALUE_SIZE))
 
 
 def _say(line: str) -> None:

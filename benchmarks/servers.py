@@ -53,6 +53,7 @@ class Member:
     port: int = field(default_factory=_free_port)
     peer_port: int = field(default_factory=_free_port)
     tls_port: int = field(default_factory=_free_port)
+    peer_scheme: str = "http"
 
     @property
     def url(self) -> str:
@@ -61,13 +62,13 @@ class Member:
 
     @property
     def tls_url(self) -> str:
-        """Where it serves clients over TLS when it is alone."""
+        """Where it serves clients over TLS, if it does."""
         return f"https://127.0.0.1:{self.tls_port}"
 
     @property
     def peer_url(self) -> str:
         """Where it serves the other members."""
-        return f"http://127.0.0.1:{self.peer_port}"
+        return f"{self.peer_scheme}://127.0.0.1:{self.peer_port}"
 
 
 # Makes the command line of one of the members of a cluster.
@@ -101,6 +102,10 @@ def _pykvd(member: Member, cluster: Sequence[Member]) -> list[str]:
     return [sys.executable, "-m", "pykvd", *_etcd_flags(member, cluster)]
 
 
+def _sampled(member: Member, cluster: Sequence[Member]) -> list[str]:
+    return [sys.executable, "-m", "benchmarks.sampled", *_etcd_flags(member, cluster)]
+
+
 def _etcd(member: Member, cluster: Sequence[Member]) -> list[str]:
     return ["etcd", "--logger=zap", *_etcd_flags(member, cluster)]
 
@@ -109,7 +114,7 @@ def _empty(member: Member, cluster: Sequence[Member]) -> list[str]:  # noqa: ARG
     return [sys.executable, "-m", "benchmarks.responder", str(member.port)]
 
 
-COMMANDS: dict[str, Command] = {"pykvd": _pykvd, "etcd": _etcd, "empty": _empty}
+COMMANDS: dict[str, Command] = {"pykvd": _pykvd, "etcd": _etcd, "empty": _empty, "sampled": _sampled}
 
 
 def server_name(text: str) -> str:
@@ -147,6 +152,8 @@ class Server:
         self._checkout = REPOSITORY if name in COMMANDS else Path(name)
         self.port = member.port
         self.tls_port = member.tls_port
+        self.directory = member.directory
+        self.certificate = None
         self._command = [*COMMANDS.get(name, _pykvd)(member, cluster or [member]), *flags]
         self._log = member.directory / "log"
         self._process: subprocess.Popen[bytes] | None = None
@@ -154,6 +161,10 @@ class Server:
     def ports(self) -> list[int]:
         """The one client port."""
         return [self.port]
+
+    def server(self, _port: int) -> "Server":
+        """As `Cluster.server`."""
+        return self
 
     def start(self) -> float:
         """Start the program; returns the seconds until it answered its first Range.
@@ -213,12 +224,24 @@ class Server:
             anonymous += _kilobytes(fields["RssAnon"])
         return Memory(total, anonymous)
 
-    def processor_seconds(self) -> float:
-        """Processor time of the process and its children since their start, from /proc."""
+    @property
+    def pid(self) -> int:
+        """The id of the running process."""
         assert self._process is not None
-        tasks = (Path(f"/proc/{pid}/task") for pid in _family(self._process.pid))
-        stats = [each / "schedstat" for directory in tasks for each in directory.iterdir()]
-        return sum(int(each.read_text().split()[0]) for each in stats) / 1e9
+        return self._process.pid
+
+    def thread_seconds(self) -> dict[int, float]:
+        """CPU time of each thread of the process and its children, by its id, from /proc."""
+        tasks = [each for pid in _family(self.pid) for each in Path(f"/proc/{pid}/task").iterdir()]
+        seconds = {}
+        for task in tasks:
+            with suppress(FileNotFoundError, ProcessLookupError):  # it has just ended
+                seconds[int(task.name)] = int((task / "schedstat").read_text().split()[0]) / 1e9
+        return seconds
+
+    def processor_seconds(self) -> float:
+        """CPU time of the process and its children since their start."""
+        return sum(self.thread_seconds().values())
 
     async def _first_range(self, deadline: float) -> None:
         method = Method("/etcdserverpb.KV/Range", f"127.0.0.1:{self.port}")
@@ -241,10 +264,10 @@ class Server:
 
 
 @contextmanager
-def fresh_server(name: str, data_root: Path) -> Iterator[Server]:
+def fresh_server(name: str, data_root: Path, flags: Sequence[str] = ()) -> Iterator[Server]:
     """A server that is not started yet; afterwards it is ended and its data is removed."""
     directory = Path(tempfile.mkdtemp(prefix="benchmark-", dir=data_root.resolve()))
-    server = Server(name, Member("benchmark", directory))
+    server = Server(name, Member("benchmark", directory), flags=flags)
     try:
         yield server
     finally:

@@ -49,11 +49,12 @@ async def _ask(connection: Connection, port: int, name: str, request: Message) -
     return await call(connection, method, framed(request))
 
 
-async def _log_in(port: int) -> str:
-    connection = await connect(port)
+async def log_in(share: Share, *, tls: bool = False) -> str:
+    """A token of the user, who may read and write the keys of `KEY_FORMAT`."""
+    connection = await connect(share.port, tls=tls, certificate=share.certificate)
     try:
         request = rpc_pb2.AuthenticateRequest(name=_USER, password=_PASSWORD)
-        reply = await _ask(connection, port, "Authenticate", request)
+        reply = await _ask(connection, share.port, "Authenticate", request)
     finally:
         close_all([connection])
     return rpc_pb2.AuthenticateResponse.FromString(reply).token
@@ -61,7 +62,7 @@ async def _log_in(port: int) -> str:
 
 async def put_with_token(share: Share) -> Outcome:
     """Puts to random keys, by 100 callers, each with the user's token."""
-    token = await _log_in(share.port)
+    token = await log_in(share)
 
     def source(share: Share) -> CallSource:
         method = Method("/etcdserverpb.KV/Put", share.authority, token=token)

@@ -49,7 +49,7 @@ async def put_by_turns(share: Share) -> Outcome:
         close_all(connections)
 
 
-CLUSTER_WORKLOADS = (
+THREE_MEMBER_WORKLOADS = (
     Workload(
         latency_row(
             "cluster-put-leader-1",

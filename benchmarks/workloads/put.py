@@ -11,11 +11,11 @@ VALUE = bytes(range(256))
 _KEY_COUNT = 100_000
 
 
-def put_calls(share: Share, *, deadline: bool = False) -> CallSource:
+def put_calls(share: Share, *, deadline: bool = False, value: bytes = VALUE) -> CallSource:
     """Puts to random keys of `KEY_FORMAT`."""
     method = Method("/etcdserverpb.KV/Put", share.authority, deadline=deadline)
     placeholder = KEY_FORMAT % 0
-    template = Template(rpc_pb2.PutRequest(key=placeholder, value=VALUE), placeholder)
+    template = Template(rpc_pb2.PutRequest(key=placeholder, value=value), placeholder)
     random = share.random.random
     return lambda: (method, template.fill(KEY_FORMAT % (random() * _KEY_COUNT)))
 

@@ -1,0 +1,118 @@
+"""`python -m benchmarks.account`: the CPU time of a call in pure Python, part by part.
+
+The kernel gives the time of each thread. That of the event loop's thread is divided by samples of
+its stack (`benchmarks/sampled.py`), so the parts add up to the whole. Each includes the system
+calls that it makes. In a cluster the times of the members are added.
+"""
+
+import argparse
+import sys
+import time
+from collections import Counter
+from collections.abc import Sequence
+from pathlib import Path
+
+from benchmarks.generator import Duration, Generator
+from benchmarks.measuring import measure_on, started_for
+from benchmarks.servers import Server
+from benchmarks.workloads import BY_NAME
+
+_LOOP_THREAD = "MainThread"
+_THREADS = {
+    "pykvd-wal": "thread of the log: write and sync",
+    "pykvd-backend": "thread of the store: LMDB commits",
+    "worker": "worker processes",
+}
+_EVENT_LOOP = "event loop: polling, reading sockets, wake-ups"
+#: A sample belongs to the part of its innermost function that begins with one of these texts, after
+#: `pykvd.`; the first match counts.
+_PARTS = {
+    "writing to sockets": ("transport.driver:flush", "tls.layer:write"),
+    "TLS: decrypting": ("tls.",),
+    "HTTP/2 and gRPC: replies": ("transport.calls:reply", "transport.sender:"),
+    "HTTP/2 and gRPC: requests": ("transport.", "fairqueue:"),
+    "the workers' channel": ("workers.", "api.calls:"),
+    "decoding requests": ("mvcc.decoding:", "apply.commands:decode"),
+    "watches": ("watch.", "api.watch:"),
+    "checks: fields, quota, auth": (
+        *("api.", "auth.", "node.admission:", "node.backlog:"),
+        *("apply.validate:", "apply.overlaps:", "apply.permissions:"),
+    ),
+    "metrics": ("node.meter:",),
+    "batching proposals and reads": ("node.proposals:", "node.reads:", "apply.commands:"),
+    "applying: index": ("mvcc.index:", "mvcc.sorted_keys:"),
+    "applying: records and responses": ("apply.", "mvcc.", "lease.", "node.batches:", "node.apply"),
+    "peers": ("peer.",),
+    "Raft and handing entries to the log": ("raft.", "wal.", "node.", "datadir."),
+}
+
+
+def part_of(stack: Sequence[str]) -> str:
+    """The part that a stack belongs to; it is given from the inside out."""
+    for frame in stack:
+        for part, beginnings in _PARTS.items():
+            if frame.removeprefix("pykvd.").startswith(beginnings):
+                return part
+    return _EVENT_LOOP
+
+
+class Account:
+    """Reads the members' threads when the measured time begins and ends."""
+
+    def __init__(self, members: Sequence[Server]) -> None:
+        self._members = members
+        self._readings: list[tuple[float, Counter[str]]] = []
+
+    def read(self) -> float:
+        """Note the CPU seconds by kind of thread; returns their sum."""
+        seconds: Counter[str] = Counter()
+        for member in self._members:
+            lines = (member.directory / "threads").read_text().splitlines()
+            names = {int(line.split()[0]): line.split()[1] for line in lines}
+            for thread, used in member.thread_seconds().items():
+                is_own = Path(f"/proc/{member.pid}/task/{thread}").exists()
+                seconds[names.get(thread, "other") if is_own else "worker"] += used  # type: ignore[assignment]
+        self._readings.append((time.monotonic(), seconds))
+        return seconds.total()
+
+    def shares(self, *, by_function: bool) -> dict[str, float]:
+        """Each part's share of the time between the two readings."""
+        (begin, before), (end, after) = self._readings
+        threads, stacks = after - before, self._stacks(begin, end)
+        whole, loop = threads.total(), threads.pop(_LOOP_THREAD)
+        counts = Counter(stack[0] if by_function else part_of(stack) for stack in stacks)
+        shares = {part: count / len(stacks) * loop / whole for part, count in counts.most_common()}
+        for name, seconds in threads.most_common():
+            part = _THREADS.get(name, "other threads")
+            shares[part] = shares.get(part, 0) + seconds / whole
+        return shares
+
+    def _stacks(self, begin: float, end: float) -> list[list[str]]:
+        texts = [(member.directory / "samples").read_text() for member in self._members]
+        samples = [line.split() for text in texts for line in text.splitlines()]
+        return [each[1:] for each in samples if each[1:] and begin <= float(each[0]) < end]
+
+
+def main(arguments: Sequence[str]) -> None:
+    """Print the table."""
+    parser = argparse.ArgumentParser(prog="python -m benchmarks.account", description=__doc__)
+    parser.add_argument("workload", nargs="?", default="put-100", choices=BY_NAME, metavar="ROW")
+    parser.add_argument("--seconds", type=float, default=10.0)
+    parser.add_argument("--workers", type=int, default=0, help="of the server")
+    parser.add_argument("--functions", action="store_true", help="instead of parts")
+    options = parser.parse_args(arguments)
+    workload, flags = BY_NAME[options.workload], [f"--workers={options.workers}"]
+    with Generator(2) as generator, started_for(workload, "sampled", flags) as servers:
+        account = Account([servers.server(port) for port in servers.ports()])
+        duration = Duration(1.0, options.seconds)
+        figures = measure_on(servers, generator, workload, duration, account.read)
+        shares = account.shares(by_function=options.functions)
+    assert figures.cpu_us is not None
+    print(f"{workload.row.about}: {figures.value:,.5g} {workload.row.unit}\n")
+    print("| part | us | % |\n| --- | ---: | ---: |")
+    for part, share in (*shares.items(), ("all", sum(shares.values()))):
+        print(f"| {part} | {share * figures.cpu_us:.1f} | {share * 100:.0f} |")
+
+
+if __name__ == "__main__":
+    main(sys.argv[1:])
