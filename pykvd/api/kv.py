@@ -80,22 +80,21 @@ class KVService:
         except DecodeError as error:
             raise malformed(error) from None
         check_range(request)
-        local = request.serializable or self._node.can_read
-        if request.range_end and self._long_reads.is_long_range(request.message):
-            self._tasks.run(call, self._long_reads.range(call, request.message, local=local))
-            return None
-        if local:
+        if request.serializable or self._node.can_read:
             return self._read(call, request, 0.0)
         self._node.read_later(call, partial(self._read, call, request, perf_counter()))
         return None
 
-    def _read(self, call: Call, request: RangeOp, arrived: float) -> bytes:
+    def _read(self, call: Call, request: RangeOp, arrived: float) -> bytes | None:
         if self._auth.enabled:
             self._access.permit(call, "range", self._permissions.check_range, request)
         started, store = perf_counter(), self._store
         if request.revision > 0:
             check_revision(store, request.revision)
         response = encode_range(store, self._header(store.revision), request)
+        if response is None:
+            self._tasks.run(call, self._long_reads.range(call, request.message))
+            return None
         waited = started - arrived if arrived else 0.0
         self._node.meter.ranged(request, perf_counter() - started, len(response), waited)
         return response
@@ -162,23 +161,22 @@ class KVService:
         return None
 
     def _run_reads(self, call: Call, request: TxnOp) -> bytes | None:
-        local = is_serializable(request) or self._node.can_read
-        if not request.single_keys and self._long_reads.is_long_txn(request):
-            self._tasks.run(call, self._long_reads.txn(call, request, local=local))
-            return None
-        if local:
-            return self._read_txn(request, 0.0)
+        if is_serializable(request) or self._node.can_read:
+            return self._read_txn(call, request, 0.0)
         self._node.read_later(call, partial(self._read_txn_later, call, request, perf_counter()))
         return None
 
-    def _read_txn_later(self, call: Call, request: TxnOp, arrived: float) -> bytes:
+    def _read_txn_later(self, call: Call, request: TxnOp, arrived: float) -> bytes | None:
         if self._auth.enabled:
             self._access.permit(call, "txn", self._permissions.check_txn, request)
-        return self._read_txn(request, arrived)
+        return self._read_txn(call, request, arrived)
 
-    def _read_txn(self, request: TxnOp, arrived: float) -> bytes:
+    def _read_txn(self, call: Call, request: TxnOp, arrived: float) -> bytes | None:
         started = perf_counter()
         response = self._node.applier.read_txn(request)
+        if response is None:
+            self._tasks.run(call, self._long_reads.txn(call, request))
+            return None
         waited = started - arrived if arrived else 0.0
         self._node.meter.transaction_read(request, perf_counter() - started, len(response), waited)
         return response

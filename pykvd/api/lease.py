@@ -13,7 +13,6 @@ from pykvd.api.turns import Assembly, ReadScheduler, check_still_wanted
 from pykvd.apply.commands import Command
 from pykvd.errors import Code, Failure, RpcError
 from pykvd.logs import get_logger
-from pykvd.mvcc.ranges import STEP
 from pykvd.node.node import Node
 from pykvd.node.responder import FutureResponder, Responder
 from pykvd.pb import rpc_pb2 as rpc
@@ -25,6 +24,7 @@ from pykvd.protowire import (
     delimited,
     varint,
 )
+from pykvd.steps import STEP
 from pykvd.transport import Call, Stream, StreamHandler, StreamReceiver, UnaryHandler
 
 #: The kinds of calls that members make to the leader.

@@ -17,10 +17,8 @@ from pykvd.mvcc.reads import (
     check_revision,
     encode_totals,
     oldest_revision,
-    ranges_of,
     read_in_steps,
 )
-from pykvd.mvcc.store import is_by_key_unfiltered
 from pykvd.node.node import Node
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.protowire import RANGE_STREAM_RESPONSE, delimited
@@ -41,31 +39,8 @@ class LongReads:
         self._store = node.store
         self._turns = ReadScheduler(node.machine.stopwatch)
 
-    def is_long(self, key: bytes, range_end: bytes) -> bool:
-        """Whether a range has more keys than a step looks at."""
-        return bool(range_end) and self._store.index.count(key, range_end) > self._store.step
-
-    def is_long_range(self, request: rpc.RangeRequest) -> bool:
-        """Whether a Range may take more than a step."""
-        if 0 < request.revision < self._store.revision:
-            return bool(request.range_end)
-        if request.count_only or (
-            0 < request.limit <= self._store.step and is_by_key_unfiltered(request)
-        ):
-            return False
-        return self.is_long(request.key, request.range_end)
-
-    def is_long_txn(self, request: TxnOp) -> bool:
-        """Whether a transaction of Ranges alone has a long one, or compares a long range."""
-        ranges = [op.message for op in ranges_of(request.success + request.failure)]
-        return any(map(self.is_long_range, ranges)) or any(
-            self.is_long(compare.key, compare.range_end) for compare in request.compare
-        )
-
-    async def range(self, call: Call, request: rpc.RangeRequest, *, local: bool) -> None:
-        """Answer a Range."""
-        if not local:
-            await self._node.read_barrier()
+    async def range(self, call: Call, request: rpc.RangeRequest) -> None:
+        """Answer a Range from local state, which must be recent enough."""
         caller = self._access.permit(call, "range", self._permissions.check_range, request)
         started = perf_counter()
         revision = self._pin(request)
@@ -89,10 +64,8 @@ class LongReads:
         check_revision(self._store, request.revision)
         return request.revision
 
-    async def txn(self, call: Call, request: TxnOp, *, local: bool) -> None:
+    async def txn(self, call: Call, request: TxnOp) -> None:
         """Run a transaction of Ranges alone; comparisons and answers are of one revision."""
-        if not local:
-            await self._node.read_barrier()
         caller = self._access.permit(call, "txn", self._permissions.check_txn, request)
         started = perf_counter()
         answer = Assembly(call)

@@ -4,6 +4,7 @@ When revisions were written, when one key was changed, and which keys are gone b
 """
 
 from collections.abc import Callable
+from functools import partial
 from itertools import islice
 from typing import Final
 
@@ -47,7 +48,7 @@ class TimelineService:
         self._access.require_user(call, "revision_at")
         return self._read(call, lambda: self._revision_at(request))
 
-    def _read(self, call: Call, answer: Callable[[], bytes]) -> bytes | None:
+    def _read(self, call: Call, answer: Callable[[], bytes | None]) -> bytes | None:
         """Answer from a state that is not older than the request."""
         if self._node.can_read:
             return answer()
@@ -91,8 +92,8 @@ class TimelineService:
     def _history(self, call: Call, request: pb.HistoryRequest) -> bytes:
         self._permit(call, "history", request.key, b"")
         before = request.before_revision or self._store.revision + 1
-        ids = self._store.history(request.key, before)
         limit = _limit(request.limit)
+        ids = self._store.history(request.key, before, limit + 1)
         now, time_of = self._time_ns(), self._timeline.time_of
         response = pb.HistoryResponse(
             changes=[
@@ -113,7 +114,8 @@ class TimelineService:
         request = decode(pb.DeletedRequest, payload)
         if not request.key:
             raise Failure.EMPTY_KEY.error()
-        return self._read(call, lambda: self._deleted(call, request))
+        read = partial(self._deleted, call, request)
+        return self._read(call, lambda: self._node.between_writes(call, read))
 
     def _deleted(self, call: Call, request: pb.DeletedRequest) -> bytes:
         self._permit(call, "deleted", request.key, request.range_end)

@@ -1,6 +1,7 @@
 """The Tree service: the names directly below a prefix, as a file manager lists a folder."""
 
 from collections.abc import Iterator
+from functools import partial
 from heapq import merge
 from typing import Final
 
@@ -34,9 +35,10 @@ class TreeService:
     def names(self, call: Call, payload: bytes) -> bytes | None:
         """List keys and folders below a prefix."""
         request = decode(pb.NamesRequest, payload)
+        read = partial(self._node.between_writes, call, lambda: self._names(call, request))
         if self._node.can_read:
-            return self._names(call, request)
-        self._node.read_later(call, lambda: self._names(call, request))
+            return read()
+        self._node.read_later(call, read)
         return None
 
     def _names(self, call: Call, request: pb.NamesRequest) -> bytes:

@@ -14,8 +14,8 @@ from pykvd.watch.watcher import Watcher
 
 #: Unsent bytes of a stream above which its watchers pause.
 CONGESTED_BYTES = 1 << 20
-#: Watchers of a closed stream removed in one turn of the loop: about two milliseconds.
-CLOSED_TOGETHER = 200
+#: Watchers of a stream that are removed, or notified, in one turn of the loop: about 2 ms.
+TOGETHER = 200
 DUPLICATE_ID = "mvcc: duplicate watch ID provided on the WatchStream"
 EMPTY_RANGE = "mvcc: watcher range is empty"
 
@@ -83,7 +83,7 @@ class _WatchStream:
             case "cancel_request":
                 self._cancel(request.cancel_request.watch_id)
             case "progress_request":
-                self._progress()
+                self._hub.when_served(self._progress)
 
     def _create(self, request: rpc.WatchCreateRequest) -> None:
         key = request.key or FROM_KEY
@@ -163,11 +163,21 @@ class _WatchStream:
         self._progress_timer = loop.call_later(self._progress_interval, self._periodic_progress)
 
     def _periodic_progress(self) -> None:
-        for watcher in self._watchers.values():
+        self._note_progress(list(self._watchers.values())[::-1])
+        self._schedule_progress()
+
+    def _note_progress(self, watchers: list[Watcher]) -> None:
+        """Notify the last of some watchers now, and the others in later turns of the loop."""
+        if self._hub.busy:
+            self._hub.when_served(lambda: self._note_progress(watchers))
+            return
+        for _ in range(min(len(watchers), TOGETHER)):
+            watcher = watchers.pop()
             if watcher.progress_notify and not watcher.noted and self._is_current(watcher):
                 self._send(rpc.WatchResponse(watch_id=watcher.id))
             watcher.noted = False
-        self._schedule_progress()
+        if watchers:
+            asyncio.get_running_loop().call_soon(self._note_progress, watchers)
 
     # Session
 
@@ -201,7 +211,7 @@ class _WatchStream:
 
     def _forget_watchers(self) -> None:
         """Remove some watchers from the hub now, and the others in later turns of the loop."""
-        for _ in range(min(len(self._watchers), CLOSED_TOGETHER)):
+        for _ in range(min(len(self._watchers), TOGETHER)):
             self._hub.remove(self._watchers.popitem()[1])
         if self._watchers:
             asyncio.get_running_loop().call_soon(self._forget_watchers)

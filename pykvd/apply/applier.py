@@ -2,6 +2,9 @@
 
 Synchronous and deterministic: the same entries give the same store, leases and alarms on every
 member. A command that is refused raises RpcError and has changed nothing.
+
+A command that is longer than a step of the store (`pykvd.steps`) can be run a step at a time. Its
+revision appears with its last change, and its result does not depend on the length of the steps.
 """
 
 from collections.abc import Callable
@@ -26,14 +29,17 @@ from pykvd.errors import Failure
 from pykvd.lease.lessor import MAX_TTL, Lessor
 from pykvd.mvcc.errors import CompactedError, FutureRevisionError
 from pykvd.mvcc.operations import CONVERTERS, DeleteOp, PutOp, TxnOp
-from pykvd.mvcc.store import Event, Store
+from pykvd.mvcc.store import Events, Store
 from pykvd.mvcc.tables import ALARM, LEASE, LEASE_ID
 from pykvd.mvcc.timeline import TABLE, Entry, Timeline
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.pb.pykvd_pb2 import LevelRequest
 from pykvd.protowire import LEASE_ID_FIELD, LEASE_TTL_FIELD, varint
+from pykvd.steps import Budget, Work, finish, in_order, joined
 
-Handler = Callable[..., bytes]
+#: The serialized response, or the remaining steps of the command, which return it.
+Outcome = bytes | Work[bytes]
+Handler = Callable[..., Outcome]
 
 _DOWNGRADE_KEY = b"downgrade"
 
@@ -66,7 +72,7 @@ class Applier:
         self.auth_commands = AuthCommands(self.auth, self.tokens)
         self.timeline = Timeline()
         self.header = header
-        self.listeners: list[Callable[[int, list[Event]], None]] = []
+        self.listeners: list[Callable[[int, Events], None]] = []
         self.compacted: Callable[[], None] = lambda: None
         self._clock = clock
         self._min_lease_ttl = min_lease_ttl
@@ -86,7 +92,7 @@ class Applier:
         self._alarmed = self._space_exceeded = self._corrupt = False
         #: The version of an announced downgrade, or empty.
         self.downgrade_target = ""
-        self._handlers: dict[Command, Callable[..., bytes]] = {
+        self._handlers: dict[Command, Handler] = {
             Command.PUT: self._put,
             Command.DELETE_RANGE: self._delete_range,
             Command.TXN: self._txn,
@@ -98,7 +104,7 @@ class Applier:
             Command.PUBLISH: self._publish,
             Command.DOWNGRADE: self._downgrade,
             Command.LEVEL: self._raise_level,
-            Command.FILL: self.filling.fill,
+            Command.FILL: lambda request: self._begin(self.filling.fill(request)),
             Command.QUOTA_SET: self.quotas.set,
             Command.QUOTA_DELETE: self.quotas.delete,
             Command.QUOTA_COUNT: self.quotas.count,
@@ -155,11 +161,20 @@ class Applier:
 
     def apply(self, command: Command, request: Request, caller: Identity | None = None) -> bytes:
         """Run one command for `caller`; returns the serialized response. Raises RpcError."""
+        outcome = self.start(command, request, caller)
+        return outcome if isinstance(outcome, bytes) else finish(outcome)
+
+    def start(self, command: Command, request: Request, caller: Identity | None = None) -> Outcome:
+        """As `apply`, but of a long command it runs one step and returns the others.
+
+        They may raise RpcError too, and must all be run before the next command starts.
+        """
         if type(request) in CONVERTERS:
             request = CONVERTERS[type(request)](request)
         handler = self._handlers.get(command)
         if handler is None:
             body = self._run_auth[command](request, caller)
+            assert isinstance(body, bytes)
             return self.header(self.store.revision) + body
         if self._alarmed:
             self._check_alarms(command, request)
@@ -168,6 +183,27 @@ class Applier:
         if self.filling.active and command is not Command.FILL:
             return self.filling.run_other(command, request, caller, handler)
         return handler(request)
+
+    def _begin(self, work: Work[bytes]) -> Outcome:
+        """Run the first step of a command."""
+        try:
+            next(work)
+        except StopIteration as end:
+            response: bytes = end.value
+            return response
+        self.store.suspended = True
+        return self._resumed(work)
+
+    def _resumed(self, work: Work[bytes]) -> Work[bytes]:
+        while True:
+            yield
+            self.store.suspended = False
+            try:
+                next(work)
+            except StopIteration as end:
+                response: bytes = end.value
+                return response
+            self.store.suspended = True
 
     def _check_admin(self, caller: Identity | None, _request: Request) -> None:
         self.auth.check_admin(caller)
@@ -220,28 +256,63 @@ class Applier:
         self._end()
         return self.header(store.revision) + previous
 
-    def _delete_range(self, request: DeleteOp) -> bytes:
+    def _delete_range(self, request: DeleteOp) -> Outcome:
+        if request.range_end:
+            budget = Budget(self.store.step)
+            return self._begin(self._written(self._writer.delete_range(request, budget), budget))
         self.store.begin()
-        body = self._writer.delete_range(request)
+        body = self._writer.delete_key(request)
         self._end()
         return self.header(self.store.revision) + body
 
-    def _txn(self, request: TxnOp) -> bytes:
+    def _written(self, changes: Work[list[bytes]], budget: Budget) -> Work[bytes]:
+        """Make changes in one revision; they return the response after its header."""
+        self.store.begin()
+        pieces = yield from changes
+        pieces.insert(0, self.header(self.store.newest))
+        response = yield from joined(pieces, budget)
+        self._end()
+        return response
+
+    def _txn(self, request: TxnOp) -> Outcome:
+        if not txn.is_brief(self.store, request):
+            budget = Budget(self.store.step)
+            return self._begin(self._written(self._txn_in_steps(request, budget), budget))
         planned = txn.plan(self.store, request)
         txn.check_plan(self.store, planned, self._writer)
         if self.quotas.by_prefix:
-            for _ in self._quota_check.operations(txn.operations_of(planned)):
+            for _ in self._quota_check.operations(planned.ops):
                 pass
         self.store.begin()
         body = txn.run(self.store, planned, self._writer)
         self._end()
         return self.header(self.store.revision) + body
 
-    def read_txn(self, request: TxnOp) -> bytes:
-        """Run a transaction that only reads, outside the log."""
-        planned = txn.plan(self.store, request)
+    def _txn_in_steps(self, request: TxnOp, budget: Budget) -> Work[list[bytes]]:
+        planned = yield from txn.plan_in_steps(self.store, request, budget)
         txn.check_plan(self.store, planned, self._writer)
-        return self.header(self.store.revision) + txn.run(self.store, planned, self._writer)
+        if self.quotas.by_prefix:
+            for _ in self._quota_check.operations(txn.operations_of(planned)):
+                yield
+        return (yield from txn.run_in_steps(self.store, planned, self._writer, budget))
+
+    def read_txn(self, request: TxnOp) -> bytes | None:
+        """Run a transaction that only reads, outside the log.
+
+        Returns None if it takes more than a step: `read_in_steps` is for those.
+        """
+        store = self.store
+        if store.suspended:
+            return None
+        if txn.is_brief(store, request):
+            planned = txn.plan(store, request)
+            txn.check_plan(store, planned, self._writer)
+            return self.header(store.revision) + txn.run(store, planned, self._writer)
+        try:
+            next(self._txn_in_steps(request, Budget(store.step)))
+        except StopIteration as end:
+            return b"".join([self.header(store.revision), *end.value])
+        return None
 
     def _compact(self, request: rpc.CompactionRequest) -> bytes:
         try:
@@ -272,21 +343,36 @@ class Applier:
         value = LEASE.pack(lease.ttl, lease.remaining)
         self.store.backend.set("lease", LEASE_ID.pack(lease_id), value)
 
-    def _lease_revoke(self, request: rpc.LeaseRevokeRequest) -> bytes:
+    def _lease_revoke(self, request: rpc.LeaseRevokeRequest) -> Outcome:
         if request.ID not in self.lessor.leases:
             raise Failure.LEASE_NOT_FOUND.error()
-        keys = self.lessor.revoke(request.ID)
-        self.store.begin()
-        self._writer.delete(keys)
-        self._end()
-        self.store.backend.set("lease", LEASE_ID.pack(request.ID), None)
-        return self.header(self.store.revision)
+        return self._begin(self._revoke(request.ID))
 
-    def _lease_checkpoint(self, request: rpc.LeaseCheckpointRequest) -> bytes:
+    def _revoke(self, lease_id: int) -> Work[bytes]:
+        """Delete the keys of a lease in order. The lease keeps them all until it goes with them."""
+        store, keys = self.store, self.lessor.leases[lease_id].keys
+        if keys:
+            budget = Budget(store.step)
+            store.begin()
+            for some in in_order(keys, store.step):
+                store.delete(*some)
+                if budget.spend(len(some) or store.step, sum(map(len, some))):
+                    yield
+            self._end()
+        self.lessor.revoke(lease_id)
+        store.backend.set("lease", LEASE_ID.pack(lease_id), None)
+        return self.header(store.revision)
+
+    def _lease_checkpoint(self, request: rpc.LeaseCheckpointRequest) -> Outcome:
+        return self._begin(self._record_leases(request, Budget(self.store.step)))
+
+    def _record_leases(self, request: rpc.LeaseCheckpointRequest, budget: Budget) -> Work[bytes]:
         for checkpoint in request.checkpoints:
             if checkpoint.ID in self.lessor.leases:
                 self.lessor.checkpoint(checkpoint.ID, checkpoint.remaining_TTL, self._clock())
                 self._save_lease(checkpoint.ID)
+            if budget.spend(1):
+                yield
         return b""
 
     # Alarms and members

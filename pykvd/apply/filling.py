@@ -25,6 +25,7 @@ from pykvd.mvcc.tables import LEASE, LEASE_ID
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.pb.kv_pb2 import Event
 from pykvd.pb.migration_pb2 import Changes, FillRequest
+from pykvd.steps import Budget, Work
 
 #: Table `meta`: the session, and the revision up to which the store is a copy. A release that does
 #: not know the entry leaves it in place, so it only counts at that revision.
@@ -78,14 +79,31 @@ class Filling:
         self._activate(active=is_marked and self._cluster.level >= Level.V0_3)
 
     def run_other(
-        self, command: Command, request: Request, caller: Identity | None, run: Callable[..., bytes]
-    ) -> bytes:
+        self,
+        command: Command,
+        request: Request,
+        caller: Identity | None,
+        run: Callable[..., bytes | Work[bytes]],
+    ) -> bytes | Work[bytes]:
         """Apply any other command while `active`; a client's write ends the move."""
         if command is Command.LEASE_REVOKE and caller == ITSELF:
             # The leader proposed this expiry before BEGIN was applied.
             raise RpcError(Code.FAILED_PRECONDITION, "pykvd: leases are frozen for migrate-from")
         before = self._store.revision
-        response = run(request)
+        outcome = run(request)
+        if isinstance(outcome, bytes):
+            self._follow(command, request, before)
+            return outcome
+        return self._followed(outcome, command, request, before)
+
+    def _followed(
+        self, work: Work[bytes], command: Command, request: Request, before: int
+    ) -> Work[bytes]:
+        response = yield from work
+        self._follow(command, request, before)
+        return response
+
+    def _follow(self, command: Command, request: Request, before: int) -> None:
         renews = isinstance(request, rpc.LeaseCheckpointRequest) and any(
             not each.remaining_TTL and each.ID in self._lessor.leases
             for each in request.checkpoints
@@ -93,9 +111,8 @@ class Filling:
         uses_lease = renews or command in (Command.LEASE_GRANT, Command.LEASE_REVOKE)
         if uses_lease or self._store.revision != before:
             self._finish()
-        return response
 
-    def fill(self, request: FillRequest) -> bytes:
+    def fill(self, request: FillRequest) -> Work[bytes]:
         """Apply a FILL command. Raises RpcError."""
         begins = request.action == FillRequest.BEGIN
         if request.revision != self._store.revision or not (begins or self.active):
@@ -108,14 +125,14 @@ class Filling:
         elif request.session != self._session:
             raise _aborted("another migrate-from has taken over")
         elif request.action == FillRequest.REPEAT:
-            self._take(request)
+            yield from self._take(request)
         elif request.action == FillRequest.FINISH:
             self._finish()
         else:
             raise _invalid(f"unknown action {request.action}")
         return self._header(self._store.revision)
 
-    def _take(self, request: FillRequest) -> None:
+    def _take(self, request: FillRequest) -> Work[None]:
         received = sum(map(len, self._parts))
         if request.offset != received:
             raise _invalid(f"a part starts at byte {request.offset} instead of {received}")
@@ -129,13 +146,14 @@ class Filling:
             changes = Changes.FromString(b"".join((*self._parts, request.data)))
         except DecodeError:
             raise _invalid("changes cannot be parsed") from None
-        self._check(changes)
+        budget = Budget(self._store.step)
+        yield from self._check(changes, budget)
         self._check_quotas(changes.events)
         self._drop_parts()
-        self._repeat(changes)
+        yield from self._repeat(changes, budget)
         self._save()
 
-    def _check(self, changes: Changes) -> None:
+    def _check(self, changes: Changes, budget: Budget) -> Work[None]:
         """Raise unless each event can be repeated at its own revision."""
         if not all(grant.ID and 0 < grant.TTL <= MAX_TTL for grant in changes.grants):
             raise _invalid("a lease has no id or an impossible TTL")
@@ -154,23 +172,29 @@ class Filling:
                 if deletes and not exists.get(key, key in self._store.index.live):
                     raise _aborted(f"revision {revision} deletes a key that it does not have")
                 exists[key] = not deletes
+                if budget.spend(2):
+                    yield
         if changes.compact_revision > revision:
             raise _invalid(f"revision {changes.compact_revision} cannot be compacted yet")
 
-    def _repeat(self, changes: Changes) -> None:
+    def _repeat(self, changes: Changes, budget: Budget) -> Work[None]:
         leases = self._lessor.leases
         for grant in changes.grants:
             if grant.ID not in leases:
                 self._lessor.grant(grant.ID, grant.TTL, self._clock())
             self._reset_lease(grant.ID, grant.TTL)
+            if budget.spend(2):
+                yield
         for _, events in groupby(changes.events, _revision_of):
             self._store.begin()
-            for deletes, run in groupby(events, lambda event: event.type == Event.DELETE):
-                if deletes:
-                    self._writer.delete([event.kv.key for event in run])
+            for event in events:
+                kv = event.kv
+                if event.type == Event.DELETE:
+                    self._writer.delete([kv.key])
                 else:
-                    for event in run:
-                        self._writer.write(event.kv.key, event.kv.value, event.kv.lease)
+                    self._writer.write(kv.key, kv.value, kv.lease)
+                if budget.spend(4, kv.ByteSize()):
+                    yield
             self._end_write()
         for lease_id in changes.revokes:
             if lease_id in leases and not leases[lease_id].keys:

@@ -1,18 +1,22 @@
 """Runs transactions (api of etcd 3.6, KV.Txn).
 
-A transaction runs in three steps, so that it cannot fail half way: first all comparisons at all
+A transaction runs in three phases, so that it cannot fail half way: first all comparisons at all
 levels are evaluated on the state before it, then the chosen operations are checked, then they run.
+A brief one runs at once. Any other yields whenever its budget is spent (`pykvd.steps`); no other
+write runs in between.
 """
 
+from collections.abc import Generator
 from typing import Final
 
 from pykvd.apply.writes import Writer
 from pykvd.errors import Failure
 from pykvd.keyrange import FROM_KEY
-from pykvd.mvcc.comparisons import holds
+from pykvd.mvcc.comparisons import holds, holds_in_steps
 from pykvd.mvcc.operations import DeleteOp, Op, PutOp, RangeOp, TxnOp
-from pykvd.mvcc.reads import check_revision, encode_range, op_header, op_prefix
+from pykvd.mvcc.reads import check_revision, encode_range, encode_totals, op_header, op_prefix
 from pykvd.mvcc.store import Store
+from pykvd.pb.rpc_pb2 import Compare
 from pykvd.protowire import (
     RESPONSE_DELETE,
     RESPONSE_HEADER,
@@ -22,9 +26,15 @@ from pykvd.protowire import (
     TXN_SUCCEEDED,
     delimited,
 )
+from pykvd.steps import Budget, Work
 
 #: etcd leaves the header of an inner transaction present and empty.
 _EMPTY_HEADER: Final = delimited(RESPONSE_HEADER, b"")
+#: Comparisons and operations of a brief transaction; each may read a value of the largest size.
+_BRIEF: Final = 8
+#: What a comparison or an operation costs apart from its bytes, in items of a budget.
+_OP: Final = 4
+_VALUE: Final = int(Compare.VALUE)
 
 
 class Plan:
@@ -38,16 +48,50 @@ class Plan:
         self.nested = nested
 
 
+def is_brief(store: Store, request: TxnOp) -> bool:
+    """Whether a transaction fits a step in any state, so that `plan` and `run` may be used."""
+    size = len(request.compare) + max(len(request.success), len(request.failure))
+    return request.single_keys and size <= _BRIEF and size <= store.step
+
+
 def plan(store: Store, request: TxnOp) -> Plan:
-    """Evaluate every comparison on the present state."""
-    succeeded, ops = True, request.success
+    """Evaluate every comparison of a brief transaction on the present state."""
     for compare in request.compare:
         if not holds(store, compare):
-            succeeded, ops = False, request.failure
+            return Plan(False, request.failure, [])
+    return Plan(True, request.success, [])
+
+
+def plan_in_steps(store: Store, request: TxnOp, budget: Budget) -> Work[Plan]:
+    """As `plan`, for any transaction."""
+    succeeded = True
+    for compare in request.compare:
+        if compare.range_end:
+            succeeded = yield from _pausing(holds_in_steps(store, compare, store.revision))
+        else:
+            succeeded = holds(store, compare)
+        size = store.size_of(compare.key) if compare.target == _VALUE else 0
+        if budget.spend(_OP, 2 * size):
+            yield
+        if not succeeded:
             break
-    if request.single_keys:
-        return Plan(succeeded, ops, [])
-    return Plan(succeeded, ops, [plan(store, op) for op in ops if isinstance(op, TxnOp)])
+    planned = Plan(succeeded, request.success if succeeded else request.failure, [])
+    for op in planned.ops:
+        if isinstance(op, TxnOp):
+            inner = yield from plan_in_steps(store, op, budget)
+            planned.nested.append(inner)
+    if budget.spend(1):
+        yield
+    return planned
+
+
+def _pausing(steps: Generator[list[bytes], None, bool]) -> Work[bool]:
+    while True:
+        try:
+            next(steps)
+        except StopIteration as end:
+            return bool(end.value)
+        yield
 
 
 def operations_of(planned: Plan) -> list[Op]:
@@ -93,21 +137,73 @@ def _check_kept(put: PutOp, deleted_from: bytes | None) -> None:
 
 
 def run(store: Store, planned: Plan, writer: Writer) -> bytes:
-    """Run the decided operations; returns the TxnResponse without its header."""
-    inner = 0
+    """Run the operations of a brief transaction; returns the TxnResponse without its header."""
     pieces = [TXN_SUCCEEDED if planned.succeeded else b""]
     for op in planned.ops:
-        if isinstance(op, PutOp):
-            previous = writer.put(op)
-            tag, body = RESPONSE_PUT, op_header(store.newest) + previous
-        elif isinstance(op, RangeOp):
-            tag, body = RESPONSE_RANGE, encode_range(store, op_header(store.newest), op)
-        elif isinstance(op, DeleteOp):
-            deleted = writer.delete_range(op)
-            tag, body = RESPONSE_DELETE, op_header(store.newest) + deleted
-        else:
-            tag, body = RESPONSE_TXN, _EMPTY_HEADER + run(store, planned.nested[inner], writer)
-            inner += 1
-        pieces.append(op_prefix(tag, len(body)))
-        pieces.append(body)
+        pieces.append(_run_on_key(store, op, writer))  # noqa: PERF401 - faster for so few
     return b"".join(pieces)
+
+
+def _run_on_key(store: Store, op: Op, writer: Writer) -> bytes:
+    """Run an operation without a range; returns its field of the TxnResponse."""
+    body: bytes | None
+    if isinstance(op, PutOp):
+        previous = writer.put(op)
+        tag, body = RESPONSE_PUT, op_header(store.newest) + previous
+    elif isinstance(op, RangeOp):
+        tag, body = RESPONSE_RANGE, encode_range(store, op_header(store.newest), op)
+        assert body is not None
+    else:
+        assert isinstance(op, DeleteOp)
+        deleted = writer.delete_key(op)
+        tag, body = RESPONSE_DELETE, op_header(store.newest) + deleted
+    return op_prefix(tag, len(body)) + body
+
+
+def run_in_steps(store: Store, planned: Plan, writer: Writer, budget: Budget) -> Work[list[bytes]]:
+    """As `run`, for any transaction; returns the response in pieces."""
+    nested = iter(planned.nested)
+    pieces = [TXN_SUCCEEDED if planned.succeeded else b""]
+    for op in planned.ops:
+        if isinstance(op, TxnOp):
+            body = yield from run_in_steps(store, next(nested), writer, budget)
+            pieces += _framed(RESPONSE_TXN, _EMPTY_HEADER, body)
+            size = 0
+        elif isinstance(op, RangeOp) and op.range_end:
+            body = yield from _read_range(store, op, budget)
+            pieces += _framed(RESPONSE_RANGE, op_header(store.newest), body)
+            size = len(body[0])
+        elif isinstance(op, DeleteOp) and op.range_end:
+            body = yield from writer.delete_range(op, budget)
+            pieces += _framed(RESPONSE_DELETE, op_header(store.newest), body)
+            size = 0
+        else:
+            # A put may copy the value that it keeps.
+            before = store.backend.uncommitted_bytes
+            pieces.append(_run_on_key(store, op, writer))
+            size = 2 * len(pieces[-1]) + store.backend.uncommitted_bytes - before
+        if budget.spend(_OP, size):
+            yield
+    return pieces
+
+
+def _framed(tag: bytes, header: bytes, body: list[bytes]) -> list[bytes]:
+    return [op_prefix(tag, len(header) + sum(map(len, body))), header, *body]
+
+
+def _read_range(store: Store, op: RangeOp, budget: Budget) -> Work[list[bytes]]:
+    """The fields of a RangeResponse after its header, in pieces."""
+    response = encode_range(store, b"", op)
+    if response is not None:
+        # It may have examined more keys than it returns.
+        budget.left -= min(budget.step, store.index.count(op.key, op.range_end))
+        return [response]
+    steps = store.steps(op.message, op.revision if op.revision > 0 else store.newest)
+    pieces: list[bytes] = []
+    while True:
+        yield
+        try:
+            pieces.append(b"".join(next(steps)))
+        except StopIteration as end:
+            more, count = end.value
+            return [*pieces, encode_totals(more, count)]

@@ -2,10 +2,12 @@
 
 from pykvd.errors import Failure
 from pykvd.lease.lessor import Lessor
+from pykvd.mvcc.index import Resume, ids_of
 from pykvd.mvcc.operations import DeleteOp, PutOp
 from pykvd.mvcc.record import parse
 from pykvd.mvcc.store import Store
 from pykvd.protowire import DELETE_DELETED, DELETE_PREV_KVS, varint
+from pykvd.steps import ITEM_BYTES, Budget, Work
 
 
 class Writer:
@@ -59,16 +61,42 @@ class Writer:
             if lease:
                 self._lessor.attach(lease, key)
 
-    def delete_range(self, request: DeleteOp) -> bytes:
-        """Delete; returns the fields of DeleteRangeResponse after its header."""
-        keys = list(self._store.index.keys(request.key, request.range_end))
-        previous = b""
-        if request.prev_kv:
-            previous = b"".join(
-                DELETE_PREV_KVS + framed[1:] for framed in self._store.get_all(keys)
-            )
-        self.delete(keys)
-        return (DELETE_DELETED + varint(len(keys)) if keys else b"") + previous
+    def delete_key(self, request: DeleteOp) -> bytes:
+        """Delete without a range; returns the fields of DeleteRangeResponse after its header."""
+        store, key = self._store, request.key
+        if key not in store.index.live:
+            return b""
+        previous = store.get(key) if request.prev_kv else None
+        self.delete([key])
+        return DELETE_DELETED + varint(1) + (DELETE_PREV_KVS + previous[1:] if previous else b"")
+
+    def delete_range(self, request: DeleteOp, budget: Budget) -> Work[list[bytes]]:
+        """As `delete_key` for a range, in steps; returns the fields in pieces."""
+        pieces, count = [b""], 0
+        rest: Resume | None = request.key, request.range_end
+        while rest is not None:
+            keys, rest = self._store.index.first_keys(rest[0], rest[1], budget.step)
+            if not keys:
+                break
+            if request.prev_kv:
+                yield from self._read_previous(keys, pieces, budget)
+            self.delete(keys)
+            count += len(keys)
+            if budget.spend(len(keys), sum(map(len, keys))):
+                yield
+        if count:
+            pieces[0] = DELETE_DELETED + varint(count)
+        return pieces
+
+    def _read_previous(self, keys: list[bytes], pieces: list[bytes], budget: Budget) -> Work[None]:
+        """Add the records of live keys to `pieces`, as `DeleteRangeResponse.prev_kvs`."""
+        ids = ids_of(map(self._store.index.live.__getitem__, keys))
+        while ids:
+            records = self._store.backend.get_some(ids, budget.step * ITEM_BYTES)
+            del ids[: len(records)]
+            pieces.append(b"".join([DELETE_PREV_KVS + framed[1:] for framed in records]))
+            if budget.spend(len(records), 2 * len(pieces[-1])):
+                yield
 
     def delete(self, keys: list[bytes]) -> None:
         """Delete live keys."""

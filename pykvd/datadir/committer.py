@@ -43,12 +43,15 @@ class Committer:
         self._timer: asyncio.TimerHandle | None = None
         self._wanted = False
         self._halted = False
+        #: Whether the entry after `index` is partly applied; no commit begins until `applied`.
+        self.paused = False
         self._waiters: deque[tuple[int, asyncio.Future[None]]] = deque()
 
     def applied(self, index: int, term: int) -> None:
         """Everything up to this entry is in memory; commit when it is time."""
         self.index, self._term = index, term
-        if self._backend.pending_records >= self._limit:
+        waited, self.paused = self.paused and self._wanted, False
+        if waited or self._backend.pending_records >= self._limit:
             self._commit()
         elif self._timer is None:
             loop = asyncio.get_running_loop()
@@ -58,13 +61,18 @@ class Committer:
         self.stop()
         if self._halted:
             return
-        if not self._backend.idle:
+        if self.paused or not self._backend.idle:
             self._wanted = True
             return
         self._wanted = False
         index, term = self.index, self._term
         self._backend.set("meta", APPLIED_KEY, APPLIED.pack(index, term))
         self._backend.commit(lambda: self._committed(index, term))
+
+    @property
+    def reached(self) -> int:
+        """The last entry of which anything is applied."""
+        return self.index + self.paused
 
     @property
     def settled_index(self) -> int:
@@ -102,7 +110,7 @@ class Committer:
         if self._halted:
             raise Failure.STOPPED.error()
         future: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-        self._waiters.append((self.index, future))
+        self._waiters.append((self.reached, future))
         self._commit()
         await future
 

@@ -98,13 +98,12 @@ class Lessor:
         lease.due = due
         heappush(self._queue, (due, lease.id))
 
-    def revoke(self, lease_id: int) -> list[bytes]:
-        """Remove a lease; returns its keys in order. Raises KeyError if it does not exist."""
+    def revoke(self, lease_id: int) -> None:
+        """Remove a lease. Raises KeyError if it does not exist."""
         self.revoked += 1
-        lease = self.leases.pop(lease_id)
+        del self.leases[lease_id]
         if len(self._queue) > 2 * len(self.leases) + LEFTOVERS:
             self._drop_leftovers()
-        return sorted(lease.keys)
 
     def _drop_leftovers(self) -> None:
         """Remove outdated entries from the queue, once there are many."""

@@ -20,7 +20,7 @@ from contextlib import AbstractAsyncContextManager
 from itertools import islice
 from pathlib import Path
 from time import perf_counter
-from typing import TypeVar
+from typing import TypeVar, cast
 
 from pykvd.histogram import timing
 from pykvd.mvcc.digest import Digest
@@ -31,6 +31,7 @@ from pykvd.mvcc.jobs import Jobs, JobThread
 from pykvd.mvcc.seal import SEAL_KEY, Seal, sums, total
 from pykvd.mvcc.statistics import BackendStatistics
 from pykvd.mvcc.table_seal import SEALED_TABLES, TABLES_DIFFER, sealed_entries, stored_table_seal
+from pykvd.steps import fitting
 
 T = TypeVar("T")
 
@@ -180,21 +181,26 @@ class Backend:
         """At least the first `size` bytes of a record that the index knows."""
         return self._recent.get(record_id) or self.environment.head(record_id, size)
 
-    def get_many(self, record_ids: list[int]) -> list[bytes]:
-        """Records that the index knows, in the order asked for."""
+    def get_some(self, record_ids: list[int], size: int) -> list[bytes]:
+        """The first of some records that the index knows: one, and more up to `size` bytes."""
         oldest, recent = self._oldest_recent(), self._recent
         found: list[bytes | None]
         if not record_ids or min(record_ids) >= oldest:
             found = list(map(recent.get, record_ids))
         elif max(record_ids) < oldest:
-            found = self.environment.get_many(record_ids)
+            found = self.environment.get_some(record_ids, size)
         else:
             older = [record_id for record_id in record_ids if record_id < oldest]
-            stored = iter(self.environment.get_many(older) if older else ())
-            found = [next(stored) if each < oldest else recent.get(each) for each in record_ids]
+            stored = self.environment.get_some(older, size)
+            if len(stored) < len(older):
+                record_ids = record_ids[: record_ids.index(older[len(stored)])]
+            read = iter(stored)
+            found = [next(read) if each < oldest else recent.get(each) for each in record_ids]
         if not all(found):  # records are never empty
             raise KeyError("record removed by compaction")
-        return found  # type: ignore[return-value]  # no None is in it
+        records = cast(list[bytes], found)
+        del records[fitting(records, size) :]
+        return records
 
     def _oldest_recent(self) -> int:
         """Records below this id are only in the file."""
@@ -210,46 +216,36 @@ class Backend:
             yield self._committing.records
         yield self._pending.records
 
-    def since(self, first: int, limit: int) -> list[tuple[int, bytes]]:
-        """Up to `limit` records with id >= `first`, ascending, from memory and the file."""
-        oldest = self._oldest_recent()
-        out: list[tuple[int, bytes]] = []
-        if first < oldest:
-            for item in self.environment.scan(first, oldest - 1):
-                out.append(item)
-                if len(out) >= limit:
-                    return out
-        for records in self._recent_batches():
-            for record_id in records[bisect_left(records, first) :]:
-                framed = self._recent.get(record_id)
-                if framed is not None:
-                    out.append((record_id, framed))
-                if len(out) >= limit:
-                    return out
-        return out
-
-    def slice_since(self, first: int, limit: int) -> tuple[list[int], list[bytes]]:
+    def slice_since(self, first: int, limit: int, size: int) -> tuple[list[int], list[bytes]]:
         """Ids >= `first`, ascending, and their records: some of the next ones, none at the end.
 
-        Faster than `since` for reading everything.
+        They are at most `limit`, and only the last one may take them above `size` bytes.
         """
         oldest = self._oldest_recent()
         if first < oldest:
-            stored = list(islice(self.environment.scan(first, oldest - 1), limit))
+            stored_ids, stored = [], []
+            for record_id, framed in islice(self.environment.scan(first, oldest - 1), limit):
+                stored_ids.append(record_id)
+                stored.append(framed)
+                if (size := size - len(framed)) < 0:
+                    break
             if stored:
-                return [record_id for record_id, _ in stored], [framed for _, framed in stored]
+                return stored_ids, stored
+        ids: list[int] = []
         for records in self._recent_batches():
-            if not records or records[-1] < first:
-                continue
-            start = bisect_left(records, first)
-            ids = records[start : start + limit]
-            found = list(map(self._recent.get, ids))
-            if None in found:  # compaction has removed some
-                ids = [each for each in ids if each in self._recent]
-                found = list(map(self._recent.get, ids))
-            if ids:
-                return ids, found  # type: ignore[return-value]  # no None is left
-        return [], []
+            start = (
+                bisect_left(records, first) if records and records[-1] >= first else len(records)
+            )
+            while start < len(records) and len(ids) < limit:
+                end = start + limit - len(ids)
+                # Compaction may have removed some.
+                ids += filter(self._recent.__contains__, records[start:end])
+                start = end
+            if len(ids) == limit:
+                break
+        found = list(map(self._recent.__getitem__, ids))
+        count = fitting(found, size)
+        return ids[:count], found[:count]
 
     def commit(self, done: Callable[[], None] | None = None) -> None:
         """Hand the pending batch to the writer; `done` runs on the loop after the commit.

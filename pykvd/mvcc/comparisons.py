@@ -1,12 +1,13 @@
 """Evaluates the comparisons of transactions; those over a range in bounded steps."""
 
 from collections.abc import Generator
+from functools import partial
 from typing import Final
 
 from pykvd.methods import STORE_REVISION
 from pykvd.mvcc.index import Page, ids_of
 from pykvd.mvcc.operations import Comparison
-from pykvd.mvcc.ranges import RangeReader, Row
+from pykvd.mvcc.ranges import RangeReader
 from pykvd.mvcc.record import LEASED, MAIN_SHIFT, parse
 from pykvd.mvcc.store import Store
 from pykvd.pb.rpc_pb2 import Compare, RangeRequest
@@ -20,17 +21,13 @@ _EQUAL: Final = int(Compare.EQUAL)
 _GREATER: Final = int(Compare.GREATER)
 _LESS: Final = int(Compare.LESS)
 _NOT_EQUAL: Final = int(Compare.NOT_EQUAL)
-#: Values of a range that are read together; one that does not match ends the comparison.
-_TOGETHER: Final = 100
 
 
 def holds(store: Store, compare: Comparison) -> bool:
-    """Whether a comparison holds now; over a range it must hold for every key."""
+    """Whether a comparison without a range holds now."""
     target = compare.target
     if target == STORE_REVISION:
         return _relates(compare.result, store.revision, compare.number)
-    if compare.range_end:
-        return _finish(holds_in_steps(store, compare, store.revision))
     if target == _VALUE:
         framed = store.get(compare.key)
         # A comparison with the value of a missing key never holds.
@@ -43,49 +40,51 @@ def holds(store: Store, compare: Comparison) -> bool:
     return _relates(compare.result, number, compare.number)
 
 
-def _finish(steps: Generator[list[bytes], None, bool]) -> bool:
-    while True:
-        try:
-            next(steps)
-        except StopIteration as end:
-            return bool(end.value)
-
-
 def holds_in_steps(
     store: Store, compare: Comparison, revision: int
 ) -> Generator[list[bytes], None, bool]:
     """Whether a comparison holds for every key of its range at a revision."""
     if compare.target == STORE_REVISION:
         return _relates(compare.result, revision, compare.number)
-    found = False
     wanted = RangeRequest(key=compare.key, range_end=compare.range_end)
     reader = RangeReader(store, wanted, revision)
+    return (yield from reader.guarded(_holds_for_all(reader, compare)))
+
+
+def _holds_for_all(reader: RangeReader, compare: Comparison) -> Generator[list[bytes], None, bool]:
+    found = False
     for page in reader.pages():
         found = found or bool(page[0])
-        if not _page_fits(store, compare, reader, page):
+        fits = yield from _page_fits(compare, reader, page)
+        if not fits:
             return False
         yield []
     # An empty range compares like a missing key.
     return found or (compare.target != _VALUE and _relates(compare.result, 0, compare.number))
 
 
-def _page_fits(store: Store, compare: Comparison, reader: RangeReader, page: Page) -> bool:
-    if compare.target != _VALUE:
-        return all(_row_fits(store, compare, row) for row in reader.rows(page))
+def _page_fits(
+    compare: Comparison, reader: RangeReader, page: Page
+) -> Generator[list[bytes], None, bool]:
     ids = ids_of(page[1])
-    for start in range(0, len(ids), _TOGETHER):
-        records = store.backend.get_many(ids[start : start + _TOGETHER])
-        if not all(_value_fits(compare, framed) for framed in records):
-            return False
-    return True
-
-
-def _row_fits(store: Store, compare: Comparison, row: Row) -> bool:
-    if compare.target == _LEASE and row.record_id & LEASED:
-        number = parse(store.backend.get(row.record_id)).lease
+    if compare.target == _VALUE:
+        fitting = yield from reader.convert(ids, partial(_value_fits, compare))
+        return all(fitting)
+    if compare.target == _LEASE:
+        leased = [each for each in ids if each & LEASED]
+        numbers = yield from reader.convert(leased, _lease_of)
+        if len(leased) < len(ids):
+            numbers.append(0)
     else:
-        number = _attribute(compare.target, row.record_id, row.create, row.version)
-    return _relates(compare.result, number, compare.number)
+        rows = yield from reader.rows(page)
+        numbers = [
+            _attribute(compare.target, row.record_id, row.create, row.version) for row in rows
+        ]
+    return all(_relates(compare.result, number, compare.number) for number in numbers)
+
+
+def _lease_of(framed: bytes) -> int:
+    return parse(framed).lease
 
 
 def _attribute(target: int, record_id: int, create: int, version: int) -> int:

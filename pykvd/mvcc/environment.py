@@ -239,6 +239,16 @@ class Environment:
         with self._env.begin(self._kv) as txn, txn.cursor() as cursor:
             return list(map(cursor.get, names))
 
+    def get_some(self, record_ids: Iterable[int], size: int) -> list[bytes | None]:
+        """As `get_many`, but it stops after the record with which `size` bytes are exceeded."""
+        found: list[bytes | None] = []
+        with self._env.begin(self._kv) as txn, txn.cursor() as cursor:
+            for value in map(cursor.get, map(int.to_bytes, record_ids, repeat(ID_BYTES))):
+                found.append(value)
+                if value is None or (size := size - len(value)) < 0:
+                    break
+        return found
+
     def scan(self, first: int, last: int) -> Iterator[tuple[int, bytes]]:
         """Records with `first <= id <= last`, ascending, from one read transaction."""
         bound = last.to_bytes(ID_BYTES, "big")

@@ -18,10 +18,10 @@ from collections.abc import Iterable, Iterator, Sequence
 from itertools import filterfalse, islice
 from typing import Final, cast
 
-from sortedcontainers import SortedList
-
 from pykvd.keyrange import FROM_KEY
 from pykvd.mvcc.record import FRESH, LEASED, MAIN_SHIFT, SUB_SHIFT, TOMBSTONE
+from pykvd.mvcc.sorted_keys import SortedKeys
+from pykvd.steps import ITEM_BYTES, STEP, fitting
 
 LiveEntry = int | tuple[int, int, int]
 #: Keys with their present or former entries in `live`.
@@ -33,8 +33,8 @@ Resume = tuple[bytes, bytes]
 #: the ids; None instead where all created a key.
 Slice = tuple[list[int], list[bytes], list[LiveEntry] | None]
 
-#: Removing one key from a sorted list costs as much as re-adding this many keys to a new one.
-REBUILDING: Final = 16
+#: Bytes of the keys of a page, unless it has only one.
+PAGE_BYTES: Final = STEP * ITEM_BYTES
 #: The least number of creations and deletions to remember.
 TURNED: Final = 50_000
 
@@ -45,8 +45,8 @@ class Index:
     def __init__(self) -> None:
         self.live: dict[bytes, LiveEntry] = {}
         self.past: dict[bytes, list[int]] = {}
-        self._sorted = SortedList()
-        self._deleted = SortedList()
+        self._sorted = SortedKeys()
+        self._deleted = SortedKeys()
         self._turned: list[int] = []
         self._turned_keys: list[bytes] = []
         #: Every creation and deletion after this revision is remembered.
@@ -69,8 +69,8 @@ class Index:
                 if each & TOMBSTONE:
                     del live[key]
                     past.setdefault(key, []).append(each)
-        self._sorted = SortedList(live)
-        self._deleted = SortedList(filterfalse(live.__contains__, past))
+        self._sorted = SortedKeys(live)
+        self._deleted = SortedKeys(filterfalse(live.__contains__, past))
         self._turned_from = record_id >> MAIN_SHIFT
 
     def put(self, key: bytes, main: int, sub: int, leased: bool) -> tuple[int, int, int, int]:
@@ -110,8 +110,7 @@ class Index:
         first = main << MAIN_SHIFT | sub << SUB_SHIFT | TOMBSTONE
         ids = list(range(first, first + (len(keys) << SUB_SHIFT), 1 << SUB_SHIFT))
         leased = []
-        for key, record_id in zip(keys, ids, strict=True):
-            entry = live.pop(key)
+        for key, record_id, entry in zip(keys, ids, map(live.pop, keys), strict=True):
             previous = entry if isinstance(entry, int) else entry[0]
             if previous & LEASED:
                 leased.append(key)
@@ -120,15 +119,13 @@ class Index:
                 past[key] = [previous, record_id]
             else:
                 older += (previous, record_id)
-        if len(keys) * REBUILDING > len(self._sorted) + REBUILDING * REBUILDING:
-            self._sorted = SortedList(filter(live.__contains__, self._sorted))
-        else:
-            for key in keys:
-                self._sorted.remove(key)
         if len(keys) == 1:
+            self._sorted.remove(keys[0])
             self._deleted.add(keys[0])
         else:
-            self._deleted.update(keys)
+            ascending = sorted(keys)
+            self._sorted.remove_all(ascending)
+            self._deleted.add_all(ascending)
         self._turned += ids
         self._turned_keys += keys
         if len(self._turned) > 2 * TURNED:
@@ -178,13 +175,14 @@ class Index:
         first, last = (bisect_left(ids, each << MAIN_SHIFT) for each in (revision, revision + 1))
         return any(record_id & TOMBSTONE for record_id in ids[first:last])
 
-    def history(self, key: bytes, before: int) -> list[int]:
-        """The ids of a key's records below the id `before`, ascending."""
+    def history(self, key: bytes, before: int, limit: int) -> list[int]:
+        """The ids of a key's last `limit` records below the id `before`, ascending."""
         ids = self.past.get(key, [])
         entry = self.live.get(key)
         newest = [] if entry is None else ids_of([entry])
-        found = ids[: bisect_left(ids, before)]
-        return found + [each for each in newest if each < before]
+        end = bisect_left(ids, before)
+        found = ids[max(0, end - limit) : end] + [each for each in newest if each < before]
+        return found[-limit:]
 
     def deleted(self, key: bytes, end: bytes) -> Iterator[bytes]:
         """Deleted keys in `[key, end)` that still have records, in order."""
@@ -204,10 +202,16 @@ class Index:
     def page(
         self, key: bytes, end: bytes, limit: int, *, reverse: bool = False
     ) -> tuple[Page, Resume | None]:
-        """The first `limit` live keys of a range, and the remaining range, None at the end."""
-        names = list(islice(self.keys(key, end, reverse=reverse), limit + 1))
-        rest = _rest(names, limit, key, end, reverse=reverse)
+        """The keys of `first_keys` with their entries, and the remaining range."""
+        names, rest = self.first_keys(key, end, limit, reverse=reverse)
         return (names, list(map(self.live.__getitem__, names))), rest
+
+    def first_keys(
+        self, key: bytes, end: bytes, limit: int, *, reverse: bool = False
+    ) -> tuple[list[bytes], Resume | None]:
+        """Up to `limit` live keys of a range, and the remaining range, None at the end."""
+        names = list(islice(self.keys(key, end, reverse=reverse), limit + 1))
+        return names, _rest(names, limit, key, end, reverse=reverse)
 
     def page_at(
         self, key: bytes, end: bytes, revision: int, limit: int, *, reverse: bool = False
@@ -279,7 +283,7 @@ def ids_of(entries: Iterable[LiveEntry]) -> list[int]:
     return [entry if isinstance(entry, int) else entry[0] for entry in entries]
 
 
-def _slice(keys: SortedList, key: bytes, end: bytes, *, reverse: bool = False) -> Iterator[bytes]:
+def _slice(keys: SortedKeys, key: bytes, end: bytes, *, reverse: bool = False) -> Iterator[bytes]:
     if end == FROM_KEY:
         return cast(Iterator[bytes], keys.irange(key, None, reverse=reverse))
     if key >= end:
@@ -290,8 +294,10 @@ def _slice(keys: SortedList, key: bytes, end: bytes, *, reverse: bool = False) -
 def _rest(
     names: list[bytes], limit: int, key: bytes, end: bytes, *, reverse: bool
 ) -> Resume | None:
-    """Cut `names` to `limit`; returns the range of the others, None if there are none."""
+    """Cut `names` to `limit` and PAGE_BYTES; returns the range of the others, if there are any."""
+    limit = min(limit, fitting(names, PAGE_BYTES))
     if len(names) <= limit:
         return None
-    following = names.pop()
+    following = names[limit]
+    del names[limit:]
     return (key, following + b"\x00") if reverse else (following, end)

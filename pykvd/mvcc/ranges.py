@@ -1,16 +1,17 @@
 """Reads Ranges at one revision in bounded steps, while writes and compactions continue.
 
 A long Range would block the thread. `RangeReader.steps` splits it: each step examines at most
-`STEP` keys, or reads about `STEP_BYTES` of records. The records of a revision stay readable until a
-later compaction is swept, so the answer is for that revision whatever happens between two steps.
+`store.step` keys, or reads about `STEP_BYTES` of records. The records of a revision stay readable
+until a later compaction is swept, so the answer is for that revision whatever happens between two
+steps.
 
 Sorting is bounded too: rows are sorted in runs, and the runs merged while the answer is read.
 """
 
-from collections.abc import Generator, Iterable, Iterator
+from collections.abc import Callable, Generator, Iterable, Iterator
 from heapq import merge
 from itertools import islice
-from typing import NamedTuple, Protocol
+from typing import NamedTuple, Protocol, TypeVar
 
 from pykvd.keyrange import FROM_KEY
 from pykvd.mvcc.backend import Backend
@@ -28,15 +29,17 @@ from pykvd.mvcc.record import (
 )
 from pykvd.pb.rpc_pb2 import RangeRequest
 
-#: Keys examined in a step: about a millisecond.
-STEP = 1000
-#: Bytes of records read in a step, except the first ones. So few are still in the processor's
+T = TypeVar("T")
+
+#: Bytes of records read in a step, unless one is larger. So few are still in the CPU's
 #: cache when they are joined.
 STEP_BYTES = 128 << 10
-#: Records read at once, until their size is known.
+#: Records looked up at once.
 READ_TOGETHER = 64
 #: Steps whose rows are sorted together: about a millisecond.
 RUN_STEPS = 2
+#: Bytes of values that are sorted in a step.
+SORTED_BYTES = 2 << 20
 UNLIMITED = 1 << 63
 
 
@@ -47,6 +50,7 @@ class Readable(Protocol):
     index: Index
     key_runs: KeyRuns
     lease_of: dict[bytes, int]
+    revision: int
     step: int
     swept_revision: int
 
@@ -89,7 +93,8 @@ class RangeReader:
     def __init__(self, store: Readable, request: RangeRequest, revision: int) -> None:
         self._store = store
         self._step = store.step
-        self._together = READ_TOGETHER
+        #: The size of the largest value that is sorted.
+        self._largest = 1
         self._request = request
         self._revision = revision
         self._limit = max(0, request.limit)
@@ -111,13 +116,16 @@ class RangeReader:
 
     def steps(self) -> Steps:
         """Read it. Raises CompactedError once a sweep may have removed a part of it."""
-        work = self._work()
+        return self.guarded(self._work())
+
+    def guarded(self, work: Generator[list[bytes], None, T]) -> Generator[list[bytes], None, T]:
+        """Run steps that read the revision; raises CompactedError as `steps`."""
         while True:
             try:
                 kvs = next(work)
             except StopIteration as end:
-                totals: Totals = end.value
-                return totals
+                result: T = end.value
+                return result
             yield kvs
             if self._revision < self._store.swept_revision:
                 raise CompactedError
@@ -138,7 +146,9 @@ class RangeReader:
         index, key, end = self._store.index, self._request.key, self._request.range_end
         then, now = self._revision, self._store.newest
         total, turned = index.count(key, end), index.turned_since(then)
-        if turned is None or len(turned) > max(total, self._step):
+        # A write in progress may change a key again between two steps.
+        most = self._step if now > self._store.revision else max(total, self._step)
+        if turned is None or len(turned) > most:
             return
         for start in range(0, len(turned), self._step):
             if start:
@@ -149,14 +159,8 @@ class RangeReader:
         self._total = total
 
     def pages(self) -> Iterator[Page]:
-        """The keys of the range and their versions, in the order of keys, one step at a time.
-
-        Raises CompactedError as `steps`.
-        """
-        for page in self._pages(self._step):
-            yield page
-            if self._revision < self._store.swept_revision:
-                raise CompactedError
+        """The keys of the range and their versions, in the order of keys, one step at a time."""
+        return self._pages(self._step)
 
     def _pages(self, size: int) -> Iterator[Page]:
         """The keys of the range, `size` at a time; pages may be empty."""
@@ -189,7 +193,7 @@ class RangeReader:
         left = self._limit or UNLIMITED
         bounded = not self._filtered and self._total is not None
         for page in self._pages(min(self._step, left + 1) if bounded else self._step):
-            keys, entries = self._passing(page) if self._filtered else page
+            keys, entries = (yield from self._passing(page)) if self._filtered else page
             wanted = max(0, left)
             yield from self._read((keys[:wanted], entries[:wanted]))
             left -= len(keys)
@@ -212,12 +216,14 @@ class RangeReader:
             key = rest[0]
             if store.newest > self._revision:
                 page, rest = store.index.page_at(*rest, self._revision, self._step)
-                yield self._without_values(page)
+                kvs = yield from self._without_values(page)
+                yield kvs
                 continue
             page, rest = runs.page(store.index, rest, self._step)
             encoded = runs.find(key, page)
             if encoded is None:
-                encoded = b"".join(self._without_values(page))
+                kvs = yield from self._without_values(page)
+                encoded = b"".join(kvs)
                 if rest:
                     runs.keep(key, rest[0], page, encoded)
             yield [encoded]
@@ -230,20 +236,28 @@ class RangeReader:
         window = limit + 1 if early else UNLIMITED
         runs: list[list[_Rank]] = [[]]
         for page in self._pages(self._step):
-            ranks = self._ranks(page)[: max(0, window - passed)]
+            ranks = yield from self._ranks(page)
+            del ranks[max(0, window - passed) :]
             passed += len(ranks)
-            runs[-1] += ranks
-            if len(runs[-1]) >= RUN_STEPS * self._step:
-                self._finish(runs[-1])
-                runs.append([])
-            yield []
+            together = self._comparable
+            for start in range(0, len(ranks) or 1, together):
+                runs[-1] += ranks[start : start + together]
+                if len(runs[-1]) >= RUN_STEPS * together:
+                    self._finish(runs[-1])
+                    runs.append([])
+                yield []
             if passed >= window and self._total is not None:
                 break
         self._finish(runs[-1])
         order = islice(merge(*runs, reverse=self._descending), limit or None)
-        while wanted := [self._placed[_place(rank)] for rank in islice(order, self._step)]:
+        while wanted := [self._placed[_place(rank)] for rank in islice(order, self._comparable)]:
             yield from self._read(([key for key, _ in wanted], [entry for _, entry in wanted]))
         return self._totals(more=0 < limit < passed)
+
+    @property
+    def _comparable(self) -> int:
+        """How many rows a step sorts: comparing two values may read both to their ends."""
+        return max(1, min(self._step, SORTED_BYTES // self._largest))
 
     def _finish(self, run: list[_Rank]) -> None:
         """Sort a run, and drop rows that cannot be among the first `limit`."""
@@ -253,9 +267,11 @@ class RangeReader:
                 del self._placed[_place(rank)]
             del run[self._limit :]
 
-    def _ranks(self, page: Page) -> list[_Rank]:
+    def _ranks(self, page: Page) -> Generator[list[bytes], None, list[_Rank]]:
         """The sort values of a page's rows that pass the filters; equal ones stay in key order."""
-        rows = [row for row in self.rows(page) if not self._filtered or self._passes(row)]
+        rows = yield from self.rows(page)
+        if self._filtered:
+            rows = list(filter(self._passes, rows))
         first, self._ranked = self._ranked, self._ranked + len(rows)
         places = range(first, first + len(rows))
         if self._descending:
@@ -270,25 +286,26 @@ class RangeReader:
             case RangeRequest.MOD:
                 ranks = (row.record_id >> MAIN_SHIFT for row in rows)
             case _:
-                records = self._store.backend.get_many([row.record_id for row in rows])
-                values = (parse(framed).value for framed in records)
+                values = yield from self.convert([row.record_id for row in rows], value_of)
+                self._largest = max([self._largest, *map(len, values)])
                 return list(zip(values, places, strict=True))
         return [rank << _PLACE_BITS | place for rank, place in zip(ranks, places, strict=True)]
 
-    def _passing(self, page: Page) -> Page:
-        rows = [row for row in self.rows(page) if self._passes(row)]
+    def _passing(self, page: Page) -> Generator[list[bytes], None, Page]:
+        rows = yield from self.rows(page)
+        rows = list(filter(self._passes, rows))
         return [row.key for row in rows], [row.entry for row in rows]
 
     def _passes(self, row: Row) -> bool:
         (low, high), (first, last) = self._mod_bounds, self._create_bounds
         return low <= row.record_id >> MAIN_SHIFT <= high and first <= row.create <= last
 
-    def rows(self, page: Page) -> list[Row]:
+    def rows(self, page: Page) -> Generator[list[bytes], None, list[Row]]:
         """The rows of a page; older versions may have to be read from the store."""
         keys, entries = page
         overwritten = [each for each in entries if isinstance(each, int) and not each & FRESH]
-        records = self._store.backend.get_many(overwritten)
-        read = iter([(kv.create_revision, kv.version) for kv in map(parse, records)])
+        versions = yield from self.convert(overwritten, _create_and_version)
+        read = iter(versions)
         rows = []
         for key, entry in zip(keys, entries, strict=True):
             if not isinstance(entry, int):
@@ -302,25 +319,38 @@ class RangeReader:
     def _read(self, wanted: Page) -> Generator[list[bytes], None, None]:
         """The records; fewer at a time if they are large."""
         if self._request.keys_only:
-            yield self._without_values(wanted)
-            return
-        ids, start = ids_of(wanted[1]), 0
+            kvs = yield from self._without_values(wanted)
+            yield kvs
+        else:
+            yield from self._records(ids_of(wanted[1]))
+
+    def _records(self, ids: list[int]) -> Iterator[list[bytes]]:
+        """Read records, STEP_BYTES at a time; yields at least once."""
         kvs: list[bytes] = []
-        size = 0
+        start, left = 0, STEP_BYTES
         while start < len(ids):
-            some = self._store.backend.get_many(ids[start : start + self._together])
+            asked = ids[start : start + READ_TOGETHER]
+            some = self._store.backend.get_some(asked, left)
             start += len(some)
             kvs += some
-            read = sum(map(len, some))
-            size += read
-            average = read // len(some)
-            self._together = max(1, min(READ_TOGETHER, STEP_BYTES // average))
-            if size + self._together * average > STEP_BYTES:
+            left -= sum(map(len, some))
+            if start < len(ids) and (left <= 0 or len(some) < len(asked)):
                 yield kvs
-                kvs, size = [], 0
+                kvs, left = [], STEP_BYTES
         yield kvs
 
-    def _without_values(self, wanted: Page) -> list[bytes]:
+    def convert(
+        self, ids: list[int], part: Callable[[bytes], T]
+    ) -> Generator[list[bytes], None, list[T]]:
+        """Read records in steps, and return a part of each."""
+        parts: list[T] = []
+        for records in self._records(ids):
+            parts += map(part, records)
+            if len(parts) < len(ids):
+                yield []
+        return parts
+
+    def _without_values(self, wanted: Page) -> Generator[list[bytes], None, list[bytes]]:
         """Take most fields from the index, so that large records need not be read."""
         store, live = self._store, self._store.index.live
         kvs: list[bytes] = []
@@ -341,9 +371,20 @@ class RangeReader:
                 places.append(len(kvs))
                 ids.append(record_id)
                 kvs.append(b"")
-        for place, framed in zip(places, store.backend.get_many(ids), strict=True):
-            kvs[place] = without_value(framed)
+        read = yield from self.convert(ids, without_value)
+        for place, framed in zip(places, read, strict=True):
+            kvs[place] = framed
         return kvs
+
+
+def value_of(framed: bytes) -> bytes:
+    """The value in a record."""
+    return parse(framed).value
+
+
+def _create_and_version(framed: bytes) -> tuple[int, int]:
+    kv = parse(framed)
+    return kv.create_revision, kv.version
 
 
 def _place(rank: _Rank) -> int:

@@ -53,11 +53,13 @@ def check_revision(store: Store, revision: int) -> None:
         raise Failure.COMPACTED.error() from None
 
 
-def encode_range(store: Store, header: bytes, request: RangeOp) -> bytes:
-    """Answer a Range at once; its revision must have been checked."""
+def encode_range(store: Store, header: bytes, request: RangeOp) -> bytes | None:
+    """Answer a Range whose revision is checked; None if its range takes more than a step."""
     revision = request.revision
     if request.options is not None:
-        result = store.range(request.options, revision)
+        result = store.brief_range(request.options, revision)
+        if result is None:
+            return None
         return b"".join([header, *result.kvs, encode_totals(result.more, result.count)])
     store.ranges += 1
     framed = store.get_at(request.key, revision) if revision > 0 else store.get(request.key)

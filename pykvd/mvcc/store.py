@@ -2,7 +2,9 @@
 
 One thread drives it. A write is `begin()`, then puts and deletes, which take effect at once (later
 operations of the same request see them), then `end()`. A write never fails half way, because
-callers check leases, missing keys and revisions before the first change.
+callers check leases, missing keys and revisions before the first change. A long write is
+`suspended` between its steps: `get` and `range` then answer from `revision`, the last whole one,
+while the index already has a part of the next.
 
 Invariant: `revision` is the main revision of the newest record, or 1 in an empty store;
 `compact_revision` is -1 until the first compaction, and every revision from it on is readable. An
@@ -14,13 +16,13 @@ from bisect import bisect_left
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
-from itertools import compress, islice
+from itertools import compress
 
 from pykvd.mvcc.backend import Backend
 from pykvd.mvcc.errors import CompactedError, FutureRevisionError
 from pykvd.mvcc.index import Index, LiveEntry, Slice, ids_of
 from pykvd.mvcc.key_runs import KeyRuns
-from pykvd.mvcc.ranges import STEP, RangeReader, Steps, has_filters
+from pykvd.mvcc.ranges import RangeReader, Steps, has_filters
 from pykvd.mvcc.record import (
     FRESH,
     HEAD_BYTES,
@@ -34,9 +36,12 @@ from pykvd.mvcc.record import (
     value_size,
 )
 from pykvd.pb.rpc_pb2 import RangeRequest, RangeResponse
+from pykvd.steps import ITEM_BYTES, STEP
 
 #: Records that are loaded together at a start.
 LOADED_TOGETHER = 1000
+#: A Range is answered at once if its records take no more than this many steps to copy.
+BRIEF_STEPS = 4
 COMPACT_KEY = b"compact_revision"
 
 
@@ -54,6 +59,33 @@ class Event:
         self.framed = framed
 
 
+class StoredEvents:
+    """The events from the record id `first` to the revision `last`, read as they are needed.
+
+    A long write has these instead of a list. They are complete until a sweep passes them.
+    """
+
+    def __init__(self, backend: Backend, first: int, last: int, step: int) -> None:
+        self._backend = backend
+        self._ids = first, (last + 1) << MAIN_SHIFT
+        self._step = step
+
+    def __iter__(self) -> Iterator[Event]:
+        # A quarter of a step is read at a time.
+        (first, end), limit = self._ids, -(-self._step // 4)
+        while True:
+            ids, records = self._backend.slice_since(first, limit, limit * ITEM_BYTES)
+            del ids[bisect_left(ids, end) :]
+            if not ids:
+                return
+            yield from map(Event, keys_of(records), ids, records)
+            first = ids[-1] + 1
+
+
+#: The events of one revision, in order.
+Events = list[Event] | StoredEvents
+
+
 @dataclass(slots=True)
 class RangeResult:
     """The result of a Range, in pieces for a RangeResponse."""
@@ -68,7 +100,7 @@ class Store:
 
     def __init__(self, backend: Backend) -> None:
         self.backend = backend
-        #: Keys that a long read examines in a step.
+        #: Keys that a long read or write handles in a step.
         self.step = STEP
         self.index = Index()
         self.key_runs = KeyRuns()
@@ -85,6 +117,8 @@ class Store:
         self.before_change: Callable[[Sequence[bytes], bytes | None], None] | None = None
         #: Lease id of each live key that has one.
         self.lease_of: dict[bytes, int] = {}
+        #: Whether a write in progress has paused, so that callers are not part of it.
+        self.suspended = False
         self._main = 0
         self._sub = 0
         self._events: list[Event] = []
@@ -159,6 +193,8 @@ class Store:
 
     def get(self, key: bytes) -> bytes | None:
         """The framed KeyValue of a live key."""
+        if self.suspended:
+            return self.get_at(key, self.revision)
         entry = self.index.live.get(key)
         if entry is None:
             return None
@@ -172,10 +208,6 @@ class Store:
         record_id = entry if isinstance(entry, int) else entry[0]
         return len(key) + value_size(self.backend.head(record_id, len(key) + HEAD_BYTES))
 
-    def get_all(self, keys: Iterable[bytes]) -> list[bytes]:
-        """The framed KeyValues of live keys."""
-        return self.backend.get_many(ids_of(map(self.index.live.__getitem__, keys)))
-
     def get_at(self, key: bytes, revision: int) -> bytes | None:
         """The framed KeyValue of a key as of a revision; None also if it was compacted."""
         if revision < self.compact_revision:
@@ -183,12 +215,12 @@ class Store:
         record_id = self.index.id_at(key, revision)
         return self.backend.get(record_id) if record_id else None
 
-    def history(self, key: bytes, before: int) -> list[int]:
-        """The ids of the changes of a key before a revision, ascending.
+    def history(self, key: bytes, before: int, limit: int) -> list[int]:
+        """The ids of the last `limit` changes of a key before a revision, ascending.
 
         The first one may be from a compacted revision, whose record is still needed.
         """
-        ids = self.index.history(key, before << MAIN_SHIFT)
+        ids = self.index.history(key, min(before, self.revision + 1) << MAIN_SHIFT, limit)
         held = bisect_left(ids, (self.compact_revision + 1) << MAIN_SHIFT)
         if held and not ids[held - 1] & TOMBSTONE:
             held -= 1
@@ -209,21 +241,50 @@ class Store:
     def range(self, request: RangeRequest, revision: int = 0) -> RangeResult:
         """Answer a Range at `revision`; 0 or less means the newest state, including this write.
 
-        The revision must have been checked. Long ones should be read by `steps`.
+        The revision must have been checked. This never pauses: clients' Ranges use `brief_range`,
+        and `steps` if that fails.
         """
         self.ranges += 1
-        if revision <= 0:
-            revision = self.newest
-        if revision >= self.newest and not request.keys_only and is_by_key_unfiltered(request):
-            return self._plain(request)
         kvs: list[bytes] = []
-        steps = RangeReader(self, request, revision).steps()
+        steps = RangeReader(self, request, self._read_at(revision)).steps()
         while True:
             try:
                 kvs += next(steps)
             except StopIteration as end:
                 more, count = end.value
                 return RangeResult(kvs, more, count)
+
+    def brief_range(self, request: RangeRequest, revision: int = 0) -> RangeResult | None:
+        """As `range`, but None if that takes more than about a step."""
+        revision = self._read_at(revision)
+        if not request.range_end:
+            if revision < self.newest or request.keys_only or not is_by_key_unfiltered(request):
+                return self.range(request, revision)
+        elif revision < self.newest:
+            return None
+        if request.keys_only or not is_by_key_unfiltered(request):
+            return self._few(request, revision)
+        result = self._plain(request)
+        self.ranges += result is not None
+        return result
+
+    def _read_at(self, revision: int) -> int:
+        if revision > 0:
+            return revision
+        return self.revision if self.suspended else self.newest
+
+    def _few(self, request: RangeRequest, revision: int) -> RangeResult | None:
+        """Answer a Range with options if a few steps are enough."""
+        kvs: list[bytes] = []
+        steps = RangeReader(self, request, revision).steps()
+        try:
+            for _ in range(BRIEF_STEPS):
+                kvs += next(steps)
+        except StopIteration as end:
+            self.ranges += 1
+            more, count = end.value
+            return RangeResult(kvs, more, count)
+        return None
 
     def steps(self, request: RangeRequest, revision: int) -> Steps:
         """Answer a Range at a revision, which must have been checked, `step` keys at a time.
@@ -258,8 +319,8 @@ class Store:
         """The highest revision that a sweep may be for now."""
         return min([self.compact_revision, *self._held.values()])
 
-    def _plain(self, request: RangeRequest) -> RangeResult:
-        """Answer a plain Range of the newest state, which reads only the returned records."""
+    def _plain(self, request: RangeRequest) -> RangeResult | None:
+        """Answer a plain Range of the newest state, unless it has many keys or bytes."""
         index, key, end = self.index, request.key, request.range_end
         if not (end or request.count_only):
             framed = self.get(key)
@@ -268,10 +329,12 @@ class Store:
         if request.count_only:
             return RangeResult([], False, count)
         limit = request.limit if 0 < request.limit < count else count
+        if limit > self.step:
+            return None
         descending = request.sort_order == RangeRequest.DESCEND
-        keys = islice(index.keys(key, end, reverse=descending), limit)
-        more = limit < count
-        return RangeResult(self.get_all(keys), more, count)
+        (_, entries), _ = index.page(key, end, limit, reverse=descending)
+        kvs = self.backend.get_some(ids_of(entries), BRIEF_STEPS * self.step * ITEM_BYTES)
+        return RangeResult(kvs, limit < count, count) if len(kvs) == limit else None
 
     # Writes
 
@@ -326,8 +389,9 @@ class Store:
         ids, leased = self.index.delete(keys, self._main, self._sub)
         tombstones = encode_tombstones(keys)
         self.backend.add_all(ids, tombstones)
-        self._events += map(Event, keys, ids, tombstones)
         self._sub += len(keys)
+        if self._sub <= self.step:
+            self._events += map(Event, keys, ids, tombstones)
         return [(key, self.lease_of.pop(key)) for key in leased]
 
     def _record(self, key: bytes, record_id: int, framed: bytes) -> None:
@@ -335,13 +399,15 @@ class Store:
         self._events.append(Event(key, record_id, framed))
         self._sub += 1
 
-    def end(self) -> list[Event]:
+    def end(self) -> Events:
         """Finish the write; returns its events, which are empty if it changed nothing."""
         if not self._sub:
             return []
         self.revision = self._main
-        self._sub = 0
+        count, self._sub = self._sub, 0
         events, self._events = self._events, []
+        if count > self.step:
+            return StoredEvents(self.backend, self._main << MAIN_SHIFT, self._main, self.step)
         return events
 
     # Compaction

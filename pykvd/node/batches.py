@@ -3,8 +3,11 @@
 The two steps are separate, so that an error while answering one caller affects neither the state
 machine nor the other answers. An unexpected error while applying is not caught here: the member
 must stop.
+
+Both yield when the slice of this turn of the loop is used up (`node/applying.py`).
 """
 
+from collections.abc import Callable
 from time import perf_counter
 from typing import Final
 
@@ -16,7 +19,12 @@ from pykvd.node.audit import Audit
 from pykvd.node.meter import Meter
 from pykvd.node.proposals import Flight, Proposal, Proposals
 from pykvd.node.responder import refuse
+from pykvd.steps import Work
 
+#: Seconds of applying in one turn of the loop; a step that has begun is finished.
+SLICE_S: Final = 0.005
+#: Calls that are answered between two looks at the clock.
+ANSWERED_TOGETHER: Final = 16
 #: Error for a call whose reply could not be delivered although its command took effect.
 UNDELIVERED: Final = "pykvd: the request was carried out, but its answer could not be delivered"
 
@@ -27,33 +35,67 @@ class Batches:
     """Takes the data of committed entries to the state machine."""
 
     def __init__(
-        self, applier: Applier, proposals: Proposals, *, meter: Meter, audit: Audit
+        self,
+        applier: Applier,
+        proposals: Proposals,
+        *,
+        meter: Meter,
+        audit: Audit,
+        stopwatch: Callable[[], float],
     ) -> None:
         self._applier = applier
         self._store = applier.store
         self._proposals = proposals
         self._meter = meter
         self._audit = audit
-        #: Runs one command; the simulation puts its checks around it.
-        self.run = applier.apply
+        self._stopwatch = stopwatch
+        #: When the slice ends; 0 before the first of a turn.
+        self._until = 0.0
+        #: Starts one command; the simulation puts its checks around it.
+        self.run = applier.start
 
-    def apply(self, index: int, data: bytes) -> None:
+    def begin_slice(self) -> None:
+        """Start the clock, unless this turn has applied something already."""
+        if not self._until:
+            self._until = self._stopwatch() + SLICE_S
+
+    def end_slice(self) -> None:
+        """End the turn."""
+        self._until = 0.0
+
+    def overdue(self) -> bool:
+        """Whether the slice is used up."""
+        return self._stopwatch() > self._until
+
+    def apply(self, index: int, data: bytes) -> Work[None]:
         """Apply the batch of the entry at `index`."""
         applier, before = self._applier, self._store.revision
         applier.auth_commands.index = index
         batch, time_ns = decode_batch_head(data)
         flight = self._proposals.take(batch)
-        outcomes: list[bytes | RpcError] = []
         started = perf_counter()
         if flight is None:
-            count, failed = self._apply_others(data)
-        else:
-            count, failed = len(flight.proposals), self._apply_own(flight, outcomes)
-        self._measure(count, failed, perf_counter() - started, flight)
-        if self._store.revision != before:
-            applier.changed(time_ns, before)
-        if flight is not None:
-            self._answer(flight.proposals, outcomes)
+            count, failed = yield from self._apply_others(data)
+            self._measure(count, failed, perf_counter() - started, None)
+            if self._store.revision != before:
+                applier.changed(time_ns, before)
+            return
+        outcomes: list[bytes | RpcError] = []
+        answered = 0
+        try:
+            failed = yield from self._apply_own(flight, outcomes)
+            self._measure(len(outcomes), failed, perf_counter() - started, flight)
+            if self._store.revision != before:
+                applier.changed(time_ns, before)
+            for proposal, outcome in zip(flight.proposals, outcomes, strict=True):
+                self._answer(proposal, outcome)
+                answered += 1
+                if not answered % ANSWERED_TOGETHER and self.overdue():
+                    yield
+        finally:
+            # Applying has failed, or the member stops during a pause.
+            for proposal in flight.proposals[answered:]:
+                refuse(proposal.responder, Failure.STOPPED.code, Failure.STOPPED.text)
 
     def _measure(self, count: int, failed: int, seconds: float, flight: Flight | None) -> None:
         """Count the batch. Never raises: it looks at the calls, for the log of slow ones."""
@@ -62,44 +104,58 @@ class Batches:
         except Exception:  # noqa: BLE001 - what is applied is applied, measured or not
             _log.exception("could not measure a batch")
 
-    def _apply_others(self, data: bytes) -> tuple[int, int]:
+    def _apply_others(self, data: bytes) -> Work[tuple[int, int]]:
         """Apply a batch without callers at this member; counts commands, and Puts that failed."""
         count = failed = 0
         for command, request, caller in decode_commands(data):
+            if count and self._stopwatch() > self._until:
+                yield
             count += 1
             try:
-                self.run(command, request, caller)
+                outcome = self.run(command, request, caller)
+                if not isinstance(outcome, bytes):
+                    yield from self._finish(outcome)
             except RpcError as error:
                 failed += command is Command.PUT
                 _log.debug("refused while applying", error=str(error))
         return count, failed
 
-    def _apply_own(self, flight: Flight, outcomes: list[bytes | RpcError]) -> int:
+    def _apply_own(self, flight: Flight, outcomes: list[bytes | RpcError]) -> Work[int]:
         """Apply a batch of this member and collect its outcomes; counts the Puts that failed."""
         run, failed = self.run, 0
-        try:
-            for each in flight.proposals:
-                try:
-                    outcomes.append(run(each.command, each.request, each.caller))
-                except RpcError as error:
-                    failed += each.command is Command.PUT
-                    outcomes.append(error)
-        except Exception:
-            for proposal in flight.proposals:
-                refuse(proposal.responder, Failure.STOPPED.code, Failure.STOPPED.text)
-            raise
+        for each in flight.proposals:
+            if outcomes and self._stopwatch() > self._until:
+                yield
+            try:
+                outcome = run(each.command, each.request, each.caller)
+                if not isinstance(outcome, bytes):
+                    outcome = yield from self._finish(outcome)
+                outcomes.append(outcome)
+            except RpcError as error:
+                failed += each.command is Command.PUT
+                outcomes.append(error)
         return failed
 
-    def _answer(self, proposals: list[Proposal], outcomes: list[bytes | RpcError]) -> None:
-        for proposal, outcome in zip(proposals, outcomes, strict=True):
+    def _finish(self, work: Work[bytes]) -> Work[bytes]:
+        """Run the remaining steps of a long command."""
+        while True:
             try:
-                if isinstance(outcome, bytes):
-                    proposal.responder.reply(outcome)
-                else:
-                    self._refuse(proposal, outcome)
-            except Exception:  # noqa: BLE001 - one call's trouble is not that of the others
-                _log.exception("could not answer a call", command=proposal.command.name.lower())
-                refuse(proposal.responder, Code.UNKNOWN, UNDELIVERED)
+                next(work)
+            except StopIteration as end:
+                response: bytes = end.value
+                return response
+            if self.overdue():
+                yield
+
+    def _answer(self, proposal: Proposal, outcome: bytes | RpcError) -> None:
+        try:
+            if isinstance(outcome, bytes):
+                proposal.responder.reply(outcome)
+            else:
+                self._refuse(proposal, outcome)
+        except Exception:  # noqa: BLE001 - one call's trouble is not that of the others
+            _log.exception("could not answer a call", command=proposal.command.name.lower())
+            refuse(proposal.responder, Code.UNKNOWN, UNDELIVERED)
 
     def _refuse(self, proposal: Proposal, error: RpcError) -> None:
         peer = getattr(proposal.responder, "peer", "")

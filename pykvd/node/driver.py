@@ -24,11 +24,6 @@ from pykvd.raft import (
     SoftState,
 )
 
-#: Longest time, in seconds, that a member which is far behind applies entries without a pause; in
-#: between it answers heartbeats, pings and clients.
-SLICE = 0.02
-
-
 #: Entries up to this size come from few callers; larger ones from many, for whom batching pays.
 SMALL_BYTES = 1024
 
@@ -61,7 +56,7 @@ class Owner(Protocol):
         """A new term has begun."""
 
     def apply(self, entries: Sequence[Entry]) -> None:
-        """Apply committed entries, in order."""
+        """Apply committed entries in order, now or in later turns of the loop."""
 
     def reads_confirmed(self, states: Sequence[ReadState]) -> None:
         """Reads that may run once their index is applied."""
@@ -97,7 +92,6 @@ class RaftDriver:
         #: A small write that is synced in the next turn of the loop, with its number.
         self._held: tuple[list[records.Record], int] | None = None
         self._installing: asyncio.Task[None] | None = None
-        self._continuing = False
         self._stopped = False
 
     @property
@@ -117,25 +111,11 @@ class RaftDriver:
             await asyncio.wait([self._installing])
 
     def process(self) -> None:
-        """Process everything that Raft has ready, in slices of SLICE seconds."""
-        end = self._loop.time() + SLICE
+        """Process everything that Raft has ready."""
         while self._installing is None and not self._stopped and self.raft.has_ready():
-            if self._loop.time() > end:
-                self._continue_soon()
-                break
             self._take(self.raft.ready())
         if not self._stopped:
             self._owner.turn_done()
-
-    def _continue_soon(self) -> None:
-        if not self._continuing:
-            self._continuing = True
-            self._loop.call_soon(self._continue)
-
-    def _continue(self) -> None:
-        self._continuing = False
-        if not self._stopped:
-            self.process()
 
     def _take(self, ready: Ready) -> None:
         quick = self._is_quick(ready)

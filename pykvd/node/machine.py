@@ -17,6 +17,8 @@ class Machine(NamedTuple):
     stopwatch: Callable[[], float] = time.perf_counter
     #: Also generates login tokens, so it must be unpredictable in production.
     rng: Random = SystemRandom()
+    #: As `stopwatch`, for applying entries: it is read after every command.
+    apply_stopwatch: Callable[[], float] = time.perf_counter
 
 
 THIS_MACHINE = Machine()

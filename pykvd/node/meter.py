@@ -7,13 +7,14 @@ slow requests costs the others nothing: a batch knows when its first request cam
 from collections.abc import Callable
 from time import perf_counter, time
 
-from pykvd.apply.applier import Handler
+from pykvd.apply.applier import Handler, Outcome
 from pykvd.apply.commands import Command, Request
 from pykvd.histogram import DISK_BOUNDS, REQUEST_BOUNDS, Histogram
 from pykvd.logs import get_logger
 from pykvd.mvcc.operations import TxnOp
 from pykvd.node.describe import describe
 from pykvd.node.proposals import Flight, Proposal
+from pykvd.steps import Work
 
 #: Lines about slow requests in one second; the next line counts those that were left out.
 LINES_PER_SECOND = 10
@@ -72,7 +73,7 @@ class Meter:
             return handler
         name = operation(command)
 
-        def apply(request: Request, *more: object) -> bytes:
+        def apply(request: Request, *more: object) -> Outcome:
             if isinstance(request, TxnOp) and request.single_keys:
                 self._direct += 1
                 try:
@@ -82,10 +83,23 @@ class Meter:
                     raise
             started = perf_counter()
             try:
-                response = handler(request, *more)
+                outcome = handler(request, *more)
             except Exception:
                 self._applied(name, perf_counter() - started, succeeded=False)
                 raise
+            if isinstance(outcome, bytes):
+                return succeeded(request, started, outcome)
+            return rest(request, started, outcome)
+
+        def rest(request: Request, started: float, work: Work[bytes]) -> Work[bytes]:
+            try:
+                response = yield from work
+            except Exception:
+                self._applied(name, perf_counter() - started, succeeded=False)
+                raise
+            return succeeded(request, started, response)
+
+        def succeeded(request: Request, started: float, response: bytes) -> bytes:
             seconds = perf_counter() - started
             self._applied(name, seconds, succeeded=True)
             if seconds > self._apply_limit:

@@ -6,7 +6,7 @@ work and posts completions back. The life of a command:
 1. `propose` gathers everything of one turn of the loop (`Proposals`) and makes it a raft entry.
 2. The `RaftDriver` gives the entry to the log's thread and to the other members.
 3. When a majority has it on disk, Raft commits it.
-4. `apply` runs the commands in order, answers their callers and feeds the watches; the
+4. The `ApplyQueue` runs the commands in order, answers their callers and feeds the watches; the
    `Committer` hands the changes to the store's thread now and then.
 
 On a follower the entry travels to the leader and comes back committed: the same steps, and the
@@ -45,6 +45,7 @@ from pykvd.node.leases import EXPIRY_INTERVAL
 from pykvd.node.machine import THIS_MACHINE, Machine
 from pykvd.node.network import Network
 from pykvd.node.parts import Parts, build_parts
+from pykvd.node.reads import run_read
 from pykvd.node.reconfigurer import MembershipFollower
 from pykvd.node.responder import FutureResponder, Responder
 from pykvd.node.story import LOOK_INTERVAL
@@ -61,6 +62,7 @@ from pykvd.raft import (
     SoftState,
 )
 from pykvd.raft import Message as RaftMessage
+from pykvd.steps import Work
 from pykvd.wal import Wal, WalWriter
 
 #: Seconds that a stopping leader waits for another member to take over.
@@ -166,6 +168,7 @@ class Node:
         self._proposals = parts.proposals
         #: Applies the data of an entry; the simulation puts its checks around it.
         self.apply_batch = parts.batches.apply
+        self._applying = parts.applying
         self._driver = parts.driver
         self._reads = parts.reads
 
@@ -336,6 +339,8 @@ class Node:
             timer.cancel()
         self.leadership.stop()
         self.committer.halt()
+        self._applying.stop()
+        self.hub.stop()
         self.sweeper.stop()
         self.parts.shipper.stop()
         self._reads.fail_all(Failure.STOPPED)
@@ -387,11 +392,27 @@ class Node:
         """
         return self._alone and self.leader == self.member_id and not self._stopping
 
-    def read_later(self, responder: Responder, read: Callable[[], bytes]) -> None:
+    def read_later(self, responder: Responder, read: Callable[[], bytes | None]) -> None:
         """Answer a linearizable read once local state is recent enough (thesis 6.4)."""
         if self._stopping:
             raise Failure.STOPPED.error()
         self._reads.add(self._deadline(), responder, read)
+
+    def between_writes(
+        self, responder: Responder, read: Callable[[], bytes | None]
+    ) -> bytes | None:
+        """Run a read that looks at the index or at the keys of leases, which have no past.
+
+        During a long write it returns None, and the responder is answered after that.
+        """
+        if not self.store.suspended:
+            return read()
+        if self._stopping:
+            raise Failure.STOPPED.error()
+        self._applying.after_entry(
+            lambda: run_read(responder, lambda: self.between_writes(responder, read))
+        )
+        return None
 
     async def read_barrier(self) -> None:
         """Wait until local state is linearizable. Raises RpcError."""
@@ -457,6 +478,8 @@ class Node:
 
     async def snapshot_received(self, message: RaftMessage, path: Path) -> None:
         """Install a snapshot whose file has arrived; returns once it is installed or ignored."""
+        # Raft takes the snapshot's configuration at once: no older entry may be applied after it.
+        await self._applying.drained()
         self.parts.shipper.received(message, path)
         self.receive([message])
         await self._driver.settled()
@@ -569,6 +592,7 @@ class Node:
 
     def turn_done(self) -> None:
         """After applying: send watch events, run reads that waited, propose the next batch."""
+        self.parts.batches.end_slice()
         self.hub.flush()
         self._reads.answer(self.committer.index)
         self._proposals.arm()
@@ -576,42 +600,35 @@ class Node:
             self.parts.feature_level.check()
 
     def apply(self, entries: Sequence[Entry]) -> None:
-        """Apply committed entries. If one cannot be applied this member stops before the next.
+        """Apply committed entries, now or in the next turns of the loop (Owner)."""
+        self._applying.add(entries)
 
-        Every member applies the same entries: one that skipped an entry would differ from the
-        others.
-        """
-        for entry in entries:
-            try:
-                self._apply_entry(entry)
-            except NewerFormatError as error:
-                self.failed(error)
-                self._halt()
-                return
-            except Exception as error:  # noqa: BLE001 - no state is left to continue from
-                _log.exception("cannot apply an entry of the log", index=entry.index)
-                self._not_applied(entry, error)
-                return
-        self.raft.applied_to(entries[-1].index)
-        self.committer.applied(entries[-1].index, entries[-1].term)
+    def applied(self, entry: Entry) -> None:
+        """An entry is applied whole (EntryOwner)."""
+        self.raft.applied_to(entry.index)
+        self.committer.applied(entry.index, entry.term)
 
-    def _apply_entry(self, entry: Entry) -> None:
+    def apply_entry(self, entry: Entry) -> Work[None]:
+        """Apply one entry (EntryOwner)."""
         if entry.kind is EntryKind.CONF_CHANGE:
             self._apply_change(ConfChange.decode(entry.data))
         elif entry.data:
             if self.network and self.is_leader:
                 # First, so that the member whose clients wait applies it at the same time.
                 self.network.flush_now(origin_of(entry.data))
-            self.apply_batch(entry.index, entry.data)
+            yield from self.apply_batch(entry.index, entry.data)
         else:
             self._proposals.term_begun(entry.term)
             self.parts.reconfigurer.term_begun(entry.term)
 
-    def _not_applied(self, entry: Entry, error: Exception) -> None:
-        reason = (
-            f"entry {entry.index} of the log cannot be applied: {type(error).__name__}: {error}"
-        )
-        self.failed(ApplyError(reason))
+    def not_applied(self, entry: Entry, error: Exception) -> None:
+        """Stop before the next entry: a member that skipped one would differ from the others."""
+        self.committer.paused = False
+        if not isinstance(error, NewerFormatError):
+            _log.exception("cannot apply an entry of the log", index=entry.index)
+            reason = f"{type(error).__name__}: {error}"
+            error = ApplyError(f"entry {entry.index} of the log cannot be applied: {reason}")
+        self.failed(error)
         # `failed` does nothing during an orderly stop, so halt here too.
         self._halt()
 

@@ -14,6 +14,7 @@ from pykvd.datadir.compaction_hashes import CompactionHashes
 from pykvd.datadir.storage import Storage
 from pykvd.datadir.sweeper import Sweeper
 from pykvd.node.admission import UNCOMMITTED_BYTES_SLOW
+from pykvd.node.applying import ApplyQueue, EntryOwner
 from pykvd.node.audit import Audit
 from pykvd.node.batches import Batches
 from pykvd.node.config import NodeConfig
@@ -36,7 +37,7 @@ from pykvd.wal import Wal
 from pykvd.watch.hub import Hub
 
 
-class PartsOwner(Owner, Protocol):
+class PartsOwner(Owner, EntryOwner, Protocol):
     """The node, as its parts call it."""
 
     @property
@@ -72,6 +73,7 @@ class Parts:
     """Shares the loop's time among the clients."""
     proposals: Proposals
     batches: Batches
+    applying: ApplyQueue
     reconfigurer: Reconfigurer
     feature_level: FeatureLevel
     keeper: LeaseKeeper
@@ -117,9 +119,13 @@ def build_parts(
         header=applier.header,
         schedule=asyncio.get_running_loop().call_soon,
         fragment_bytes=message_bytes(config.max_request_bytes),
+        failed=owner.failed,
     )
     applier.listeners.append(hub.notify)
     applier.compacted = sweeper.start
+    batches = Batches(
+        applier, proposals, meter=meter, audit=audit, stopwatch=machine.apply_stopwatch
+    )
     return Parts(
         applier=applier,
         audit=audit,
@@ -136,7 +142,8 @@ def build_parts(
         sweeper=sweeper,
         scheduler=scheduler,
         proposals=proposals,
-        batches=Batches(applier, proposals, meter=meter, audit=audit),
+        batches=batches,
+        applying=ApplyQueue(owner, batches, committer, hub, driver.process),
         reconfigurer=Reconfigurer(
             driver,
             applier,

@@ -18,7 +18,7 @@ _log = get_logger("node")
 class _Read(NamedTuple):
     deadline: float
     responder: Responder
-    read: Callable[[], bytes]
+    read: Callable[[], bytes | None]
 
 
 class _Round(NamedTuple):
@@ -46,7 +46,7 @@ class ReadQueue:
         self.slow = 0
         self.failed = 0
 
-    def add(self, deadline: float, responder: Responder, read: Callable[[], bytes]) -> None:
+    def add(self, deadline: float, responder: Responder, read: Callable[[], bytes | None]) -> None:
         """Answer `responder` with `read()` once it is linearizable, or fail it at the deadline."""
         if not self._gathering:
             self._loop.call_soon(self._ask)
@@ -82,7 +82,7 @@ class ReadQueue:
             if answered:
                 self._note_time(answered)
                 for read in answered.reads:
-                    _run(read)
+                    run_read(read.responder, read.read)
 
     def _note_time(self, answered: _Round) -> None:
         took = self._loop.time() - answered.asked
@@ -117,12 +117,17 @@ class ReadQueue:
         return [read for read in reads if read.deadline >= now]
 
 
-def _run(read: _Read) -> None:
-    """Answer a read. Never raises: other reads share its round."""
+def run_read(responder: Responder, read: Callable[[], bytes | None]) -> None:
+    """Answer a read, unless it returns None and answers later itself.
+
+    Never raises: other reads share its round.
+    """
     try:
-        read.responder.reply(read.read())
+        response = read()
+        if response is not None:
+            responder.reply(response)
     except RpcError as error:
-        refuse(read.responder, error.code, error.message)
+        refuse(responder, error.code, error.message)
     except Exception:  # noqa: BLE001 - one call's trouble is not that of the others
         _log.exception("could not answer a read")
-        refuse(read.responder, Code.UNKNOWN, "pykvd: internal error")
+        refuse(responder, Code.UNKNOWN, "pykvd: internal error")

@@ -231,7 +231,7 @@ class Writer:
         tip, journal = self.tip, self._journal
         if tip is None:
             return False
-        if self._store.revision > tip.revision or not journal.covers(tip.entry):
+        if journal.revision > tip.revision or not journal.covers(tip.entry):
             return True
         return bool(self._complete or journal.steps(tip.entry, journal.index))
 
@@ -244,7 +244,7 @@ class Writer:
         """Archive all changes up to now, in objects of a bounded size. Raises ArchiveError."""
         assert self.feed
         confirmed = await self._confirmed_time()
-        now = self._journal.index, self._store.revision
+        now = self._journal.index, self._journal.revision
         compress = self.feed.waiting_bytes < LOG_BYTES
         tip, end = self._checked(self.tip), None
         while end != now:

@@ -96,18 +96,15 @@ class ChangeFeed:
         if some are gone.
         """
         first, end = max((revision + 1) << MAIN_SHIFT, after + 1), (last + 1) << MAIN_SHIFT
-        count = 8
         while first < end:
             if self._store.swept_revision > revision:
                 raise ArchiveError("compaction has removed changes that were not archived")
-            ids, records = self._backend.slice_since(first, count)
+            ids, records = self._backend.slice_since(first, TURN_RECORDS, TURN_BYTES)
             if ids and ids[-1] >= end:
                 ids = ids[: bisect_left(ids, end)]
             if not ids:
                 return
-            joined = b"".join(records[: len(ids)])
-            count = max(1, min(TURN_RECORDS, TURN_BYTES * len(ids) // len(joined)))
-            yield Piece(ids, joined)
+            yield Piece(ids, b"".join(records[: len(ids)]))
             first = ids[-1] + 1
             await asyncio.sleep(0)
 

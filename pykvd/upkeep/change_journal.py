@@ -18,6 +18,7 @@ from pykvd.mvcc.tables import LEASE
 from pykvd.mvcc.timeline import RESOLUTION_NS, TABLE
 from pykvd.node.node import Node
 from pykvd.raft import EntryKind
+from pykvd.steps import Work
 
 #: With more than this the journal starts over, even if the archive then has a gap.
 STEPS_MAX = 1_000_000
@@ -48,11 +49,12 @@ class Journal:
         self._steps = array("Q")
         self._tables: list[TableChange] = []
         self._marks: deque[tuple[float, int]] = deque()
-        #: The entry that is being applied, or was last.
-        self._entry = 0
+        #: The entry that is being applied, or was last, and the revision before it.
+        self._entry = node.committer.reached
+        self._before = self._store.revision
         self._changed = False
         self._applying = False
-        self._start_over(node.committer.index)
+        self._start_over(node.committer.reached)
         self._apply_batch, node.apply_batch = node.apply_batch, self._apply
         self._store.backend.observer = self._observe
 
@@ -71,12 +73,13 @@ class Journal:
         self._keys = self._store.index
         del self._steps[:], self._tables[:]
 
-    def _apply(self, index: int, data: bytes) -> None:
+    def _apply(self, index: int, data: bytes) -> Work[None]:
         store = self._store
         if store.index is not self._keys:
             self._start_over(index - 1)
         before, self._entry, self._applying = store.revision, index, True
-        self._apply_batch(index, data)
+        self._before = before
+        yield from self._apply_batch(index, data)
         if store.revision != before or self._changed:
             self._steps.extend((index, decode_batch_head(data)[1], before))
         self._applying = self._changed = False
@@ -89,12 +92,19 @@ class Journal:
 
     @property
     def index(self) -> int:
-        """The last entry that was applied."""
-        return max(self._node.committer.index, self._entry)
+        """The last entry that was applied whole."""
+        committer = self._node.committer
+        return committer.index if committer.paused else max(committer.index, self._entry)
+
+    @property
+    def revision(self) -> int:
+        """The revision after the entry `index`."""
+        return self._before if self._applying else self._store.revision
 
     def covers(self, index: int) -> bool:
         """Whether all changes after an entry are known."""
-        if self._applying:  # an entry failed, and the store may have a part of it
+        if self._applying and not self._node.committer.paused:
+            # An entry failed, and the store may have a part of it.
             return False
         return self._store.index is self._keys and self._start <= index <= self.index
 
@@ -147,7 +157,7 @@ class Journal:
         samples = await self._store.backend.read(lambda environment: environment.table(TABLE))
         if self._start != start or not self.covers(start):
             return False
-        end = self._steps[2] if self._steps else self._store.revision
+        end = self._steps[2] if self._steps else self.revision
         self._add_samples(samples, revision, end)
         self._start, self._reconstructed = index, start
         return True

@@ -148,7 +148,7 @@ class ConsistencyMonitor:
             self.passes += bool(first)
             return
         for _ in range(2):
-            index = self._node.committer.index
+            index = self._node.committer.reached
             where = {"index": index, "first": first, "last": found.last, "compacted": compacted}
             readings = await self._ask(SLICE, where, QUESTION_TIMEOUT)
             readings[self._node.member_id] = await self._own.slice_reading(**where)
@@ -177,7 +177,7 @@ class ConsistencyMonitor:
 
     async def _compare_hash(self) -> None:
         """Compare HashKV of everything."""
-        store, index = self._node.store, self._node.committer.index
+        store, index = self._node.store, self._node.committer.reached
         revision, compacted = store.revision, store.compact_revision
         where = {"index": index, "revision": revision, "compacted": compacted}
         asking = self._ask(HASH, where, HASH_TIMEOUT)
@@ -246,7 +246,7 @@ class ConsistencyMonitor:
         Members that do not answer or cannot be compared now are ignored. Raises
         StorageMismatchError.
         """
-        store, index = self._node.store, self._node.committer.index
+        store, index = self._node.store, self._node.committer.reached
         # An earlier process may have left a compaction unfinished.
         self._node.sweeper.resume()
         await self._node.sweeper.swept()

@@ -173,6 +173,10 @@ class V2Store:
             await self.node.read_barrier()
         except RpcError as error:
             raise V2Error(RAFT_INTERNAL, error.message) from None
+        if self.node.hub.busy:
+            served = asyncio.Event()
+            self.node.hub.when_served(served.set)
+            await served.wait()
 
     async def change(self, request: KeyRequest) -> Event:
         """Make a change and return its event. Raises V2Error."""

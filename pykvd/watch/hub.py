@@ -8,36 +8,41 @@ them.
 If a session reads too slowly, its watchers become unsynced instead of filling memory, and resume
 from the store later. Events are only lost by compaction, and then the client is notified.
 
-Everything runs on the loop thread: `notify` and `flush` inside apply, `catch_up` between applies,
-so a watcher that has all events up to the store's revision can become synced without a gap or a
-repetition.
+Everything runs on the loop thread, in bounded steps (`pykvd.steps`). While the events of applied
+revisions take more steps the hub is `busy`, and nothing further is applied. A watcher gets no event
+before its `next`, so one that has all events up to the store's revision can become synced at any
+time, without a gap or a repetition.
 """
 
-from collections.abc import Callable
+from bisect import bisect_left
+from collections.abc import Callable, Iterable, Iterator
 from heapq import heappop, heappush
-from itertools import islice
+from itertools import chain, islice
 from time import perf_counter
 from typing import Final
 
 from pykvd.histogram import DISK_BOUNDS, Histogram
-from pykvd.mvcc.record import FRESH, MAIN_SHIFT, TOMBSTONE, encode_delete_event, key_of
-from pykvd.mvcc.store import Event, Store
-from pykvd.protowire import EVENT_PREV_KV, WATCH_EVENTS, WATCH_FRAGMENT, WATCH_ID, varint
+from pykvd.mvcc.record import MAIN_SHIFT, keys_of
+from pykvd.mvcc.store import Event, Events, Store, StoredEvents
+from pykvd.steps import ITEM_BYTES, Budget, Work
+from pykvd.watch.responses import encode_event, response_head, responses
 from pykvd.watch.watcher import Group, Watcher, WatcherSet
 
-#: Records read per slice of catching up: about two milliseconds of the loop.
+#: Records and bytes of history in a slice of catching up, and the rest of their last revision.
 CATCH_UP_RECORDS = 1000
+CATCH_UP_BYTES = 256 << 10
 #: Watchers served by one slice (etcd's figure).
 CATCH_UP_WATCHERS = 512
-#: The gRPC prefix of a message: not compressed, and its length.
-PREFIX_BYTES: Final = 5
+#: A step of the hub takes this many steps of the store; events and responses are its items.
+_STEPS: Final = 3
 
 
 class Hub:
     """All watchers of a member.
 
-    `header(revision)` returns the framed ResponseHeader, `schedule` runs `catch_up` soon, and
-    responses above `fragment_bytes` are split for watchers that want fragments.
+    `header(revision)` returns the framed ResponseHeader, `schedule` runs a step soon, and
+    responses above `fragment_bytes` are split for watchers that want fragments. `failed` gets
+    an error that has kept events from synced watchers, such as one of reading the store.
     """
 
     def __init__(
@@ -47,17 +52,27 @@ class Hub:
         header: Callable[[int], bytes],
         schedule: Callable[[Callable[[], None]], object],
         fragment_bytes: int,
+        failed: Callable[[Exception], object] | None = None,
     ) -> None:
         self._store = store
         self._header = header
         self._schedule = schedule
         self._fragment_bytes = fragment_bytes
+        self._failed = failed
         self._synced = WatcherSet()
         self._unsynced: dict[Watcher, None] = {}
         self._future: list[tuple[int, int, Watcher]] = []
         self._sequence = 0
+        #: Applied revisions that synced watchers have not got, and the first of them.
+        self._applied: list[Events] = []
+        self._first_applied = 0
         self._touched: dict[Group, None] = {}
+        #: The rest of sending them, and of a slice of history with its first revision.
+        self._sending: Work[None] | None = None
+        self._slice: tuple[int, Work[None]] | None = None
+        self._when_served: list[Callable[[], None]] = []
         self._catching_up = False
+        self._newest_next = False
         #: No lagging watcher needs revisions that a compaction up to here removed; -2 if unknown.
         self._compacted = -2
         #: Events sent, counted for every watcher.
@@ -82,8 +97,20 @@ class Hub:
 
     @property
     def pending_events(self) -> int:
-        """Events of this turn that are not sent yet."""
+        """Events that are encoded and not sent yet."""
         return sum(len(group.pending) for group in self._touched)
+
+    @property
+    def busy(self) -> bool:
+        """Whether synced watchers lack events after `flush`; later turns of the loop send them."""
+        return self._sending is not None
+
+    def when_served(self, callback: Callable[[], None]) -> None:
+        """Call back once synced watchers have all events: now, unless the hub is `busy`."""
+        if self.busy:
+            self._when_served.append(callback)
+        else:
+            callback()
 
     # Adding and removing watchers
 
@@ -111,6 +138,11 @@ class Hub:
         watcher.synced = True
         self._synced.add(watcher)
 
+    def _unsync(self, watcher: Watcher) -> None:
+        watcher.synced = False
+        self._synced.remove(watcher)
+        self._lag(watcher)
+
     def _lag(self, watcher: Watcher) -> None:
         self._unsynced[watcher] = None
         if watcher.next < self._compacted:
@@ -126,11 +158,10 @@ class Hub:
 
     def resync(self, seen: int) -> None:
         """The store at revision `seen` was replaced by a newer one: read the events since then."""
+        self._slice = None
         for watcher in list(self._synced):
             watcher.next = max(watcher.next, seen + 1)
-            self._synced.remove(watcher)
-            watcher.synced = False
-            self._lag(watcher)
+            self._unsync(watcher)
         while self._future and self._future[0][0] <= self._store.revision:
             watcher = heappop(self._future)[2]
             if watcher.active:
@@ -139,171 +170,246 @@ class Hub:
 
     # Live events
 
-    def notify(self, main: int, events: list[Event]) -> None:
-        """Collect the events of one revision; `flush` sends them."""
+    def notify(self, main: int, events: Events) -> None:
+        """Take the events of one revision; `flush` sends them."""
         while self._future and self._future[0][0] <= main:
             watcher = heappop(self._future)[2]
             if watcher.active:
                 self._sync(watcher)
-        if not self._synced.groups:
-            return
-        for event in events:
-            for group in self._synced.match(event.key):
-                if not group.filters or group.wants(event.record_id):
-                    if not group.pending:
-                        self._touched[group] = None
-                    group.pending.append((main, self._encode(event, main, group.prev_kv)))
+        if self._synced.groups:
+            if not self._applied:
+                self._first_applied = main
+            self._applied.append(events)
 
     def flush(self) -> None:
-        """Send what `notify` collected: one response per watcher."""
-        if not self._touched:
-            return
-        touched, self._touched = self._touched, {}
-        header = self._header(self._store.revision)
-        started = perf_counter()
-        count = 0
-        for group in touched:
-            events, group.pending = group.pending, []
-            count += len(events)
-            self._deliver(group, events, header)
-        seconds = perf_counter() - started
-        self.response_seconds.observe_many(seconds, len(touched))
-        self.event_seconds.observe_many(seconds, count)
+        """Send what `notify` took, one response per watcher, or as much as fits a step."""
+        if self._applied and self._sending is None:
+            # A compaction may have been applied since, but its sweep runs in a later turn.
+            needed, work = self._first_applied - 1, self._send_applied()
+            if self._send_step(work):
+                self._sending = self._holding(needed, work)
+                next(self._sending)
+                self._schedule(self._send_more)
 
-    def _deliver(self, group: Group, events: list[tuple[int, bytes]], header: bytes) -> None:
-        body = events[0][1] if len(events) == 1 else b"".join([event for _, event in events])
+    def _send_step(self, work: Work[None]) -> bool:
+        try:
+            return _pauses(work)
+        except Exception as error:
+            if self._failed is None:
+                raise
+            self._failed(error)
+            return False
+
+    def stop(self) -> None:
+        """Send no more events that wait: the store is about to be closed."""
+        self._sending = self._slice = None
+        self._applied.clear()
+
+    def _holding(self, revision: int, work: Work[None]) -> Work[None]:
+        with self._store.holding(revision):
+            yield
+            yield from work
+
+    def _send_more(self) -> None:
+        if self._sending and self._send_step(self._sending):
+            self._schedule(self._send_more)
+            return
+        self._sending = None
+        callbacks, self._when_served = self._when_served, []
+        for callback in callbacks:
+            callback()
+
+    def _send_applied(self) -> Work[None]:
+        budget = Budget(_STEPS * self._store.step)
+        while self._applied:
+            applied, self._applied = self._applied, []
+            header, touched = self._header(self._store.revision), self._touched
+            yield from self._collect(self._synced, chain.from_iterable(applied), touched, 0, budget)
+            started, count = perf_counter(), 0
+            for group in touched:
+                count += len(group.pending)
+                yield from self._deliver(group, header, 0, budget)
+            if touched:
+                seconds = perf_counter() - started
+                self.response_seconds.observe_many(seconds, len(touched))
+                self.event_seconds.observe_many(seconds, count)
+                touched.clear()
+
+    def _collect(
+        self,
+        watchers: WatcherSet,
+        events: Iterable[Event],
+        touched: dict[Group, None],
+        previous_from: int,
+        budget: Budget,
+    ) -> Work[None]:
+        """Add events to the `pending` of their groups, and those to `touched`."""
+        for event in events:
+            main = event.record_id >> MAIN_SHIFT
+            plain = with_previous = b""
+            groups = watchers.match(event.key)
+            for group in groups:
+                if group.filters and not group.wants(event.record_id):
+                    continue
+                if not group.pending:
+                    touched[group] = None
+                if not group.prev_kv:
+                    plain = plain or encode_event(event, self._store, None)
+                elif not with_previous:
+                    with_previous = encode_event(event, self._store, previous_from)
+                group.pending.append(with_previous if group.prev_kv else plain)
+                group.revisions.append(main)
+            items = 1 + len(groups) // 2 + bool(plain) + 2 * bool(with_previous)
+            if budget.spend(items, len(event.framed) + 2 * len(with_previous)):
+                yield
+
+    def _deliver(self, group: Group, header: bytes, last: int, budget: Budget) -> Work[None]:
+        """Send a group its pending events: live ones, or history up to the revision `last`."""
+        events, revisions = group.pending, group.revisions
+        group.pending, group.revisions = [], []
+        first, count = revisions[0], len(events)
+        size = sum(map(len, events)) if count <= budget.step else self._fragment_bytes
+        brief = size < min(self._fragment_bytes // 2, budget.step * ITEM_BYTES)
+        body = b"".join(events) if brief else b""
         shared: dict[int, bytes] = {}
-        lagging = []
-        for watcher in group.watchers:
+        for watcher in list(group.watchers):
             session = watcher.session
+            if not watcher.active:
+                continue
             if session.congested:
-                watcher.next = max(watcher.next, events[0][0])
-                lagging.append(watcher)
+                self._congested(watcher, first)
+            elif body and watcher.next <= first:
+                framed = shared.get(watcher.id)
+                if framed is None:
+                    framed = shared[watcher.id] = response_head(header, watcher.id, size) + body
+                watcher.noted = True
+                self.events_sent += count
+                session.send_shared(framed)
+                if last:
+                    self._advance(watcher, last)
+                if budget.spend(1, size):
+                    yield
                 continue
-            if watcher.fragment or watcher.next > events[0][0]:
-                # A watcher that waited for its start may have become synced in this turn.
-                self._send(watcher, header, [each for main, each in events if main >= watcher.next])
-                continue
+            else:
+                wanted = events[bisect_left(revisions, watcher.next) :]
+                yield from self._send(watcher, header, wanted, (first, last), budget)
+            if budget.spend(2):
+                yield
+
+    def _congested(self, watcher: Watcher, revision: int) -> None:
+        """Leave a watcher without the events from a revision on; it reads them from the store."""
+        watcher.next = max(watcher.next, revision)
+        if watcher.synced:
+            self._unsync(watcher)
+
+    def _send(
+        self,
+        watcher: Watcher,
+        header: bytes,
+        events: list[bytes],
+        span: tuple[int, int],
+        budget: Budget,
+    ) -> Work[None]:
+        """Send events to this watcher alone; `span` is `first` and `last` of `_deliver`."""
+        if events:
+            limit = self._fragment_bytes if watcher.fragment else 0
+            built = yield from responses(header, watcher.id, events, limit, budget)
+            if not watcher.active:
+                return
+            if watcher.session.congested:
+                self._congested(watcher, span[0])
+                return
             watcher.noted = True
             self.events_sent += len(events)
-            framed = shared.get(watcher.id)
-            if framed is None:
-                framed = shared[watcher.id] = _response(header, watcher.id, body)
-            session.send_shared(framed)
-        for watcher in lagging:
-            watcher.synced = False
-            self._synced.remove(watcher)
-            self._lag(watcher)
-
-    def _encode(self, event: Event, main: int, with_prev: bool) -> bytes:
-        """The event as field 11 of a WatchResponse."""
-        deleted = event.record_id & TOMBSTONE
-        body = encode_delete_event(event.key, main) if deleted else event.framed
-        # A key that is deleted and put again in one transaction has no value before the put.
-        if with_prev and not event.record_id & FRESH:
-            previous = self._store.get_at(event.key, main - 1)
-            if previous:
-                body += EVENT_PREV_KV + previous[1:]
-        return WATCH_EVENTS + varint(len(body)) + body
-
-    def _send(self, watcher: Watcher, header: bytes, events: list[bytes]) -> None:
-        """Send events to this watcher alone, if there are any."""
-        if not events:
-            return
-        watcher.noted = True
-        self.events_sent += len(events)
-        response = _response(header, watcher.id, b"".join(events))
-        if watcher.fragment and len(response) - PREFIX_BYTES >= self._fragment_bytes:
-            self._send_fragments(watcher, header, events)
-        else:
-            watcher.session.send_shared(response)
-
-    def _send_fragments(self, watcher: Watcher, header: bytes, events: list[bytes]) -> None:
-        """Pack events greedily into responses below the fragment size (etcd API, fragment)."""
-        piece: list[bytes] = []
-        size = empty = len(_response(header, watcher.id, WATCH_FRAGMENT)) - PREFIX_BYTES
-        for event in events:
-            if piece and size + len(event) >= self._fragment_bytes:
-                body = WATCH_FRAGMENT + b"".join(piece)
-                watcher.session.send_shared(_response(header, watcher.id, body))
-                piece, size = [], empty
-            piece.append(event)
-            size += len(event)
-        watcher.session.send_shared(_response(header, watcher.id, b"".join(piece)))
+            # In one step: clients expect nothing else between the fragments of a response.
+            for framed in built:
+                watcher.session.send_shared(framed)
+            budget.left -= sum(map(len, built)) // ITEM_BYTES
+        if span[1]:
+            self._advance(watcher, span[1])
 
     # History
 
     def catch_up(self) -> None:
-        """Send a slice of history to lagging watchers; repeats while any can take events."""
+        """Work on a slice of history for lagging watchers; repeats while any can take events."""
         self._catching_up = False
         if self._compacted != self._store.compact_revision:
             self._end_compacted()
-        # Not a generator expression, which compiled code would evaluate to its end.
-        reading = filter(lambda watcher: not watcher.session.congested, self._unsynced)
-        ready = list(islice(reading, CATCH_UP_WATCHERS))
-        if not ready:
-            return
-        first = min(watcher.next for watcher in ready)
-        events, last = self._history(first)
-        batches = self._match(ready, events)
-        header = self._header(self._store.revision)
-        for watcher in ready:
-            self._advance(watcher, batches.get(watcher, []), header, last)
-        self.wake()
+        if self._slice is None:
+            self._slice = self._next_slice()
+        if self._slice:
+            if not _pauses(self._slice[1]):
+                self._slice = None
+            self.wake()
 
     def _end_compacted(self) -> None:
         compacted = self._compacted = self._store.compact_revision
+        if self._slice and self._slice[0] <= compacted:
+            # Its events, or the values before them, may be swept.
+            self._slice = None
         for watcher in [w for w in self._unsynced if w.next < compacted]:
             del self._unsynced[watcher]
             watcher.session.compacted(watcher, compacted)
 
-    def _history(self, first: int) -> tuple[list[Event], int]:
-        """Events from revision `first` on, whole revisions, and the last revision covered."""
-        limit = CATCH_UP_RECORDS
-        while True:
-            records = self._store.backend.since(first << MAIN_SHIFT, limit)
-            if len(records) < limit:
-                last = self._store.revision
-                break
-            last = (records[-1][0] >> MAIN_SHIFT) - 1
-            if last >= first:
-                records = [item for item in records if item[0] >> MAIN_SHIFT <= last]
-                break
-            limit *= 4
-        return [Event(key_of(framed), record_id, framed) for record_id, framed in records], last
+    def _next_slice(self) -> tuple[int, Work[None]] | None:
+        """Serve by turns those that lag most, and those that lag least: they need not wait."""
+        newest, self._newest_next = self._newest_next, not self._newest_next
+        lagging: Iterator[Watcher] = reversed(self._unsynced) if newest else iter(self._unsynced)
+        # Not a generator expression, which compiled code would evaluate to its end.
+        reading = filter(lambda watcher: not watcher.session.congested, lagging)
+        ready = list(islice(reading, CATCH_UP_WATCHERS))
+        if not ready:
+            self._newest_next = False
+            return None
+        nexts = [watcher.next for watcher in ready]
+        first = max(nexts) if newest else min(nexts)
+        return first, self._send_history(ready, first)
 
-    def _match(self, ready: list[Watcher], events: list[Event]) -> dict[Watcher, list[bytes]]:
-        lookup = WatcherSet()
-        for watcher in ready:
+    def _send_history(self, ready: list[Watcher], first: int) -> Work[None]:
+        store, budget = self._store, Budget(_STEPS * self._store.step)
+        events, last = self._history(first)
+        header = self._header(store.revision)
+        lookup, served = WatcherSet(), [each for each in ready if first <= each.next <= last + 1]
+        for watcher in served:
             lookup.add(watcher)
-        batches: dict[Watcher, list[bytes]] = {}
-        for event in events:
-            main = event.record_id >> MAIN_SHIFT
-            for group in lookup.match(event.key):
-                if not group.wants(event.record_id):
-                    continue
-                encoded = b""
-                for watcher in group.watchers:
-                    if watcher.next <= main:
-                        encoded = encoded or self._encode(event, main, group.prev_kv)
-                        batches.setdefault(watcher, []).append(encoded)
-        return batches
+            if budget.spend(2):
+                yield
+        touched: dict[Group, None] = {}
+        yield from self._collect(lookup, events, touched, self._compacted, budget)
+        for group in lookup.groups.values():
+            if group.pending:
+                started, count = perf_counter(), len(group.pending)
+                yield from self._deliver(group, header, last, budget)
+                seconds = perf_counter() - started
+                self.response_seconds.observe_many(seconds, len(group.watchers))
+                self.event_seconds.observe_many(seconds, count)
+                continue
+            for watcher in group.watchers:
+                self._advance(watcher, last)
 
-    def _advance(self, watcher: Watcher, events: list[bytes], header: bytes, last: int) -> None:
+    def _history(self, first: int) -> tuple[Iterable[Event], int]:
+        """Events from revision `first` on, whole revisions, and the last revision covered."""
+        store = self._store
+        backend = store.backend
+        ids, records = backend.slice_since(first << MAIN_SHIFT, CATCH_UP_RECORDS, CATCH_UP_BYTES)
+        # A write in progress has records too.
+        del ids[bisect_left(ids, (store.revision + 1) << MAIN_SHIFT) :]
+        if not ids:
+            return (), store.revision
+        last = ids[-1] >> MAIN_SHIFT
+        rest = StoredEvents(backend, ids[-1] + 1, last, store.step)
+        return chain(map(Event, keys_of(records), ids, records), rest), last
+
+    def _advance(self, watcher: Watcher, last: int) -> None:
+        """A lagging watcher has got the history up to a revision."""
         watcher.next = max(watcher.next, last + 1)
-        if events:
-            started = perf_counter()
-            self._send(watcher, header, events)
-            seconds = perf_counter() - started
-            self.response_seconds.observe(seconds)
-            self.event_seconds.observe_many(seconds, len(events))
         if watcher.active and watcher.next > self._store.revision:
             del self._unsynced[watcher]
             self._sync(watcher)
 
 
-def _response(header: bytes, watch_id: int, body: bytes) -> bytes:
-    """A WatchResponse with its gRPC prefix: not compressed, four bytes of length."""
-    identity = WATCH_ID + varint(watch_id) if watch_id else b""
-    size = len(header) + len(identity) + len(body)
-    return b"".join((size.to_bytes(PREFIX_BYTES, "big"), header, identity, body))
+def _pauses(work: Work[None]) -> bool:
+    """Run a step; returns whether there are more."""
+    for _ in work:
+        return True
+    return False

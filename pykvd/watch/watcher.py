@@ -77,14 +77,25 @@ class Watcher:
 class Group:
     """The watchers with the same selector, and their events in the current turn."""
 
-    __slots__ = ("end", "filters", "key", "no_delete", "no_put", "pending", "prev_kv", "watchers")
+    __slots__ = (
+        "end",
+        "filters",
+        "key",
+        "no_delete",
+        "no_put",
+        "pending",
+        "prev_kv",
+        "revisions",
+        "watchers",
+    )
 
     def __init__(self, selector: Selector) -> None:
         self.key, self.end, self.no_put, self.no_delete, self.prev_kv = selector
         self.filters = self.no_put or self.no_delete
         self.watchers: dict[Watcher, None] = {}
-        #: Encoded events with their revisions, in order.
-        self.pending: list[tuple[int, bytes]] = []
+        #: Encoded events in order, and the revision of each.
+        self.pending: list[bytes] = []
+        self.revisions: list[int] = []
 
     def wants(self, record_id: int) -> bool:
         """Whether the filters accept an event of this kind."""

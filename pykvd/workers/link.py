@@ -12,11 +12,12 @@ from pykvd.workers import channel as kind
 from pykvd.workers.copies import CopiedKeys
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Mapping
+    from collections.abc import Callable, Mapping
 
     from pykvd.api.calls import ClientEvent
     from pykvd.api.services import Services
-    from pykvd.mvcc.store import Event
+    from pykvd.mvcc.index import Index
+    from pykvd.mvcc.store import Events
     from pykvd.node.node import Node
     from pykvd.transport.statistics import Counters
 
@@ -49,7 +50,7 @@ class Link:
         self._streams: dict[int, RelayedStream] = {}
         self._copied = CopiedKeys()
         #: Of the store when the copies were made: another one has other keys.
-        self._index = node.store.index
+        self._index: Index | None = node.store.index
         self._message = b""
         self.channel = kind.Channel(
             {
@@ -139,8 +140,12 @@ class Link:
         if not self._node.auth.enabled:
             self._send_copy(key, self._copied.add(key, self._node.store.get(key)))
 
-    def changed(self, events: Iterable[Event]) -> None:
-        """Send new copies of keys that have changed."""
+    def changed(self, events: Events) -> None:
+        """Send new copies of keys that have changed; after a long write all copies are void."""
+        if not isinstance(events, list):
+            self._copied.clear(0)
+            self._index = None
+            return
         for key, copy in self._copied.changes(events):
             self._send_copy(key, copy)
 

@@ -27,7 +27,7 @@ if TYPE_CHECKING:
     from pykvd.api.services import Services
     from pykvd.config import Config
     from pykvd.config.urls import URL
-    from pykvd.mvcc.store import Event
+    from pykvd.mvcc.store import Events
     from pykvd.node.node import Node
     from pykvd.tls import TlsServer
     from pykvd.transport import Http, Limits
@@ -110,7 +110,7 @@ class Workers:
         await asyncio.gather(*serving)
         _log.info("workers take the clients' connections", workers=len(serving))
 
-    def _changed(self, _revision: int, events: list[Event]) -> None:
+    def _changed(self, _revision: int, events: Events) -> None:
         for link in self._links.values():
             link.changed(events)
 

@@ -12,11 +12,13 @@ from pykvd.mvcc.tables import LEASE, LEASE_ID
 from pykvd.offline.snapshot_range import snapshot_range
 from pykvd.pb import rpc_pb2 as rpc
 from tests.simulation.clocks import right_time
+from tests.simulation.command_check import following
 
 if TYPE_CHECKING:
     from pathlib import Path
 
     from pykvd.pb.kv_pb2 import KeyValue
+    from pykvd.steps import Work
     from tests.simulation.member import Process
     from tests.simulation.world import World
 
@@ -66,21 +68,22 @@ class Model:
         run, apply_batch = node.parts.batches.run, node.apply_batch
         place, proposed = (0, 0), 0
 
-        def apply_all(index: int, data: bytes) -> None:
+        def apply_all(index: int, data: bytes) -> Work[None]:
             nonlocal place, proposed
             batch, time_ns = decode_batch_head(data)
             place, proposed = (index, 0), world.clocks.right(batch.origin, time_ns)
-            apply_batch(index, data)
+            yield from apply_batch(index, data)
 
-        def apply(*command: Any) -> bytes:
+        def apply(*command: Any) -> bytes | Work[bytes]:
             nonlocal place
             place = place[0], place[1] + 1
-            response = run(*command)
-            if place not in self._versions:
+            return following(lambda: run(*command), applied)
+
+        def applied(outcome: str | bytes) -> None:
+            if isinstance(outcome, bytes) and place not in self._versions:
                 leases = {each.id: each.ttl for each in node.lessor.leases.values()}
                 access, now = Access.of(node.auth, leases), right_time(world.scheduler.now)
                 self._versions[place] = Version(node.store.revision, access, proposed, now)
-            return response
 
         node.parts.batches.run, node.apply_batch = apply, apply_all
 

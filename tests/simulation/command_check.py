@@ -22,9 +22,12 @@ from tests.simulation.raft_checks import Violation
 from tests.simulation.rollout import check_readable
 
 if TYPE_CHECKING:
-    from pykvd.apply.applier import Applier
+    from collections.abc import Callable
+
+    from pykvd.apply.applier import Applier, Outcome
     from pykvd.apply.commands import Request
     from pykvd.auth.identity import Identity
+    from pykvd.steps import Work
     from tests.simulation.member import Process
     from tests.simulation.world import World
 
@@ -58,7 +61,7 @@ class CommandChecks:
         apply_command, apply_batch = batches.run, node.apply_batch
         position = 0
 
-        def apply(command: Command, request: Request, caller: Identity | None = None) -> bytes:
+        def apply(command: Command, request: Request, caller: Identity | None = None) -> Outcome:
             nonlocal position
             position += 1
             message = request if isinstance(request, Message) else request.message
@@ -68,31 +71,32 @@ class CommandChecks:
             expected = self._judge(applier, command, message, caller)
             before, signed = applier.store.revision, applier.auth.enabled
             process.step()
-            outcome: str | bytes = ""
-            try:
-                response = apply_command(command, request, caller)
-                outcome = _body(response)
-            except RpcError as error:
-                outcome = error.message
-                raise
-            finally:
+
+            def ended(response: str | bytes) -> None:
+                outcome = response if isinstance(response, str) else _body(response)
                 place = applier.auth_commands.index, position
                 if place not in self._outcomes:
                     self._world.count(f"applied {command.name.lower()}")
                 self._compare(process, place, (command, caller, outcome))
                 self._check(process, place, expected, outcome)
-            if applier.store.revision > before and signed and caller is not None:
-                self.users[applier.store.revision] = caller.user
-            self._follow(applier)
-            process.step()
-            if any(kind == rpc.CORRUPT for _, kind in applier.alarms):
-                self.corrupt_until = self._world.scheduler.now
-            return response
+                if isinstance(response, str):
+                    return
+                if applier.store.revision > before and signed and caller is not None:
+                    self.users[applier.store.revision] = caller.user
+                self._follow(applier)
+                process.step()
+                if any(kind == rpc.CORRUPT for _, kind in applier.alarms):
+                    self.corrupt_until = self._world.scheduler.now
 
-        def apply_all(index: int, data: bytes) -> None:
+            return following(lambda: apply_command(command, request, caller), ended)
+
+        def apply_all(index: int, data: bytes) -> Work[None]:
             nonlocal position
             position = 0
-            apply_batch(index, data)
+            for _ in apply_batch(index, data):
+                if applier.store.newest > applier.store.revision:
+                    self._world.count("paused in a write")
+                yield
             batch, time_ns = decode_batch_head(data)
             self._note_time(batch.origin, time_ns, applier.store.revision)
             self._world.checks.entry_applied(process, index)
@@ -154,6 +158,29 @@ class CommandChecks:
 
     def _note_time(self, member: int, time_ns: int, revision: int) -> None:
         self.proposed += [(member, time_ns)] * (revision + 1 - len(self.proposed))
+
+
+def following(start: Callable[[], Outcome], ended: Callable[[str | bytes], None]) -> Outcome:
+    """Start a command; `ended` gets its response, or the text of its refusal, in the end."""
+
+    def rest(work: Work[bytes]) -> Work[bytes]:
+        try:
+            response = yield from work
+        except RpcError as error:
+            ended(error.message)
+            raise
+        ended(response)
+        return response
+
+    try:
+        outcome = start()
+    except RpcError as error:
+        ended(error.message)
+        raise
+    if not isinstance(outcome, bytes):
+        return rest(outcome)
+    ended(outcome)
+    return outcome
 
 
 def _grows(command: Command, request: Any) -> bool:

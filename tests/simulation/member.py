@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING
 from pykvd.auth.tokens import SimpleTokens
 from pykvd.cluster.announcement import Announcement
 from pykvd.errors import RpcError
+from pykvd.node.batches import SLICE_S
 from pykvd.node.disaster import expel_others
 from pykvd.node.feature_level import random_identity
 from pykvd.node.machine import Machine
@@ -26,7 +27,7 @@ from tests.simulation.peers import SimulatedPeers
 from tests.simulation.rollout import Release
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Sequence
+    from collections.abc import Callable
 
     from pykvd.datadir.storage import Storage
     from pykvd.node.config import NodeConfig
@@ -59,11 +60,11 @@ class ObservedNode(Node):
         if self._host.release is not Release.OLD:
             await super()._offer_identity()
 
-    def apply(self, entries: Sequence[Entry]) -> None:
-        """Apply, then have it checked."""
-        super().apply(entries)
+    def applied(self, entry: Entry) -> None:
+        """Have it checked."""
+        super().applied(entry)
         if not self._host.stumbled:
-            self._host.world.checks.applied(self._host, entries)
+            self._host.world.checks.applied(self._host, [entry])
 
     async def install(self, snapshot: Snapshot) -> None:
         """Install, then have it checked."""
@@ -86,7 +87,8 @@ class ObservedNode(Node):
 def _machine(process: Process) -> Machine:
     """The loop's clock and the world's randomness; a turn of a long read takes time."""
     rng = Random(process.world.rng.getrandbits(64))
-    spent = 0.0
+    pausing = Random(process.world.seed)
+    spent = applying = 0.0
 
     def stopwatch() -> float:
         nonlocal spent
@@ -95,7 +97,17 @@ def _machine(process: Process) -> Machine:
         spent += seconds
         return spent
 
-    return Machine(process.time_of_day, lambda: round(process.loop.time() * 1e9), stopwatch, rng)
+    def apply_stopwatch() -> float:
+        nonlocal applying
+        if pausing.random() < process.world.plan.pauses:
+            process.loop.work(pausing.uniform(0.0, 2 * SLICE_S))
+            applying += 2 * SLICE_S
+        return applying
+
+    def elapsed_ns() -> int:
+        return round(process.loop.time() * 1e9)
+
+    return Machine(process.time_of_day, elapsed_ns, stopwatch, rng, apply_stopwatch)
 
 
 class Process:

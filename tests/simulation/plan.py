@@ -93,9 +93,11 @@ class Plan:
     """Keys that a sweep looks at before it pauses."""
     sweep_pause: float = 0.01
     page: int = 1000
-    """Keys that a long read looks at in a step."""
+    """Keys that a long read or write handles in a step."""
     step_seconds: float = TURN_S
     """How long a step takes at most; others have their turn when one has taken `TURN_S`."""
+    pauses: float = 0.0
+    """The share of commands, and of steps in them, after which applying pauses."""
     readers: int = 0
     """Clients that read old revisions all the time."""
     curses: float = 0.0
@@ -187,6 +189,7 @@ def draw_plan(rng: Random) -> Plan:
         # Among many kinds a failed write is rarely followed by a loss of power.
         others = ("failing disk", "crash all") if plan.fault_interval == 1.0 else plan.faults
         plan.faults = (*others, *DISK_FAULTS)
+    plan.pauses = rng.choice((0.0, 0.1, 0.5))
     if plan.autopilot:
         plan.max_learners = rng.choice((1, 1, 2))
         plan.learner_losses = rng.choice((0.0, 0.7, 0.7))

@@ -23,6 +23,7 @@ from pykvd.autopilot.changes import Change, Kind, Steward, to_replace
 from pykvd.autopilot.leadership import Succession
 from pykvd.cluster.announcement import holds_back
 from pykvd.cluster.membership import Member
+from pykvd.datadir.committer import Committer
 from pykvd.datadir.directory import Condition, Directory, State
 from pykvd.errors import Failure, RpcError
 from pykvd.mvcc.backend import Backend
@@ -40,6 +41,7 @@ from pykvd.raft import RawNode
 from pykvd.transport.request import OVERDUE
 from pykvd.upkeep.autopilot import Autopilot
 from pykvd.wal import Wal
+from pykvd.watch.hub import Hub
 from tests.simulation.call import InjectedError
 from tests.simulation.offered import Offered
 from tests.simulation.run import SeedFailed, run_seed
@@ -51,6 +53,7 @@ if TYPE_CHECKING:
     from pykvd.autopilot.founders import Founder
     from pykvd.node.proposals import Flight, Proposal
     from pykvd.raft import Entry
+    from pykvd.steps import Work
     from pykvd.transport import Call
 
 SEEDS_MAX = 500
@@ -98,11 +101,14 @@ def fault(name: str, breaks: str) -> Callable[[Any], Any]:
 
 @fault("answer ends batch", "an answer that cannot be given skips the commands behind it")
 def _answer_while_applying(patch: pytest.MonkeyPatch) -> None:
-    def apply_own(self: Batches, flight: Flight, _: list[Any]) -> int:
+    def apply_own(self: Batches, flight: Flight, outcomes: list[Any]) -> Work[int]:
+        outcomes += [b""] * len(flight.proposals)
         try:
             for each in flight.proposals:
                 try:
                     response = self.run(each.command, each.request, each.caller)
+                    if not isinstance(response, bytes):
+                        response = yield from response
                 except RpcError as error:
                     each.responder.fail(error.code, error.message)
                 else:
@@ -137,10 +143,11 @@ def _call_overdue_writes_refused(patch: pytest.MonkeyPatch) -> None:
 @fault("error passed over", "a member continues after an entry that it could not apply")
 def _skip_what_fails(patch: pytest.MonkeyPatch) -> None:
     def not_applied(self: Node, entry: Entry, _: Exception) -> None:
+        self.parts.applying._entries.popleft()
         self.raft.applied_to(entry.index)
         self.committer.applied(entry.index, entry.term)
 
-    patch.setattr(Node, "_not_applied", not_applied)
+    patch.setattr(Node, "not_applied", not_applied)
 
 
 @fault("given up, yet done", "commands are proposed although their callers have gone")
@@ -258,6 +265,26 @@ def _send_unchecked(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(Backend, "_check", check_nothing)
 
 
+# Commands in steps
+
+
+@fault("half a write read", "a read during a long write sees its first changes")
+def _read_the_newest_state(patch: pytest.MonkeyPatch) -> None:
+    patch.setattr(Store, "_read_at", lambda self, revision: max(revision, 0) or self.newest)
+
+
+@fault("half an entry stored", "the store is committed while an entry has paused")
+def _commit_during_pauses(patch: pytest.MonkeyPatch) -> None:
+    never = property(lambda _: False, lambda *_: None)
+    patch.setattr(Committer, "paused", never, raising=False)
+
+
+@fault("progress before events", "progress is reported while events are still being sent")
+def _report_progress_at_once(patch: pytest.MonkeyPatch) -> None:
+    patch.setattr(Hub, "when_served", lambda _, callback: callback())
+    patch.setattr(_WatchStream, "_note_progress", lambda *_: None)
+
+
 # Reads
 
 
@@ -272,7 +299,7 @@ def _keep_swept_keys_in_order(patch: pytest.MonkeyPatch) -> None:
             self._deleted.add(key)
         return dropped
 
-    def sort_once(names: list[bytes], *, reverse: bool) -> list[bytes]:
+    def sort_once(names: list[bytes], *, reverse: bool = False) -> list[bytes]:
         return sorted(set(names), reverse=reverse)
 
     patch.setattr(Index, "compact_key", compact_key)
@@ -316,11 +343,10 @@ def _tell_more_of_today(patch: pytest.MonkeyPatch) -> None:
 
 @fault("older header", "the header of a long read-only transaction is older than its contents")
 def _write_header_first(patch: pytest.MonkeyPatch) -> None:
-    async def txn(self: LongReads, call: Call, request: Any, *, local: bool) -> None:
+    async def txn(self: LongReads, call: Call, request: Any) -> None:
         answer = Assembly(call)
         answer.add([self._node.header(self._store.revision)])
-        if not local:
-            await self._node.read_barrier()
+        await self._node.read_barrier()
         self._access.permit(call, "txn", self._permissions.check_txn, request)
         with self._store.holding(oldest_revision(self._store, request)):
             steps = read_in_steps(self._store, request)

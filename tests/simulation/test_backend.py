@@ -13,6 +13,7 @@ from pykvd.mvcc.backend import Backend
 from pykvd.mvcc.environment import Environment
 from tests.simulation.backend import simulated_backend
 from tests.simulation.loop import ProcessLoop, Scheduler
+from tests.unit.mvcc.disk import since
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Coroutine
@@ -125,7 +126,7 @@ def view(machine: Machine) -> object:
     backend = machine.backend
     return (
         list(backend.scan(0, ALL)),
-        [backend.since(first, limit) for first in (0, 100, 300) for limit in (3, 1000)],
+        [since(backend, first, limit) for first in (0, 100, 300) for limit in (3, 1000)],
         [backend.table(name) for name in ("meta", "lease", "member")],
         backend.pending_records,
         backend.uncommitted_bytes,
@@ -157,7 +158,7 @@ def step(machine: Machine, rng: Random, next_id: int, ids: list[int]) -> list[in
             if rng.random() < 0.7:
                 machine.settle()
         case 6 if ids:
-            assert backend.get_many(ids[-5:]) == [backend.get(each) for each in ids[-5:]]
+            assert backend.get_some(ids[-5:], 1 << 20) == [backend.get(each) for each in ids[-5:]]
     return ids
 
 

@@ -28,7 +28,7 @@ FLOORS = (
     "errors listening",
     "doctor config lease wal methods pure contest shield pem keyusage interpreter levels",
     "logs raft pb histogram status oserrors version nesting bolt damage formats gotext keyrange",
-    "system fairqueue protowire hostport",
+    "steps system fairqueue protowire hostport",
 )
 PURE = ("doctor", "raft", "lease", "cluster", "apply", "autopilot")
 IMPURE_MODULES = {"asyncio", "os", "pathlib", "random", "secrets", "socket", "threading", "time"}

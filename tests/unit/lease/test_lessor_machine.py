@@ -64,7 +64,8 @@ class LessorMachine(RuleBasedStateMachine):
     def revoke(self, lease_id: int) -> None:
         if lease_id in self.table:
             expected = sorted(self.table.pop(lease_id).keys)
-            assert self.lessor.revoke(lease_id) == expected
+            assert sorted(self.lessor.leases[lease_id].keys) == expected
+            self.lessor.revoke(lease_id)
         else:
             with pytest.raises(KeyError):
                 self.lessor.revoke(lease_id)

@@ -73,3 +73,15 @@ class Disk:
         self.loop.run_until_complete(self.loop.shutdown_default_executor())
         self.loop.close()
         shutil.rmtree(self.directory)
+
+
+def since(backend: Backend, first: int, limit: int) -> list[tuple[int, bytes]]:
+    """Up to `limit` records from an id on, with their ids."""
+    found: list[tuple[int, bytes]] = []
+    while len(found) < limit:
+        ids, records = backend.slice_since(first, limit - len(found), 100)
+        if not ids:
+            break
+        found += zip(ids, records, strict=True)
+        first = ids[-1] + 1
+    return found

@@ -14,7 +14,7 @@ import pytest
 from pykvd.mvcc.backend import Backend
 from pykvd.mvcc.environment import Environment
 from pykvd.mvcc.record import MAIN_SHIFT, key_of, parse
-from tests.unit.mvcc.disk import Disk
+from tests.unit.mvcc.disk import Disk, since
 
 DEADLINE_S = 60.0
 
@@ -126,7 +126,7 @@ def test_history_is_whole_at_every_stage_of_a_commit() -> None:
         assert not disk.backend.idle
         for first in range(2, 9):
             for limit in range(1, 8):
-                records = disk.backend.since(first << MAIN_SHIFT, limit)
+                records = since(disk.backend, first << MAIN_SHIFT, limit)
                 assert [key_of(framed) for _, framed in records] == keys[first - 2 :][:limit]
     finally:
         disk.remove()
@@ -166,7 +166,7 @@ def test_memory_for_recent_records_is_bounded() -> None:
             put(disk, b"%d" % number, bytes(1000))
             disk.commit()
         assert len(disk.backend._recent) < 12
-        records = disk.backend.since(0, 1000)
+        records = since(disk.backend, 0, 1000)
         assert [number for number, _ in records] == sorted(number for number, _ in records)
         assert len(records) == 100
     finally:
@@ -204,7 +204,7 @@ def test_a_copy_is_the_state_at_its_start(disk: Disk) -> None:
     environment = Environment(disk.directory / "copy", readonly=True)
     assert [framed[4:10] for _, framed in environment.scan(0, 1 << 95)] == [b"before"]
     environment.close()
-    assert len(disk.backend.since(0, 10)) == 2
+    assert len(since(disk.backend, 0, 10)) == 2
 
 
 def test_closing_while_a_defragmentation_waits_for_its_switch(disk: Disk) -> None:

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 import pytest
 
 from pykvd.mvcc.environment import Environment
-from tests.unit.mvcc.disk import Disk
+from tests.unit.mvcc.disk import Disk, since
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -46,7 +46,7 @@ def test_no_commit_begins_while_the_file_is_replaced(disk: Disk) -> None:
     disk.run(install())
     assert disk.backend.idle
     assert disk.backend.table("meta") == [(b"applied", b"new")]
-    assert disk.backend.since(0, 10) == [(1 << 40, b"theirs")]
+    assert since(disk.backend, 0, 10) == [(1 << 40, b"theirs")]
 
 
 def test_a_commit_under_way_ends_before_the_file_is_replaced(disk: Disk) -> None:

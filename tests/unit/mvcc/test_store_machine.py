@@ -18,7 +18,7 @@ from pykvd.mvcc.hash import hash_kv
 from pykvd.mvcc.record import MAIN_SHIFT, SUB_SHIFT, TOMBSTONE, parse
 from pykvd.pb.rpc_pb2 import RangeRequest
 from tests.harness.models import model_settings
-from tests.unit.mvcc.disk import Disk
+from tests.unit.mvcc.disk import Disk, since
 from tests.unit.mvcc.model import Change, Model
 from tests.unit.mvcc.requests import check_range, keys, requests, take_all
 
@@ -141,7 +141,7 @@ class StoreMachine(RuleBasedStateMachine):
     def history(self, data: st.DataObject, limit: int) -> None:
         """Watchers read every change after the compacted revision, wherever it is stored."""
         first = data.draw(st.integers(max(0, self.model.compacted) + 1, self.model.revision + 1))
-        found = self.disk.backend.since(first << MAIN_SHIFT, limit)
+        found = since(self.disk.backend, first << MAIN_SHIFT, limit)
         expected = [change for change in self.model.changes if change.main >= first][:limit]
         assert [_as_change(*record) for record in found] == expected
 

@@ -1,0 +1,106 @@
+"""Long work as generators, so that the event loop can run between two steps of it.
+
+A step is bounded by items and bytes, not by a clock: the code that does the work stays pure, and
+its result does not depend on where it pauses. The caller decides how many steps run in one turn.
+"""
+
+import io
+from bisect import bisect_right
+from collections import deque
+from collections.abc import Generator, Iterable, Iterator
+from itertools import accumulate
+from typing import Final, TypeVar
+
+T = TypeVar("T")
+
+#: Work that yields after each step, and returns its result.
+Work = Generator[None, None, T]
+
+#: Items, such as keys, in a step: one or two milliseconds.
+STEP: Final = 1000
+#: Copying this many bytes costs about as much as handling one item.
+ITEM_BYTES: Final = 1024
+#: Sorting is done in C, so a step sorts this many times its items.
+_SORTED_STEPS: Final = 4
+
+
+class Budget:
+    """Counts the work of a step, in items."""
+
+    __slots__ = ("left", "step")
+
+    def __init__(self, step: int) -> None:
+        self.step = self.left = step
+
+    def spend(self, items: int, size: int = 0) -> bool:
+        """Count items and bytes that were handled; True if that ends the step."""
+        self.left -= items + size // ITEM_BYTES
+        if self.left > 0:
+            return False
+        self.left = self.step
+        return True
+
+
+def finish(work: Generator[object, None, T]) -> T:
+    """Run the remaining steps without a pause."""
+    while True:
+        try:
+            next(work)
+        except StopIteration as end:
+            result: T = end.value
+            return result
+
+
+def fitting(items: list[bytes], size: int) -> int:
+    """How many of the first items have at most `size` bytes together; at least one, if any."""
+    if sum(map(len, items)) <= size:
+        return len(items)
+    return max(1, bisect_right(list(accumulate(map(len, items))), size))
+
+
+def portions(items: list[bytes], step: int) -> Iterator[list[bytes]]:
+    """Cut a list into parts that each take a step."""
+    start = 0
+    while start < len(items):
+        some = items[start : start + step]
+        del some[fitting(some, step * ITEM_BYTES) :]
+        start += len(some)
+        yield some
+
+
+def joined(pieces: list[bytes], budget: Budget) -> Work[bytes]:
+    """Join pieces, of which none is much larger than a request; the list is used up."""
+    size = sum(map(len, pieces))
+    if size <= budget.step * ITEM_BYTES:
+        return b"".join(pieces)
+    # The buffer's pages are mapped as they are written, and `getvalue` does not copy them.
+    buffer, waiting = io.BytesIO(bytes(size)), deque(pieces)
+    pieces.clear()
+    while waiting:
+        if budget.spend(1, buffer.write(waiting.popleft())):
+            yield
+    return buffer.getvalue()
+
+
+def in_order(keys: Iterable[bytes], step: int) -> Iterator[list[bytes]]:
+    """Sort keys; yields one portion a step, an empty one while none is ready.
+
+    The keys are taken in the first step. Runs of them are sorted, and then merged up to a key that
+    no run has many keys before.
+    """
+    runs: list[list[bytes]] = []
+    for run in portions(list(keys), _SORTED_STEPS * step):
+        if runs:
+            yield []
+        run.sort()
+        runs.append(run)
+    starts = [0] * len(runs)
+    share = max(1, _SORTED_STEPS * step // max(1, len(runs)))
+    while left := [place for place, run in enumerate(runs) if starts[place] < len(run)]:
+        last = min(runs[each][min(starts[each] + share, len(runs[each])) - 1] for each in left)
+        merged: list[bytes] = []
+        for each in left:
+            start, starts[each] = starts[each], bisect_right(runs[each], last, starts[each])
+            merged += runs[each][start : starts[each]]
+        merged.sort()
+        yield from portions(merged, step)
