@@ -27,8 +27,8 @@ from benchmarks.workloads.dataset import KEY_FORMAT
 from pykvd.pb import rpc_pb2 as rpc
 
 _VALUE_BYTES = 10_000
-_TXN_PUTS = 100
-_LOADERS = 4
+_TXN_PUTS = 10  # etcd keeps its last 15 000 requests in memory
+_LOADERS = 16
 _PUT_PAUSE_S = 0.01
 _POLL_S = 0.05
 _IDLE_S = 5.0

@@ -81,9 +81,9 @@ class CompactionHashes:
             work = partial(
                 _extend, crc=crc, first=first, last=last, skipped=skipped, batch=self._batch
             )
-            crc, first = await self._store.backend.read(work)
+            crc, first, count = await self._store.backend.read(work)
             if first <= last:
-                await asyncio.sleep(self._pause)
+                await asyncio.sleep(self._pause * (count / self._batch))
         return crc
 
     async def _superseded(self, revision: int, previous: int) -> set[int]:
@@ -128,14 +128,17 @@ def _end(revision: int) -> int:
 
 def _extend(
     environment: Environment, *, crc: int, first: int, last: int, skipped: set[int], batch: int
-) -> tuple[int, int]:
-    """Hash a slice of the records from `first` to `last`; returns the hash and the next id."""
+) -> tuple[int, int, int]:
+    """Hash a slice of the records from `first` to `last`.
+
+    Returns the hash, the next id, and the number of records if the slice is not the last.
+    """
     parts: list[bytes] = []
     size = 0
     for position, (record_id, framed) in enumerate(environment.scan(first, last)):
         if position == batch or size >= SLICE_BYTES:
-            return google_crc32c.extend(crc, b"".join(parts)), record_id
+            return google_crc32c.extend(crc, b"".join(parts)), record_id, position
         size += len(framed)
         if record_id not in skipped:
             parts += (record_key(record_id), body_of(framed))
-    return google_crc32c.extend(crc, b"".join(parts)), last + 1
+    return google_crc32c.extend(crc, b"".join(parts)), last + 1, 0

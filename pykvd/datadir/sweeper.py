@@ -9,8 +9,10 @@ from pykvd.histogram import Histogram, exponential
 from pykvd.logs import get_logger
 from pykvd.mvcc.store import Store
 
-#: Most removals queued for the store's thread; above it the sweep waits.
+#: Most bytes of new records, and most removals, that wait for a commit; above them the sweep waits.
+#: A commit reads the records that it removes, and new records wait in memory until it is done.
 PENDING_BYTES_MAX = 64 << 20
+PENDING_REMOVALS_MAX = 10_000
 
 _log = get_logger("compaction")
 
@@ -82,7 +84,8 @@ class Sweeper:
         started = time.monotonic()
         revision = self._store.compact_revision
         if previous is not None:
-            await self._hashes.take(revision, previous)
+            with self._store.backend.environment.scanning:
+                await self._hashes.take(revision, previous)
         while self._store.held_before(revision):
             self._released.clear()
             # The archiver may always be behind the newest compaction: remove what it has passed.
@@ -103,13 +106,17 @@ class Sweeper:
 
     async def _remove(self, revision: int) -> None:
         """Remove the records that only revisions before `revision` need."""
-        resumed = time.monotonic()
-        for _ in self._store.sweep(self._batch, revision):
-            self.batch_milliseconds.observe((time.monotonic() - resumed) * 1000)
-            await asyncio.sleep(self._pause)
-            if self._store.backend.uncommitted_bytes > PENDING_BYTES_MAX:
-                await self._committer.flush()
-            resumed = time.monotonic()
+        backend, resumed = self._store.backend, time.monotonic()
+        with backend.environment.scanning:
+            for _ in self._store.sweep(self._batch, revision):
+                self.batch_milliseconds.observe((time.monotonic() - resumed) * 1000)
+                await asyncio.sleep(self._pause)
+                if (
+                    backend.uncommitted_bytes > PENDING_BYTES_MAX
+                    or backend.pending_removals >= PENDING_REMOVALS_MAX
+                ):
+                    await self._committer.flush()
+                resumed = time.monotonic()
         self._removed = revision
 
     async def swept(self) -> None:

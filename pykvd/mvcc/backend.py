@@ -129,6 +129,11 @@ class Backend:
         return len(self._pending.records)
 
     @property
+    def pending_removals(self) -> int:
+        """Removed records that wait for the next commit."""
+        return len(self._pending.deleted)
+
+    @property
     def removing(self) -> bool:
         """Whether the file still has records that were removed."""
         return bool(self._pending.deleted or (self._committing and self._committing.deleted))
@@ -301,9 +306,7 @@ class Backend:
             seal = total(environment.scan(0, 1 << 95))
         seal = seal.changed([each[0] for each in records], [each[1] for each in records])
         if batch.deleted:
-            stored = dict(zip(batch.deleted, environment.get_many(batch.deleted), strict=True))
-            ids = [each for each, value in stored.items() if value]
-            seal = seal.changed(ids, [value for value in stored.values() if value], -1)
+            seal = seal.without(total(environment.existing(sorted(set(batch.deleted)))))
         self._seal = seal
         batch.meta["meta", SEAL_KEY] = seal.encode(self.digest.encode())
 
@@ -431,12 +434,12 @@ class Backend:
 
     async def hash(self) -> int:
         """Hash the whole committed file."""
-        with timing(self.statistics.hash_seconds):
+        with timing(self.statistics.hash_seconds), self.environment.scanning:
             return await self.read(hash_all)
 
     async def hash_revision(self, revision: int, compact_revision: int) -> int:
         """Hash the committed records up to a revision, under a compaction (`hash_kv`)."""
-        with timing(self.statistics.hash_revision_seconds):
+        with timing(self.statistics.hash_revision_seconds), self.environment.scanning:
             return await self.read(lambda each: hash_kv(each, revision, compact_revision))
 
     async def read(self, work: Callable[[Environment], T]) -> T:

@@ -25,6 +25,7 @@ from pykvd.formats import NewerFormatError
 from pykvd.mvcc.errors import StoreDamagedError
 from pykvd.mvcc.export import Export, measure
 from pykvd.mvcc.pages import read_records
+from pykvd.mvcc.read_ahead import ReadAhead
 from pykvd.mvcc.record import ID_BYTES
 from pykvd.mvcc.table_seal import write_entries
 from pykvd.mvcc.tables import FORMAT_KEY
@@ -120,7 +121,7 @@ class Environment:
             max_dbs=len(TABLES),
             metasync=sync,
             sync=sync,
-            readahead=False,
+            readahead=readonly,  # such a file is opened to read all of it
             max_spare_txns=4,
             **_ENGINE,
         )
@@ -137,6 +138,8 @@ class Environment:
         if "kv" not in self._tables:
             raise lmdb.NotFoundError("no records")
         self._kv = self._tables["kv"]
+        #: The context for reading the whole file.
+        self.scanning = ReadAhead(data_file(path))
         self._exports = 0
         self._removed = False
         self._lock = Lock()  # for the two
@@ -202,6 +205,7 @@ class Environment:
                 f"the store needs more than {present} bytes of address space: raise `ulimit -v`"
             ) from None
         self._env.set_mapsize(2 * present)
+        self.scanning.count(0)
 
     def _write(
         self,
@@ -232,15 +236,8 @@ class Environment:
         with self._env.begin(self._kv, buffers=True) as txn:
             return bytes((txn.get(record_id.to_bytes(ID_BYTES, "big")) or b"")[:size])
 
-    def get_many(self, record_ids: Iterable[int]) -> list[bytes | None]:
-        """The values of records, in the order asked for."""
-        names = map(int.to_bytes, record_ids, repeat(ID_BYTES))
-        # A cursor does not search the tree for a record on the page of the one before.
-        with self._env.begin(self._kv) as txn, txn.cursor() as cursor:
-            return list(map(cursor.get, names))
-
     def get_some(self, record_ids: Iterable[int], size: int) -> list[bytes | None]:
-        """As `get_many`, but it stops after the record with which `size` bytes are exceeded."""
+        """The values of records, in the order asked for, until `size` bytes are exceeded."""
         found: list[bytes | None] = []
         with self._env.begin(self._kv) as txn, txn.cursor() as cursor:
             for value in map(cursor.get, map(int.to_bytes, record_ids, repeat(ID_BYTES))):
@@ -248,6 +245,13 @@ class Environment:
                 if value is None or (size := size - len(value)) < 0:
                     break
         return found
+
+    def existing(self, record_ids: Iterable[int]) -> Iterator[tuple[int, bytes]]:
+        """Those of some records that are in the file, one at a time, with their ids."""
+        with self._env.begin(self._kv) as txn, txn.cursor() as cursor:
+            for record_id in record_ids:
+                if value := cursor.get(record_id.to_bytes(ID_BYTES, "big")):
+                    yield record_id, value
 
     def scan(self, first: int, last: int) -> Iterator[tuple[int, bytes]]:
         """Records with `first <= id <= last`, ascending, from one read transaction."""
@@ -298,9 +302,11 @@ class Environment:
         export = Export(self.path, self._env, self._tables, self._release)
         with self._lock:
             self._exports += 1
+        self.scanning.count(1)
         return export
 
     def _release(self) -> None:
+        self.scanning.count(-1)
         with self._lock:
             self._exports -= 1
             last = self._removed and not self._exports
@@ -310,10 +316,11 @@ class Environment:
     def copy_to(self, path: Path) -> None:
         """Write a compacted copy of the data file to the directory `path`, synced."""
         path.mkdir()
-        self._env.copy(str(path), compact=True)
-        with (path / "data.mdb").open("rb") as file:
-            sync_file(file.fileno())
-        fsync_directory(path)
+        with self.scanning:
+            self._env.copy(str(path), compact=True)
+            with (path / "data.mdb").open("rb") as file:
+                sync_file(file.fileno())
+            fsync_directory(path)
 
     def adopt(self, file: Path, path: Path) -> None:
         """Move a data file on the same disk into the new directory `path`, synced."""
@@ -354,7 +361,7 @@ class Environment:
             if target.exists():
                 target.rename(temporary)
             raise
-        successor.path = target
+        successor.path, successor.scanning.file = target, data_file(target)
         return successor
 
     def close(self) -> None:

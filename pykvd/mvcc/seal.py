@@ -12,9 +12,9 @@ from typing import NamedTuple
 from google_crc32c import value as crc32c
 
 SEAL_KEY = b"seal"
-#: Records and bytes that are summed at once, in a millisecond or two.
+#: Records and bytes that are summed at once: a millisecond or two, and few reads of the disk.
 STEP_RECORDS = 2000
-STEP_BYTES = 4 << 20
+STEP_BYTES = 256 << 10
 
 _FORMAT = Struct(">QQ")
 _MASK = (1 << 64) - 1
@@ -45,6 +45,10 @@ class Seal(NamedTuple):
         """The seal with these records, or without them if `sign` is -1."""
         added = sign * (sum(ids) + sum(map(crc32c, values)))
         return Seal(self.records + sign * len(ids), (self.total + added) & _MASK)
+
+    def without(self, other: "Seal") -> "Seal":
+        """The seal without the records of another."""
+        return Seal(self.records - other.records, (self.total - other.total) & _MASK)
 
 
 def total(records: Iterable[tuple[int, bytes]]) -> Seal:

@@ -22,7 +22,7 @@ from pykvd.peer.blocking import off_loop
 from pykvd.peer.handler import peer_fields
 from pykvd.raft import MessageKind
 from pykvd.shield import shield
-from pykvd.system import sync_file
+from pykvd.system import sync_data, sync_file
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -36,6 +36,8 @@ if TYPE_CHECKING:
 SUFFIX = ".snapshot.part"
 READ_AT_ONCE = 1 << 20
 """Bytes read at a time to hash what an earlier attempt left."""
+SYNC_BYTES = 16 << 20
+"""Bytes after which the file is synced: one sync of gigabytes delays every other on the disk."""
 
 _log = get_logger("peer")
 
@@ -223,6 +225,8 @@ class _Partial:
             while written < len(data):
                 position = self.size + written
                 written += os.pwrite(self.descriptor, memoryview(data)[written:], position)
+            if (self.size + written) // SYNC_BYTES > self.size // SYNC_BYTES:
+                sync_data(self.descriptor)
         except OSError as error:
             os.ftruncate(self.descriptor, self.size)
             raise RpcError(Code.RESOURCE_EXHAUSTED, f"peer: snapshot: {error}") from error

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import os
 import random
 import shutil
 import threading
@@ -11,7 +12,7 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from pykvd.peer import wire
+from pykvd.peer import snapshot_receiver, wire
 from pykvd.peer.channel import Channel
 from tests.integration.peer.harness import (
     QUICK,
@@ -56,6 +57,21 @@ async def test_arrives_whole(pair: tuple[Station, Station], tmp_path: Path, size
     assert two.handler.snapshots == [(message, data)]
     assert two.scratch_files == []
     assert one.network.statistics().peers[2].snapshot_size == 0
+
+
+async def test_the_file_is_synced_while_it_arrives(
+    pair: tuple[Station, Station], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    sizes: list[int] = []
+    step = 2 * QUICK.chunk_bytes
+    monkeypatch.setattr(snapshot_receiver, "SYNC_BYTES", step)
+    monkeypatch.setattr(
+        snapshot_receiver, "sync_data", lambda fd: sizes.append(os.fstat(fd).st_size)
+    )
+    await pair[0].network.send_snapshot(
+        snapshot_message(2, 1), make_file(tmp_path, 3 * step + 1)[0]
+    )
+    assert sizes == [step, 2 * step, 3 * step]
 
 
 async def test_a_cut_in_the_middle_of_50_mib_resumes(

@@ -107,7 +107,7 @@ def test_removals_and_records_of_one_batch(tmp_path: Path) -> None:
     environment = Environment.open_latest(tmp_path)
     write_one(environment, 5)
     environment.write([(6, b"a"), (7, b"b")], [6], {})
-    assert environment.get_many([7, 6, 5]) == [b"b", None, b"value 5"]
+    assert list(environment.existing([7, 6, 5])) == [(7, b"b"), (5, b"value 5")]
     environment.close()
 
 

@@ -1,0 +1,51 @@
+"""Turns the kernel's read-ahead on for a store's memory map while the whole file is read.
+
+LMDB has one setting for the life of a map. Without read-ahead a scan of a file that is not cached
+takes a page fault and a disk read for every 4 kB, which is 50 times slower. With it, a single
+lookup reads hundreds of kilobytes. So it is off, except during scans.
+"""
+
+import mmap
+import os
+from contextlib import suppress
+from pathlib import Path
+from threading import Lock
+
+#: A smaller file is read quickly either way.
+LARGE_BYTES = 16 << 20
+
+
+class ReadAhead:
+    """A context for a scan of a mapped file; scans may overlap, on any thread."""
+
+    def __init__(self, file: Path) -> None:
+        #: Replaced when the file is renamed.
+        self.file = file
+        self._scans = 0
+        self._lock = Lock()
+
+    def __enter__(self) -> None:
+        self.count(1)
+
+    def __exit__(self, *_: object) -> None:
+        self.count(-1)
+
+    def count(self, scans: int) -> None:
+        """Add scans that begin, or subtract those that end; 0 after the file was mapped anew."""
+        with self._lock, suppress(OSError):  # without /proc, or the file is removed
+            self._scans += scans
+            if self.file.stat().st_size >= LARGE_BYTES:
+                _advise(self.file, mmap.MADV_NORMAL if self._scans else mmap.MADV_RANDOM)
+
+
+def _advise(file: Path, advice: int) -> None:
+    """Call madvise(2) for the map of a file, whose address py-lmdb does not expose."""
+    import ctypes  # noqa: PLC0415 - only for large stores
+
+    madvise = ctypes.CDLL(None).madvise
+    madvise.argtypes = (ctypes.c_void_p, ctypes.c_size_t, ctypes.c_int)
+    name = b" " + os.fsencode(file.resolve())
+    for line in Path("/proc/self/maps").read_bytes().splitlines():
+        if line.endswith(name):
+            start, end = (int(each, 16) for each in line.split()[0].split(b"-"))
+            madvise(start, end - start, advice)
