@@ -114,7 +114,12 @@ def _empty(member: Member, cluster: Sequence[Member]) -> list[str]:  # noqa: ARG
     return [sys.executable, "-m", "benchmarks.responder", str(member.port)]
 
 
-COMMANDS: dict[str, Command] = {"pykvd": _pykvd, "etcd": _etcd, "empty": _empty, "sampled": _sampled}
+COMMANDS: dict[str, Command] = {
+    "pykvd": _pykvd,
+    "etcd": _etcd,
+    "empty": _empty,
+    "sampled": _sampled,
+}
 
 
 def server_name(text: str) -> str:

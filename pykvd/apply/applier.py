@@ -281,8 +281,7 @@ class Applier:
         planned = txn.plan(self.store, request)
         txn.check_plan(self.store, planned, self._writer)
         if self.quotas.by_prefix:
-            for _ in self._quota_check.operations(planned.ops):
-                pass
+            finish(self._quota_check.operations(planned.ops, Budget(self.store.step)))
         self.store.begin()
         body = txn.run(self.store, planned, self._writer)
         self._end()
@@ -292,8 +291,7 @@ class Applier:
         planned = yield from txn.plan_in_steps(self.store, request, budget)
         txn.check_plan(self.store, planned, self._writer)
         if self.quotas.by_prefix:
-            for _ in self._quota_check.operations(txn.operations_of(planned)):
-                yield
+            yield from self._quota_check.operations(txn.operations_of(planned), budget)
         return (yield from txn.run_in_steps(self.store, planned, self._writer, budget))
 
     def read_txn(self, request: TxnOp) -> bytes | None:
@@ -355,6 +353,8 @@ class Applier:
             budget = Budget(store.step)
             store.begin()
             for some in in_order(keys, store.step):
+                if store.accounts is not None:
+                    yield from store.accounts.prepare(some, budget)
                 store.delete(*some)
                 if budget.spend(len(some) or store.step, sum(map(len, some))):
                     yield

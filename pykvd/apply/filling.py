@@ -50,7 +50,7 @@ class Filling:
         clock: Callable[[], float],
         end_write: Callable[[], None],
         compact: Callable[[rpc.CompactionRequest], bytes],
-        check_quotas: Callable[[Iterable[Event]], None],
+        check_quotas: Callable[[Iterable[Event], Budget], Work[None]],
     ) -> None:
         self._store = store
         self._lessor = lessor
@@ -148,7 +148,7 @@ class Filling:
             raise _invalid("changes cannot be parsed") from None
         budget = Budget(self._store.step)
         yield from self._check(changes, budget)
-        self._check_quotas(changes.events)
+        yield from self._check_quotas(changes.events, budget)
         self._drop_parts()
         yield from self._repeat(changes, budget)
         self._save()

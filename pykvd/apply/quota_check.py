@@ -5,20 +5,16 @@ it above the limit, so a write that shrinks a prefix passes however full that is
 """
 
 from collections.abc import Iterable, Iterator
-from itertools import chain
-from typing import Final
 
 from sortedcontainers import SortedDict
 
-from pykvd.apply.quotas import PrefixQuota, Quotas
+from pykvd.apply.quotas import LOOKUP_ITEMS, PrefixQuota, Quotas
 from pykvd.errors import Failure
 from pykvd.keyrange import FROM_KEY, prefix_end
 from pykvd.mvcc.operations import DeleteOp, Op, PutOp
 from pykvd.mvcc.store import Store
 from pykvd.pb.kv_pb2 import Event
-
-#: Sizes of stored keys that are looked up in one step.
-STEP_KEYS: Final = 200
+from pykvd.steps import Budget, Work
 
 #: A start and an exclusive end, which may be FROM_KEY.
 _Range = tuple[bytes, bytes]
@@ -31,20 +27,16 @@ class QuotaCheck:
         self._store = store
         self._quotas = quotas
 
-    def value(self, key: bytes, value: bytes) -> None:
-        """Check the write of one value."""
-        if covering := list(self._quotas.covering(key)):
-            old = self._store.size_of(key)
-            growth = len(key) + len(value) - old, int(not old)
-            self._conclude([each for each in covering if max(_excess(each, *growth)) > 0])
-
     def put(self, request: PutOp) -> None:
         """Check a Put."""
-        if not request.ignore_value:
-            self.value(request.key, request.value)
+        key = request.key
+        if not request.ignore_value and (covering := list(self._quotas.covering(key))):
+            old = self._store.size_of(key)
+            growth = len(key) + len(request.value) - old, int(not old)
+            self._conclude([each for each in covering if max(_excess(each, *growth)) > 0])
 
-    def operations(self, ops: Iterable[Op]) -> Iterator[None]:
-        """Check the operations that a transaction will run, in their order; yields after a step."""
+    def operations(self, ops: Iterable[Op], budget: Budget) -> Work[None]:
+        """Check the operations that a transaction will run, in their order."""
         sizes: SortedDict[bytes, int] = SortedDict()
         deleted: list[_Range] = []
         for op in ops:
@@ -55,40 +47,41 @@ class QuotaCheck:
                 deleted.append((start, end))
                 for key in list(sizes.irange(start, _bound(end), (True, False))):
                     del sizes[key]
-        return self._check(sizes, sorted(deleted))
+            if budget.spend(1):
+                yield
+        yield from self._check(sizes, sorted(deleted), budget)
 
-    def events(self, events: Iterable[Event]) -> None:
+    def events(self, events: Iterable[Event], budget: Budget) -> Work[None]:
         """Check the changes of a FILL."""
-        if not self._quotas.by_prefix:
-            return
-        sizes = {
-            each.kv.key: 0 if each.type == Event.DELETE else len(each.kv.key) + len(each.kv.value)
-            for each in events
-        }
-        for _ in self._check(sizes, []):
-            pass
+        sizes: dict[bytes, int] = {}
+        for event in events if self._quotas.by_prefix else ():
+            key = event.kv.key
+            sizes[key] = 0 if event.type == Event.DELETE else len(key) + len(event.kv.value)
+            if budget.spend(1, sizes[key]):
+                yield
+        yield from self._check(sizes, [], budget)
 
-    def _check(self, sizes: dict[bytes, int], deleted: list[_Range]) -> Iterator[None]:
+    def _check(self, sizes: dict[bytes, int], deleted: list[_Range], budget: Budget) -> Work[None]:
         """`sizes` are those of keys after the write, 0 if deleted; others in `deleted` go."""
         growths: dict[PrefixQuota, tuple[int, int]] = {}
-        for number, (key, new) in enumerate(sizes.items(), 1):
-            if covering := list(self._quotas.covering(key)):
-                old = self._store.size_of(key)
-                for quota in covering:
-                    size, keys = growths.get(quota, (0, 0))
-                    growths[quota] = size + new - old, keys + bool(new) - bool(old)
-            if not number % STEP_KEYS:
+        for key, new in sizes.items():
+            covering = list(self._quotas.covering(key))
+            old = self._store.size_of(key) if covering else 0
+            for quota in covering:
+                size, keys = growths.get(quota, (0, 0))
+                growths[quota] = size + new - old, keys + bool(new) - bool(old)
+            if budget.spend(LOOKUP_ITEMS, old):
                 yield
         exceeded = []
         for quota, growth in growths.items():
             size, keys = _excess(quota, *growth)
             # A deleted range may be huge: read only as much of it as makes up for the excess.
-            for number, key in enumerate(self._keys_in(deleted, quota.prefix), 1):
+            for key in self._keys_in(deleted, quota.prefix):
                 if max(size, keys) <= 0:
                     break
-                if key not in sizes:
-                    size, keys = size - self._store.size_of(key), keys - 1
-                if not number % STEP_KEYS:
+                freed = 0 if key in sizes else self._store.size_of(key)
+                size, keys = size - freed, keys - bool(freed)
+                if budget.spend(LOOKUP_ITEMS, freed):
                     yield
             if max(size, keys) > 0:
                 exceeded.append(quota)
@@ -97,14 +90,12 @@ class QuotaCheck:
     def _keys_in(self, ranges: list[_Range], prefix: bytes) -> Iterator[bytes]:
         """The live keys with a prefix in sorted ranges, which may overlap; each key once."""
         keys, reached, last = self._store.index.keys, prefix, _bound(prefix_end(prefix))
-        parts = []
         for start, end in ranges:
             ends = [each for each in (_bound(end), last) if each is not None]
-            parts.append(keys(max(start, reached), min(ends, default=FROM_KEY)))
+            yield from keys(max(start, reached), min(ends, default=FROM_KEY))
             if end == FROM_KEY:
                 break
             reached = max(reached, end)
-        return chain.from_iterable(parts)
 
     def _conclude(self, exceeded: list[PrefixQuota]) -> None:
         refusing = [each for each in exceeded if not each.warn]

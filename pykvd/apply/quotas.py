@@ -18,12 +18,15 @@ from pykvd.keyrange import prefix_end
 from pykvd.mvcc.store import Store
 from pykvd.mvcc.tables import QUOTA_KEY, QUOTA_LIMITS, QUOTA_USE, QUOTA_USE_KEY
 from pykvd.pb import quota_pb2 as pb
+from pykvd.steps import Budget, Work
 
 MAX_QUOTAS: Final = 1000
 MAX_PREFIX_BYTES: Final = 256
 #: One command counts keys until it has reached either of these.
 COUNT_KEYS: Final = 1000
 COUNT_BYTES: Final = 4 << 20
+#: Looking up the size of a key costs about as much as this many items of a step.
+LOOKUP_ITEMS: Final = 3
 
 
 @dataclass(slots=True, eq=False)
@@ -80,6 +83,10 @@ class Quotas:
         self._prefixes: list[bytes] = []
         #: The quotas whose keys are still being counted, in the same order.
         self.counting: list[PrefixQuota] = []
+        #: From `prepare` until `change`.
+        self._sizes: dict[bytes, int] = {}
+        #: The simulation counts fewer keys a command.
+        self.count_keys = COUNT_KEYS
         self.on_exceeded: Callable[[PrefixQuota], None] = lambda _: None
 
     def load(self, meta: Mapping[bytes, bytes]) -> None:
@@ -109,7 +116,7 @@ class Quotas:
         previous = None
         for quota in self.by_prefix.values():
             quota.parent, previous = _innermost(previous, quota.prefix), quota
-        self._store.before_change = self._account if self.by_prefix else None
+        self._store.accounts = self if self.by_prefix else None
 
     def covering(self, key: bytes) -> Iterator[PrefixQuota]:
         """The quotas whose prefix a key has, the longest prefix first."""
@@ -119,11 +126,19 @@ class Quotas:
             yield quota
             quota = quota.parent
 
-    def _account(self, keys: Sequence[bytes], value: bytes | None) -> None:
-        """Update the use before the keys get a value, or with None are deleted."""
+    def prepare(self, keys: list[bytes], budget: Budget) -> Work[None]:
+        """Read the sizes of keys that are deleted next; their values may be large (Accounts)."""
+        for key in keys:
+            if any(self.covering(key)):
+                size = self._sizes[key] = self._store.size_of(key)
+                if budget.spend(LOOKUP_ITEMS, size):
+                    yield
+
+    def change(self, keys: Sequence[bytes], value: bytes | None) -> None:
+        """Update the use before the keys get a value, or with None are deleted (Accounts)."""
         changed: dict[PrefixQuota, None] = {}
         for key in keys:
-            old = -1
+            old = self._sizes.pop(key, -1)
             new = 0 if value is None else len(key) + len(value)
             for quota in self.covering(key):
                 if not quota.uncounted or key < quota.uncounted:
@@ -182,7 +197,7 @@ class Quotas:
         keys = size = 0
         start, quota.uncounted = quota.uncounted, b""
         for key in self._store.index.keys(start, prefix_end(quota.prefix)):
-            if keys >= COUNT_KEYS or size >= COUNT_BYTES:
+            if keys >= self.count_keys or size >= COUNT_BYTES:
                 quota.uncounted = key
                 break
             keys += 1

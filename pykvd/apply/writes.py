@@ -80,6 +80,8 @@ class Writer:
                 break
             if request.prev_kv:
                 yield from self._read_previous(keys, pieces, budget)
+            if self._store.accounts is not None:
+                yield from self._store.accounts.prepare(keys, budget)
             self.delete(keys)
             count += len(keys)
             if budget.spend(len(keys), sum(map(len, keys))):

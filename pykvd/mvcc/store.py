@@ -17,6 +17,7 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
 from itertools import compress
+from typing import Protocol
 
 from pykvd.mvcc.backend import Backend
 from pykvd.mvcc.errors import CompactedError, FutureRevisionError
@@ -36,7 +37,7 @@ from pykvd.mvcc.record import (
     value_size,
 )
 from pykvd.pb.rpc_pb2 import RangeRequest, RangeResponse
-from pykvd.steps import ITEM_BYTES, STEP
+from pykvd.steps import ITEM_BYTES, STEP, Budget, Work
 
 #: Records that are loaded together at a start.
 LOADED_TOGETHER = 1000
@@ -95,6 +96,16 @@ class RangeResult:
     count: int
 
 
+class Accounts(Protocol):
+    """Keeps sums over the live keys."""
+
+    def prepare(self, keys: list[bytes], budget: Budget) -> Work[None]:
+        """Do the long part of the next `change`, which deletes these keys, in steps."""
+
+    def change(self, keys: Sequence[bytes], value: bytes | None) -> None:
+        """Note that keys are about to get a value, or with None to be deleted."""
+
+
 class Store:
     """All versions of all keys since the last compaction."""
 
@@ -113,8 +124,8 @@ class Store:
         self.held: Callable[[], object] = lambda: None
         #: Called when a revision is no longer held.
         self.released: Callable[[], object] = lambda: None
-        #: Called before keys get a value, or with None are deleted; set while there are quotas.
-        self.before_change: Callable[[Sequence[bytes], bytes | None], None] | None = None
+        #: Set while there are quotas.
+        self.accounts: Accounts | None = None
         #: Lease id of each live key that has one.
         self.lease_of: dict[bytes, int] = {}
         #: Whether a write in progress has paused, so that callers are not part of it.
@@ -352,8 +363,8 @@ class Store:
     def put(self, key: bytes, value: bytes, lease: int) -> int:
         """Put a key; returns the record id of the version before, or 0."""
         self.puts += 1
-        if self.before_change is not None:
-            self.before_change((key,), value)
+        if self.accounts is not None:
+            self.accounts.change((key,), value)
         record_id, create, version, previous = self.index.put(
             key, self._main, self._sub, lease != 0
         )
@@ -372,8 +383,8 @@ class Store:
         this.
         """
         self.puts += 1
-        if self.before_change is not None:
-            self.before_change((key,), value)
+        if self.accounts is not None:
+            self.accounts.change((key,), value)
         main = self.revision + 1
         record_id, create, version, _ = self.index.put(key, main, 0, False)
         framed = encode_key_value(key, create, main, version, value, 0)
@@ -384,8 +395,8 @@ class Store:
     def delete(self, *keys: bytes) -> list[tuple[bytes, int]]:
         """Delete live keys; returns those that had a lease, with its id."""
         self.deletes += len(keys)
-        if self.before_change is not None:
-            self.before_change(keys, None)
+        if self.accounts is not None:
+            self.accounts.change(keys, None)
         ids, leased = self.index.delete(keys, self._main, self._sub)
         tombstones = encode_tombstones(keys)
         self.backend.add_all(ids, tombstones)

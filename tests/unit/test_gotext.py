@@ -1,6 +1,5 @@
 """Numbers, durations and quoting as Go has them."""
 
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st

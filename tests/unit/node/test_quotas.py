@@ -16,6 +16,7 @@ from pykvd.pb import rpc_pb2 as rpc
 from pykvd.pb.kv_pb2 import Event, KeyValue
 from pykvd.pb.migration_pb2 import Changes, FillRequest
 from pykvd.pb.pykvd_pb2 import LevelRequest
+from pykvd.steps import ITEM_BYTES
 from tests.unit.node.machine import Machine, decoded, delete_op, put_op, txn_op
 
 NO_SPACE = str(Failure.NO_SPACE.error()).encode()
@@ -172,6 +173,7 @@ def test_a_warning_quota_reports_writes_that_happen(machine):
 
 def test_counting_takes_bounded_steps_and_continues_after_a_restart(machine, monkeypatch):
     monkeypatch.setattr(quotas, "COUNT_KEYS", 10)
+    machine.reload()
     monkeypatch.setattr(quotas, "COUNT_BYTES", 1000)
     for number in range(26):
         machine.put(b"a%02d" % number, b"v" * (497 if number >= 20 else 1))
@@ -220,4 +222,36 @@ def test_no_size_is_read_for_keys_without_a_quota(machine, monkeypatch):
     machine.put(b"b")
     machine.txn(rpc.TxnRequest(success=[put_op(b"c"), delete_op(b"b")]))
     machine.apply(Command.QUOTA_DELETE, pb.QuotaDeleteRequest(prefix=b"a"))
-    assert machine.applier.store.before_change is None
+    assert machine.applier.store.accounts is None
+
+
+@pytest.mark.parametrize(
+    ("command", "request_"),
+    [
+        (Command.DELETE_RANGE, rpc.DeleteRangeRequest(key=b"a", range_end=b"b")),
+        (Command.LEASE_REVOKE, rpc.LeaseRevokeRequest(ID=LEASE)),
+        (
+            Command.TXN,
+            rpc.TxnRequest(success=[delete_op(b"a0", b"a:"), put_op(b"az", bytes(200_000))]),
+        ),
+    ],
+)
+def test_the_sizes_of_large_values_are_read_in_steps(machine, monkeypatch, command, request_):
+    store, read = machine.applier.store, [0]
+    machine.grant(LEASE)
+    for number in range(20):
+        machine.put(b"a%d" % number, bytes(20_000), lease=LEASE)
+    limit(machine, b"a", max_bytes=1)
+    store.step, size_of = 50, store.size_of
+
+    def counting(key):
+        read[-1] += size_of(key)
+        return size_of(key)
+
+    monkeypatch.setattr(store, "size_of", counting)
+    for _ in machine.applier.start(command, request_):
+        read += [0]
+    store.step = 1000
+    assert use(machine, b"a") == recount(everything(machine), b"a")
+    assert sum(read) > 400_000
+    assert max(read) < 2 * 50 * ITEM_BYTES
