@@ -47,32 +47,36 @@ def _wait(process: "subprocess.Popen[bytes]", stop: threading.Event | None) -> i
 
 def _terminate(process: "subprocess.Popen[bytes]") -> None:
     """End the whole tree. A process group of its own would take the command off the terminal."""
-    family = _family({process.pid})
+    family = _family([process.pid])
     _signal(family, signal.SIGTERM)
     deadline = time.monotonic() + GRACE_S
     while family and time.monotonic() < deadline:
         time.sleep(POLL_S)
-        family = _family(family) | ({process.pid} if process.poll() is None else set())
+        others = [pid for pid in family if pid != process.pid]
+        family = _family([process.pid, *others] if process.poll() is None else others)
     _signal(family, signal.SIGKILL)
     process.kill()
     process.wait()
 
 
-def _signal(pids: set[int], number: int) -> None:
+def _signal(pids: list[int], number: int) -> None:
     for pid in pids:
         with suppress(OSError):  # it has ended, or runs as another user
             os.kill(pid, number)
 
 
-def _family(roots: set[int]) -> set[int]:
-    """Those of the processes that still run, and their descendants."""
+def _family(roots: list[int]) -> list[int]:
+    """Those of the processes that still run, and their descendants.
+
+    Parents come first: a shell whose child ends before it would run its next command.
+    """
     parents = _parents()
     if not parents:
         return roots
-    found = roots & parents.keys()
-    while more := {pid for pid, parent in parents.items() if parent in found} - found:
-        found |= more
-    return found
+    found = dict.fromkeys(pid for pid in roots if pid in parents)
+    while more := [pid for pid, parent in parents.items() if parent in found and pid not in found]:
+        found |= dict.fromkeys(more)
+    return list(found)
 
 
 def _parents() -> dict[int, int]:

@@ -1,5 +1,6 @@
 """Input that is dropped and locks that are lost are errors."""
 
+import os
 import subprocess
 from pathlib import Path
 
@@ -69,3 +70,20 @@ def test_a_command_that_ignores_the_signal_is_killed(monkeypatch, tmp_path: Path
     script = f"trap '' TERM; touch {tmp_path}/ready; sleep 600"
     ended = programs.run_program(["sh", "-c", script], {"PATH": "/usr/bin:/bin"}, OnceReady())
     assert ended == (-1, "signal: killed")
+
+
+def test_a_shell_is_ended_before_its_children(monkeypatch, tmp_path: Path):
+    """Or it would go on to its next command, without the lock."""
+
+    class OnceReady:
+        def wait(self, _seconds):
+            return (tmp_path / "ready").exists()
+
+    script, signalled, kill = tmp_path / "nested.sh", [], os.kill
+    script.write_text(
+        f"echo $$ >> {tmp_path}/pids\n"
+        f"if [ $1 -gt 0 ]; then sh $0 $(($1 - 1)); else touch {tmp_path}/ready; sleep 600; fi; true"
+    )
+    monkeypatch.setattr(os, "kill", lambda pid, number: (signalled.append(pid), kill(pid, number)))
+    programs.run_program(["sh", str(script), "17"], {"PATH": "/usr/bin:/bin"}, OnceReady())
+    assert signalled[:18] == [int(pid) for pid in (tmp_path / "pids").read_text().split()]
