@@ -4,6 +4,7 @@ import os
 import tomllib
 from pathlib import Path
 from typing import Any
+from unittest.mock import patch
 
 from setuptools import build_meta
 from setuptools.build_meta import *  # noqa: F403 - the other hooks of PEP 517 are setuptools' own
@@ -18,3 +19,11 @@ def get_requires_for_build_wheel(config_settings: dict[str, Any] | None = None) 
     # mypyc generates code from types, so it must see those of every package that pykvd imports.
     imported = project["dependencies"] + extras["backup"] + extras["tracing"]
     return [*settings["dependency-groups"]["compile"], *imported]
+
+
+def prepare_metadata_for_build_wheel(
+    metadata_directory: str, config_settings: dict[str, Any] | None = None
+) -> str:
+    """The metadata are those of the pure build: mypyc need not take a minute to translate."""
+    with patch.dict(os.environ, PYKVD_COMPILE="0"):
+        return build_meta.prepare_metadata_for_build_wheel(metadata_directory, config_settings)
