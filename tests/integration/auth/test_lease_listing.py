@@ -29,7 +29,7 @@ def test_many_leases_with_many_keys(guarded: Guarded) -> None:
     grant_role(client, "lister", "lists", root)
     lister = log_in(client, "lister", "pw")
     for number in range(LEASES):
-        lease = rpc.LeaseGrantRequest(ID=number + 1, TTL=1000 + (number * 7) % LEASES)
+        lease = rpc.LeaseGrantRequest(ID=number + 1, TTL=1000 + (number * 7) % LEASES * 300)
         client.call(methods.GRANT, lease, root)
     put(client, root, [b"la%04d" % number for number in range(KEYS)], 5)
     put(client, root, [b"lx%04d" % number for number in range(KEYS)], 5)

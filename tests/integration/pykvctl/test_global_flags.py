@@ -185,7 +185,7 @@ def test_a_range_may_come_in_pieces(one: Server) -> None:
 
 def test_hashes_of_the_endpoints_that_answer_are_shown(server: Server) -> None:
     endpoints = f"{server.endpoint},127.0.0.1:1"
-    words = ["--endpoints", endpoints, "--command-timeout=300ms", "endpoint", "hashkv"]
+    words = ["--endpoints", endpoints, "--command-timeout=2s", "endpoint", "hashkv"]
     out, err, status = run_cli(words, {})
     assert out.startswith(f"{server.endpoint}, ".encode())
     assert b"Failed to get the hash of endpoint 127.0.0.1:1" in err

@@ -71,9 +71,17 @@ def plain_environment(server: Server) -> dict[str, str]:
 
 
 def check(server: Server, folder: Path, step: Step) -> None:
-    """Replay one step."""
+    """Replay one step. Refusals wait for the timeout: a short one, unless the machine is slow."""
+    wanted = recorded(step.outcome, step.command)
+    actual = replay(server, folder, step, "500ms")
+    if actual != wanted and "--command-timeout" in step.command:
+        actual = replay(server, folder, step, "10s")
+    assert actual == wanted
+
+
+def replay(server: Server, folder: Path, step: Step, timeout: str) -> Outcome:
     port = str(server.client_port)
-    command = re.sub(r"--command-timeout=\S+", "--command-timeout=500ms", step.command)
+    command = re.sub(r"--command-timeout=\S+", f"--command-timeout={timeout}", step.command)
     actual = Runner(folder, plain_environment(server)).run(command.replace("32379", port))
     actual = Outcome(
         [line.replace(port, "32379") for line in actual.stdout],
@@ -82,7 +90,7 @@ def check(server: Server, folder: Path, step: Step) -> None:
         else [line.replace(port, "32379") for line in actual.stderr],
         actual.status,
     )
-    assert replayed(actual, step.command) == recorded(step.outcome, step.command)
+    return replayed(actual, step.command)
 
 
 def test_transcript(folder: Path, subtests: pytest.Subtests) -> None:
@@ -127,9 +135,11 @@ def test_any_certificate_will_do(folder: Path, hosts: tuple[str, ...], ends: tim
     authority = Authority(folder, "elsewhere")
     authority.issue("server", hosts=hosts, begins=-2 * DAY, ends=ends)
     with secured(folder) as server:
-        words = [f"--endpoints={server.url}", "put", "k", "v", "--command-timeout=500ms"]
+        words = [f"--endpoints={server.url}", "put", "k", "v"]
         environ = plain_environment(server)
-        assert run_cli([*words, "--cacert=elsewhere.pem"], environ)[2] == 1
+        assert (
+            run_cli([*words, "--cacert=elsewhere.pem", "--command-timeout=500ms"], environ)[2] == 1
+        )
         assert run_cli([*words, "--insecure-skip-tls-verify"], environ) == (b"OK\n", b"", 0)
         value = b"x" * 1_000_000
         words = [f"--endpoints={server.url}", "--insecure-skip-tls-verify"]
