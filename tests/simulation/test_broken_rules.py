@@ -234,6 +234,7 @@ def test_an_applied_index_outside_of_its_transaction_is_wrong_after_a_crash(
     assert "Violation" in first_failure(("crash", "crash all"))
 
 
+@pytest.mark.long
 def test_applying_a_command_twice_is_noticed(monkeypatch: pytest.MonkeyPatch) -> None:
     """Proposals that the network doubles become entries of their own."""
     monkeypatch.setattr(

@@ -87,6 +87,7 @@ def test_an_alarm_on_one_member_only(monkeypatch: pytest.MonkeyPatch) -> None:
     assert any(each in failure for each in ("others found", "another state", "at revision 0"))
 
 
+@pytest.mark.long
 def test_an_alarm_that_stays_though_there_is_room(monkeypatch: pytest.MonkeyPatch) -> None:
     async def forget(*_: object) -> None:
         pass
@@ -102,6 +103,7 @@ def test_an_alarm_that_stops_nobody(monkeypatch: pytest.MonkeyPatch) -> None:
     assert "expected='alarm'" in first_failure((), weights={"alarm": 5.0, "put": 1.0})
 
 
+@pytest.mark.long
 def test_a_downgrade_that_is_not_in_the_file(monkeypatch: pytest.MonkeyPatch) -> None:
     load = Applier.load
 
@@ -130,6 +132,7 @@ def test_remaining_times_that_the_leader_alone_records(monkeypatch: pytest.Monke
     assert "leases" in first_failure((), weights={"lease": 3.0, "put": 1.0})
 
 
+@pytest.mark.long
 def test_a_hand_over_that_is_only_asked_for(monkeypatch: pytest.MonkeyPatch) -> None:
     async def ask(self: Node, target: int) -> None:
         if not self.is_leader:

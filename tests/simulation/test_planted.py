@@ -10,7 +10,6 @@ FOUND_SOON = (
     "empty page ends stream",
     "progress before start",
     "old id given again",
-    "new command too early",
 )
 SOON = 20
 

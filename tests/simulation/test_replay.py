@@ -13,7 +13,7 @@ from tests.simulation.run import SeedFailed, run_seed, run_world
 from tests.simulation.world import World
 
 ROOT = Path(__file__).parents[2]
-SEEDS = (1, 14, 17, 35)
+SEEDS = (1, 17, *(pytest.param(seed, marks=pytest.mark.long) for seed in (14, 35)))
 
 
 @pytest.mark.parametrize("seed", SEEDS)

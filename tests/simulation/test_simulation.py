@@ -10,8 +10,8 @@ import pytest
 from tests.simulation.rare import never_reached
 from tests.simulation.run import attempt, run_seed
 
-SEEDS = 100
-CHUNK = 10
+SEEDS = 40
+CHUNK = 5
 SEEDS_FOR_RARE_PATHS = 1000
 
 

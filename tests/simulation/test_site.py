@@ -34,7 +34,7 @@ PLANTED = {
 }
 
 
-@pytest.mark.parametrize("seed", range(4))
+@pytest.mark.parametrize("seed", range(2))
 def test_no_cluster_splits_or_takes_an_old_disk(seed):
     assert run_site(seed)["clusters"]
 

@@ -65,6 +65,7 @@ def test_a_thread_that_gives_up_does_not_disturb_the_others(client: Client, name
                     event.result(30)
 
 
+@pytest.mark.long
 def test_deadlines_that_pass_all_the_time(client: Client, name: str) -> None:
     """Calls are given up at every point; the connection they share goes on working."""
 

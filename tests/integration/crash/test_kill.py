@@ -32,6 +32,7 @@ def test_no_acknowledged_write_is_lost(tmp_path: Path) -> None:
     assert play(PYKVD, tmp_path, rounds=3) > 0
 
 
+@pytest.mark.long
 def test_no_acknowledged_write_is_lost_on_a_slow_disk(tmp_path: Path) -> None:
     assert play(on_slow_disk(PYKVD), tmp_path, rounds=3) > 0
 

@@ -105,6 +105,7 @@ def test_file_systems_that_may_ignore_the_flag_get_a_sync(
         wal.close()
 
 
+@pytest.mark.long
 def test_a_server_runs_with_little_address_space(server: Server) -> None:
     limited = ("bash", "-c", 'ulimit -v 1500000 && exec "$@"', "bash")
     server.kind = replace(PYKVD, command=(*limited, *PYKVD.command))

@@ -107,6 +107,7 @@ def test_joining_waits_for_records_and_says_so(names: NameServer) -> None:
             assert re.search(r"elected leader n[12] \(", member.messages())
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("host", "accepted"), [(DOMAIN, True), ("localhost", False)], ids=["domain", "host"]
 )

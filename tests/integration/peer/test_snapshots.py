@@ -74,6 +74,7 @@ async def test_the_file_is_synced_while_it_arrives(
     assert sizes == [step, 2 * step, 3 * step]
 
 
+@pytest.mark.long
 async def test_a_cut_in_the_middle_of_50_mib_resumes(
     pair: tuple[Station, Station], tmp_path: Path
 ) -> None:

@@ -130,6 +130,7 @@ def test_odd_endpoints(endpoint: str) -> None:
     assert err.splitlines()[-1].startswith(b"Error: ")
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("unbuffered", ["", "1"])
 def test_huge_output_into_a_closed_pipe(server: Server, unbuffered: str) -> None:
     """`| head` ends it by SIGPIPE, as it ends etcdctl."""

@@ -138,6 +138,7 @@ def test_verdicts(results: Results, lines: list[str]) -> None:
     assert failed == (lines[-1] == "FAIL")
 
 
+@pytest.mark.long
 def test_datascale(server: Server) -> None:
     """As in the transcript, the bar left out; nothing stays behind."""
     command = "check datascale --auto-compact --auto-defrag"

@@ -136,6 +136,7 @@ def test_a_script_in_the_function_path(folder: Path) -> None:
         shell.close()
 
 
+@pytest.mark.long
 def test_the_tab_key(shell: Shell, subtests: pytest.Subtests) -> None:
     """Commands, flags, values, and names of files where files are expected."""
     for keys, words in {

@@ -291,6 +291,7 @@ def test_a_killed_member_is_sound(tmp_path: Path) -> None:
     assert status == 0, out
 
 
+@pytest.mark.long
 def test_every_flipped_byte_of_a_record_of_the_log_is_found(data: Path) -> None:
     """Whichever byte of a record in the middle is damaged, its place is named."""
     segment = segment_of(data)

@@ -95,6 +95,7 @@ def test_a_full_disk_is_called_that(small: Started) -> None:
     assert "no space left on device (mdb_" in small.log
 
 
+@pytest.mark.long
 def test_a_limit_of_files_is_called_that(tmp_path: Path) -> None:
     home = tmp_path / "home"
     home.mkdir()
