@@ -31,7 +31,7 @@ quota-backend-bytes: 2147483648
 #  key-file: /etc/pykvd/tls.key
 #  trusted-ca-file: /etc/pykvd/ca.crt
 #  client-cert-auth: true
-# TLS between the members. Without it every connection to the peer port has all rights.
+# TLS between the members. Without it every connection to the peer port has all permissions.
 #peer-transport-security:
 #  cert-file: /etc/pykvd/tls.crt
 #  key-file: /etc/pykvd/tls.key
