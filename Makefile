@@ -107,6 +107,7 @@ conformance: $(VENV)/.dev
 bench: $(VENV)/.dev $(findstring build/compiled,$(SERVERS))
 	$(BIN)/python -m benchmarks.run --servers $(SERVERS) $(FLAGS)
 	$(BIN)/python -m benchmarks.command_line
+	$(BIN)/python -m benchmarks.neighbours --servers $(SERVERS)
 
 crash: $(VENV)/.dev
 	$(BIN)/python -m tests.integration.crash --rounds $(ROUNDS)

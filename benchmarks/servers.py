@@ -210,6 +210,11 @@ class Server:
             self._process.wait()
             self._process = None
 
+    def signal(self, number: int) -> None:
+        """Send the program a signal."""
+        assert self._process is not None
+        self._process.send_signal(number)
+
     def check(self) -> None:
         """Raise BenchmarkError, with the end of its log, when the program has exited."""
         if self._process is None or self._process.poll() is not None:
