@@ -12,6 +12,7 @@ import socket
 from typing import TYPE_CHECKING, Protocol, cast
 
 from pykvd.transport.frames import CLIENT_PREFACE, ErrorCode
+from pykvd.transport.pacing import Pacing, needs_pacing
 from pykvd.transport.scheduler import SLICE_S
 
 if TYPE_CHECKING:
@@ -81,6 +82,7 @@ class Http2Protocol(asyncio.Protocol):
         self._rest = b""
         #: Reading stops while input waits and more has come, and while the client does not read.
         self._backed_up = self._reading_paused = False
+        self._pacing: Pacing | None = None
         self._cut_handle: asyncio.TimerHandle | None = None
         self.noted = False
 
@@ -191,6 +193,8 @@ class Http2Protocol(asyncio.Protocol):
             return
         connection = self._connection
         transport = self._transport
+        if connection.buffered_request_bytes or self._pacing is not None:
+            self._pace()
         out = connection.take_output()
         if out:
             data = out[0] if len(out) == 1 else b"".join(out)
@@ -204,6 +208,12 @@ class Http2Protocol(asyncio.Protocol):
             self._server.wake(self)
         elif not connection.writable:
             self._relieve()
+
+    def _pace(self) -> None:
+        if self._pacing is None and needs_pacing(self._connection):
+            self._pacing = Pacing(self._connection)
+        if self._pacing is not None and not self._pacing.update():
+            self._pacing = None
 
     def cut(self) -> None:
         """Close the socket at once, dropping unsent data."""
