@@ -88,3 +88,4 @@ nav:
           - Worker processes: adr/0011-workers.md
           - Compiled core: adr/0012-compiled-core.md
           - Feature levels and identity: adr/0013-feature-levels.md
+          - Fair turns: adr/0014-fair-turns.md

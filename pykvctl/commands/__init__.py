@@ -48,6 +48,7 @@ ROOT = Group(
         "doctor": f"{_PACKAGE}.doctor:doctor",
         "top": f"{_PACKAGE}.top:top",
         "quota": f"{_PACKAGE}.quota:quota",
+        "slow": f"{_PACKAGE}.load:slow",
         "backup": f"{_PACKAGE}.backup:backup",
         "ui": f"{_PACKAGE}.ui:ui",
         "verify": f"{_PACKAGE}.data_dir:verify",

@@ -7,6 +7,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
+from pykvctl.commands.load import show_usage
 from pykvctl.connection.cluster import addressed_endpoints
 from pykvctl.connection.dialing import reason_of
 from pykvctl.connection.endpoints import Endpoint, parse_endpoint
@@ -14,7 +15,7 @@ from pykvctl.connection.members import known_members
 from pykvctl.connection.metrics import fetch_metrics
 from pykvctl.errors import BadArgumentsError, RequestError
 from pykvctl.options.command import command, flag
-from pykvctl.options.values import BOOL, DURATION, INT
+from pykvctl.options.values import BOOL, DURATION, INT, STRING
 from pykvctl.output.rows import yes_no
 from pykvctl.session import Session
 from pykvctl.terminal.fancy import console_on, is_fancy
@@ -223,17 +224,34 @@ def _row(now: Reading, before: Reading | None, newest: int) -> Row:
     help="On a terminal it refreshes in place until Ctrl-C; elsewhere it prints once. Lag is how\n"
     "many entries of the log a member has not applied that another knows of. Requests/s, the\n"
     "release and the feature level come from /metrics of the client port. Latency is the round\n"
-    "trip of the request for the status.",
+    "trip of the request for the status.\n\n"
+    "With --by it shows who causes the load of all members, which they sample for each interval:\n"
+    "a time of 100% is one member kept busy. With auth on that needs the root role.",
 )
 @flag("--cluster", type=BOOL, default=True, help="All members, not only those of --endpoints")
 @flag("--interval", type=DURATION, default=SECOND, help="Time between two looks")
 @flag("--count", type=INT, default=0, help="End after this many updates (0: see above)")
-def top(session: Session, args: list[str], cluster: bool, interval: int, count: int) -> None:
+@flag("--by", type=STRING, default="", help="Show the load by client, user or prefix")
+@flag("--limit", type=INT, default=20, help="With --by: most rows")
+@flag("--depth", type=INT, default=2, help="With --by prefix: slashes in a prefix")
+def top(
+    session: Session,
+    args: list[str],
+    cluster: bool,
+    interval: int,
+    count: int,
+    by: str,
+    limit: int,
+    depth: int,
+) -> None:
     """Watch the members."""
     if args:
         raise BadArgumentsError("top command accepts no arguments")
     if interval <= 0:
         raise BadArgumentsError("--interval must be above 0")
+    if by:
+        show_usage(session, by, interval, count, limit, depth)
+        return
     endpoints = addressed_endpoints(session, cluster=cluster)
     members = known_members(session.client, session.flags.dial_timeout / SECOND)
     looks = _looks(lambda: _read(session, endpoints, members), interval / SECOND)

@@ -62,6 +62,7 @@ CATALOG: dict[str, Entry] = {
     "endpoint hashkv": Entry(CLUSTER, "pykvctl endpoint hashkv --cluster"),
     "doctor": Entry(CLUSTER, "pykvctl doctor"),
     "top": Entry(CLUSTER, "pykvctl top"),
+    "slow": Entry(CLUSTER, "pykvctl slow"),
     "ui": Entry(CLUSTER, "pykvctl --endpoints etcd.example:2379 ui"),
     "downgrade validate": Entry(CLUSTER, "pykvctl downgrade validate 3.5"),
     "downgrade enable": Entry(CLUSTER, "pykvctl downgrade enable 3.5"),

@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from pykvd.transport import StreamHandler, StreamReceiver, UnaryHandler
-    from pykvd.transport.service import Caller
+    from pykvd.transport.service import Caller, EndListener
 
 ClientEvent: TypeAlias = bytes | RpcError | None
 
@@ -45,6 +45,7 @@ class LocalCall:
         "on_done",
         "on_end",
         "peer",
+        "release",
     )
 
     def __init__(self, caller: Caller, answered: Callable[[bytes | RpcError], None]) -> None:
@@ -55,7 +56,9 @@ class LocalCall:
         self.answered = answered
         self.done = False
         self.on_done: Callable[[], None] | None = None
-        self.on_end: Callable[[LocalCall], None] | None = None
+        self.on_end: EndListener | None = None
+        #: For the owner of the call, which no longer needs to keep it.
+        self.release: Callable[[LocalCall], None] | None = None
 
     def run(self, handler: UnaryHandler, request: bytes) -> None:
         """Run the service's handler; unexpected errors are handled as on the network."""
@@ -80,20 +83,25 @@ class LocalCall:
 
     def _answer(self, answer: bytes | RpcError) -> None:
         if not self.done:
-            self._end()
+            if isinstance(answer, bytes):
+                self._end(Code.OK, len(answer))
+            else:
+                self._end(answer.code, 0)
             self.answered(answer)
 
     def abandon(self) -> None:
         """The client has left: notify the handler."""
         if not self.done:
-            self._end()
+            self._end(Code.CANCELLED, 0)
             if self.on_done is not None:
                 self.on_done()
 
-    def _end(self) -> None:
+    def _end(self, code: int, size: int) -> None:
         self.done = True
         if self.on_end is not None:
-            self.on_end(self)
+            self.on_end(self, code, size)
+        if self.release is not None:
+            self.release(self)
 
 
 class LocalStream:

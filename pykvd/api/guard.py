@@ -6,10 +6,13 @@ come from a login that this member has not applied yet.
 
 import asyncio
 from collections.abc import Mapping
+from functools import partial
+from time import perf_counter
 
 from pykvd.api.access import Access
 from pykvd.api.decode import decode
 from pykvd.api.held import DeferredStream
+from pykvd.api.observer import Observer
 from pykvd.api.tasks import CallTasks
 from pykvd.errors import Failure
 from pykvd.node.node import Node
@@ -29,13 +32,15 @@ LEARNER_UNARY = frozenset(
         "/pykvdpb.Overview/Log",
         "/pykvdpb.Overview/Members",
         "/pykvdpb.Overview/Recent",
+        "/pykvdpb.Overview/Slow",
+        "/pykvdpb.Overview/Top",
     }
 )
 LEARNER_STREAMS = frozenset({"/etcdserverpb.Maintenance/Snapshot"})
 
 
 class Guard:
-    """Wraps handlers; usually costs a call only three attribute reads.
+    """Wraps handlers; usually costs a call only some attribute reads and its timing.
 
     The usual case: this member votes, knows a leader, and auth is off.
     """
@@ -43,6 +48,7 @@ class Guard:
     def __init__(self, node: Node, access: Access) -> None:
         self._node = node
         self._access = access
+        self._observer = Observer(node, access)
         self._tasks = CallTasks()
         self._streams: dict[Stream, StreamReceiver] = {}
         self._missed = 0
@@ -58,16 +64,25 @@ class Guard:
 
     def _guard_unary(self, path: str, handler: UnaryHandler) -> UnaryHandler:
         node, auth, access = self._node, self._node.auth, self._access
+        samples, slow = node.meter.usage.samples, node.meter.slow_log.limit
+        sampled, ended = self._observer.sampled, self._observer.ended
 
         def guarded(call: Call, payload: bytes) -> bytes | None:
+            started = perf_counter()
             if node.is_learner:
                 _check_learner(path, payload)
             if not node.leader and _wants_leader(call):
                 raise Failure.NO_LEADER.error()
             if auth.enabled and access.must_wait(call):
                 self._tasks.run(call, self._handle_later(handler, call, payload))
-                return None
-            return handler(call, payload)
+                reply = None
+            elif samples:
+                reply = sampled(path, handler, call, payload)
+            else:
+                reply = handler(call, payload)
+            if reply is None or samples or perf_counter() - started > slow:
+                call.on_end = partial(ended, path, payload, started)
+            return reply
 
         return guarded
 

@@ -93,7 +93,7 @@ class InProcessServices:
             call.run(handler, request)
         if not call.done:
             self._calls[call] = None
-            call.on_end = self._forget_call
+            call.release = self._forget_call
         return call
 
     def stream(

@@ -96,7 +96,7 @@ class KVService:
             self._tasks.run(call, self._long_reads.range(call, request.message))
             return None
         waited = started - arrived if arrived else 0.0
-        self._node.meter.ranged(request, perf_counter() - started, len(response), waited)
+        self._node.meter.ranged(call, request, perf_counter() - started, len(response), waited)
         return response
 
     def put(self, call: Call, payload: bytes) -> None:
@@ -178,7 +178,8 @@ class KVService:
             self._tasks.run(call, self._long_reads.txn(call, request))
             return None
         waited = started - arrived if arrived else 0.0
-        self._node.meter.transaction_read(request, perf_counter() - started, len(response), waited)
+        seconds = perf_counter() - started
+        self._node.meter.transaction_read(call, request, seconds, len(response), waited)
         return response
 
     def compact(self, call: Call, payload: bytes) -> None:

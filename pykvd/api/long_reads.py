@@ -48,13 +48,13 @@ class LongReads:
         answer.add([self._node.header(self._store.revision)])
         with self._store.holding(revision):
             totals = await self._turns.run(
-                self._store.steps(request, revision),
+                self._node.meter.counted(call, request, self._store.steps(request, revision)),
                 answer.add,
                 lambda: check_still_wanted(self._access, call, caller),
             )
         answer.add([encode_totals(*totals)])
         seconds = perf_counter() - started
-        self._node.meter.ranged(request, seconds, answer.reply())
+        self._node.meter.ranged(call, request, seconds, answer.reply())
 
     def _pin(self, request: rpc.RangeRequest) -> int:
         """The revision that a Range is answered at."""
@@ -72,12 +72,12 @@ class LongReads:
         answer.add([self._node.header(self._store.revision)])
         with self._store.holding(oldest_revision(self._store, request)):
             await self._turns.run(
-                read_in_steps(self._store, request),
+                self._node.meter.counted(call, request, read_in_steps(self._store, request)),
                 answer.add,
                 lambda: check_still_wanted(self._access, call, caller),
             )
         seconds = perf_counter() - started
-        self._node.meter.transaction_read(request, seconds, answer.reply())
+        self._node.meter.transaction_read(call, request, seconds, answer.reply())
 
     async def stream(self, stream: AsyncStream, request: rpc.RangeRequest) -> None:
         """Answer a Range in several messages, which together equal the unary answer."""

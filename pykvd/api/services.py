@@ -15,6 +15,7 @@ from pykvd.api.kv import KVService
 from pykvd.api.late import HEALTH, HEALTH_WATCH, REFLECTION, lazy_handlers
 from pykvd.api.layers import add_layers
 from pykvd.api.lease import LeaseService
+from pykvd.api.load import LoadService
 from pykvd.api.maintenance import MaintenanceService
 from pykvd.api.migration import MigrationService
 from pykvd.api.overview import OverviewService
@@ -62,6 +63,7 @@ class Services:
 def make_services(node: Node, config: Config, scratch: Path, quota: Quota) -> Services:
     """The services of `node`; `scratch` is a directory for temporary files."""
     access = Access(node, client_cert_auth=config.client_cert_auth)
+    node.meter.user_of = access.user
     node.parts.scheduler.identify = access.client
     passwords = Passwords(config.bcrypt_cost, clock=asyncio.get_running_loop().time)
     kv = KVService(node, quota, access, max_txn_ops=config.max_txn_ops)
@@ -75,6 +77,7 @@ def make_services(node: Node, config: Config, scratch: Path, quota: Quota) -> Se
     cluster, timeline = ClusterService(node, access), TimelineService(node, access)
     overview = OverviewService(node, access, maintenance.describe)
     tree = TreeService(node, access)
+    unary |= LoadService(node, access, watch).unary()
     unary |= MigrationService(node, quota, access).unary()
     unary |= QuotaService(node, access).unary()
     for service in (kv, lease, cluster, maintenance, auth, timeline, overview, tree):

@@ -25,6 +25,7 @@ if TYPE_CHECKING:
 
     from pykvd.config import Config
     from pykvd.transport import Call, Stream, StreamHandler, StreamReceiver, UnaryHandler
+    from pykvd.transport.service import EndListener
 
 #: The client's `traceparent`; the last bit of the flags says whether the call is sampled.
 TRACE_PARENT = "traceparent"
@@ -217,7 +218,9 @@ class TracedCall(_Traced):
         super().__init__(call, span)
         self._call = call
         self.on_done: Callable[[], None] | None = None
+        self.on_end: EndListener | None = None
         call.on_done = self._gone
+        call.on_end = self._ended
 
     def reply(self, message: bytes) -> None:
         """As `Call.reply`."""
@@ -228,6 +231,10 @@ class TracedCall(_Traced):
         """As `Call.fail`."""
         self.end(code, message)
         self._call.fail(code, message)
+
+    def _ended(self, _call: Call, code: int, size: int) -> None:
+        if self.on_end:
+            self.on_end(self, code, size)
 
     def _gone(self) -> None:
         self.abandoned()

@@ -1,6 +1,7 @@
 """The Watch service: one bidirectional stream carries many watchers."""
 
 import asyncio
+from collections.abc import Iterator
 
 from pykvd.api.access import Access
 from pykvd.api.decode import decode
@@ -38,6 +39,7 @@ class WatchService:
         self._access = access
         self._progress_interval = progress_interval
         self._congested_bytes = congested_bytes
+        self._open: dict[_WatchStream, None] = {}
 
     def streams(self) -> dict[str, StreamHandler]:
         """The service's streaming methods by path."""
@@ -47,7 +49,19 @@ class WatchService:
         """Start a watch stream."""
         stream.send_headers()
         interval = self._progress_interval * (1 + self._node.machine.rng.random() / 10)
-        return _WatchStream(self._node, self._access, stream, interval, self._congested_bytes)
+        return _WatchStream(
+            self._node, self._access, stream, interval, self._congested_bytes, self._open
+        )
+
+    def follow_sampling(self) -> None:
+        """Count the bytes of events from now on if the load is being sampled, and else do not."""
+        for each in self._open:
+            each.follow_sampling()
+
+    def watched(self) -> Iterator[tuple[str, str, bytes]]:
+        """Address, user and key of each watch; streams may open and close meanwhile."""
+        for each in list(self._open):
+            yield from each.watched()
 
 
 class _WatchStream:
@@ -60,6 +74,7 @@ class _WatchStream:
         stream: Stream,
         progress_interval: float,
         congested_bytes: int,
+        open_streams: dict["_WatchStream", None],
     ) -> None:
         self._node = node
         self._access = access
@@ -71,6 +86,28 @@ class _WatchStream:
         self._congested_bytes = congested_bytes
         self._progress_timer: asyncio.TimerHandle | None = None
         self.send_shared = stream.send_shared
+        self._peer, self._user = stream.peer, access.user(stream)
+        self._open_streams = open_streams
+        self.follow_sampling()
+        open_streams[self] = None
+
+    # Samples of the load
+
+    def follow_sampling(self) -> None:
+        """As `WatchService.follow_sampling`."""
+        sampling = self._node.meter.usage.samples
+        self.send_shared = self._send_counted if sampling else self._stream.send_shared
+
+    def _send_counted(self, framed: bytes) -> None:
+        """Send events, and count them under the key of the stream's oldest watch."""
+        oldest = next(iter(self._watchers.values()), None)
+        key = oldest.selector[0] if oldest else b""
+        self._node.meter.usage.add(self._peer, self._user, key, size=len(framed))
+        self._stream.send_shared(framed)
+
+    def watched(self) -> list[tuple[str, str, bytes]]:
+        """As `WatchService.watched`."""
+        return [(self._peer, self._user, each.selector[0]) for each in self._watchers.values()]
 
     # Requests
 
@@ -205,6 +242,7 @@ class _WatchStream:
 
     def closed(self) -> None:
         """The client is gone: forget its watchers."""
+        self._open_streams.pop(self, None)
         if self._progress_timer:
             self._progress_timer.cancel()
         self._forget_watchers()

@@ -104,6 +104,11 @@ class LogOptions(Options):
     log_outputs: tuple[str, ...] = option(
         ("default",), LIST_SET, "default, stdout, stderr or files; several are written alike."
     )
+    audit_log: str = option(
+        "auth",
+        choice("auth", "writes"),
+        "auth logs changes of users and roles, and refusals; writes also each change of a key.",
+    )
     enable_log_rotation: bool = option(False, BOOL, "Rotate the one log file.")
     log_rotation_config_json: str = option(DEFAULT_LOG_ROTATION, TEXT, "When and how to rotate it.")
 

@@ -83,6 +83,8 @@ _SERVICES: Final = {
         "overview/members": "Members",
         "overview/recent": "Recent",
         "overview/log": "Log",
+        "overview/top": "Top",
+        "overview/slow": "Slow",
         "overview/transfer-leadership": "MoveLeader",
     },
     "pykvdpb.Quotas": {"quota/set": "Set", "quota/delete": "Delete", "quota/list": "List"},

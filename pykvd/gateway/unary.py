@@ -18,6 +18,7 @@ if TYPE_CHECKING:
     from pykvd.gateway.codec import Codec
     from pykvd.http import Exchange
     from pykvd.transport import UnaryHandler
+    from pykvd.transport.service import EndListener
     from pykvd.transport.statistics import MethodCounters
 
 #: Larger replies are converted in pieces of about a millisecond, so that other calls need not wait.
@@ -36,7 +37,9 @@ class GatewayCall(CallContext):
     ) -> None:
         super().__init__(exchange, counts, timed=timed)
         self.on_done: Callable[[], None] | None = None
+        self.on_end: EndListener | None = None
         self._codec = codec
+        self._reply_bytes = 0
 
     def run(self, handler: UnaryHandler, payload: bytes) -> None:
         """Pass the request to the service; an exception is answered as an error."""
@@ -56,6 +59,7 @@ class GatewayCall(CallContext):
         """As `Call.reply`."""
         if self.done:
             return
+        self._reply_bytes = len(message)
         if len(message) <= PIECE_BYTES:
             # Convert first, so that a failure can still be answered with an error.
             body = self._codec.convert(message)
@@ -88,6 +92,12 @@ class GatewayCall(CallContext):
         if not self.done:
             self.settle(code)
             self._exchange.respond(error_response(code, message))
+
+    def settle(self, code: int) -> None:
+        """As `CallContext.settle`."""
+        super().settle(code)
+        if self.on_end is not None:
+            self.on_end(self, code, self._reply_bytes)
 
     def expire(self) -> None:
         """Answer that the deadline has passed."""

@@ -129,6 +129,21 @@ def _proposals(node: Node) -> Iterator[Family]:
     yield counter(
         "etcd_server_proposals_failed_total", "Proposals that failed.", node.parts.proposals.failed
     )
+    yield gauge(
+        "pykvd_proposals_waiting_bytes",
+        "Cost of the commands that wait for their client's turn.",
+        node.parts.proposals.backlog.cost,
+    )
+    yield counter(
+        "pykvd_proposals_refused_total",
+        "Commands refused because of overload.",
+        node.parts.proposals.refused,
+    )
+    yield gauge(
+        "pykvd_connections_held",
+        "Connections that are not read because too many of their commands wait.",
+        len(node.parts.scheduler.held),
+    )
     yield histogram(
         "pykvd_batch_size", "Commands that shared one raft entry.", node.meter.batch_sizes
     )

@@ -1,7 +1,8 @@
 """The audit log: who changed users, roles or auth itself, and who was refused what.
 
 Lines of the logger `audit`, on the member that the client talked to. They show names, permissions
-and kinds of requests, never passwords, hashes, tokens or values.
+and kinds of requests, never passwords, hashes, tokens or values. With `--audit-log writes`
+changes of keys are among them (`node/write_audit.py`).
 """
 
 from collections.abc import Callable
@@ -12,6 +13,8 @@ from pykvd.logs import get_logger
 
 #: Characters of a name, or bytes of a key, that are shown.
 MAX_SHOWN = 128
+#: Bytes of a changed key that are shown.
+MAX_KEY_SHOWN = 4096
 #: Error for a login whose client gave up before the password was checked.
 GAVE_UP = "the client gave up waiting for the login"
 #: Refusals logged in one second; further ones are only counted.
@@ -42,6 +45,20 @@ class Audit:
     def changed(self, action: str, caller: Identity | None, peer: str, **fields: object) -> None:
         """Users, roles or auth were changed."""
         _log.info("auth changed", action=action, user=_name(caller), peer=peer, **_cut(fields))
+
+    def wrote(
+        self, action: str, method: str, user: str, peer: str, key: bytes, revision: int
+    ) -> None:
+        """A key was put or deleted by a request of this `method`."""
+        _log.info(
+            "key changed",
+            action=action,
+            method=method,
+            user=user[:MAX_SHOWN],
+            peer=peer,
+            key=key[:MAX_KEY_SHOWN],
+            revision=revision,
+        )
 
     def refused(
         self,

@@ -8,8 +8,9 @@ from __future__ import annotations
 from math import inf
 from typing import TYPE_CHECKING, Final
 
-from pykvd.apply.commands import Command
+from pykvd.apply.commands import Command, Request
 from pykvd.fairqueue import Client, FairQueue, client_of
+from pykvd.mvcc.operations import DeleteOp, TxnOp
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -18,6 +19,8 @@ if TYPE_CHECKING:
 
 #: Cost of a command beside its bytes.
 COMMAND_COST: Final = 256
+#: The same for a command with ranges of keys, until its client's commands were timed.
+RANGES_COST: Final = 4096
 #: Cost of a second of applying.
 SECOND_COST: Final = 32 << 20
 #: Bounds of the cost of an entry; its last command may exceed them.
@@ -33,10 +36,17 @@ URGENT: Final = frozenset(
 )
 
 
+def cost_of(request: Request) -> int:
+    """The cost of a command beside its bytes."""
+    if isinstance(request, TxnOp):
+        return COMMAND_COST if request.single_keys else RANGES_COST
+    return RANGES_COST if isinstance(request, DeleteOp) and request.range_end else COMMAND_COST
+
+
 def sender(proposal: Proposal) -> Client:
     """The client that waits for a command; the server's own commands share one."""
-    peer: str = getattr(proposal.responder, "peer", "")
-    return client_of(peer, proposal.caller.user if peer and proposal.caller else "")
+    caller = proposal.caller if proposal.peer else None
+    return client_of(proposal.peer, caller.user if caller else "")
 
 
 class EntryLimit:
@@ -143,7 +153,7 @@ class Backlog:
     def age(self) -> None:
         """Halve the estimates; call it at regular intervals."""
         self.estimates = {
-            client: cost // 2 for client, cost in self.estimates.items() if cost > 16 * COMMAND_COST
+            client: cost // 2 for client, cost in self.estimates.items() if cost > RANGES_COST
         }
 
     def remove(self, unwanted: Callable[[Proposal], bool]) -> list[Proposal]:

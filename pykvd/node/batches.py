@@ -7,7 +7,7 @@ must stop.
 Both yield when the slice of this turn of the loop is used up (`node/applying.py`).
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from time import perf_counter
 from typing import Final
 
@@ -19,6 +19,7 @@ from pykvd.node.audit import Audit
 from pykvd.node.meter import Meter
 from pykvd.node.proposals import Flight, Proposal, Proposals
 from pykvd.node.responder import refuse
+from pykvd.node.write_audit import WriteAudit
 from pykvd.steps import Work
 
 #: Seconds of applying in one turn of the loop; a step that has begun is finished.
@@ -41,6 +42,7 @@ class Batches:
         *,
         meter: Meter,
         audit: Audit,
+        write_audit: WriteAudit | None,
         stopwatch: Callable[[], float],
     ) -> None:
         self._applier = applier
@@ -53,6 +55,7 @@ class Batches:
         self._until = 0.0
         #: Starts one command; the simulation puts its checks around it.
         self.run = applier.start
+        self._write_audit = write_audit
 
     def begin_slice(self) -> None:
         """Start the clock, unless this turn has applied something already."""
@@ -79,6 +82,8 @@ class Batches:
             self._measure(count, failed, perf_counter() - started, None)
             if self._store.revision != before:
                 applier.changed(time_ns, before)
+            if self._write_audit:
+                yield from self._in_slices(self._write_audit.applied(batch.origin, (), ()))
             return
         outcomes: list[bytes | RpcError] = []
         answered = 0
@@ -87,6 +92,9 @@ class Batches:
             self._measure(len(outcomes), failed, perf_counter() - started, flight)
             if self._store.revision != before:
                 applier.changed(time_ns, before)
+            if self._write_audit:
+                lines = self._write_audit.applied(batch.origin, flight.proposals, outcomes)
+                yield from self._in_slices(lines)
             for proposal, outcome in zip(flight.proposals, outcomes, strict=True):
                 self._answer(proposal, outcome)
                 answered += 1
@@ -96,6 +104,11 @@ class Batches:
             # Applying has failed, or the member stops during a pause.
             for proposal in flight.proposals[answered:]:
                 refuse(proposal.responder, Failure.STOPPED.code, Failure.STOPPED.text)
+
+    def _in_slices(self, steps: Iterator[None]) -> Work[None]:
+        for _ in steps:
+            if self.overdue():
+                yield
 
     def _measure(self, count: int, failed: int, seconds: float, flight: Flight | None) -> None:
         """Count the batch. Never raises: it looks at the calls, for the log of slow ones."""
@@ -158,6 +171,5 @@ class Batches:
             refuse(proposal.responder, Code.UNKNOWN, UNDELIVERED)
 
     def _refuse(self, proposal: Proposal, error: RpcError) -> None:
-        peer = getattr(proposal.responder, "peer", "")
-        self._audit.refused(proposal.command.name.lower(), proposal.caller, peer, error)
+        self._audit.refused(proposal.command.name.lower(), proposal.caller, proposal.peer, error)
         proposal.responder.fail(error.code, error.message)

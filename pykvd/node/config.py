@@ -28,6 +28,8 @@ class NodeConfig(NamedTuple):
     #: Slower operations are logged: applying a command, and a request from arrival to answer.
     slow_apply: float = 0.1
     slow_request: float = 0.3
+    #: Whether the audit log has a line for each change of a key.
+    audit_writes: bool = False
     #: A lease's remaining time is recorded when a tenth of it is gone, at most this often.
     checkpoint_interval: float = 10.0
     #: Bytes of log that a leader keeps in memory for followers that still need them.

@@ -5,6 +5,8 @@ from collections.abc import Sequence
 from google.protobuf.message import Message
 
 from pykvd.apply.commands import Command, Request
+from pykvd.mvcc.operations import TxnOp
+from pykvd.pb import pykvd_pb2 as pb
 from pykvd.pb import rpc_pb2 as rpc
 
 #: Bytes of a key, and operations of a transaction, that are shown.
@@ -25,7 +27,11 @@ def describe(command: Command | None, request: Request) -> str:
             return f"key:{_key(request.key)} value_size:{len(request.value)}{lease}"
         case rpc.RangeRequest():
             return _range(request)
-        case rpc.DeleteRangeRequest():
+        case pb.NamesRequest():
+            return f"prefix:{_key(request.prefix)}"
+        case pb.HistoryRequest():
+            return f"key:{_key(request.key)}"
+        case rpc.DeleteRangeRequest() | pb.DeletedRequest():
             return f"key:{_key(request.key)}{_end(request.range_end)}"
         case rpc.TxnRequest():
             success, failure = _ops(request.success), _ops(request.failure)
@@ -37,6 +43,23 @@ def describe(command: Command | None, request: Request) -> str:
         case rpc.LeaseRevokeRequest():
             return f"id:{request.ID}"
     return command.name.lower() if command else request.DESCRIPTOR.name
+
+
+def first_key(request: object) -> bytes:
+    """The key that a request's load is counted under; empty if it has none."""
+    if isinstance(request, TxnOp | rpc.TxnRequest):
+        parts: list[object] = [*request.success[:1], *request.compare[:1], *request.failure[:1]]
+        return next(filter(None, map(first_key, parts)), b"")
+    if isinstance(request, rpc.RequestOp):
+        kind = request.WhichOneof("request")
+        return first_key(getattr(request, kind)) if kind else b""
+    key: bytes = getattr(request, "key", b"") or getattr(request, "prefix", b"")
+    return key
+
+
+def key_text(key: bytes) -> str:
+    """A key as text, cut to KEY_BYTES."""
+    return key[:KEY_BYTES].decode(errors="backslashreplace") + "..." * (len(key) > KEY_BYTES)
 
 
 def _range(request: rpc.RangeRequest) -> str:
@@ -62,8 +85,8 @@ def _op(op: rpc.RequestOp) -> str:
 
 
 def _key(key: bytes) -> str:
-    text = key[:KEY_BYTES].decode(errors="backslashreplace")
-    return f'"{text}"' if len(key) <= KEY_BYTES else f'"{text}..."'
+    escaped = key_text(key).replace('"', '\\"')
+    return f'"{escaped}"'
 
 
 def _end(range_end: bytes) -> str:

@@ -1,23 +1,30 @@
-"""Measure apply times and log slow requests.
+"""Measures how long commands and reads take, and attributes that time to clients.
 
-Puts are many and alike, so they are timed by the batch; every other command is timed alone. Logging
-slow requests costs the others nothing: a batch knows when its first request came.
+Puts are many and alike, so they are timed by the batch; every other command is timed alone.
 """
 
-from collections.abc import Callable
-from time import perf_counter, time
+from collections import Counter
+from collections.abc import Callable, Generator
+from time import perf_counter
+from typing import Final, TypeVar
 
 from pykvd.apply.applier import Handler, Outcome
 from pykvd.apply.commands import Command, Request
 from pykvd.histogram import DISK_BOUNDS, REQUEST_BOUNDS, Histogram
 from pykvd.logs import get_logger
 from pykvd.mvcc.operations import TxnOp
-from pykvd.node.describe import describe
+from pykvd.node.describe import describe, first_key
 from pykvd.node.proposals import Flight, Proposal
+from pykvd.node.slow import LineBudget, SlowLog
+from pykvd.node.usage import Usage
 from pykvd.steps import Work
+from pykvd.transport.scheduler import Sender
 
-#: Lines about slow requests in one second; the next line counts those that were left out.
-LINES_PER_SECOND = 10
+T = TypeVar("T")
+R = TypeVar("R")
+
+#: Commands that take longer to apply, in seconds, are attributed to their clients one by one.
+LONG_S: Final = 0.001
 
 _OPERATIONS = {Command.COMPACT: "Compaction", Command.PUBLISH: "ClusterMemberAttrSet"}
 _log = get_logger("apply")
@@ -42,7 +49,17 @@ class Meter:
         self._apply_limit = apply_limit
         self._request_limit = request_limit
         self._clock = clock
-        self._lines = _Budget()
+        self._lines = LineBudget()
+        self.slow_log = SlowLog(request_limit)
+        self.usage = Usage()
+        #: Gives the user of a call; the services replace it.
+        self.user_of: Callable[[Sender], str] = _no_user
+        #: Gets each long command of this member's clients, with its seconds.
+        self.charge: Callable[[Proposal, float], None] = _ignore
+        #: The long commands of the batch that is being applied: seconds, and size of the response.
+        self._long: list[tuple[Command, Request, float, int]] = []
+        #: The last batch that was slow, with its seconds of replicating and of applying.
+        self._late: tuple[set[object], float, float] = (set(), 0.0, 0.0)
         #: By etcd's name of the operation, and whether it succeeded.
         self.apply_seconds: dict[tuple[str, bool], Histogram] = {}
         self.range_seconds = Histogram(REQUEST_BOUNDS)
@@ -102,8 +119,8 @@ class Meter:
         def succeeded(request: Request, started: float, response: bytes) -> bytes:
             seconds = perf_counter() - started
             self._applied(name, seconds, succeeded=True)
-            if seconds > self._apply_limit:
-                self._too_long(seconds, "", describe(command, request), len(response))
+            if seconds > LONG_S or seconds > self._apply_limit:
+                self._long.append((command, request, seconds, len(response)))
             return response
 
         return apply
@@ -141,8 +158,12 @@ class Meter:
             if number > 0:
                 share = left * number / together
                 self._histogram(name, succeeded=succeeded).observe_many(share, number)
+        proposals = flight.proposals if flight else []
+        if self._long or self.usage.samples:
+            self._attribute(proposals, seconds)
         if together and left > self._apply_limit:
-            self._too_long(left, f"batch of {together} {'writes' if txns else 'puts'} ", "", 0)
+            prefix = f"batch of {together} {'writes' if txns else 'puts'} "
+            self._too_long(left, prefix, None, None, 0, *_largest_sender(proposals))
         if flight:
             taken = max(0.0, self._clock() - flight.begun)
             for name, succeeded in others:
@@ -151,7 +172,38 @@ class Meter:
                 if number > 0:
                     self._requested(name, taken, number, succeeded=succeeded)
             if taken > self._request_limit:
-                self._late(flight, seconds)
+                replicating = max(0.0, self._clock() - seconds - flight.sent)
+                self._late = {each.responder for each in proposals}, replicating, seconds
+
+    def _attribute(self, proposals: list[Proposal], seconds: float) -> None:
+        """Give each long command's time to its client, and the rest to all by their cost."""
+        long, self._long = self._long, []
+        by_request = {id(each.request): each for each in proposals}
+        for command, request, took, size in long:
+            seconds -= took
+            proposal = by_request.get(id(request))
+            peer, user = (proposal.peer, _user(proposal)) if proposal else ("", "")
+            if proposal:
+                self.charge(proposal, took)
+                self.usage.add(peer, user, first_key(request), seconds=took)
+            if took > self._apply_limit:
+                self._too_long(took, "", command, request, size, peer, user)
+        if self.usage.samples:
+            cost = sum(each.cost for each in proposals)
+            for each in proposals:
+                share = max(0.0, seconds) * each.cost / cost
+                self.usage.add(each.peer, _user(each), first_key(each.request), seconds=share)
+
+    def steps_of(self, call: object, seconds: float) -> dict[str, float] | None:
+        """Where the `seconds` of a call went, if it is a write of the last slow batch."""
+        calls, replicating, applying = self._late
+        if call not in calls:
+            return None
+        return {
+            "waiting to be proposed": max(0.0, seconds - replicating - applying),
+            "replicating and syncing": replicating,
+            "applying": applying,
+        }
 
     def _requested(
         self, name: str, seconds: float, count: int = 1, *, succeeded: bool = True
@@ -161,83 +213,91 @@ class Meter:
             found = self.request_seconds[name, succeeded] = Histogram(DISK_BOUNDS)
         found.observe_many(seconds * count, count)
 
-    def ranged(self, request: Request, seconds: float, size: int, waited: float = 0.0) -> None:
+    def ranged(
+        self, call: Sender, request: Request, seconds: float, size: int, waited: float = 0.0
+    ) -> None:
         """Record a Range that waited for recent state and was answered with `size` bytes."""
         self.range_seconds.observe(seconds)
         self._range_requests.observe(waited + seconds)
-        if seconds > self._apply_limit:
-            self._too_long(seconds, "read-only range ", describe(None, request), size)
+        if seconds > self._apply_limit or self.usage.samples:
+            self._read(call, "read-only range ", request, seconds, size, waited)
 
     def transaction_read(
-        self, request: Request, seconds: float, size: int, waited: float = 0.0
+        self, call: Sender, request: Request, seconds: float, size: int, waited: float = 0.0
     ) -> None:
         """Record a read-only transaction that was answered with `size` bytes."""
         self._requested("ReadonlyTxn", waited + seconds)
-        if seconds > self._apply_limit:
-            self._too_long(seconds, "read-only txn ", describe(None, request), size)
+        if seconds > self._apply_limit or self.usage.samples:
+            self._read(call, "read-only txn ", request, seconds, size, waited)
 
-    def _too_long(self, seconds: float, prefix: str, request: str, size: int) -> None:
+    def _read(
+        self, call: Sender, prefix: str, request: Request, seconds: float, size: int, waited: float
+    ) -> None:
+        user = self.user_of(call)
+        if waited:  # else its time counts with that of its handler, or in `counted`
+            self.usage.add(call.peer, user, first_key(request), seconds=seconds)
+        if seconds > self._apply_limit:
+            self._too_long(seconds, prefix, None, request, size, call.peer, user)
+
+    def counted(
+        self, call: Sender, request: Request, steps: Generator[T, None, R]
+    ) -> Generator[T, None, R]:
+        """The steps of a long read; samples of the load count the time of each."""
+        while True:
+            started = perf_counter()
+            try:
+                step = next(steps)
+            except StopIteration as end:
+                result: R = end.value
+                return result
+            finally:
+                if self.usage.samples:
+                    seconds = perf_counter() - started
+                    self.usage.add(
+                        call.peer, self.user_of(call), first_key(request), seconds=seconds
+                    )
+            yield step
+
+    def _too_long(
+        self,
+        seconds: float,
+        prefix: str,
+        command: Command | None,
+        request: Request | None,
+        size: int,
+        peer: str,
+        user: str,
+    ) -> None:
         self.slow += 1
-        if self._lines.take():
+        if self._lines.take(peer):
             _log.warn(
                 "apply request took too long",
                 took=f"{seconds:.6f}s",
                 expected_duration=f"{self._apply_limit:g}s",
                 prefix=prefix,
-                request=request,
+                request="" if request is None else describe(command, request),
                 response=f"size:{size}",
+                remote=peer,
+                user=user,
                 **self._lines.missed(),
             )
 
-    def _late(self, flight: Flight, applying: float) -> None:
-        """Log where the time of a batch went, with its first client's request as the example."""
-        first = next((each for each in flight.proposals if _remote(each)), None)
-        if first is None or not self._lines.take():
-            return
-        now = self._clock()
-        begun = time() - (now - flight.begun)
-        fields: dict[str, object] = {
-            "start time": f"{begun:.6f}",
-            "time spent": f"{now - flight.begun:.6f}s",
-            "remote": _remote(first),
-            "response type": operation(first.command),
-            "request count": len(flight.proposals),
-            "request size": sum(len(each.payload) for each in flight.proposals),
-            "request content": describe(first.command, first.request),
-            "steps": {
-                "waiting to be proposed": f"{flight.sent - flight.begun:.6f}s",
-                "replicating and syncing": f"{now - applying - flight.sent:.6f}s",
-                "applying": f"{applying:.6f}s",
-            },
-        }
-        _log.warn("request stats", **fields, **self._lines.missed())
+
+def _no_user(_call: Sender) -> str:
+    return ""
 
 
-def _remote(proposal: Proposal) -> str:
-    """The address of the client that waits for it; empty if the server itself does."""
-    return getattr(proposal.responder, "peer", "")
+def _ignore(_proposal: Proposal, _seconds: float) -> None:
+    pass
 
 
-class _Budget:
-    """Limits log lines to a number per second."""
+def _user(proposal: Proposal) -> str:
+    return proposal.caller.user if proposal.caller else ""
 
-    def __init__(self) -> None:
-        self._until = 0.0
-        self._left = 0
-        self._missed = 0
 
-    def take(self) -> bool:
-        """Whether one more line may be written."""
-        now = perf_counter()
-        if now >= self._until:
-            self._until, self._left = now + 1.0, LINES_PER_SECOND
-        if not self._left:
-            self._missed += 1
-            return False
-        self._left -= 1
-        return True
-
-    def missed(self) -> dict[str, object]:
-        """A field with the number of lines left out since the last one, if any."""
-        count, self._missed = self._missed, 0
-        return {"lines_not_written": count} if count else {}
+def _largest_sender(proposals: list[Proposal]) -> tuple[str, str]:
+    """Address and user of the client with the largest part of a batch."""
+    costs: Counter[tuple[str, str]] = Counter()
+    for each in proposals:
+        costs[each.peer, _user(each)] += each.cost
+    return costs.most_common(1)[0][0] if costs else ("", "")

@@ -31,6 +31,7 @@ from pykvd.node.recent import Recent
 from pykvd.node.reconfigurer import Reconfigurer
 from pykvd.node.shipper import SnapshotShipper
 from pykvd.node.story import Story
+from pykvd.node.write_audit import WriteAudit
 from pykvd.raft import RawNode
 from pykvd.transport.scheduler import Scheduler
 from pykvd.wal import Wal
@@ -105,7 +106,7 @@ def build_parts(
     driver = RaftDriver(raft, log, owner)
     committer = _make_committer(config, storage, driver)
     hashes, sweeper = _make_sweeper(config, storage, committer)
-    scheduler = Scheduler(machine.stopwatch)
+    scheduler = Scheduler(machine.apply_stopwatch)
     proposals = Proposals(
         driver,
         member_id,
@@ -114,6 +115,7 @@ def build_parts(
         hold=scheduler.hold,
         store_lags=lambda: storage.backend.uncommitted_bytes > UNCOMMITTED_BYTES_SLOW,
     )
+    meter.charge = proposals.backlog.charge
     hub = Hub(
         storage.store,
         header=applier.header,
@@ -123,8 +125,16 @@ def build_parts(
     )
     applier.listeners.append(hub.notify)
     applier.compacted = sweeper.start
+    write_audit = WriteAudit(audit, member_id) if config.audit_writes else None
+    if write_audit:
+        applier.listeners.append(write_audit.changed)
     batches = Batches(
-        applier, proposals, meter=meter, audit=audit, stopwatch=machine.apply_stopwatch
+        applier,
+        proposals,
+        meter=meter,
+        audit=audit,
+        write_audit=write_audit,
+        stopwatch=machine.apply_stopwatch,
     )
     return Parts(
         applier=applier,
@@ -136,7 +146,7 @@ def build_parts(
         raft=raft,
         log=log,
         driver=driver,
-        reads=ReadQueue(raft, driver.process),
+        reads=ReadQueue(raft, driver.process, scheduler),
         committer=committer,
         compaction_hashes=hashes,
         sweeper=sweeper,

@@ -13,7 +13,7 @@ from google.protobuf.message import Message
 from pykvd.apply.commands import BatchId, Command, Request, encode_batch, sign
 from pykvd.auth.identity import Identity
 from pykvd.errors import Code, Failure
-from pykvd.node.backlog import COMMAND_COST, ENTRY_COST_MIN, Backlog, EntryLimit
+from pykvd.node.backlog import COMMAND_COST, ENTRY_COST_MIN, Backlog, EntryLimit, cost_of
 from pykvd.node.driver import RaftDriver
 from pykvd.node.responder import FutureResponder, Responder, Waiting, refuse
 from pykvd.raft import NONE, ProposalDropped
@@ -23,6 +23,8 @@ MAX_IN_FLIGHT: Final = 2
 #: A long backlog is searched for late commands at every nth tick only.
 SWEEP_TICKS: Final = 5
 SHORT_BACKLOG: Final = 1000
+#: Looking up a member of an enumeration is slow in Python 3.11.
+_PUT: Final = Command.PUT
 
 
 class Proposal:
@@ -34,6 +36,7 @@ class Proposal:
         "command",
         "cost",
         "payload",
+        "peer",
         "request",
         "responder",
         "since",
@@ -56,7 +59,9 @@ class Proposal:
         self.as_leader = as_leader
         self.caller = caller
         self.since = since
-        self.cost = len(payload) + COMMAND_COST
+        #: The address of the client that waits for it; empty if the server itself does.
+        self.peer: str = getattr(responder, "peer", "")
+        self.cost = len(payload) + (COMMAND_COST if command is _PUT else cost_of(request))
 
 
 class Flight(NamedTuple):

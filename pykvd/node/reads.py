@@ -2,12 +2,14 @@
 
 import asyncio
 from collections.abc import Callable, Sequence
-from typing import NamedTuple
+from functools import partial
+from typing import NamedTuple, cast
 
 from pykvd.errors import Code, Failure, RpcError
 from pykvd.logs import get_logger
 from pykvd.node.responder import Responder, refuse
 from pykvd.raft import ProposalDropped, RawNode, ReadState
+from pykvd.transport.scheduler import SLICE_S, Scheduler, Sender
 
 #: Seconds after which a ReadIndex request counts as slow (etcd then repeats it).
 SLOW_S = 0.5
@@ -31,10 +33,13 @@ class _Round(NamedTuple):
 class ReadQueue:
     """Reads in flight (Raft thesis 6.4). Those of one turn of the loop share one request.
 
-    `process` sends Raft's messages after a request was made.
+    `process` sends Raft's messages after a request was made. Confirmed reads that do not fit a
+    slice take turns in `scheduler`.
     """
 
-    def __init__(self, raft: RawNode, process: Callable[[], None]) -> None:
+    def __init__(self, raft: RawNode, process: Callable[[], None], scheduler: Scheduler) -> None:
+        self._scheduler = scheduler
+        self._failure: Failure | None = None
         self._raft = raft
         self._process = process
         self._loop = asyncio.get_running_loop()
@@ -74,6 +79,7 @@ class ReadQueue:
         if not self._confirmed:
             return
         states, self._confirmed = self._confirmed, []
+        ready: list[_Read] = []
         for state in states:
             if state.index > applied:
                 self._confirmed.append(state)
@@ -81,8 +87,30 @@ class ReadQueue:
             answered = self._waiting.pop(int.from_bytes(state.context, "big"), None)
             if answered:
                 self._note_time(answered)
-                for read in answered.reads:
-                    run_read(read.responder, read.read)
+                ready += answered.reads
+        clock = self._scheduler.clock
+        end = clock() + SLICE_S if len(ready) > 1 else 0.0
+        for read in ready:
+            if not (end and clock() > end and self._defer(read)):
+                run_read(read.responder, read.read)
+
+    def _defer(self, read: _Read) -> bool:
+        """Leave a client's read to the scheduler; returns False for other reads."""
+        try:
+            if not hasattr(read.responder, "metadata"):
+                return False
+            self._scheduler.submit(cast("Sender", read.responder), partial(self._run_later, read))
+        except Exception:  # noqa: BLE001 - one call's trouble is not that of the others
+            _log.exception("could not identify the client of a read")
+            return False
+        return True
+
+    def _run_later(self, read: _Read, _until: float) -> bool:
+        if self._failure:
+            refuse(read.responder, self._failure.code, self._failure.text)
+        elif not read.responder.done:
+            run_read(read.responder, read.read)
+        return False
 
     def _note_time(self, answered: _Round) -> None:
         took = self._loop.time() - answered.asked
@@ -103,6 +131,7 @@ class ReadQueue:
 
     def fail_all(self, failure: Failure) -> None:
         """Fail all reads."""
+        self._failure = failure
         reads = [read for waiting in self._waiting.values() for read in waiting.reads]
         reads += self._gathering
         self._waiting, self._gathering = {}, []

@@ -1,5 +1,6 @@
 from pykvd.pb import rpc_pb2 as _rpc_pb2
 from google.protobuf.internal import containers as _containers
+from google.protobuf.internal import enum_type_wrapper as _enum_type_wrapper
 from google.protobuf import descriptor as _descriptor
 from google.protobuf import message as _message
 from collections.abc import Iterable as _Iterable, Mapping as _Mapping
@@ -246,6 +247,94 @@ class LogLine(_message.Message):
     name: str
     text: str
     def __init__(self, time_ns: _Optional[int] = ..., member: _Optional[int] = ..., name: _Optional[str] = ..., text: _Optional[str] = ...) -> None: ...
+
+class TopRequest(_message.Message):
+    __slots__ = ("by", "milliseconds", "limit", "depth")
+    class Grouping(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
+        __slots__ = ()
+        CLIENT: _ClassVar[TopRequest.Grouping]
+        USER: _ClassVar[TopRequest.Grouping]
+        PREFIX: _ClassVar[TopRequest.Grouping]
+    CLIENT: TopRequest.Grouping
+    USER: TopRequest.Grouping
+    PREFIX: TopRequest.Grouping
+    BY_FIELD_NUMBER: _ClassVar[int]
+    MILLISECONDS_FIELD_NUMBER: _ClassVar[int]
+    LIMIT_FIELD_NUMBER: _ClassVar[int]
+    DEPTH_FIELD_NUMBER: _ClassVar[int]
+    by: TopRequest.Grouping
+    milliseconds: int
+    limit: int
+    depth: int
+    def __init__(self, by: _Optional[_Union[TopRequest.Grouping, str]] = ..., milliseconds: _Optional[int] = ..., limit: _Optional[int] = ..., depth: _Optional[int] = ...) -> None: ...
+
+class TopResponse(_message.Message):
+    __slots__ = ("header", "milliseconds", "rows", "silent")
+    HEADER_FIELD_NUMBER: _ClassVar[int]
+    MILLISECONDS_FIELD_NUMBER: _ClassVar[int]
+    ROWS_FIELD_NUMBER: _ClassVar[int]
+    SILENT_FIELD_NUMBER: _ClassVar[int]
+    header: _rpc_pb2.ResponseHeader
+    milliseconds: int
+    rows: _containers.RepeatedCompositeFieldContainer[Usage]
+    silent: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, header: _Optional[_Union[_rpc_pb2.ResponseHeader, _Mapping]] = ..., milliseconds: _Optional[int] = ..., rows: _Optional[_Iterable[_Union[Usage, _Mapping]]] = ..., silent: _Optional[_Iterable[str]] = ...) -> None: ...
+
+class Usage(_message.Message):
+    __slots__ = ("name", "requests", "bytes", "time_us", "watches", "members")
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    REQUESTS_FIELD_NUMBER: _ClassVar[int]
+    BYTES_FIELD_NUMBER: _ClassVar[int]
+    TIME_US_FIELD_NUMBER: _ClassVar[int]
+    WATCHES_FIELD_NUMBER: _ClassVar[int]
+    MEMBERS_FIELD_NUMBER: _ClassVar[int]
+    name: str
+    requests: int
+    bytes: int
+    time_us: int
+    watches: int
+    members: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, name: _Optional[str] = ..., requests: _Optional[int] = ..., bytes: _Optional[int] = ..., time_us: _Optional[int] = ..., watches: _Optional[int] = ..., members: _Optional[_Iterable[str]] = ...) -> None: ...
+
+class SlowRequestsRequest(_message.Message):
+    __slots__ = ("limit",)
+    LIMIT_FIELD_NUMBER: _ClassVar[int]
+    limit: int
+    def __init__(self, limit: _Optional[int] = ...) -> None: ...
+
+class SlowRequestsResponse(_message.Message):
+    __slots__ = ("header", "requests", "silent")
+    HEADER_FIELD_NUMBER: _ClassVar[int]
+    REQUESTS_FIELD_NUMBER: _ClassVar[int]
+    SILENT_FIELD_NUMBER: _ClassVar[int]
+    header: _rpc_pb2.ResponseHeader
+    requests: _containers.RepeatedCompositeFieldContainer[SlowRequest]
+    silent: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, header: _Optional[_Union[_rpc_pb2.ResponseHeader, _Mapping]] = ..., requests: _Optional[_Iterable[_Union[SlowRequest, _Mapping]]] = ..., silent: _Optional[_Iterable[str]] = ...) -> None: ...
+
+class SlowRequest(_message.Message):
+    __slots__ = ("time_ns", "member", "address", "user", "method", "request", "request_bytes", "response_bytes", "took_us", "status")
+    TIME_NS_FIELD_NUMBER: _ClassVar[int]
+    MEMBER_FIELD_NUMBER: _ClassVar[int]
+    ADDRESS_FIELD_NUMBER: _ClassVar[int]
+    USER_FIELD_NUMBER: _ClassVar[int]
+    METHOD_FIELD_NUMBER: _ClassVar[int]
+    REQUEST_FIELD_NUMBER: _ClassVar[int]
+    REQUEST_BYTES_FIELD_NUMBER: _ClassVar[int]
+    RESPONSE_BYTES_FIELD_NUMBER: _ClassVar[int]
+    TOOK_US_FIELD_NUMBER: _ClassVar[int]
+    STATUS_FIELD_NUMBER: _ClassVar[int]
+    time_ns: int
+    member: str
+    address: str
+    user: str
+    method: str
+    request: str
+    request_bytes: int
+    response_bytes: int
+    took_us: int
+    status: str
+    def __init__(self, time_ns: _Optional[int] = ..., member: _Optional[str] = ..., address: _Optional[str] = ..., user: _Optional[str] = ..., method: _Optional[str] = ..., request: _Optional[str] = ..., request_bytes: _Optional[int] = ..., response_bytes: _Optional[int] = ..., took_us: _Optional[int] = ..., status: _Optional[str] = ...) -> None: ...
 
 class LevelRequest(_message.Message):
     __slots__ = ("level", "identity")

@@ -407,6 +407,7 @@ def node_config(config: Config, names: Mapping[str, str]) -> NodeConfig:
         leader_priority=config.leader_priority,
         slow_apply=config.warning_apply_duration,
         slow_request=config.warning_unary_request_duration,
+        audit_writes=config.audit_log == "writes",
         expected_names={
             **{str(url): name for name, urls in config.initial_members.items() for url in urls},
             **names,

@@ -24,6 +24,7 @@ if TYPE_CHECKING:
     from pykvd.transport.connection import ServerConnection
     from pykvd.transport.deadlines import Slot
     from pykvd.transport.request import RequestHead
+    from pykvd.transport.service import EndListener
 
 INTERNAL_TEXT: Final = "internal error"
 #: Seconds; the deadline of a shorter timeout has passed before the request is read, so such calls
@@ -62,6 +63,7 @@ class GrpcStream(Http2Stream):
         "done",
         "head",
         "on_done",
+        "on_end",
         "slot",
     )
 
@@ -84,6 +86,7 @@ class GrpcStream(Http2Stream):
         head.counts.started += 1
         self.done = self._headers_sent = False
         self.on_done: Callable[[], None] | None = None
+        self.on_end: EndListener | None = None
         self._request: bytes | None = None
         self._partial: bytearray | None = None
         self.slot: Slot | None = None
@@ -323,6 +326,11 @@ class UnaryCall(GrpcStream):
         self._drop_request()
         self._dispatch(request)
 
+    def _note_end(self, code: int) -> None:
+        super()._note_end(code)
+        if self.on_end is not None:
+            self.on_end(self, code, 0)
+
     def _drop_request(self) -> None:
         if self._request is not None:
             self.connection.buffered_request_bytes -= len(self._request)
@@ -352,6 +360,8 @@ class UnaryCall(GrpcStream):
         self.head.counts.ok += 1
         connection = self.connection
         length = len(message)
+        if self.on_end is not None:
+            self.on_end(self, 0, length)
         size = length + 5
         if (
             size > self.send_window
@@ -393,6 +403,8 @@ class UnaryCall(GrpcStream):
             return
         self.done = True
         self.head.counts.ok += 1
+        if self.on_end is not None:
+            self.on_end(self, 0, size)
         if self.released:
             return
         self.send_header_block(grpc.RESPONSE_BLOCK)

@@ -21,6 +21,8 @@ class GzipUnaryCall(TimedUnaryCall):
             self.done = True
             self.observe()
             self.head.counts.ok += 1
+            if self.on_end is not None:
+                self.on_end(self, 0, len(message))
             self._send_reply(grpc.GZIP_RESPONSE_BLOCK, *grpc.compress(message))
 
     def reply_in_pieces(self, pieces: deque[bytes | memoryview], size: int) -> None:

@@ -54,6 +54,9 @@ class Call(Caller, Protocol):
     That is if it is cancelled, times out, or the connection is lost.
     """
 
+    on_end: EndListener | None
+    """Called once when the call ends in any way."""
+
     @property
     def done(self) -> bool:
         """Whether the call is answered, cancelled, timed out, or its connection lost."""
@@ -147,6 +150,9 @@ class Http(Protocol):
     def open_stream(self, head: RequestHead) -> None:
         """Set `open` and `target` of a request on HTTP/2 that is not a gRPC call."""
 
+
+EndListener = Callable[[Call, int, int], None]
+"""Takes a call that has ended, its status code, and the size of its reply."""
 
 UnaryHandler = Callable[[Call, bytes], bytes | None]
 """Returns the reply, or None if it will call `call.reply` or `call.fail` later.

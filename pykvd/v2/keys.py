@@ -2,15 +2,20 @@
 
 from __future__ import annotations
 
+from time import perf_counter
 from typing import TYPE_CHECKING, Final
 
 from pykvd.http import Response
 from pykvd.http.message import JSON
 from pykvd.http.tasks import async_handler
+from pykvd.node.describe import describe
+from pykvd.node.slow import SlowRequest
+from pykvd.pb.rpc_pb2 import RangeRequest
 from pykvd.v2.answers import cluster_header, encode, encode_listing, json_response, wrong_method
 from pykvd.v2.changes import ENDINGS
 from pykvd.v2.errors import V2Error
 from pykvd.v2.forms import KEYS, path_of, read_question
+from pykvd.v2.nodes import to_bytes
 from pykvd.v2.watches import Watcher
 
 if TYPE_CHECKING:
@@ -43,26 +48,45 @@ class Keys:
         self._answer(exchange)
 
     async def _respond(self, exchange: Exchange) -> Response | None:
+        started, user, response = perf_counter(), "", None
         try:
             path = self._directory + path_of(exchange.head).removeprefix(KEYS)
             question = read_question(exchange, path)
             request = question.request
             if self._users:
-                await self._users.permit(exchange, request.path, recursive=request.recursive)
+                user = await self._users.permit(exchange, request.path, recursive=request.recursive)
             if request.action != "get":
-                return await self._change(question)
-            if question.wait and not question.quorum:
+                response = await self._change(question, exchange.peer, user)
+            elif question.wait and not question.quorum:
                 Watch(exchange, self._store, question, self._headers()).begin()
-                return None
-            return await self._read(question)
+            else:
+                response = await self._read(question)
         except V2Error as error:
             headers = (*self._cluster, ("X-Etcd-Index", str(error.index)))
-            return json_response(error.describe(), error.status, headers)
+            response = json_response(error.describe(), error.status, headers)
+        if response:
+            self._observe(exchange, user, response, perf_counter() - started)
+        return response
 
-    async def _change(self, question: Question) -> Response:
+    def _observe(self, exchange: Exchange, user: str, response: Response, seconds: float) -> None:
+        """Count a request in samples of the load, and log it if it was slow."""
+        meter, peer = self._store.node.meter, exchange.peer
+        is_slow = seconds > meter.slow_log.limit and meter.slow_log.budget.take(peer)
+        if not (is_slow or meter.usage.samples):
+            return
+        key = to_bytes(exchange.head.path.removeprefix(KEYS))
+        sent, received = len(exchange.body), len(response.body)
+        meter.usage.add(peer, user, key, requests=1, size=sent + received)
+        if is_slow:
+            method, request = f"v2 {exchange.head.method}", describe(None, RangeRequest(key=key))
+            took_us, status = round(seconds * 1e6), "OK" if response.status < 400 else "FAILED"
+            slow = SlowRequest(peer, user, method, request, sent, received, took_us, status)
+            meter.slow_log.write(slow)
+
+    async def _change(self, question: Question, peer: str, user: str) -> Response:
         counts = self._store.state.counts
         try:
-            event = await self._store.change(question.request)
+            event = await self._store.change(question.request, peer, user)
         except V2Error:
             counts["failed " + question.request.action] += 1
             raise

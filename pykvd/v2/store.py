@@ -11,6 +11,7 @@ from pykvd.api.lease import TIME_TO_LIVE
 from pykvd.apply.commands import Command
 from pykvd.auth.identity import ITSELF
 from pykvd.errors import RpcError
+from pykvd.fairqueue import client_of
 from pykvd.keyrange import prefix_end
 from pykvd.logs import get_logger
 from pykvd.pb import kv_pb2 as kvpb
@@ -19,6 +20,7 @@ from pykvd.transport.grpc import PREFIX_BYTES
 from pykvd.v2 import records
 from pykvd.v2.changes import KeyRequest
 from pykvd.v2.errors import RAFT_INTERNAL, V2Error
+from pykvd.v2.nodes import to_bytes
 from pykvd.v2.state import Record, State
 from pykvd.v2.writing import Writer, delete, put
 from pykvd.watch.watcher import Watcher
@@ -178,13 +180,17 @@ class V2Store:
             self.node.hub.when_served(served.set)
             await served.wait()
 
-    async def change(self, request: KeyRequest) -> Event:
-        """Make a change and return its event. Raises V2Error."""
+    async def change(self, request: KeyRequest, peer: str = "", user: str = "") -> Event:
+        """Make a change for the client at `peer` and return its event. Raises V2Error."""
         try:
             self._quota.check(len(request.value))
         except RpcError as error:
             raise V2Error(RAFT_INTERNAL, error.message) from None
-        return await self._writer.change(request)
+        event = await self._writer.change(request, client_of(peer, user))
+        if peer and self.node.config.audit_writes:
+            key = to_bytes(event.key)
+            self.node.audit.wrote(event.action, "v2", user, peer, key, event.index)
+        return event
 
     async def commit(self, guard: bytes, success: list[rpc.RequestOp]) -> bool:
         """Run the operations if `guard` has the revision in `state`; returns whether they ran."""

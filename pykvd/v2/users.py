@@ -87,11 +87,11 @@ class Users:
         user = self._store.state.auth.get(f"users/{name}")
         return user if isinstance(user, dict) else None
 
-    async def permit(self, exchange: Exchange, path: str, *, recursive: bool) -> None:
-        """Raise V2Error unless the caller may read, or change, a key."""
+    async def permit(self, exchange: Exchange, path: str, *, recursive: bool) -> str:
+        """Return the caller's name, if any; raise V2Error unless it may read, or change, a key."""
         if not self._enabled:
             self._store.log_warning()
-            return
+            return ""
         if exchange.head.headers.get("authorization"):
             names = await self._roles_of(exchange)
         else:
@@ -100,6 +100,8 @@ class Users:
         known = (role for name in names if (role := self._role(name)))
         if not any(roles.allows(each, path, write=write, recursive=recursive) for each in known):
             raise V2Error(UNAUTHORIZED, "Insufficient credentials")
+        credentials = _credentials(exchange)
+        return credentials[0] if credentials else ""
 
     async def is_root(self, exchange: Exchange) -> bool:
         """Whether the caller has the root role, or needs none."""

@@ -9,9 +9,11 @@ from typing import TYPE_CHECKING, Final, Protocol
 from pykvd.apply.commands import Command
 from pykvd.auth.identity import ITSELF
 from pykvd.errors import Failure, RpcError
+from pykvd.fairqueue import Client, FairQueue
 from pykvd.keyrange import prefix_end
 from pykvd.lease.lessor import MAX_TTL
 from pykvd.levels import Level
+from pykvd.node.backlog import COMMAND_COST
 from pykvd.node.responder import IGNORED
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.v2 import records
@@ -61,21 +63,23 @@ class _Asked:
 
 
 class Writer:
-    """Makes the changes of one member, in the order in which they are asked for."""
+    """Makes the changes of one member, in their order for each client; clients take turns."""
 
     def __init__(self, store: Store) -> None:
         self._store = store
         self._node = store.node
         self._state = store.state
         self._loop = asyncio.get_running_loop()
+        self._waiting: FairQueue[_Asked] = FairQueue()
+        #: The changes that have had their turn, and are not written yet.
         self._queue: list[_Asked] = []
         self._is_writing = False
 
-    async def change(self, request: KeyRequest) -> Event:
+    async def change(self, request: KeyRequest, client: Client) -> Event:
         """Make a change and return its event. Raises V2Error."""
         lease = 0 if request.ttl is None else self._node.machine.rng.getrandbits(62) + 1
         asked = _Asked(request, lease, self._loop.create_future())
-        self._queue.append(asked)
+        self._waiting.push(client, asked)
         if not self._is_writing:
             self._is_writing = True
             self._store.run(self._write_all())
@@ -83,7 +87,8 @@ class Writer:
 
     async def _write_all(self) -> None:
         try:
-            while self._queue:
+            while self._queue or self._waiting:
+                self._admit()
                 chosen, refused = self._plan()
                 if chosen:
                     await self._write(chosen)
@@ -92,9 +97,19 @@ class Writer:
                 self._queue = [each for each in self._queue if not each.answer.done()]
         finally:
             self._is_writing = False
+            self._queue += [asked for _, asked in self._waiting.remove(lambda _: True)]
             for asked in self._queue:
                 self._refuse(asked, V2Error(RAFT_INTERNAL, Failure.STOPPED.text))
             self._queue.clear()
+
+    def _admit(self) -> None:
+        """Fill the queue with changes for about two transactions."""
+        size = sum(len(each.request.value) for each in self._queue)
+        while self._waiting and len(self._queue) < LOOKED_AT and size < 2 * BYTES_AT_ONCE:
+            client, asked = self._waiting.pop()
+            self._waiting.charge(client, COMMAND_COST + len(asked.request.value))
+            size += len(asked.request.value)
+            self._queue.append(asked)
 
     def _plan(self) -> tuple[list[tuple[_Asked, Change]], bool]:
         """Choose changes that do not depend on each other; the others wait for the next turn.
@@ -104,7 +119,7 @@ class Writer:
         chosen: list[tuple[_Asked, Change]] = []
         touched: list[str] = []
         size, has_doubts = 0, False
-        for asked in self._queue[:LOOKED_AT]:
+        for asked in self._queue:
             if asked.answer.done() or _must_wait(asked.request, touched):
                 continue
             refusal = None

@@ -19,6 +19,7 @@ class ClientCall:
 
     def __init__(self, answered: Callable[[int, str, bytes], None], token: str = "") -> None:
         self.on_done: Callable[[], None] | None = None
+        self.on_end = None
         self.done = False
         self.metadata: Mapping[str, str | bytes] = {"token": token} if token else {}
         self.deadline: float | None = None

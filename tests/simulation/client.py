@@ -106,6 +106,7 @@ class Client:
         streams = operation.method is Method.RANGE_STREAM
         call = StreamCall(answered, self.token, self._slow) if streams else None
         call = call or ClientCall(answered, self.token)
+        call.peer = f"10.0.0.1:{self._number}"
         call.timeout = operation.deadline - world.scheduler.now
         self._calls[operation.number] = process, call
         seen: Any = call

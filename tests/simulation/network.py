@@ -22,6 +22,8 @@ class NetworkConditions:
     straggler_delay: float = 0.5
     loss: float = 0.0
     duplication: float = 0.0
+    bandwidth: float = 0.0
+    """Bytes a second from one member to another; 0 is no limit."""
 
 
 class Network:
@@ -33,6 +35,7 @@ class Network:
         self._scheduler = scheduler
         self._rng = rng
         self._cut: set[tuple[int, int]] = set()
+        self._busy_until: dict[tuple[int, int], float] = {}
 
     def cut(self, sources: Iterable[int], targets: Iterable[int]) -> None:
         """Nothing passes from any of `sources` to any of `targets` from now on."""
@@ -46,6 +49,15 @@ class Network:
     def passes(self, source: int, target: int) -> bool:
         """Whether the way is not cut."""
         return (source, target) not in self._cut
+
+    def occupy(self, source: int, target: int, size: int) -> float:
+        """Queue bytes on a link; returns the seconds until the last of them has left."""
+        if not self.conditions.bandwidth:
+            return 0.0
+        now = self._scheduler.now
+        free = max(now, self._busy_until.get((source, target), 0.0))
+        self._busy_until[source, target] = end = free + size / self.conditions.bandwidth
+        return end - now
 
     def send(
         self,

@@ -118,7 +118,8 @@ class SimulatedPeers:
         # A stream delivers nothing twice. Raft does not depend on that, but for proposals: they
         # carry no identity, and each copy would be an entry of its own.
         once = message.kind is MessageKind.PROPOSE
-        world.network.send(source.id, message.to, arrive, told, once=once)
+        transfer = world.network.occupy(source.id, message.to, len(data))
+        world.network.send(source.id, message.to, arrive, told, transfer=transfer, once=once)
 
     def receive(self, data: bytes) -> None:
         """A message of another member arrives."""

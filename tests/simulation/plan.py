@@ -81,6 +81,8 @@ class Plan:
     priorities: tuple[int, ...] = ()
     """--leader-priority of the first hosts; the others have the default."""
     clients: int = 3
+    greedy: int = 0
+    """Further clients, which keep many large Puts in flight."""
     think_seconds: float = 0.3
     beat_seconds: float = 0.0
     """Clients act at multiples of this, so that members get requests in batches; 0 is any time."""

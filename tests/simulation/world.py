@@ -26,6 +26,7 @@ from tests.simulation.disaster import Disaster
 from tests.simulation.disk import Disk
 from tests.simulation.faults import Faults
 from tests.simulation.fleet import Fleet
+from tests.simulation.greedy import Greedy
 from tests.simulation.history import check_history
 from tests.simulation.host import peer_url
 from tests.simulation.lasting import Lasting
@@ -89,6 +90,7 @@ class World:
         self.healed = False
         self.end = float("inf")
         self.clients = [Worker(self, number) for number in range(1, self.plan.clients + 1)]
+        self.clients += [Greedy(self, 100 + number) for number in range(self.plan.greedy)]
         self.readers = [Reader(self, -number) for number in range(1, self.plan.readers + 1)]
         self.administrator = Administrator(self)
         self.lasting, self.rot = Lasting(self), Rot(self)

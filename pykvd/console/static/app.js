@@ -14,6 +14,7 @@ const PAGES = [
   ["watch", "Watch", () => import("./watch.js")],
   ["leases", "Leases", () => import("./leases.js")],
   ["cluster", "Cluster", () => import("./cluster.js")],
+  ["load", "Load", () => import("./load.js")],
   ["access", "Access", () => import("./access.js")],
 ];
 

@@ -219,6 +219,8 @@ ROWS = [
         pykvd_pb2.RecentResponse,
         expected=None,
     ),
+    made("/pykvdpb.Overview/Top", pykvd_pb2.TopRequest(milliseconds=1), pykvd_pb2.TopResponse),
+    made("/pykvdpb.Overview/Slow", pykvd_pb2.SlowRequestsRequest(), pykvd_pb2.SlowRequestsResponse),
     made(
         "/pykvdpb.Overview/MoveLeader", rpc.MoveLeaderRequest(targetID=404), rpc.MoveLeaderResponse
     ),

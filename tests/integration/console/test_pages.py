@@ -34,6 +34,7 @@ ADDRESSES = [
     "#/watch//all/",
     "#/leases",
     "#/cluster",
+    "#/load",
     "#/access",
 ]
 

@@ -170,6 +170,8 @@ UNARY: dict[str, Callable[[Member], Message]] = {
     MAINTENANCE + "MoveLeader": lambda on: rpc.MoveLeaderRequest(targetID=on.node.member_id),
     MAINTENANCE + "Downgrade": lambda _: rpc.DowngradeRequest(action="VALIDATE", version="3.5.0"),
     OVERVIEW + "Members": lambda _: pb.MembersRequest(),
+    OVERVIEW + "Top": lambda _: pb.TopRequest(milliseconds=1),
+    OVERVIEW + "Slow": lambda _: pb.SlowRequestsRequest(),
     OVERVIEW + "Recent": lambda _: pb.RecentRequest(),
     OVERVIEW + "Log": lambda _: pb.LogRequest(),
     OVERVIEW + "MoveLeader": lambda on: rpc.MoveLeaderRequest(targetID=on.node.member_id),

@@ -47,6 +47,7 @@ def test_flag_is_known(name: str, keys: str, default: str) -> None:
 def test_our_own_flags() -> None:
     etcd = {flag for flag, _, _ in reference()}
     assert set(FLAGS) - IGNORED_FLAGS - etcd == {
+        "audit-log",
         "auto-disarm",
         "backup-every",
         "backup-keep",

@@ -1,6 +1,7 @@
 """Clients take turns for the log: counted in entries and bytes, on a node with a held disk."""
 
 import asyncio
+from functools import partial
 
 import pytest
 
@@ -157,3 +158,33 @@ def test_entries_grow_on_a_long_round_trip_and_shrink_when_they_queue():
     for _ in range(5):
         limit.observe(0.5, full=True)
     assert limit.cost == ENTRY_COST_MIN
+
+
+async def test_each_change_of_a_batch_is_audited_with_its_own_client(tmp_path, caplog):
+    node = await held_node(tmp_path, CONFIG._replace(audit_writes=True))
+    caplog.set_level("INFO", "pykvd.audit")
+    put(node, GREEDY)
+    send(node, "10.0.0.3:1", Command.DELETE_RANGE, rpc.DeleteRangeRequest(key=b"absent"))
+    assert await sync_until(node, put(node, QUIET)) == 1
+    node.close()
+    lines = [each.msg.fields for each in caplog.records if each.name == "pykvd.audit"]
+    assert [(each["peer"], each["revision"]) for each in lines] == [(GREEDY, 2), (QUIET, 3)]
+
+
+async def test_confirmed_reads_take_turns_when_they_exceed_a_slice(node):
+    now, order = [0.0], []
+    node.parts.log.held = None
+    node.parts.scheduler.clock = lambda: now[0]
+
+    def read(waiter):
+        now[0] += 0.002
+        order.append(waiter.peer)
+        return b""
+
+    waiters = [Waiter(peer) for peer in [GREEDY] * 50 + [QUIET]]
+    for waiter in waiters:
+        waiter.metadata = {}
+        node.read_later(waiter, partial(read, waiter))
+    while not all(each.done for each in waiters):
+        await turn()
+    assert order.index(QUIET) <= 5

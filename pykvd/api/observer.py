@@ -1,0 +1,89 @@
+"""Follows unary calls to their end, for the log of slow requests and for samples of the load."""
+
+from contextlib import suppress
+from time import perf_counter
+from typing import Final
+
+from google.protobuf.message import DecodeError, Message
+
+from pykvd import methods
+from pykvd.api.access import Access
+from pykvd.node.describe import describe, first_key
+from pykvd.node.node import Node
+from pykvd.node.slow import SlowRequest
+from pykvd.pb import pykvd_pb2 as pb
+from pykvd.status import Code
+from pykvd.transport import Call, UnaryHandler
+
+#: Methods that wait on purpose.
+_WAITING: Final = frozenset(
+    {"/v3lockpb.Lock/Lock", "/v3electionpb.Election/Campaign", "/pykvdpb.Overview/Top"}
+)
+#: The methods whose requests are shown, by path; no other is parsed, so no password can be.
+_SHOWN: Final[dict[str, type[Message]]] = {
+    method.path: method.request
+    for method in (
+        methods.RANGE,
+        methods.PUT,
+        methods.DELETE_RANGE,
+        methods.TXN,
+        methods.COMPACT,
+        methods.LEASE_GRANT,
+        methods.LEASE_REVOKE,
+    )
+} | {
+    "/pykvdpb.Tree/Names": pb.NamesRequest,
+    "/pykvdpb.Timeline/History": pb.HistoryRequest,
+    "/pykvdpb.Timeline/Deleted": pb.DeletedRequest,
+}
+
+
+class Observer:
+    """Gets the calls of all ways in from the `Guard`."""
+
+    def __init__(self, node: Node, access: Access) -> None:
+        self._user = access.user
+        self._meter = node.meter
+        self._slow = node.meter.slow_log
+        self._usage = node.meter.usage
+        self._limit = self._slow.limit
+
+    def sampled(self, path: str, handler: UnaryHandler, call: Call, payload: bytes) -> bytes | None:
+        """Run a handler, and count the request and the handler's time."""
+        usage, key = self._usage, first_key(_parse(path, payload))
+        started = perf_counter()
+        try:
+            return handler(call, payload)
+        finally:
+            seconds = perf_counter() - started
+            user = self._user(call)
+            usage.add(call.peer, user, key, requests=1, size=len(payload), seconds=seconds)
+
+    def ended(
+        self, path: str, payload: bytes, started: float, call: Call, code: int, size: int
+    ) -> None:
+        """Note the end of a call with a status and `size` bytes; `started` is by `perf_counter`."""
+        seconds = perf_counter() - started
+        if self._usage.samples:
+            key = first_key(_parse(path, payload))
+            self._usage.add(call.peer, self._user(call), key, size=size)
+        if seconds > self._limit and path not in _WAITING and self._slow.budget.take(call.peer):
+            request = _parse(path, payload)
+            slow = SlowRequest(
+                address=call.peer,
+                user=self._user(call),
+                method=path.rpartition("/")[2],
+                request="" if request is None else describe(None, request),
+                request_bytes=len(payload),
+                response_bytes=size,
+                took_us=round(seconds * 1e6),
+                status=Code(code).name,
+            )
+            self._slow.write(slow, self._meter.steps_of(call, seconds))
+
+
+def _parse(path: str, payload: bytes) -> Message | None:
+    if path in _SHOWN:
+        with suppress(DecodeError):
+            return _SHOWN[path].FromString(payload)
+    return None

@@ -1,0 +1,27 @@
+"""The page Load."""
+
+import pytest
+
+from pykvd import Client
+from tests.harness import PYKVD, running
+from tests.integration.console.browser import console
+from tests.integration.metrics.test_load import EVERY_REQUEST, busy
+
+pytestmark = pytest.mark.long
+
+KEY = "/<img src=x onerror=alert(1)>/\u202e/key"
+
+
+def test_prefixes_and_slow_requests_are_shown_as_text(browser):
+    with (
+        running(PYKVD, EVERY_REQUEST) as server,
+        Client(server.endpoint) as client,
+        console(browser, server.url) as tab,
+        busy(lambda: client.put(KEY, "v")),
+    ):
+        page = tab.open("#/load")
+        page.get_by_label("By").select_option("PREFIX")
+        shown = "/<img src=x onerror=alert(1)>/\\u{202e}/"
+        page.get_by_role("region", name="Busiest now").get_by_text(shown, exact=True).wait_for()
+        page.get_by_role("region", name="Slow requests").get_by_text(shown).first.wait_for()
+        assert page.locator("main img").count() == 0
