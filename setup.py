@@ -15,6 +15,7 @@ from setuptools import setup
 from setuptools.command.build_ext import build_ext
 
 COMPILED = [
+    "pykvd/api/access.py",
     "pykvd/api/guard.py",
     "pykvd/api/kv.py",
     "pykvd/api/lease.py",
@@ -28,7 +29,11 @@ COMPILED = [
     "pykvd/apply/txn.py",
     "pykvd/apply/validate.py",
     "pykvd/apply/writes.py",
+    "pykvd/auth/intervals.py",
+    "pykvd/auth/store.py",
+    "pykvd/auth/tokens.py",
     "pykvd/datadir/committer.py",
+    "pykvd/fairqueue.py",
     "pykvd/histogram.py",
     "pykvd/http/stream.py",
     "pykvd/lease/lessor.py",
@@ -44,6 +49,8 @@ COMPILED = [
     "pykvd/mvcc/store.py",
     "pykvd/mvcc/timeline.py",
     "pykvd/node/admission.py",
+    "pykvd/node/applying.py",
+    "pykvd/node/backlog.py",
     "pykvd/node/batches.py",
     "pykvd/node/clock.py",
     "pykvd/node/driver.py",
@@ -84,6 +91,7 @@ COMPILED = [
     "pykvd/transport/hpack.py",
     "pykvd/transport/request.py",
     "pykvd/transport/request_decoder.py",
+    "pykvd/transport/scheduler.py",
     "pykvd/transport/sender.py",
     "pykvd/transport/statistics.py",
     "pykvd/transport/stream.py",
@@ -93,6 +101,8 @@ COMPILED = [
     "pykvd/wal/record.py",
     "pykvd/wal/writer.py",
     "pykvd/watch/hub.py",
+    "pykvd/watch/intervals.py",
+    "pykvd/watch/responses.py",
     "pykvd/watch/watcher.py",
     "pykvd/workers/http.py",
 ]

@@ -65,6 +65,7 @@ class Leader(RoleState):
         raft = self.raft
         raft.election_elapsed += 1
         self._heartbeat_elapsed += 1
+        self.peers.checked.clear()
         if raft.election_elapsed >= raft.config.election_ticks:
             raft.election_elapsed = 0
             if raft.config.check_quorum and not self._hears_from_majority():
@@ -292,7 +293,7 @@ class Leader(RoleState):
             self._heartbeat()
 
     def _handle_heartbeat_response(self, message: Message) -> None:
-        self.peers.handle_heartbeat_response(message.sender)
+        self.peers.handle_heartbeat_response(message.sender, for_reads=bool(message.context))
         number = self.raft.reads.round_of(message.context)
         if number:
             self.raft.reads.acknowledge(message.sender, number)

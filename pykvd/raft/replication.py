@@ -31,6 +31,8 @@ class Replication:
         self.raft = raft
         self.progress: dict[int, Progress] = {}
         self.has_peers = False
+        #: Peers whose appends were checked for losses since the last tick.
+        self.checked: set[int] = set()
         self.follow_configuration()
 
     def follow_configuration(self) -> None:
@@ -246,7 +248,7 @@ class Replication:
                 )
             )
 
-    def handle_heartbeat_response(self, peer: int) -> None:
+    def handle_heartbeat_response(self, peer: int, *, for_reads: bool) -> None:
         """`peer` has answered: send its missing entries, or find out which appends were lost."""
         progress = self.progress.get(peer)
         if progress is None:
@@ -257,6 +259,10 @@ class Replication:
             progress.state is not ProgressState.PROBE
         ):
             return
+        # Reads cause many heartbeats in a tick, and appends are in flight during most of them.
+        if for_reads and peer in self.checked and progress.state is ProgressState.REPLICATE:
+            return
+        self.checked.add(peer)
         if not self.send_append(peer, even_if_empty=True) and (
             progress.state is ProgressState.REPLICATE
         ):

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Final
 
 from pykvd.transport import frames
 from pykvd.transport.frames import ErrorCode, Http2ConnectionError
-from pykvd.transport.sender import DRAIN_PING, FrameSender
+from pykvd.transport.sender import BANDWIDTH_PING, DRAIN_PING, FrameSender
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -96,6 +96,7 @@ class ControlFrames(FrameSender):
         increment = frames.read_uint32(data, start) & frames.MAX_WINDOW
         if not stream_id:
             self.send_window += increment
+            self._ack_window += increment
             if not increment or self.send_window > frames.MAX_WINDOW:
                 code = ErrorCode.FLOW_CONTROL_ERROR if increment else ErrorCode.PROTOCOL_ERROR
                 raise Http2ConnectionError(code, f"WINDOW_UPDATE of {increment}")
@@ -143,7 +144,11 @@ class ControlFrames(FrameSender):
                 self._finish_drain()
             return
         self.guard.count_ping(self.now, streams_open=bool(self.streams))
-        self.append(frames.ping_frame(opaque, ack=True))
+        self._acknowledge_bandwidth()
+        if opaque == BANDWIDTH_PING:
+            self._ack_due = True
+        else:
+            self.append(frames.ping_frame(opaque, ack=True))
 
     def _on_settings(self, payload: bytes, flags: int, stream_id: int) -> None:
         """Apply the peer's SETTINGS (6.5.2) and acknowledge them."""

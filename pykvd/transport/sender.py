@@ -24,6 +24,15 @@ REMEMBERED_CUT_STREAMS: Final = 1024
 """How many streams that we reset are remembered: late frames for them are ignored."""
 
 DRAIN_PING: Final = b"pykvd dr"
+BANDWIDTH_PING: Final = bytes((2, 4, 16, 16, 9, 14, 7, 7))
+"""grpc-go sends it whenever DATA arrives and its last one was acknowledged.
+
+It widens its windows if about 43 kB arrive before the acknowledgement. For small responses that is
+a read and a write each, to no effect, so the acknowledgement waits until `BANDWIDTH_BYTES` of DATA
+were sent since the last one, or for the connection's next tick.
+"""
+BANDWIDTH_BYTES: Final = 32 << 10
+_BANDWIDTH_ACK: Final = frames.ping_frame(BANDWIDTH_PING, ack=True)
 _MAX_DEBUG_BYTES: Final = 256
 
 
@@ -35,6 +44,8 @@ class FrameSender:
     """
 
     __slots__ = (
+        "_ack_due",
+        "_ack_window",
         "_cut_streams",
         "_drain_ping_at",
         "_draining",
@@ -82,6 +93,9 @@ class FrameSender:
         self._goaway_sent = False
         self._draining = False
         self._drain_ping_at: float | None = None
+        #: Whether a BANDWIDTH_PING waits, and the send window at which it is acknowledged.
+        self._ack_due = False
+        self._ack_window = self.send_window - BANDWIDTH_BYTES
 
     def append(self, data: bytes) -> None:
         """Queue one complete frame."""
@@ -155,10 +169,20 @@ class FrameSender:
         """
         if self._ready and self.writable and self.send_window > 0:
             self._serve_ready()
+        if self._ack_due and self.send_window <= self._ack_window:
+            self.dirty = True  # no wake-up for output that is taken right after this
+            self._acknowledge_bandwidth()
         out = self._out
         self._out = []
         self.dirty = bool(self._ready) and self.writable and self.send_window > 0
         return out
+
+    def _acknowledge_bandwidth(self) -> None:
+        """Answer the BANDWIDTH_PING that waits, if any."""
+        if self._ack_due:
+            self._ack_due = False
+            self._ack_window = self.send_window - BANDWIDTH_BYTES
+            self.append(_BANDWIDTH_ACK)
 
     def _serve_ready(self) -> None:
         """Have streams with queued output send one frame each, in turn."""

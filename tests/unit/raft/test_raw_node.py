@@ -388,3 +388,28 @@ def test_a_run_is_the_same_whatever_the_hash_seed() -> None:
         for seed in ("1", "2")
     }
     assert len(outputs) == 1
+
+
+def test_rounds_of_reads_probe_a_follower_once_a_tick() -> None:
+    """An append in flight is no sign of a loss, however many heartbeats reads need."""
+    node = make(voters=(1, 2))
+    node.campaign()
+    run(node)
+    for kind in (MessageKind.PRE_VOTE_RESPONSE, MessageKind.VOTE_RESPONSE):
+        node.step(Message(kind, to=1, sender=2, term=1))
+        run(node)
+    node.step(Message(MessageKind.APPEND_RESPONSE, to=1, sender=2, term=1, index=1))
+    node.propose(b"in flight")
+    run(node)
+
+    def probes_after_a_read() -> int:
+        node.read_index(b"read")
+        context = node.ready().messages[-1].context
+        node.step(Message(MessageKind.HEARTBEAT_RESPONSE, to=1, sender=2, term=1, context=context))
+        ready = node.ready()
+        assert len(ready.read_states) == 1
+        return sum(each.kind is MessageKind.APPEND for each in ready.messages)
+
+    assert [probes_after_a_read() for _ in range(3)] == [1, 0, 0]
+    node.tick()
+    assert [probes_after_a_read() for _ in range(2)] == [1, 0]
