@@ -196,12 +196,16 @@ class _Load:
         ports = (share.port, *share.followers)
         connections: list[Connection] = []
         try:
-            for number in numbers:
-                port = ports[number % len(ports)]
-                connections.append(await connect(port, tls=True, certificate=share.certificate))
-                connections[-1].pings = process.pings
+            connections += await asyncio.gather(
+                *(
+                    connect(ports[number % len(ports)], tls=True, certificate=share.certificate)
+                    for number in numbers
+                )
+            )
+            for number, connection in zip(numbers, connections, strict=True):
+                connection.pings = process.pings
                 if number < _RESOURCES:
-                    watch = _Watch(connections[-1], share, _resource(number), process.recorder)
+                    watch = _Watch(connection, share, _resource(number), process.recorder)
                     process.watches.append(watch)
             for number, connection in zip(numbers, connections, strict=True):
                 prefix = _resource(number) + b"namespace-%d-%02d/object-" % (share.end_ns, number)

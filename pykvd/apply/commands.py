@@ -153,6 +153,12 @@ def origin_of(data: bytes) -> int:
     return int.from_bytes(data[:8], "little")
 
 
+def has_one_command(data: bytes) -> bool:
+    """Whether an entry's data is a batch of a single command."""
+    start = _BATCH.size + _COMMAND.size
+    return len(data) >= start and _COMMAND.unpack_from(data, _BATCH.size)[1] == len(data) - start
+
+
 def decode_commands(data: bytes) -> Iterator[tuple[Command, Request, Identity | None]]:
     """The commands of an entry, parsed, each with its caller. Raises NewerFormatError."""
     offset = _BATCH.size

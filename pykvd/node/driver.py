@@ -11,6 +11,7 @@ from collections.abc import Callable, Sequence
 from typing import Protocol
 
 from pykvd import wal as records
+from pykvd.apply.commands import has_one_command
 from pykvd.errors import Failure
 from pykvd.histogram import Histogram
 from pykvd.raft import (
@@ -26,6 +27,8 @@ from pykvd.raft import (
 
 #: Entries up to this size come from few callers; larger ones from many, for whom batching pays.
 SMALL_BYTES = 1024
+#: An entry of one command comes from one caller at any size; up to this one it syncs as fast.
+SINGLE_BYTES = 16 << 10
 
 
 class LogWriter(Protocol):
@@ -139,7 +142,12 @@ class RaftDriver:
         """Whether this comes from few callers: it is small, and no earlier write is in progress."""
         if self._unconfirmed:
             return False
-        return not ready.entries or sum(len(each.data) for each in ready.entries) <= SMALL_BYTES
+        entries = ready.entries
+        if not entries:
+            return True
+        if len(entries) == 1 and has_one_command(entries[0].data):
+            return len(entries[0].data) <= SINGLE_BYTES
+        return sum(len(each.data) for each in entries) <= SMALL_BYTES
 
     def _send(self, messages: Sequence[Message], *, at_once: bool) -> None:
         plain = [message for message in messages if message.kind is not MessageKind.SNAPSHOT]

@@ -12,6 +12,7 @@ from pykvd.apply.commands import (
     decode_batch_head,
     decode_commands,
     encode_batch,
+    has_one_command,
     sign,
 )
 from pykvd.auth.identity import Identity
@@ -45,6 +46,7 @@ def test_a_batch_comes_back(
     data = encode_batch(BatchId(origin, sequence), time_ns, payloads)
     assert decode_batch_head(data) == ((origin, sequence), time_ns)
     assert messages(data) == [(*command, None) for command in commands]
+    assert has_one_command(data) == (len(commands) == 1)
 
 
 @given(
