@@ -14,7 +14,14 @@ from pykvd.errors import Failure
 from pykvd.keyrange import FROM_KEY
 from pykvd.mvcc.comparisons import holds, holds_in_steps
 from pykvd.mvcc.operations import DeleteOp, Op, PutOp, RangeOp, TxnOp
-from pykvd.mvcc.reads import check_revision, encode_range, encode_totals, op_header, op_prefix
+from pykvd.mvcc.reads import (
+    check_revision,
+    encode_range,
+    encode_totals,
+    op_header,
+    op_prefix,
+    put_response,
+)
 from pykvd.mvcc.store import Store
 from pykvd.pb.rpc_pb2 import Compare
 from pykvd.protowire import (
@@ -50,8 +57,8 @@ class Plan:
 
 def is_brief(store: Store, request: TxnOp) -> bool:
     """Whether a transaction fits a step in any state, so that `plan` and `run` may be used."""
-    size = len(request.compare) + max(len(request.success), len(request.failure))
-    return request.single_keys and size <= _BRIEF and size <= store.step
+    left = (_BRIEF if store.step > _BRIEF else store.step) - len(request.compare)  # noqa: FURB136
+    return request.single_keys and len(request.success) <= left and len(request.failure) <= left
 
 
 def plan(store: Store, request: TxnOp) -> Plan:
@@ -149,6 +156,8 @@ def _run_on_key(store: Store, op: Op, writer: Writer) -> bytes:
     body: bytes | None
     if isinstance(op, PutOp):
         previous = writer.put(op)
+        if not previous:
+            return put_response(store.newest)
         tag, body = RESPONSE_PUT, op_header(store.newest) + previous
     elif isinstance(op, RangeOp):
         tag, body = RESPONSE_RANGE, encode_range(store, op_header(store.newest), op)

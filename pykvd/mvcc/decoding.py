@@ -233,7 +233,7 @@ def _txn(data: bytes) -> TxnOp | None:
             if comparison is None:
                 return None
             compare.append(comparison)
-        elif tag in (TXN_SUCCESS, TXN_FAILURE):
+        elif tag == TXN_SUCCESS or tag == TXN_FAILURE:  # noqa: SIM109 - builds no tuple
             op = _op(data, at, stop)
             if op is None:
                 return None

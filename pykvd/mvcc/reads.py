@@ -15,6 +15,7 @@ from pykvd.protowire import (
     RANGE_COUNT_ONE,
     RANGE_MORE,
     RESPONSE_HEADER,
+    RESPONSE_PUT,
     RESPONSE_RANGE,
     SMALL_VARINTS,
     TXN_RESPONSES,
@@ -81,6 +82,18 @@ def op_prefix(tag: bytes, size: int) -> bytes:
     """The bytes before an operation's response of `size` bytes in a TxnResponse."""
     inner = tag + varint(size)
     return TXN_RESPONSES + varint(len(inner) + size) + inner
+
+
+#: The bytes before the revision in the response to a put without `prev_kv`, by the length of that.
+_PUT_RESPONSES: Final = tuple(
+    op_prefix(RESPONSE_PUT, len(head) + width) + head for width, head in enumerate(_OP_HEADERS)
+)
+
+
+def put_response(revision: int) -> bytes:
+    """The field of a TxnResponse for a put without `prev_kv`."""
+    text = varint(revision)
+    return _PUT_RESPONSES[len(text)] + text
 
 
 # Long transactions of Ranges alone
