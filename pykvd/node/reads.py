@@ -13,14 +13,22 @@ from pykvd.transport.scheduler import SLICE_S, Scheduler, Sender
 
 #: Seconds after which a ReadIndex request counts as slow (etcd then repeats it).
 SLOW_S = 0.5
+#: Most seconds that reads wait for the answer to the last request before they get one of their own.
+#: A request costs as much as dozens of reads, but a distant leader should not add a round trip.
+PATIENCE_S = 0.005
 
 _log = get_logger("node")
 
 
-class _Read(NamedTuple):
-    deadline: float
-    responder: Responder
-    read: Callable[[], bytes | None]
+class _Read:
+    __slots__ = ("deadline", "read", "responder")
+
+    def __init__(
+        self, deadline: float, responder: Responder, read: Callable[[], bytes | None]
+    ) -> None:
+        self.deadline = deadline
+        self.responder = responder
+        self.read = read
 
 
 class _Round(NamedTuple):
@@ -31,7 +39,7 @@ class _Round(NamedTuple):
 
 
 class ReadQueue:
-    """Reads in flight (Raft thesis 6.4). Those of one turn of the loop share one request.
+    """Reads in flight (Raft thesis 6.4). Those that arrive during a request share the next one.
 
     `process` sends Raft's messages after a request was made. Confirmed reads that do not fit a
     slice take turns in `scheduler`.
@@ -44,6 +52,9 @@ class ReadQueue:
         self._process = process
         self._loop = asyncio.get_running_loop()
         self._context = 0
+        #: Until when new reads wait for the answer to the last request; 0 once it has come.
+        self._patient_until = 0.0
+        self._timer: asyncio.Handle | None = None
         self._gathering: list[_Read] = []
         self._waiting: dict[int, _Round] = {}
         self._confirmed: list[ReadState] = []
@@ -54,8 +65,16 @@ class ReadQueue:
     def add(self, deadline: float, responder: Responder, read: Callable[[], bytes | None]) -> None:
         """Answer `responder` with `read()` once it is linearizable, or fail it at the deadline."""
         if not self._gathering:
-            self._loop.call_soon(self._ask)
+            self._ask_later()
         self._gathering.append(_Read(deadline, responder, read))
+
+    def _ask_later(self) -> None:
+        if self._timer is not None:
+            self._timer.cancel()
+        if self._patient_until:
+            self._timer = self._loop.call_at(self._patient_until, self._ask)
+        else:
+            self._timer = self._loop.call_soon(self._ask)
 
     def _ask(self) -> None:
         """Send a ReadIndex request; without a leader the reads keep waiting."""
@@ -68,11 +87,16 @@ class ReadQueue:
         self._context += 1
         self._waiting[self._context] = _Round(self._loop.time(), self._gathering)
         self._gathering = []
+        self._patient_until = self._loop.time() + PATIENCE_S
         self._process()
 
     def confirm(self, states: Sequence[ReadState]) -> None:
         """Take Raft's answers: reads may run once the index in them is applied."""
         self._confirmed += states
+        if states and int.from_bytes(states[-1].context, "big") == self._context:
+            self._patient_until = 0.0
+            if self._gathering:
+                self._ask_later()
 
     def answer(self, applied: int) -> None:
         """Run the reads that local state is recent enough for."""

@@ -6,7 +6,7 @@ import pytest
 
 from pykvd.methods import STORE_REVISION
 from pykvd.mvcc.decoding import decode_range
-from pykvd.mvcc.reads import encode_range, read_in_steps
+from pykvd.mvcc.reads import encode_range, encode_totals, read_in_steps
 from pykvd.pb.rpc_pb2 import Compare, RangeRequest, TxnRequest, TxnResponse
 from tests.unit.node.machine import Machine, decoded, range_op
 
@@ -30,7 +30,8 @@ def test_one_key_is_read_like_a_range_of_it(machine: Machine, key: bytes) -> Non
         return encode_range(machine.disk.store, b"", request)
 
     for revision in range(-1, 7):
-        expected = answer(range_end=key + b"\0", revision=revision)
+        found = machine.disk.store.range(RangeRequest(key=key, range_end=key + b"\0"), revision)
+        expected = b"".join(found.kvs) + encode_totals(found.more, found.count)
         assert {answer(revision=revision, limit=limit) for limit in (-1, 0, 1, 2)} == {expected}
 
 
