@@ -2,7 +2,7 @@
 
 import asyncio
 from collections import deque
-from collections.abc import Generator, Iterable, Iterator
+from collections.abc import Generator, Iterator, Sequence
 from itertools import chain
 
 from pykvd.api.access import Access, Caller
@@ -24,7 +24,7 @@ from pykvd.protowire import (
     delimited,
     varint,
 )
-from pykvd.steps import STEP
+from pykvd.steps import STEP, Budget, Work, in_order, joined
 from pykvd.transport import Call, Stream, StreamHandler, StreamReceiver, UnaryHandler
 
 #: The kinds of calls that members make to the leader.
@@ -100,32 +100,46 @@ class LeaseService:
         """Return the remaining seconds of a lease, from the leader, and its keys if requested."""
         request = decode(rpc.LeaseTimeToLiveRequest, payload)
         self._access.require_user(call, "lease_time_to_live")
-        if request.keys:
-            self._permit_reads(call, "lease_time_to_live", [request.ID])
-        leads = self._node.is_leader
-        if leads and request.ID in self._lessor.leases:
-            return self._header() + self._time_to_live(payload)
-        self._tasks.run(call, self._ask_time_to_live(call, payload, leads=leads))
+        if self._node.is_leader and request.ID in self._lessor.leases and not request.keys:
+            return self._header() + self._time_to_live(request.ID)
+        self._tasks.run(call, self._ask_time_to_live(call, payload))
         return None
 
-    async def _ask_time_to_live(self, call: Call, payload: bytes, *, leads: bool) -> None:
-        if leads:
+    async def _ask_time_to_live(self, call: Call, payload: bytes) -> None:
+        if self._node.is_leader:
             answer = await self._answer_time_to_live(payload)
         else:
             answer = await self._node.ask_leader(TIME_TO_LIVE, payload, repeatable=True)
-        # Check again: keys may have been attached since the permissions were checked.
-        keys = rpc.LeaseTimeToLiveResponse.FromString(answer).keys
-        self._access.permit(call, "lease_time_to_live", self._permissions.check_reads, keys)
-        call.reply(self._header() + answer)
-
-    def _permit_reads(self, call: Call, action: str, lease_ids: Iterable[int]) -> None:
-        check = self._permissions.check_lease_reads
-        self._access.permit(call, action, check, lease_ids)
+        if self._node.auth.enabled:
+            # The keys of the answer are checked: this member's lease may have others.
+            keys = rpc.LeaseTimeToLiveResponse.FromString(answer).keys
+            caller = self._access.require_user(call, "lease_time_to_live")
+            await self._turns.run(
+                self._check_reads(call, "lease_time_to_live", keys),
+                lambda _: None,
+                lambda: check_still_wanted(self._access, call, caller),
+            )
+        reply = Assembly(call)
+        reply.add([self._header(), answer])
+        reply.reply()
 
     async def _answer_time_to_live(self, payload: bytes) -> bytes:
         self._check_leads()
-        await self.look_again(decode(rpc.LeaseTimeToLiveRequest, payload).ID)
-        return self._time_to_live(payload)
+        request = decode(rpc.LeaseTimeToLiveRequest, payload)
+        await self.look_again(request.ID)
+        if not request.keys:
+            return self._time_to_live(request.ID)
+        keys: list[bytes] = []
+
+        def read() -> bytes:
+            if lease := self._lessor.leases.get(request.ID):
+                keys.extend(lease.keys)
+            return self._time_to_live(request.ID)
+
+        later = FutureResponder()
+        fields = self._node.between_writes(later, read)
+        steps = _with_keys(await later.future if fields is None else fields, keys)
+        return await self._turns.run(steps, lambda _: None, lambda: None)
 
     async def look_again(self, lease_id: int) -> None:
         """Apply all committed entries before answering that a lease does or does not exist.
@@ -150,15 +164,12 @@ class LeaseService:
         if not self._node.is_leader:
             raise Failure.NO_LEADER.error()
 
-    def _time_to_live(self, payload: bytes) -> bytes:
-        request = decode(rpc.LeaseTimeToLiveRequest, payload)
-        response = rpc.LeaseTimeToLiveResponse(ID=request.ID, TTL=-1)
-        lease = self._lessor.leases.get(request.ID)
-        if lease:
-            response.TTL = self._lessor.remaining(request.ID, self._now())
+    def _time_to_live(self, lease_id: int) -> bytes:
+        """A LeaseTimeToLiveResponse without header and keys."""
+        response = rpc.LeaseTimeToLiveResponse(ID=lease_id, TTL=-1)
+        if lease := self._lessor.leases.get(lease_id):
+            response.TTL = self._lessor.remaining(lease_id, self._now())
             response.grantedTTL = lease.ttl
-            if request.keys:
-                response.keys.extend(sorted(lease.keys))
         return response.SerializeToString()
 
     def leases(self, call: Call, _payload: bytes) -> bytes | None:
@@ -176,7 +187,7 @@ class LeaseService:
         """The leases of a LeaseLeasesResponse that the caller may see, in bounded steps."""
         for start in range(0, len(lease_ids), STEP):
             for keys in self._unsure_reads(call, lease_ids[start : start + STEP]):
-                yield from self._check_reads(call, list(keys))
+                yield from self._check_reads(call, "lease_leases", list(keys))
             yield []
         for some in by_expiry:
             yield [_status(lease_id) for lease_id in some]
@@ -190,10 +201,12 @@ class LeaseService:
         )
         return found
 
-    def _check_reads(self, call: Call, keys: list[bytes]) -> Iterator[list[bytes]]:
+    def _check_reads(
+        self, call: Call, action: str, keys: Sequence[bytes]
+    ) -> Generator[list[bytes], None, None]:
         check = self._permissions.check_reads
         for start in range(0, len(keys), STEP):
-            self._access.permit(call, "lease_leases", check, keys[start : start + STEP])
+            self._access.permit(call, action, check, keys[start : start + STEP])
             yield []
 
     async def _answer_in_turns(
@@ -212,6 +225,15 @@ class LeaseService:
 
     def _header(self) -> bytes:
         return self._node.header(self._node.store.revision)
+
+
+def _with_keys(fields: bytes, keys: list[bytes]) -> Work[bytes]:
+    """Append keys, in order, to the other fields of a LeaseTimeToLiveResponse."""
+    pieces = [fields]
+    for some in in_order(keys, STEP):
+        pieces.append(rpc.LeaseTimeToLiveResponse(keys=some).SerializeToString())
+        yield
+    return (yield from joined(pieces, Budget(STEP)))
 
 
 def _status(lease_id: int) -> bytes:

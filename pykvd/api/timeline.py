@@ -3,23 +3,29 @@
 When revisions were written, when one key was changed, and which keys are gone but still held.
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Generator
 from functools import partial
 from itertools import islice
 from typing import Final
 
-from pykvd.api.access import Access
+from pykvd.api.access import Access, Caller
 from pykvd.api.decode import decode
+from pykvd.api.tasks import CallTasks
+from pykvd.api.turns import ReadScheduler, check_still_wanted
 from pykvd.errors import Code, Failure, RpcError
 from pykvd.mvcc.errors import UncertainTimeError
 from pykvd.mvcc.record import MAIN_SHIFT, TOMBSTONE
 from pykvd.node.node import Node
 from pykvd.pb import pykvd_pb2 as pb
 from pykvd.pb import rpc_pb2 as rpc
+from pykvd.steps import STEP
 from pykvd.transport import Call, UnaryHandler
 
 #: Changes, or keys, in one answer.
 MOST: Final = 1000
+#: Revisions in one request for their times.
+MOST_TIMES: Final = 10_000
+TOO_MANY_TIMES = f"pykvd: too many revisions: at most {MOST_TIMES} are allowed in one request"
 UNCERTAIN = "pykvd: the members' clocks disagreed about that time; name a revision instead"
 
 
@@ -32,6 +38,8 @@ class TimelineService:
         self._store = node.store
         self._timeline = node.applier.timeline
         self._time_ns = node.machine.time_ns
+        self._tasks = CallTasks()
+        self._turns = ReadScheduler(node.machine.stopwatch)
 
     def unary(self) -> dict[str, UnaryHandler]:
         """The service's methods by path."""
@@ -70,17 +78,32 @@ class TimelineService:
         )
         return self._node.header(self._store.revision) + response.SerializeToString()
 
-    def times(self, call: Call, payload: bytes) -> bytes | None:
-        """Return when revisions were written."""
+    def times(self, call: Call, payload: bytes) -> None:
+        """Return when revisions were written, to a caller who may read some key."""
+        caller = self._access.require_user(call, "times")
         request = decode(pb.TimesRequest, payload)
-        self._access.require_user(call, "times")
-        return self._read(call, lambda: self._times(request))
+        if len(request.revisions) > MOST_TIMES:
+            raise RpcError(Code.INVALID_ARGUMENT, TOO_MANY_TIMES)
+        self._tasks.run(call, self._answer_times(call, caller, list(request.revisions)))
 
-    def _times(self, request: pb.TimesRequest) -> bytes:
-        newest, now, time_of = self._store.revision, self._time_ns(), self._timeline.time_of
-        times = [(time_of(each, now) or 0) if each <= newest else 0 for each in request.revisions]
-        response = pb.TimesResponse(times_ns=times).SerializeToString()
-        return self._node.header(newest) + response
+    async def _answer_times(self, call: Call, caller: Caller, revisions: list[int]) -> None:
+        await self._node.read_barrier()
+        # An empty request only asks whether the server has this service.
+        if revisions:
+            caller = self._access.permit(call, "times", self._access.permissions.check_any_read)
+        newest, times = self._store.revision, pb.TimesResponse()
+        await self._turns.run(
+            self._times(revisions, newest),
+            times.times_ns.extend,
+            lambda: check_still_wanted(self._access, call, caller),
+        )
+        call.reply(self._node.header(newest) + times.SerializeToString())
+
+    def _times(self, revisions: list[int], newest: int) -> Generator[list[int], None, None]:
+        now, time_of = self._time_ns(), self._timeline.time_of
+        for start in range(0, len(revisions), STEP):
+            some = revisions[start : start + STEP]
+            yield [(time_of(each, now) or 0) if each <= newest else 0 for each in some]
 
     def history(self, call: Call, payload: bytes) -> bytes | None:
         """List the changes of a key that are not compacted."""

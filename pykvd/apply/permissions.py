@@ -9,6 +9,7 @@ from collections.abc import Collection, Iterable
 from pykvd.auth.identity import Identity
 from pykvd.auth.store import AuthStore
 from pykvd.errors import Failure
+from pykvd.keyrange import FROM_KEY
 from pykvd.lease.lessor import Lessor
 from pykvd.mvcc.operations import DeleteOp, PutOp, RangeOp, TxnOp
 from pykvd.pb import rpc_pb2 as rpc
@@ -77,14 +78,10 @@ class Permissions:
         grants = self._auth.grants_of(caller)
         # A lease may have very many keys, and each put attaches only one more.
         keys = lease.fresh if lease.checked_by is grants else lease.keys
-        if keys and not grants.write.covers_all(keys):
+        bounded = grants.write.covers(lease.first, lease.last + b"\x00")
+        if keys and not bounded and not grants.write.covers_all(keys):
             raise Failure.PERMISSION_DENIED.error()
         lease.checked_by, lease.fresh = grants, set()
-
-    def check_lease_reads(self, caller: Caller, lease_ids: Iterable[int]) -> None:
-        """Raise unless the caller may read every key of these leases."""
-        for keys in self.unsure_reads(caller, lease_ids):
-            self.check_reads(caller, keys)
 
     def unsure_reads(self, caller: Caller, lease_ids: Iterable[int]) -> list[set[bytes]]:
         """The keys of leases that must be checked one by one; for others the bounds are enough."""
@@ -96,6 +93,13 @@ class Permissions:
             return []
         covers = self._auth.grants_of(caller).read.covers
         return [lease.keys for lease in held if not covers(lease.first, lease.last + b"\x00")]
+
+    def check_any_read(self, caller: Caller) -> None:
+        """Raise unless the caller may read some key."""
+        if self._auth.is_admin(caller):
+            return
+        if not self._auth.grants_of(caller).read.overlaps(b"\0", FROM_KEY):
+            raise Failure.PERMISSION_DENIED.error()
 
     def check_reads(self, caller: Caller, keys: Collection[bytes]) -> None:
         """Raise unless the caller may read each of the keys."""

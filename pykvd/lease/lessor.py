@@ -6,12 +6,13 @@ starts the clocks, `demote` stops them, and an expired lease is removed by a rev
 through the log like any other.
 """
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from heapq import heapify, heappop, heappush, merge
 from itertools import islice
 from math import ceil, inf
 
 from pykvd.histogram import Histogram, exponential
+from pykvd.steps import STEP
 
 #: etcd's bound on a TTL, in seconds.
 MAX_TTL = 9_000_000_000
@@ -73,6 +74,9 @@ class Lessor:
         # (due, id). A renewal only changes Lease.expiry; an entry that comes up too early is put
         # back with the newer time. Entries that differ from their lease's `due` are outdated.
         self._queue: list[tuple[float, int]] = []
+        #: Leases whose clocks `promote` has left to `start_clocks`, and from when those run.
+        self._unstarted: list[Lease] = []
+        self._promoted = 0.0
         self.granted = self.revoked = self.renewed = 0
         self.ttls = Histogram(TTL_BOUNDS)
         """The TTLs granted since the start, in seconds."""
@@ -84,8 +88,8 @@ class Lessor:
             self._start(lease, now)
         return lease
 
-    def _start(self, lease: Lease, now: float, grace: float = 0.0) -> None:
-        self._run_until(lease, now + (lease.remaining or lease.ttl) + grace)
+    def _start(self, lease: Lease, now: float) -> None:
+        self._run_until(lease, now + (lease.remaining or lease.ttl))
 
     def _run_until(self, lease: Lease, expiry: float) -> None:
         if self.frozen:
@@ -158,11 +162,23 @@ class Lessor:
             self._run_until(lease, now + lease.ttl)
 
     def promote(self, now: float, grace: float) -> None:
-        """Start to expire leases, as the leader: every lease gets its time plus a grace period."""
+        """Start to expire leases, as the leader: every lease gets its time plus a grace period.
+
+        Of many leases only some clocks are started here, the others by `start_clocks`.
+        """
         self.primary = True
-        for lease in self.leases.values():
+        self._unstarted, self._promoted = list(self.leases.values()), now + grace
+        self.start_clocks()
+
+    def start_clocks(self) -> bool:
+        """Start some clocks as of the promotion; returns whether more are left."""
+        for lease in self._unstarted[-STEP:]:
             lease.recording = 0
-            self._start(lease, now, grace)
+            # A renewal may have started it.
+            if lease.expiry == inf and self.leases.get(lease.id) is lease:
+                self._start(lease, self._promoted)
+        del self._unstarted[-STEP:]
+        return bool(self._unstarted)
 
     def demote(self) -> None:
         """Stop expiring leases."""
@@ -181,17 +197,20 @@ class Lessor:
             self.promote(now, 0.0)
 
     def _stop_clocks(self) -> None:
-        self._queue = []
+        self._queue, self._unstarted = [], []
         for lease in self.leases.values():
             lease.expiry = lease.due = inf
 
     def expired(self, now: float, limit: int) -> list[int]:
         """Up to `limit` leases whose time is over, in order of expiry; each is reported once.
 
-        A lease whose revoke fails is put back with `retry`.
+        It examines at most STEP leases more, which were renewed; `has_due` tells whether others
+        wait. A lease whose revoke fails is put back with `retry`.
         """
         found: list[int] = []
-        while self._queue and self._queue[0][0] <= now and len(found) < limit:
+        for _ in range(limit + STEP):
+            if len(found) == limit or not self.has_due(now):
+                break
             due, lease_id = heappop(self._queue)
             lease = self.leases.get(lease_id)
             if lease is None or lease.due != due:
@@ -202,6 +221,10 @@ class Lessor:
                 lease.due = inf
                 found.append(lease_id)
         return found
+
+    def has_due(self, now: float) -> bool:
+        """Whether `expired` has leases to examine."""
+        return bool(self._queue) and self._queue[0][0] <= now
 
     def retry(self, lease_id: int, at: float) -> None:
         """Report an expired lease again at `at`, unless it is gone by then."""
@@ -223,14 +246,16 @@ class Lessor:
         """
         return _by_expiry(list(self.leases.values()), step)
 
-    def to_checkpoint(self, now: float, at_least: float) -> list[tuple[int, int]]:
-        """`(id, remaining)` of the leases with more than `at_least` seconds left.
+    def to_checkpoint(
+        self, now: float, at_least: float, among: Iterable[Lease] | None = None
+    ) -> list[tuple[int, int]]:
+        """`(id, remaining)` of those of all leases, or of `among`, with over `at_least` s left.
 
         Without the grace period of a promotion, or it would accumulate from leader to leader.
         """
         return [
             (lease.id, min(lease.ttl, ceil(lease.expiry - now)))
-            for lease in self.leases.values()
+            for lease in (self.leases.values() if among is None else among)
             if at_least < lease.expiry - now < inf
         ]
 

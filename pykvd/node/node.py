@@ -341,6 +341,7 @@ class Node:
         self.committer.halt()
         self._applying.stop()
         self.hub.stop()
+        self.parts.keeper.stop()
         self.sweeper.stop()
         self.parts.shipper.stop()
         self._reads.fail_all(Failure.STOPPED)

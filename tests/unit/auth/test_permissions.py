@@ -86,6 +86,12 @@ def permissions(granted: Granted) -> tuple[Permissions, AuthStore, Identity]:
     return Permissions(store, lessor), store, Identity("u", store.revision)
 
 
+def check_lease_reads(checks, caller, lease_ids):
+    """The checks that LeaseLeases makes."""
+    for keys in checks.unsure_reads(caller, lease_ids):
+        checks.check_reads(caller, keys)
+
+
 def allowed(check: object, *args: object) -> bool:
     try:
         check(*args)  # type: ignore[operator]
@@ -151,12 +157,12 @@ def test_leases() -> None:
     checks.check_lease_writes(caller, 9)
     checks.check_lease_writes(caller, 404)
     assert not allowed(checks.check_lease_writes, caller, -8)
-    checks.check_lease_reads(caller, [-8, 9, 404])
-    assert not allowed(checks.check_lease_reads, caller, [7])
+    check_lease_reads(checks, caller, [-8, 9, 404])
+    assert not allowed(check_lease_reads, checks, caller, [7])
     assert not allowed(checks.check_reads, caller, [b"b", b"a"])
     root = Identity("root", store.revision)
     checks.check_lease_writes(root, -8)
-    checks.check_lease_reads(root, LEASE_KEYS)
+    check_lease_reads(checks, root, LEASE_KEYS)
     revoke = rpc.LeaseRevokeRequest(ID=-8)
     assert not allowed(checks.check_revoke, caller, revoke)
 
