@@ -27,6 +27,7 @@ from pykvd.auth.tokens import DEFAULT_TTL, SimpleTokens, Tokens
 from pykvd.cluster.membership import Member, MemberChange, Membership
 from pykvd.errors import Failure
 from pykvd.lease.lessor import MAX_TTL, Lessor
+from pykvd.levels import Level
 from pykvd.mvcc.errors import CompactedError, FutureRevisionError
 from pykvd.mvcc.operations import CONVERTERS, DeleteOp, PutOp, TxnOp
 from pykvd.mvcc.store import Events, Store
@@ -41,6 +42,8 @@ from pykvd.steps import Budget, Work, finish, in_order, joined
 Outcome = bytes | Work[bytes]
 Handler = Callable[..., Outcome]
 
+#: A write with more changes is large. All members must agree on this: it is part of level 2.
+LARGE_CHANGES = 10_000
 _DOWNGRADE_KEY = b"downgrade"
 
 
@@ -74,6 +77,11 @@ class Applier:
         self.header = header
         self.listeners: list[Callable[[int, Events], None]] = []
         self.compacted: Callable[[], None] = lambda: None
+        self.large_changes = LARGE_CHANGES
+        #: Called after the last change of a large write, which pauses until it returns True.
+        self.may_show: Callable[[], bool] = lambda: True
+        #: The changes that the write in progress will make, where that is known before.
+        self._expected = 0
         self._clock = clock
         self._min_lease_ttl = min_lease_ttl
         self._writer = Writer(store, self.lessor)
@@ -271,8 +279,21 @@ class Applier:
         pieces = yield from changes
         pieces.insert(0, self.header(self.store.newest))
         response = yield from joined(pieces, budget)
-        self._end()
+        yield from self._show()
         return response
+
+    @property
+    def in_large_write(self) -> bool:
+        """Whether the write in progress is known to be large (`node/large_writes.py`)."""
+        is_large = max(self.store.changes, self._expected) > self.large_changes
+        return is_large and self.cluster.level >= Level.V0_3 and not self.filling.active
+
+    def _show(self) -> Work[None]:
+        """End a write that was made in steps."""
+        while self.in_large_write and not self.may_show():
+            yield
+        self._expected = 0
+        self._end()
 
     def _txn(self, request: TxnOp) -> Outcome:
         if not txn.is_brief(self.store, request):
@@ -352,13 +373,14 @@ class Applier:
         if keys:
             budget = Budget(store.step)
             store.begin()
+            self._expected = len(keys)
             for some in in_order(keys, store.step):
                 if store.accounts is not None:
                     yield from store.accounts.prepare(some, budget)
                 store.delete(*some)
                 if budget.spend(len(some) or store.step, sum(map(len, some))):
                     yield
-            self._end()
+            yield from self._show()
         self.lessor.revoke(lease_id)
         store.backend.set("lease", LEASE_ID.pack(lease_id), None)
         return self.header(store.revision)

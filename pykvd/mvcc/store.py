@@ -360,6 +360,11 @@ class Store:
         """Whether the write in progress has changed anything."""
         return self._sub > 0
 
+    @property
+    def changes(self) -> int:
+        """How many changes the write in progress has made."""
+        return self._sub
+
     def put(self, key: bytes, value: bytes, lease: int) -> int:
         """Put a key; returns the record id of the version before, or 0."""
         self.puts += 1

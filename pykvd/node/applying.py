@@ -11,7 +11,7 @@ from collections.abc import Callable, Sequence
 from typing import Protocol
 
 from pykvd.datadir.committer import Committer
-from pykvd.node.batches import Batches
+from pykvd.node.batches import SLICE_S, Batches
 from pykvd.raft import Entry
 from pykvd.steps import Work
 from pykvd.watch.hub import Hub
@@ -51,12 +51,27 @@ class ApplyQueue:
         #: The rest of the first entry, if that has begun.
         self._work: Work[None] | None = None
         self._after_entry: list[Callable[[], None]] = []
-        self._resuming = self._stopped = False
+        self._resuming = self._blocked = self._stopped = False
 
     def add(self, entries: Sequence[Entry]) -> None:
         """Apply entries, now as far as the slice allows."""
         self._entries += entries
         self._run()
+
+    @property
+    def term(self) -> int:
+        """The term of the entry that has paused."""
+        return self._entries[0].term
+
+    def block(self) -> None:
+        """Pause after the present step, until `unblock`."""
+        self._blocked = True
+        self._batches.cut_slice()
+
+    def unblock(self) -> None:
+        """Continue in the next turn of the loop."""
+        self._blocked = False
+        self._resume_soon()
 
     def after_entry(self, callback: Callable[[], None]) -> None:
         """Call back when the paused entry is whole, or the member stops."""
@@ -64,8 +79,8 @@ class ApplyQueue:
 
     async def drained(self) -> None:
         """Wait until all entries are applied and their events sent, or the member stops."""
-        while (self._entries or self._hub.busy) and not self._stopped:  # noqa: ASYNC110 - each turn works on them
-            await asyncio.sleep(0)
+        while (self._entries or self._hub.busy) and not self._stopped:  # noqa: ASYNC110 - rare and short
+            await asyncio.sleep(SLICE_S)
 
     def _resume(self) -> None:
         self._resuming = False
@@ -74,12 +89,15 @@ class ApplyQueue:
 
     def _run(self) -> None:
         # Waiting for the watchers bounds the memory of their events.
-        if not (self._hub.busy or self._stopped):
+        if not (self._hub.busy or self._blocked or self._stopped):
             self._batches.begin_slice()
             while self._entries and not self._stopped and self._continue_first():
                 if self._entries and self._batches.overdue():
                     break
-        if self._entries and not (self._resuming or self._stopped):
+        self._resume_soon()
+
+    def _resume_soon(self) -> None:
+        if self._entries and not (self._resuming or self._blocked or self._stopped):
             self._resuming = True
             self._loop.call_soon(self._resume)
 
@@ -107,7 +125,7 @@ class ApplyQueue:
             callback()
 
     def stop(self) -> None:
-        """Apply nothing more. The committer must have been halted."""
+        """Apply nothing more; an entry that has paused stays so, and is never committed."""
         self._stopped = True
         work, self._work = self._work, None
         if work:

@@ -66,6 +66,10 @@ class Batches:
         """End the turn."""
         self._until = 0.0
 
+    def cut_slice(self) -> None:
+        """Pause after the present step."""
+        self._until = -1.0
+
     def overdue(self) -> bool:
         """Whether the slice is used up."""
         return self._stopwatch() > self._until

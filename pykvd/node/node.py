@@ -39,6 +39,7 @@ from pykvd.node.clock import ClusterClock
 from pykvd.node.config import NodeConfig
 from pykvd.node.driver import LogWriter
 from pykvd.node.feature_level import random_identity
+from pykvd.node.large_writes import LargeWrites
 from pykvd.node.leader_calls import LeaderCalls
 from pykvd.node.leadership import Leadership
 from pykvd.node.leases import EXPIRY_INTERVAL
@@ -141,6 +142,7 @@ class Node:
         )
         self.leadership = Leadership(self, storage)
         self.leader_calls = LeaderCalls(self)
+        self._large_writes = LargeWrites(self)
         self.ask_leader = self.leader_calls.ask
 
     def _name_parts(self, parts: Parts) -> None:
@@ -275,8 +277,11 @@ class Node:
             await self.hand_over()
             self._stopping = True
             self.sweeper.stop()
-            with suppress(RpcError):
-                await self.committer.flush()
+            # What is not applied stays in the log; a large write may wait for a leader for ever.
+            self._applying.stop()
+            if not self.committer.paused:
+                with suppress(RpcError):
+                    await self.committer.flush()
         self.close()
 
     async def hand_over(self) -> None:
@@ -340,6 +345,7 @@ class Node:
         self.leadership.stop()
         self.committer.halt()
         self._applying.stop()
+        self._large_writes.stop()
         self.hub.stop()
         self.parts.keeper.stop()
         self.sweeper.stop()
@@ -596,6 +602,8 @@ class Node:
         self.parts.batches.end_slice()
         self.hub.flush()
         self._reads.answer(self.committer.index)
+        if self.store.suspended:
+            self._large_writes.attend()
         self._proposals.arm()
         if self.leader == self.member_id:
             self.parts.feature_level.check()

@@ -118,6 +118,19 @@ class ReadQueue:
             if not (end and clock() > end and self._defer(read)):
                 run_read(read.responder, read.read)
 
+    @property
+    def confirmed(self) -> set[bytes]:
+        """The contexts of Raft's answers whose index is not applied yet."""
+        return {state.context for state in self._confirmed}
+
+    def answer_early(self, contexts: set[bytes]) -> None:
+        """Run some of the `confirmed` reads now: no member has shown a newer state."""
+        self._confirmed = [
+            ReadState(0, state.context) if state.context in contexts else state
+            for state in self._confirmed
+        ]
+        self.answer(0)
+
     def _defer(self, read: _Read) -> bool:
         """Leave a client's read to the scheduler; returns False for other reads."""
         try:

@@ -51,6 +51,9 @@ class ObservedNode(Node):
             machine=_machine(process),
             tokens=SimpleTokens(process.world.plan.token_seconds, asyncio.get_running_loop().time),
         )
+        # Members need not agree on the length of a step.
+        self.store.step = max(1, self.store.step - process.id % 2)
+        self.applier.large_changes = process.world.plan.large_changes
 
     def announcement(self, to: int) -> Announcement:
         """The old release announces nothing."""
@@ -100,7 +103,7 @@ def _machine(process: Process) -> Machine:
     def apply_stopwatch() -> float:
         nonlocal applying
         if pausing.random() < process.world.plan.pauses:
-            process.loop.work(pausing.uniform(0.0, 2 * SLICE_S))
+            process.loop.work(pausing.uniform(0.0, process.world.plan.step_seconds))
             applying += 2 * SLICE_S
         return applying
 

@@ -10,6 +10,7 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
 from pykvd.api.turns import TURN_S
+from pykvd.apply.applier import LARGE_CHANGES
 from tests.simulation.disk import DiskSpeed
 from tests.simulation.network import NetworkConditions
 
@@ -48,6 +49,8 @@ ROLLOUT_SHARE = 0.2
 LASTING_SHARE, ROT_SHARE, EVEN_SHARE, DISK_FAULTS_SHARE = 0.1, 0.08, 0.2, 0.25
 
 DAY_SECONDS = 86400.0
+HEAVY_SHARE = 0.15
+"""Of the runs without other special faults: large values on slow links."""
 
 
 @dataclass(slots=True)
@@ -100,6 +103,8 @@ class Plan:
     """How long a step takes at most; others have their turn when one has taken `TURN_S`."""
     pauses: float = 0.0
     """The share of commands, and of steps in them, after which applying pauses."""
+    large_changes: int = LARGE_CHANGES
+    """A write with more changes is shown by the leader first; never below `page`."""
     readers: int = 0
     """Clients that read old revisions all the time."""
     curses: float = 0.0
@@ -192,6 +197,7 @@ def draw_plan(rng: Random) -> Plan:
         others = ("failing disk", "crash all") if plan.fault_interval == 1.0 else plan.faults
         plan.faults = (*others, *DISK_FAULTS)
     plan.pauses = rng.choice((0.0, 0.1, 0.5))
+    plan.large_changes = plan.page
     if plan.autopilot:
         plan.max_learners = rng.choice((1, 1, 2))
         plan.learner_losses = rng.choice((0.0, 0.7, 0.7))
@@ -199,7 +205,18 @@ def draw_plan(rng: Random) -> Plan:
         _break_for_good(plan, rng)
     elif rng.random() < ROT_SHARE:
         _let_rot(plan)
+    elif rng.random() < HEAVY_SHARE:
+        _make_heavy(plan, rng)
     return plan
+
+
+def _make_heavy(plan: Plan, rng: Random) -> None:
+    """Have large values, slow links between members, and many writes of several keys."""
+    plan.value_bytes, plan.quota_bytes = 50_000, 0
+    plan.network.bandwidth = rng.choice((1e6, 1e7))
+    plan.think_seconds = max(plan.think_seconds, 0.1)
+    plan.page, plan.large_changes, plan.pauses = 1, 1, 0.5
+    plan.weights |= {"txn": 3.0, "get": 3.0}
 
 
 def _break_for_good(plan: Plan, rng: Random) -> None:

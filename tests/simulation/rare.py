@@ -47,6 +47,7 @@ COUNTED = (
     *FAULTS,
     *DISK_FAULTS,
     *(f"lasting: {kind}" for kind in LASTING),
+    "paused in a write",
     "size 2",
     "size 4",
     "value changed",

@@ -1,0 +1,135 @@
+"""A write that is applied in slices: what goes on meanwhile, and what must not be seen."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+import pytest
+
+from pykvd.pb import rpc_pb2 as rpc
+from tests.simulation.operation import Method, Outcome
+from tests.simulation.planted import FAULTS
+from tests.simulation.raft_checks import Violation
+from tests.simulation.script import Script
+
+if TYPE_CHECKING:
+    from tests.simulation.member import Process
+    from tests.simulation.operation import Operation
+
+KEYS = 40
+ALL = {"key": b"k", "range_end": b"l"}
+
+
+def cluster() -> Script:
+    """Deleting the keys takes about a second: there is a pause after every one."""
+    return Script(page=1, large_changes=1, step_seconds=0.05, keys=KEYS)
+
+
+def begin_deleting(script: Script, through: Process) -> Operation:
+    for number in range(KEYS):
+        script.put(through, b"k%d" % number)
+    script.run(0.5)
+    script.world.plan.pauses = 1.0
+    deletion = script.ask(through, Method.DELETE_RANGE, rpc.DeleteRangeRequest(**ALL))
+    script.until(lambda: all(each.node.store.changes > 1 for each in script.members))
+    return deletion
+
+
+def count(script: Script, process: Process) -> int:
+    return script.do(process, Method.RANGE, rpc.RangeRequest(**ALL)).count
+
+
+def has_first_key(script: Script, process: Process) -> bool:
+    request = rpc.RangeRequest(key=b"k0", serializable=True)
+    return script.do(process, Method.RANGE, request).count == 1
+
+
+def hurry(process: Process) -> None:
+    """Let one member apply without pauses."""
+    process.node.parts.batches._stopwatch = lambda: 0.0
+
+
+@pytest.mark.parametrize("role", ["leader", "follower"])
+def test_linearizable_reads_are_answered_during_a_large_write(role: str) -> None:
+    with cluster() as script:
+        term = script.leader.node.raft.term
+        process = script.leader if role == "leader" else script.followers[0]
+        deletion = begin_deleting(script, script.leader)
+        assert script.get(process, b"k0").count == 1
+        assert process.node.store.suspended
+        script.until(lambda: deletion.outcome is Outcome.ANSWERED)
+        assert deletion.response.deleted == KEYS
+        assert count(script, process) == 0
+        assert script.leader.node.raft.term == term
+
+
+def _read_after_a_fast_follower(script: Script) -> None:
+    leader, fast = script.leader, script.followers[0]
+    deletion = begin_deleting(script, fast)
+    hurry(fast)
+    script.until(lambda: deletion.outcome is Outcome.ANSWERED)
+    assert script.get(leader, b"k9").count == 0
+
+
+def test_a_fast_follower_does_not_answer_before_the_leader_has_the_write() -> None:
+    with cluster() as script:
+        _read_after_a_fast_follower(script)
+
+
+def test_a_follower_that_shows_the_write_first_is_noticed(monkeypatch: pytest.MonkeyPatch) -> None:
+    FAULTS["follower shows first"][1](monkeypatch)
+    with pytest.raises(AssertionError, match="1 == 0"), cluster() as script:
+        _read_after_a_fast_follower(script)
+
+
+def test_a_new_leader_shows_the_write_and_the_old_one_answers_no_read() -> None:
+    with cluster() as script:
+        old = script.leader
+        begin_deleting(script, old)
+        old.node.parts.applying.block()
+        old.node.parts.applying.unblock = lambda: None
+        script.isolate(old)
+        others = [each for each in script.members if each is not old]
+        script.until(lambda: not any(each.node.store.suspended for each in others))
+        assert count(script, others[0]) == 0
+        stale = script.ask(old, Method.RANGE, rpc.RangeRequest(key=b"k9"))
+        script.run(1.0)
+        assert stale.outcome is not Outcome.ANSWERED
+        assert has_first_key(script, old)
+        del old.node.parts.applying.unblock
+
+
+def _crash_in_the_middle(script: Script) -> None:
+    begin_deleting(script, script.leader)
+    victim = script.followers[0]
+    flushing = victim.loop.create_task
+    victim.loop.run(lambda: flushing(victim.node.committer.flush()))
+    script.run(0.3)
+    assert victim.node.store.suspended
+    victim.crash()
+    victim.start()
+    script.until(lambda: victim.serving)
+    assert count(script, victim) == 0
+
+
+def test_a_crash_in_the_middle_replays_the_whole_write() -> None:
+    with cluster() as script:
+        _crash_in_the_middle(script)
+
+
+def test_a_commit_in_the_middle_is_noticed(monkeypatch: pytest.MonkeyPatch) -> None:
+    FAULTS["half an entry stored"][1](monkeypatch)
+    with pytest.raises(Violation), cluster() as script:
+        _crash_in_the_middle(script)
+
+
+def test_a_member_that_waits_for_a_leader_can_be_stopped() -> None:
+    with cluster() as script:
+        begin_deleting(script, script.leader)
+        lone = script.followers[0]
+        script.isolate(lone)
+        script.until(lambda: lone.node.store.changes == KEYS)
+        script.run(3.0)
+        assert has_first_key(script, lone)
+        lone.stop()
+        script.until(lambda: not lone.running)
