@@ -15,6 +15,7 @@ from pykvd.api.held import DeferredStream
 from pykvd.api.observer import Observer
 from pykvd.api.tasks import CallTasks
 from pykvd.errors import Failure
+from pykvd.node.loop_steps import NOTED_S
 from pykvd.node.node import Node
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.transport import Call, Stream, StreamHandler, StreamReceiver, UnaryHandler
@@ -65,7 +66,7 @@ class Guard:
     def _guard_unary(self, path: str, handler: UnaryHandler) -> UnaryHandler:
         node, auth, access = self._node, self._node.auth, self._access
         samples, slow = node.meter.usage.samples, node.meter.slow_log.limit
-        sampled, ended = self._observer.sampled, self._observer.ended
+        sampled, ended, held = self._observer.sampled, self._observer.ended, self._observer.held
 
         def guarded(call: Call, payload: bytes) -> bytes | None:
             started = perf_counter()
@@ -80,7 +81,10 @@ class Guard:
                 reply = sampled(path, handler, call, payload)
             else:
                 reply = handler(call, payload)
-            if reply is None or samples or perf_counter() - started > slow:
+            seconds = perf_counter() - started
+            if seconds > NOTED_S:
+                held(path, call, payload, seconds)
+            if reply is None or samples or seconds > slow:
                 call.on_end = partial(ended, path, payload, started)
             return reply
 

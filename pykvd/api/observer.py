@@ -9,6 +9,7 @@ from google.protobuf.message import DecodeError, Message
 from pykvd import methods
 from pykvd.api.access import Access
 from pykvd.node.describe import describe, first_key
+from pykvd.node.loop_steps import LONG_S
 from pykvd.node.node import Node
 from pykvd.node.slow import SlowRequest
 from pykvd.pb import pykvd_pb2 as pb
@@ -58,6 +59,12 @@ class Observer:
             seconds = perf_counter() - started
             user = self._user(call)
             usage.add(call.peer, user, key, requests=1, size=len(payload), seconds=seconds)
+
+    def held(self, path: str, call: Call, payload: bytes, seconds: float) -> None:
+        """Note a handler that has held the event loop for some time."""
+        request = _parse(path, payload) if seconds > LONG_S else None
+        method = path.rpartition("/")[2]
+        self._meter.loop_steps.note(seconds, method, request, call.peer, self._user(call))
 
     def ended(
         self, path: str, payload: bytes, started: float, call: Call, code: int, size: int

@@ -35,6 +35,7 @@ def families(node: Node, config: Config) -> Iterator[Family]:
     yield from _raft(node)
     yield from _proposals(node)
     yield from _applies(node)
+    yield from _loop(node)
     yield gauge(
         "etcd_server_quota_backend_bytes",
         "Largest size of the store's file, in bytes.",
@@ -151,6 +152,20 @@ def _proposals(node: Node) -> Iterator[Family]:
         "pykvd_batch_apply_duration_seconds",
         "Applying all commands of a raft entry.",
         node.meter.batch_seconds,
+    )
+
+
+def _loop(node: Node) -> Iterator[Family]:
+    steps = node.meter.loop_steps
+    yield gauge(
+        "pykvd_loop_longest_step_seconds",
+        "Longest time for which the event loop was held in the last minute.",
+        steps.longest,
+    )
+    yield counter(
+        "pykvd_loop_long_steps_total",
+        "Steps of requests that held the event loop for more than 20 ms.",
+        steps.long,
     )
 
 

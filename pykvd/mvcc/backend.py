@@ -41,6 +41,8 @@ RECENT_BYTES = 32 << 20
 RECORD_OVERHEAD = 150
 #: The same for a committed batch: a list, a tuple, a place in the queue.
 BATCH_OVERHEAD = 150
+#: Committed records that are dropped from memory in one turn of the loop.
+DROPPED_TOGETHER = 10_000
 DIGEST_KEY = b"digest"
 #: Seconds between two checks of a writer that waits for the loop whether that has ended.
 LOOP_CHECK_S = 0.05
@@ -327,12 +329,25 @@ class Backend:
         if not batch.records:
             return
         cost = batch.size + RECORD_OVERHEAD * len(batch.records) + BATCH_OVERHEAD
-        self._committed.append((batch.records, cost))
-        self._committed_bytes += cost
-        # Invariant: only records that are committed leave `_recent`.
+        records = batch.records
+        share = -(-cost * DROPPED_TOGETHER // len(records))
+        for start in range(0, len(records), DROPPED_TOGETHER):
+            part = min(share, cost)
+            self._committed.append((records[start : start + DROPPED_TOGETHER], part))
+            self._committed_bytes += part
+            cost -= part
+        self._drop_oldest()
+
+    def _drop_oldest(self) -> None:
+        """Invariant: only records that are committed leave `_recent`."""
+        dropped = 0
         while self._committed_bytes > self._recent_bytes:
+            if dropped >= DROPPED_TOGETHER:
+                self._post(self._drop_oldest)
+                return
             records, cost = self._committed.popleft()
             self._committed_bytes -= cost
+            dropped += len(records)
             for record_id in records:
                 self._recent.pop(record_id, None)
 

@@ -100,9 +100,9 @@ class RangeReader:
         self._limit = max(0, request.limit)
         self._filtered = has_filters(request)
         self._descending = request.sort_order == RangeRequest.DESCEND
-        #: For sorting: the number of ranked rows, and by position those that may be in the answer.
-        self._ranked = 0
-        self._placed: dict[int, tuple[bytes, LiveEntry]] = {}
+        #: For sorting: the keys and entries of the ranked rows, by position. Tuples of both would
+        #: keep the garbage collector busy.
+        self._placed: Page = [], []
         self._mod_bounds = (request.min_mod_revision, request.max_mod_revision or UNLIMITED)
         self._create_bounds = (
             request.min_create_revision,
@@ -250,8 +250,15 @@ class RangeReader:
                 break
         self._finish(runs[-1])
         order = islice(merge(*runs, reverse=self._descending), limit or None)
-        while wanted := [self._placed[_place(rank)] for rank in islice(order, self._comparable)]:
-            yield from self._read(([key for key, _ in wanted], [entry for _, entry in wanted]))
+        keys, entries = self._placed
+        while places := [self._place(rank) for rank in islice(order, self._comparable)]:
+            yield from self._read(
+                ([keys[each] for each in places], [entries[each] for each in places])
+            )
+        # Freeing all values takes long too.
+        while len(runs) > 1:
+            runs.pop().clear()
+            yield []
         return self._totals(more=0 < limit < passed)
 
     @property
@@ -259,12 +266,14 @@ class RangeReader:
         """How many rows a step sorts: comparing two values may read both to their ends."""
         return max(1, min(self._step, SORTED_BYTES // self._largest))
 
+    def _place(self, rank: _Rank) -> int:
+        place = rank & _PLACES if isinstance(rank, int) else rank[1]
+        return _PLACES - place if self._descending else place
+
     def _finish(self, run: list[_Rank]) -> None:
         """Sort a run, and drop rows that cannot be among the first `limit`."""
         run.sort(reverse=self._descending)
         if self._limit:
-            for rank in run[self._limit :]:
-                del self._placed[_place(rank)]
             del run[self._limit :]
 
     def _ranks(self, page: Page) -> Generator[list[bytes], None, list[_Rank]]:
@@ -272,11 +281,12 @@ class RangeReader:
         rows = yield from self.rows(page)
         if self._filtered:
             rows = list(filter(self._passes, rows))
-        first, self._ranked = self._ranked, self._ranked + len(rows)
+        first = len(self._placed[0])
         places = range(first, first + len(rows))
         if self._descending:
             places = range(_PLACES - first, _PLACES - first - len(rows), -1)
-        self._placed.update(zip(places, [(row.key, row.entry) for row in rows], strict=True))
+        self._placed[0].extend([row.key for row in rows])
+        self._placed[1].extend([row.entry for row in rows])
         ranks: Iterable[int]
         match self._request.sort_target:
             case RangeRequest.VERSION:
@@ -385,10 +395,6 @@ def value_of(framed: bytes) -> bytes:
 def _create_and_version(framed: bytes) -> tuple[int, int]:
     kv = parse(framed)
     return kv.create_revision, kv.version
-
-
-def _place(rank: _Rank) -> int:
-    return rank & _PLACES if isinstance(rank, int) else rank[1]
 
 
 def has_filters(request: RangeRequest) -> bool:

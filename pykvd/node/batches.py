@@ -12,11 +12,12 @@ from time import perf_counter
 from typing import Final
 
 from pykvd.apply.applier import Applier
-from pykvd.apply.commands import Command, decode_batch_head, decode_commands
+from pykvd.apply.commands import Command, Request, decode_batch_head, decode_commands
 from pykvd.errors import Code, Failure, RpcError
 from pykvd.logs import get_logger
 from pykvd.node.audit import Audit
-from pykvd.node.meter import Meter
+from pykvd.node.loop_steps import NOTED_S
+from pykvd.node.meter import Meter, operation
 from pykvd.node.proposals import Flight, Proposal, Proposals
 from pykvd.node.responder import refuse
 from pykvd.node.write_audit import WriteAudit
@@ -53,6 +54,8 @@ class Batches:
         self._stopwatch = stopwatch
         #: When the slice ends; 0 before the first of a turn.
         self._until = 0.0
+        #: The command that was started last, and its proposal if that is of this member.
+        self._running: tuple[Command, Request] | Proposal | None = None
         #: Starts one command; the simulation puts its checks around it.
         self.run = applier.start
         self._write_audit = write_audit
@@ -63,8 +66,24 @@ class Batches:
             self._until = self._stopwatch() + SLICE_S
 
     def end_slice(self) -> None:
-        """End the turn."""
-        self._until = 0.0
+        """End the turn. If that took long, its last command is the cause."""
+        until, self._until = self._until, 0.0
+        running = self._running
+        if running is None or until <= 0.0:
+            return
+        if not self._store.suspended:
+            self._running = None
+        seconds = self._stopwatch() - until + SLICE_S
+        if seconds <= NOTED_S:
+            return
+        note = self._meter.loop_steps.note
+        if isinstance(running, Proposal):
+            user = running.caller.user if running.caller else ""
+            note(
+                seconds, f"apply {operation(running.command)}", running.request, running.peer, user
+            )
+        else:
+            note(seconds, f"apply {operation(running[0])}", running[1])
 
     def cut_slice(self) -> None:
         """Pause after the present step."""
@@ -128,6 +147,7 @@ class Batches:
             if count and self._stopwatch() > self._until:
                 yield
             count += 1
+            self._running = command, request
             try:
                 outcome = self.run(command, request, caller)
                 if not isinstance(outcome, bytes):
@@ -143,6 +163,7 @@ class Batches:
         for each in flight.proposals:
             if outcomes and self._stopwatch() > self._until:
                 yield
+            self._running = each
             try:
                 outcome = run(each.command, each.request, each.caller)
                 if not isinstance(outcome, bytes):

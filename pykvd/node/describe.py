@@ -5,7 +5,7 @@ from collections.abc import Sequence
 from google.protobuf.message import Message
 
 from pykvd.apply.commands import Command, Request
-from pykvd.mvcc.operations import TxnOp
+from pykvd.mvcc.operations import Op, TxnOp
 from pykvd.pb import pykvd_pb2 as pb
 from pykvd.pb import rpc_pb2 as rpc
 
@@ -19,6 +19,10 @@ def describe(command: Command | None, request: Request) -> str:
 
     `command` is None for requests that do not go through the log.
     """
+    if isinstance(request, TxnOp):
+        # Converting thousands of operations would take long; only the first ones are shown.
+        success, failure = (_op_objects(ops) for ops in (request.success, request.failure))
+        return f"compare:<{len(request.compare)}> success:<{success}> failure:<{failure}>"
     if not isinstance(request, Message):
         request = request.message
     match request:
@@ -34,7 +38,7 @@ def describe(command: Command | None, request: Request) -> str:
         case rpc.DeleteRangeRequest() | pb.DeletedRequest():
             return f"key:{_key(request.key)}{_end(request.range_end)}"
         case rpc.TxnRequest():
-            success, failure = _ops(request.success), _ops(request.failure)
+            success, failure = (_ops(ops, len(ops)) for ops in (request.success, request.failure))
             return f"compare:<{len(request.compare)}> success:<{success}> failure:<{failure}>"
         case rpc.CompactionRequest():
             return f"revision:{request.revision}"
@@ -70,10 +74,15 @@ def _range(request: rpc.RangeRequest) -> str:
     return " ".join(parts)
 
 
-def _ops(ops: Sequence[rpc.RequestOp]) -> str:
+def _op_objects(ops: list[Op]) -> str:
+    first = [TxnOp([], [], [], True) if isinstance(op, TxnOp) else op for op in ops[:OPERATIONS]]
+    return _ops(TxnOp([], first, [], False).message.success, len(ops))
+
+
+def _ops(ops: Sequence[rpc.RequestOp], count: int) -> str:
     shown = [_op(op) for op in ops[:OPERATIONS]]
-    if len(ops) > OPERATIONS:
-        shown.append(f"and {len(ops) - OPERATIONS} more")
+    if count > OPERATIONS:
+        shown.append(f"and {count - OPERATIONS} more")
     return ", ".join(shown)
 
 

@@ -14,6 +14,7 @@ from pykvd.histogram import DISK_BOUNDS, REQUEST_BOUNDS, Histogram
 from pykvd.logs import get_logger
 from pykvd.mvcc.operations import TxnOp
 from pykvd.node.describe import describe, first_key
+from pykvd.node.loop_steps import NOTED_S, LoopSteps
 from pykvd.node.proposals import Flight, Proposal
 from pykvd.node.slow import LineBudget, SlowLog
 from pykvd.node.usage import Usage
@@ -52,6 +53,7 @@ class Meter:
         self._lines = LineBudget()
         self.slow_log = SlowLog(request_limit)
         self.usage = Usage()
+        self.loop_steps = LoopSteps(apply_limit)
         #: Gives the user of a call; the services replace it.
         self.user_of: Callable[[Sender], str] = _no_user
         #: Gets each long command of this member's clients, with its seconds.
@@ -251,8 +253,12 @@ class Meter:
                 result: R = end.value
                 return result
             finally:
+                seconds = perf_counter() - started
+                if seconds > NOTED_S:
+                    self.loop_steps.note(
+                        seconds, "long read", request, call.peer, self.user_of(call)
+                    )
                 if self.usage.samples:
-                    seconds = perf_counter() - started
                     self.usage.add(
                         call.peer, self.user_of(call), first_key(request), seconds=seconds
                     )

@@ -553,6 +553,7 @@ class Node:
         now = self._loop.time()
         late = now - self._ticked > 2 * self.config.heartbeat_interval
         self.late_ticks += late and self.is_leader
+        self.meter.loop_steps.tick(now, now - self._ticked - self.config.heartbeat_interval)
         self._ticked = now
         self.leadership.tick(now)
         self.raft.tick()

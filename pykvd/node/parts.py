@@ -122,6 +122,8 @@ def build_parts(
         schedule=asyncio.get_running_loop().call_soon,
         fragment_bytes=message_bytes(config.max_request_bytes),
         failed=owner.failed,
+        stopwatch=machine.apply_stopwatch,
+        note_step=lambda seconds: meter.loop_steps.note(seconds, "watch events"),
     )
     applier.listeners.append(hub.notify)
     applier.compacted = sweeper.start

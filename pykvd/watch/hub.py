@@ -33,8 +33,9 @@ CATCH_UP_RECORDS = 1000
 CATCH_UP_BYTES = 256 << 10
 #: Watchers served by one slice (etcd's figure).
 CATCH_UP_WATCHERS = 512
-#: A step of the hub takes this many steps of the store; events and responses are its items.
-_STEPS: Final = 3
+#: A turn of the loop has at most this many steps, and starts none after this many seconds.
+TURN_STEPS: Final = 8
+TURN_S: Final = 0.004
 
 
 class Hub:
@@ -43,6 +44,7 @@ class Hub:
     `header(revision)` returns the framed ResponseHeader, `schedule` runs a step soon, and
     responses above `fragment_bytes` are split for watchers that want fragments. `failed` gets
     an error that has kept events from synced watchers, such as one of reading the store.
+    `note_step` gets the seconds, by `stopwatch`, of a turn that ran out of time.
     """
 
     def __init__(
@@ -53,12 +55,16 @@ class Hub:
         schedule: Callable[[Callable[[], None]], object],
         fragment_bytes: int,
         failed: Callable[[Exception], object] | None = None,
+        stopwatch: Callable[[], float] = lambda: 0.0,
+        note_step: Callable[[float], object] = lambda _: None,
     ) -> None:
         self._store = store
         self._header = header
         self._schedule = schedule
         self._fragment_bytes = fragment_bytes
         self._failed = failed
+        self._stopwatch = stopwatch
+        self._note_step = note_step
         self._synced = WatcherSet()
         self._unsynced: dict[Watcher, None] = {}
         self._future: list[tuple[int, int, Watcher]] = []
@@ -193,7 +199,7 @@ class Hub:
 
     def _send_step(self, work: Work[None]) -> bool:
         try:
-            return _pauses(work)
+            return self._pauses(work)
         except Exception as error:
             if self._failed is None:
                 raise
@@ -220,7 +226,7 @@ class Hub:
             callback()
 
     def _send_applied(self) -> Work[None]:
-        budget = Budget(_STEPS * self._store.step)
+        budget = Budget(-(-self._store.step // 2))
         while self._applied:
             applied, self._applied = self._applied, []
             header, touched = self._header(self._store.revision), self._touched
@@ -268,8 +274,8 @@ class Hub:
         events, revisions = group.pending, group.revisions
         group.pending, group.revisions = [], []
         first, count = revisions[0], len(events)
-        size = sum(map(len, events)) if count <= budget.step else self._fragment_bytes
-        brief = size < min(self._fragment_bytes // 2, budget.step * ITEM_BYTES)
+        size = sum(map(len, events)) if count <= 8 * budget.step else self._fragment_bytes
+        brief = size < min(self._fragment_bytes // 2, 2 * budget.step * ITEM_BYTES)
         body = b"".join(events) if brief else b""
         shared: dict[int, bytes] = {}
         for watcher in list(group.watchers):
@@ -338,7 +344,7 @@ class Hub:
         if self._slice is None:
             self._slice = self._next_slice()
         if self._slice:
-            if not _pauses(self._slice[1]):
+            if not self._pauses(self._slice[1]):
                 self._slice = None
             self.wake()
 
@@ -366,7 +372,7 @@ class Hub:
         return first, self._send_history(ready, first)
 
     def _send_history(self, ready: list[Watcher], first: int) -> Work[None]:
-        store, budget = self._store, Budget(_STEPS * self._store.step)
+        store, budget = self._store, Budget(-(-self._store.step // 2))
         events, last = self._history(first)
         header = self._header(store.revision)
         lookup, served = WatcherSet(), [each for each in ready if first <= each.next <= last + 1]
@@ -407,9 +413,13 @@ class Hub:
             del self._unsynced[watcher]
             self._sync(watcher)
 
-
-def _pauses(work: Work[None]) -> bool:
-    """Run a step; returns whether there are more."""
-    for _ in work:
-        return True
-    return False
+    def _pauses(self, work: Work[None]) -> bool:
+        """Run the steps of one turn; returns whether there are more."""
+        started = self._stopwatch()
+        for count, _ in enumerate(work, 1):
+            seconds = self._stopwatch() - started
+            if seconds > TURN_S:
+                self._note_step(seconds)
+            if seconds > TURN_S or count == TURN_STEPS:
+                return True
+        return False

@@ -22,7 +22,7 @@ ALL = {"key": b"k", "range_end": b"l"}
 
 def cluster() -> Script:
     """Deleting the keys takes about a second: there is a pause after every one."""
-    return Script(page=1, large_changes=1, step_seconds=0.05, keys=KEYS)
+    return Script(page=1, large_changes=1, step_seconds=0.03, keys=KEYS, patience=(20.0,))
 
 
 def begin_deleting(script: Script, through: Process) -> Operation:
