@@ -4,6 +4,9 @@ A read may be answered from the revision before a committed write as long as no 
 that write. So the leader shows a large write first: the others make their changes at the same time,
 and then wait until it has the revision. While the leader of the entry's own term does not have it,
 no member has, and confirmed reads need not wait for their index.
+
+A committed membership change behind the write ends this, on the leader first: no member may
+campaign before it has applied the change, so none must wait for a leader then.
 """
 
 from __future__ import annotations
@@ -18,7 +21,7 @@ from pykvd.raft import Role
 if TYPE_CHECKING:
     from pykvd.node.node import Node
 
-#: The kind of the call to the leader, and its answer: the term that it leads, or 0; its revision.
+#: The kind of the call to the leader, and its answer: its `_first_in_term`, and its revision.
 REVISION = "revision"
 _ANSWER = Struct(">Qq")
 #: Seconds between two such calls.
@@ -40,17 +43,22 @@ class LargeWrites:
         node.applier.may_show = self._may_show
 
     @property
-    def _led_term(self) -> int:
+    def _first_in_term(self) -> int:
+        """The term whose large writes no member shows before this one; 0 for none."""
         raft = self._node.raft
-        return raft.term if raft.role is Role.LEADER else 0
+        leads = raft.role is Role.LEADER and not raft.has_unapplied_conf_change()
+        return raft.term if leads else 0
 
     async def _answer(self, _payload: bytes) -> bytes:
-        return _ANSWER.pack(self._led_term, self._store.revision)
+        return _ANSWER.pack(self._first_in_term, self._store.revision)
 
     @property
     def _is_free(self) -> bool:
+        raft = self._node.raft
         # After an election the earlier leader cannot confirm reads any more.
-        return bool(self._led_term) or self._shown > self._store.revision
+        if raft.role is Role.LEADER or self._shown > self._store.revision:
+            return True
+        return raft.has_unapplied_conf_change()
 
     def _may_show(self) -> bool:
         """Whether the write in progress may get its revision; if not, applying is blocked."""
@@ -62,7 +70,7 @@ class LargeWrites:
         """Answer reads, or ask the leader; call it after every turn in which a write has paused."""
         if not self._node.applier.in_large_write:
             return
-        if self._led_term == self._applying.term:
+        if self._first_in_term == self._applying.term:
             self._reads.answer_early(self._reads.confirmed)
         if self._is_free:
             self._applying.unblock()
@@ -91,9 +99,9 @@ class LargeWrites:
             )
         except RpcError:
             return
-        led_term, revision = _ANSWER.unpack(answer)
+        first_in_term, revision = _ANSWER.unpack(answer)
         self._shown = max(self._shown, revision)
-        if revision <= before and led_term == term == node.raft.term:
+        if revision <= before and first_in_term == term == node.raft.term:
             self._reads.answer_early(reads)
 
     def stop(self) -> None:

@@ -255,6 +255,10 @@ class RawNode:
         """The current term."""
         return self._raft.term
 
+    def has_unapplied_conf_change(self) -> bool:
+        """Whether a committed membership change is not applied, which prevents campaigns."""
+        return self._raft.has_unapplied_conf_change()
+
     def term_of(self, index: int) -> int | None:
         """The term of an entry; None if the log does not have it."""
         return self._raft.log.term(index)

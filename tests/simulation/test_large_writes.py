@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING
 import pytest
 
 from pykvd.pb import rpc_pb2 as rpc
+from tests.simulation.disaster import lose_all_but
 from tests.simulation.operation import Method, Outcome
 from tests.simulation.planted import FAULTS
 from tests.simulation.raft_checks import Violation
@@ -133,3 +134,15 @@ def test_a_member_that_waits_for_a_leader_can_be_stopped() -> None:
         assert has_first_key(script, lone)
         lone.stop()
         script.until(lambda: not lone.running)
+
+
+def test_a_membership_change_behind_a_large_write_needs_no_leader() -> None:
+    """Raft lets no member campaign before it has applied the change."""
+    with cluster() as script:
+        begin_deleting(script, script.leader)
+        left = script.followers[0]
+        lose_all_but(left)
+        left.forced = True
+        left.start()
+        script.until(lambda: left.serving)
+        assert count(script, left) == 0
