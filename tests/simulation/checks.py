@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING
 
 from tests.simulation.command_check import CommandChecks
 from tests.simulation.operation import SERVED
+from tests.simulation.quotas import check_use
 from tests.simulation.raft_checks import LogChecks, RaftChecks, Violation
 from tests.simulation.rot import KEY as ROTTEN_KEY
 from tests.simulation.state import State
@@ -42,6 +43,7 @@ class Checks:
         node = process.node
         self.loaded(process)
         self.commands.watch(process)
+        node.applier.quotas.count_keys = self._world.plan.page
         node.applier.listeners.insert(0, partial(self.truth.applied, process.id))
         sweep = node.applier.compacted
 
@@ -81,6 +83,7 @@ class Checks:
         """A member has applied an entry, and nothing behind it yet."""
         state = State.of(process.node.applier)
         self.truth.entry_applied(process.id, index, state, self._world.scheduler.now)
+        check_use(process.id, process.node.applier, self.truth)
         self._reached[process.id] = index
         self._world.fleet.changed(self.truth.newest.members)
 

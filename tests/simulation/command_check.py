@@ -18,6 +18,7 @@ from pykvd.errors import Failure, RpcError
 from pykvd.mvcc.operations import txn_of
 from pykvd.pb import rpc_pb2 as rpc
 from tests.simulation.auth_model import AuthState, needs
+from tests.simulation.quotas import exceeds_quota
 from tests.simulation.raft_checks import Violation
 from tests.simulation.rollout import check_readable
 
@@ -33,11 +34,15 @@ if TYPE_CHECKING:
 
 JUDGED = {Command.PUT, Command.DELETE_RANGE, Command.TXN, Command.LEASE_REVOKE}
 """Commands whose rights are looked at when they are applied."""
+FOR_ROOT = {Command.QUOTA_SET, Command.QUOTA_DELETE}
+"""Commands beside those of auth that need the role root."""
 DENIALS = {
     Failure.PERMISSION_DENIED.text,
     Failure.USER_EMPTY.text,
     Failure.AUTH_OLD_REVISION.text,
 }
+BEFORE_QUOTAS = {Failure.LEASE_NOT_FOUND.text, Failure.COMPACTED.text, Failure.FUTURE_REVISION.text}
+"""Errors that a write gets even if it is also beyond a quota."""
 
 
 class CommandChecks:
@@ -69,6 +74,8 @@ class CommandChecks:
             if process.id % 2:
                 request = message
             expected = self._judge(applier, command, message, caller)
+            if not expected and exceeds_quota(applier, self._world.checks.truth, message):
+                expected = "quota"
             before, signed = applier.store.revision, applier.auth.enabled
             process.step()
 
@@ -117,6 +124,11 @@ class CommandChecks:
         self, process: Process, place: tuple[int, int], expected: str, outcome: str | bytes
     ) -> None:
         """The refusals of alarms and rights are expected, or they must not be there."""
+        if expected == "quota":
+            self._world.count("refused by a quota")
+            if outcome in BEFORE_QUOTAS:
+                return
+            expected = "alarm"  # the error is the same
         refusals = {"alarm": {Failure.NO_SPACE.text, Failure.CORRUPT.text}, "right": DENIALS}
         for kind, texts in refusals.items():
             if (outcome in texts) != (expected == kind):
@@ -136,7 +148,7 @@ class CommandChecks:
             return ""
         state = AuthState.of(auth, 0.0)
         user = caller.user if caller else ""
-        if of_auth and command is not Command.AUTHENTICATE:
+        if command in FOR_ROOT or (of_auth and command is not Command.AUTHENTICATE):
             # Of users that are no more something else is said.
             return "" if state.is_root(user) or user not in ("", *state.users) else "right"
         if command not in JUDGED:

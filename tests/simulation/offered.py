@@ -13,6 +13,7 @@ from pykvd.api.guard import Guard
 from pykvd.api.kv import KVService
 from pykvd.api.lease import LeaseService
 from pykvd.api.maintenance import MaintenanceService
+from pykvd.api.prefix_quotas import QuotaService
 from pykvd.api.quota import Quota
 from pykvd.api.services import Services
 from pykvd.api.timeline import TimelineService
@@ -54,6 +55,7 @@ class Offered:
             MaintenanceService(node, quota, access, scratch=Path("/scratch")),
             AuthService(node, access, SimulatedPasswords(world.rng)),
             TimelineService(node, access),
+            QuotaService(node, access),
         )
         unary: dict[str, UnaryHandler] = {}
         for service in services:

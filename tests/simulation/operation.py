@@ -8,6 +8,7 @@ from enum import Enum
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from pykvd.pb import pykvd_pb2 as pb
+from pykvd.pb import quota_pb2
 from pykvd.pb import rpc_pb2 as rpc
 
 if TYPE_CHECKING:
@@ -43,6 +44,8 @@ class Method(Enum):
     ALARM = "alarm"
     DOWNGRADE = "downgrade"
     MOVE_LEADER = "move leader"
+    QUOTA_SET = "quota set"
+    QUOTA_DELETE = "quota delete"
 
 
 WRITES = {Method.PUT, Method.DELETE_RANGE, Method.TXN, Method.REVOKE}
@@ -106,6 +109,13 @@ METHODS: dict[Method, Served] = (
             Method.ALARM: ("Alarm", rpc.AlarmResponse),
             Method.DOWNGRADE: ("Downgrade", rpc.DowngradeResponse),
             Method.MOVE_LEADER: ("MoveLeader", rpc.MoveLeaderResponse),
+        },
+    )
+    | _service(
+        "pykvdpb.Quotas",
+        {
+            Method.QUOTA_SET: ("Set", quota_pb2.QuotaSetResponse),
+            Method.QUOTA_DELETE: ("Delete", quota_pb2.QuotaDeleteResponse),
         },
     )
     | _service(

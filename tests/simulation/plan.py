@@ -48,6 +48,9 @@ ROLLOUT_SHARE = 0.2
 
 LASTING_SHARE, ROT_SHARE, EVEN_SHARE, DISK_FAULTS_SHARE = 0.1, 0.08, 0.2, 0.25
 
+QUOTAS_SHARE = 0.25
+"""Of the runs have quotas for prefixes."""
+
 DAY_SECONDS = 86400.0
 HEAVY_SHARE = 0.15
 """Of the runs without other special faults: large values on slow links."""
@@ -118,6 +121,8 @@ class Plan:
     """How long an unused token lives."""
     quota_bytes: int = 0
     """What the store's file may have before the alarm, some 60 kB at first; 0 is no limit."""
+    prefix_quotas: bool = False
+    """Whether root sets quotas for prefixes."""
     wall_skew: float = 0.0
     """Seconds by which the time of day of a process is wrong at most."""
     wrong_clock: float = 0.0
@@ -207,6 +212,8 @@ def draw_plan(rng: Random) -> Plan:
         _let_rot(plan)
     elif rng.random() < HEAVY_SHARE:
         _make_heavy(plan, rng)
+    # Lasting faults and rot have clients whose writes must succeed.
+    plan.prefix_quotas = not (plan.lasting or plan.rot) and rng.random() < QUOTAS_SHARE
     return plan
 
 

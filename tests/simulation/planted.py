@@ -19,6 +19,8 @@ import pykvd.upkeep.autopilot
 from pykvd.api.long_reads import LongReads, _Messages
 from pykvd.api.turns import Assembly
 from pykvd.api.watch import _WatchStream
+from pykvd.apply.quota_check import QuotaCheck
+from pykvd.apply.quotas import Quotas
 from pykvd.autopilot.changes import Change, Kind, Steward, to_replace
 from pykvd.autopilot.leadership import Succession
 from pykvd.cluster.announcement import holds_back
@@ -365,3 +367,30 @@ def _write_header_first(patch: pytest.MonkeyPatch) -> None:
 @fault("progress before start", "a watch gets a progress report before the revision it starts at")
 def _notify_before_start(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(_WatchStream, "_is_current", lambda _, watcher: watcher.synced)
+
+
+@fault("quota counts twice", "a key that is written while its quota is counted counts twice")
+def _count_twice(patch: pytest.MonkeyPatch) -> None:
+    change = Quotas.change
+
+    def change_all(self: Quotas, keys: Sequence[bytes], value: bytes | None) -> None:
+        cursors = [(quota, quota.uncounted) for quota in self.counting]
+        for quota, _ in cursors:
+            quota.uncounted = b"\xff"
+        change(self, keys, value)
+        for quota, cursor in cursors:
+            quota.uncounted = cursor
+            self._save_use(quota)
+
+    patch.setattr(Quotas, "change", change_all)
+
+
+@fault("quota ignores deletions", "a quota refuses a transaction although its deletion makes room")
+def _ignore_deletions(patch: pytest.MonkeyPatch) -> None:
+    patch.setattr(QuotaCheck, "_keys_in", lambda *_: iter(()))
+
+
+@fault("quota's use not stored", "the use of a quota is lost in a restart or a snapshot")
+def _store_use_once(patch: pytest.MonkeyPatch) -> None:
+    load = Quotas._load_use
+    patch.setattr(Quotas, "_load_use", lambda self, quota, _: load(self, quota, bytes(16)))

@@ -56,6 +56,8 @@ COUNTED = (
     "start failed",
     "stopped at an error",
     "snapshot installed",
+    "refused by a quota",
+    "applied quota_count",
     "emptied member refused",
     "disaster",
     "learner lost",

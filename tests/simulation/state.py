@@ -27,6 +27,8 @@ class State(NamedTuple):
     roles: tuple[bytes, ...]
     level: int
     identity: str
+    quotas: tuple[tuple[bytes, bytes], ...]
+    """Limits and use, and how far the keys are counted."""
 
     @classmethod
     def of(cls, applier: Applier) -> State:
@@ -49,6 +51,10 @@ class State(NamedTuple):
             tuple(auth.roles[name].SerializeToString() for name in sorted(auth.roles)),
             applier.cluster.level,
             applier.cluster.identity,
+            tuple(
+                (quota.message().SerializeToString(), quota.uncounted)
+                for quota in applier.quotas.by_prefix.values()
+            ),
         )
 
     @property

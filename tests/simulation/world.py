@@ -35,6 +35,7 @@ from tests.simulation.loop import Scheduler
 from tests.simulation.member import Process
 from tests.simulation.network import Network
 from tests.simulation.plan import Plan, draw_plan
+from tests.simulation.quotas import QuotaSetter
 from tests.simulation.reader import Reader
 from tests.simulation.rollout import Rollout
 from tests.simulation.rot import Rot
@@ -91,6 +92,7 @@ class World:
         self.end = float("inf")
         self.clients = [Worker(self, number) for number in range(1, self.plan.clients + 1)]
         self.clients += [Greedy(self, 100 + number) for number in range(self.plan.greedy)]
+        self.clients += [QuotaSetter(self)] if self.plan.prefix_quotas else []
         self.readers = [Reader(self, -number) for number in range(1, self.plan.readers + 1)]
         self.administrator = Administrator(self)
         self.lasting, self.rot = Lasting(self), Rot(self)

@@ -207,3 +207,10 @@ def test_a_backup_has_the_quotas_of_its_moment(server, client, place, tmp_path):
     status, _, said = ctl(server, *restore, "--prefix=a", "--into", server.endpoint)
     assert status == 1
     assert said[-1].startswith('No room in the quota of "a"')
+
+
+def test_quotas_need_the_feature_level():
+    with running(PYKVD, ["--hold-level"]) as held:
+        status, _, lines = ctl(held, "quota", "set", "a", "--keys=1")
+        assert (status, ctl(held, "quota", "list")) == (1, (0, "", []))
+        assert "needs feature level 2" in lines[0]
