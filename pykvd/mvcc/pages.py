@@ -41,8 +41,8 @@ _NO_PAGE: Final = (1 << 64) - 1
 _HEAD: Final = _PAGE.size
 _META_BYTES: Final = _HEAD + _META.size + 2 * _TREE.size + _END.size
 _RECORDS: Final = b"kv"
-#: A leaf may point to 200 MB of values: they are read in parts of this size.
-_PART_BYTES: Final = 4 << 20
+#: A leaf may point to 200 MB of values: they are read in parts that fit the CPU's cache.
+_PART_BYTES: Final = 256 << 10
 
 #: Ids and values.
 Records = tuple[list[int], list[bytes]]
@@ -83,7 +83,7 @@ def check_tables(file: Path) -> None:
 def read_records(file: Path, together: int, size: int | None = None) -> Iterator[Records]:
     """As `check_pages`, and yield the ids and values of all records, ascending.
 
-    They come a page at a time, as soon as there are `together` of them.
+    They come a page at a time, as soon as there are `together` of them, or fewer large ones.
     """
     with file.open("rb") as source:
         walk = _Walk(file, source.fileno(), size)
@@ -168,14 +168,16 @@ class _Walk:
         usual = _usual_by_struct if isfunction(_usual_by_byte) else _usual_by_byte
         ids: list[int] = []
         values: list[bytes] = []
+        size = 0
         for number, page in self._leaves(tree):
             whole = usual(page)
             for found in [whole] if whole else self._any_records(number, page):
                 ids += found[0]
                 values += found[1]
-                if len(ids) >= together:
+                size += 0 if whole else sum(map(len, found[1]))
+                if len(ids) >= together or size >= _PART_BYTES:
                     yield ids, values
-                    ids, values = [], []
+                    ids, values, size = [], [], 0
         if ids:
             yield ids, values
 
@@ -243,8 +245,8 @@ class _Walk:
         free, tables = _tree_at(page, trees), _tree_at(page, trees + _TREE.size)
         return _Meta(transaction, last, size, free, tables)
 
-    def _read(self, number: int) -> bytes:
-        """A page that is in the file and has its own number."""
+    def _read(self, number: int, size: int) -> bytes:
+        """Up to `size` bytes from a page on that is in the file and has its own number."""
         last, offset = self._meta.last_page, number * self._page_size
         if number > last:
             raise self._damage(number, f"page {number} is in use, but the last one is {last}")
@@ -252,7 +254,7 @@ class _Walk:
             raise self._damage(
                 number, f"the file is cut short: it ends at byte {self._size}, in or before a page"
             )
-        page = os.pread(self._descriptor, self._page_size, offset)
+        page = os.pread(self._descriptor, min(size, self._size - offset), offset)
         (stored,) = _NUMBER.unpack_from(page)
         if stored != number:
             raise self._damage(number, f"this should be page {number}, and says it is {stored}")
@@ -263,7 +265,7 @@ class _Walk:
         self._left -= 1
         if self._left < 0:
             raise self._damage(number, "its pages refer to each other in a cycle")
-        page = self._read(number)
+        page = self._read(number, self._page_size)
         _, _, kind, lower, upper = _PAGE.unpack_from(page)
         if not _HEAD <= lower <= upper <= len(page) or lower % 2 or kind not in (_BRANCH, _LEAF):
             raise self._damage(number, f"the head of page {number} is damaged")
@@ -293,7 +295,8 @@ class _Walk:
 
     def _big_value(self, first: int, length: int) -> bytes:
         """A value that has pages of its own."""
-        page = self._read(first)
+        # A damaged length must not decide how much memory is taken.
+        page = self._read(first, _HEAD + (length if length <= _PART_BYTES else 0))
         _, _, kind, low, high = _PAGE.unpack_from(page)
         count = low | high << 16
         if not kind & _OVERFLOW or count * self._page_size < _HEAD + length:
@@ -301,8 +304,8 @@ class _Walk:
         end = first + count
         if end * self._page_size > self._size or end > self._meta.last_page + 1:
             raise self._damage(first, f"the file is cut short: it ends at byte {self._size}")
-        if count == 1:
-            return page[_HEAD : _HEAD + length]
+        if length <= _PART_BYTES:
+            return page[_HEAD:]
         return os.pread(self._descriptor, length, first * self._page_size + _HEAD)
 
 

@@ -1,6 +1,7 @@
 """What keeps the maintenance of a large store from delaying writes, counted in bytes and calls."""
 
 import asyncio
+import os
 import tracemalloc
 from pathlib import Path
 
@@ -111,3 +112,17 @@ def test_a_commit_does_not_hold_all_removed_values_in_memory(disk):
         tracemalloc.stop()
     assert peak < KEYS * VALUE_BYTES / 4
     disk.run(back_up(disk))  # checks the seal
+
+
+def test_a_start_holds_few_large_values_in_memory(disk):
+    sizes = []
+    disk.store.load(seen=lambda _, records: sizes.append(sum(map(len, records))))
+    assert sum(sizes) > 2 * KEYS * VALUE_BYTES
+    assert max(sizes) < 600_000
+
+
+def test_a_start_reads_each_large_value_with_one_call(disk, monkeypatch):
+    reads, pread = [], os.pread
+    monkeypatch.setattr(os, "pread", lambda *given: reads.append(given) or pread(*given))
+    disk.store.load()
+    assert 2 * KEYS < len(reads) < 2 * KEYS + 30

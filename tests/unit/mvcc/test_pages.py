@@ -138,7 +138,7 @@ def test_the_records_are_those_that_lmdb_reads(file: Path) -> None:
 
 def test_records_of_every_size_and_with_high_ids(tmp_path: Path) -> None:
     """Around the sizes at which a value leaves its leaf, and needs a second page."""
-    sizes = (0, 1, 255, 256, *range(2000, 2050), *range(4070, 4100), 70_000)
+    sizes = (0, 1, 255, 256, *range(2000, 2050), *range(4070, 4100), 70_000, 300_000)
     records = [
         (high << 64 | number, random.Random(size).randbytes(size))
         for high in (0, 1)
@@ -146,9 +146,9 @@ def test_records_of_every_size_and_with_high_ids(tmp_path: Path) -> None:
     ]
     environment = Environment(tmp_path, sync=False)
     environment.write(records, [], {})
-    ((ids, values),) = environment.slices(1000)
+    slices = list(environment.slices(1000))
     environment.close()
-    assert list(zip(ids, values, strict=True)) == records
+    assert [pair for each in slices for pair in zip(*each, strict=True)] == records
 
 
 def test_opening_reads_only_pages_that_the_check_of_tables_covers(
