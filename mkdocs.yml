@@ -89,3 +89,4 @@ nav:
           - Compiled core: adr/0012-compiled-core.md
           - Feature levels and identity: adr/0013-feature-levels.md
           - Fair turns: adr/0014-fair-turns.md
+          - Applying in slices: adr/0015-applying-in-slices.md

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING
 import pytest
 
 from pykvd.pb import rpc_pb2 as rpc
+from pykvd.version import build
 from tests.simulation.disaster import lose_all_but
 from tests.simulation.operation import Method, Outcome
 from tests.simulation.planted import FAULTS
@@ -118,6 +119,7 @@ def test_a_crash_in_the_middle_replays_the_whole_write() -> None:
         _crash_in_the_middle(script)
 
 
+@pytest.mark.skipif(build() == "compiled", reason="changes a compiled class")
 def test_a_commit_in_the_middle_is_noticed(monkeypatch: pytest.MonkeyPatch) -> None:
     FAULTS["half an entry stored"][1](monkeypatch)
     with pytest.raises(Violation), cluster() as script:

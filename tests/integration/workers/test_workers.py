@@ -14,7 +14,7 @@ from urllib.request import urlopen
 
 import pytest
 
-from pykvd.client import Client, EtcdError, PermissionDenied
+from pykvd.client import Client, EtcdError, PermissionDenied, put
 from tests.harness.server import PYKVD, Server, ServerError, running
 from tests.harness.wait import wait_until
 
@@ -66,6 +66,15 @@ def test_reads_see_what_others_have_written(clients: list[Client]) -> None:
             assert {client.get("seen").value for client in clients} == {b"%d" % number}
         clients[0].delete("seen")
         assert {client.get("seen") for client in clients} == {None}
+
+
+def test_copies_do_not_outlive_a_long_write(clients: list[Client]) -> None:
+    for first in range(0, 1100, 100):
+        clients[0].txn().then(*(put(f"many/{first + each}", "v") for each in range(100))).commit()
+    for _ in range(3):
+        assert {client.get("many/7").value for client in clients} == {b"v"}
+    clients[0].delete("many/", prefix=True)
+    assert {client.get("many/7") for client in clients} == {None}
 
 
 def test_large_values_come_and_go(clients: list[Client]) -> None:
