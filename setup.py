@@ -19,6 +19,7 @@ COMPILED = [
     "pykvd/api/guard.py",
     "pykvd/api/kv.py",
     "pykvd/api/lease.py",
+    "pykvd/api/observer.py",
     "pykvd/api/quota.py",
     "pykvd/api/watch.py",
     "pykvd/apply/applier.py",

@@ -8,6 +8,7 @@ from google.protobuf.message import DecodeError, Message
 
 from pykvd import methods
 from pykvd.api.access import Access
+from pykvd.logs import get_logger
 from pykvd.node.describe import describe, first_key
 from pykvd.node.loop_steps import LONG_S
 from pykvd.node.node import Node
@@ -37,6 +38,8 @@ _SHOWN: Final[dict[str, type[Message]]] = {
     "/pykvdpb.Timeline/History": pb.HistoryRequest,
     "/pykvdpb.Timeline/Deleted": pb.DeletedRequest,
 }
+
+_log = get_logger("api")
 
 
 class Observer:
@@ -71,6 +74,15 @@ class Observer:
     ) -> None:
         """Note the end of a call with a status and `size` bytes; `started` is by `perf_counter`."""
         seconds = perf_counter() - started
+        if seconds > self._limit or self._usage.samples:
+            try:
+                self._record(path, payload, seconds, call, code, size)
+            except Exception:  # noqa: BLE001 - the call must still get its answer
+                _log.exception("could not record a call")
+
+    def _record(
+        self, path: str, payload: bytes, seconds: float, call: Call, code: int, size: int
+    ) -> None:
         if self._usage.samples:
             key = first_key(_parse(path, payload))
             self._usage.add(call.peer, self._user(call), key, size=size)

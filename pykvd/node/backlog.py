@@ -147,7 +147,7 @@ class Backlog:
         return used
 
     def charge(self, proposal: Proposal, seconds: float) -> None:
-        """Record that a command took long to apply: its client's next ones cost as much."""
+        """Record the time that a client's commands took to apply: its next ones cost as much."""
         self.estimates[sender(proposal)] = int(seconds * SECOND_COST)
 
     def age(self) -> None:

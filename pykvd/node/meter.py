@@ -56,7 +56,7 @@ class Meter:
         self.loop_steps = LoopSteps(apply_limit)
         #: Gives the user of a call; the services replace it.
         self.user_of: Callable[[Sender], str] = _no_user
-        #: Gets each long command of this member's clients, with its seconds.
+        #: Gets a command of each client that had long ones in a batch, and their mean seconds.
         self.charge: Callable[[Proposal, float], None] = _ignore
         #: The long commands of the batch that is being applied: seconds, and size of the response.
         self._long: list[tuple[Command, Request, float, int]] = []
@@ -181,15 +181,20 @@ class Meter:
         """Give each long command's time to its client, and the rest to all by their cost."""
         long, self._long = self._long, []
         by_request = {id(each.request): each for each in proposals}
+        by_peer: dict[str, tuple[Proposal, float]] = {}
         for command, request, took, size in long:
             seconds -= took
             proposal = by_request.get(id(request))
             peer, user = (proposal.peer, _user(proposal)) if proposal else ("", "")
             if proposal:
-                self.charge(proposal, took)
+                by_peer[peer] = proposal, took + by_peer.get(peer, (proposal, 0.0))[1]
                 self.usage.add(peer, user, first_key(request), seconds=took)
             if took > self._apply_limit:
                 self._too_long(took, "", command, request, size, peer, user)
+        counts = Counter(each.peer for each in proposals)
+        for peer, (example, total) in by_peer.items():
+            if peer:
+                self.charge(example, total / counts[peer])
         if self.usage.samples:
             cost = sum(each.cost for each in proposals)
             for each in proposals:

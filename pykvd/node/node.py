@@ -292,7 +292,7 @@ class Node:
         try:
             async with asyncio.timeout(None if self._alone else HAND_OVER_S):
                 # The checkpoint passes a backlog, which no other member could take over.
-                while self._alone and self._proposals.backlog:  # noqa: ASYNC110 - seldom, and short
+                while self._alone and self._proposals.queued:  # noqa: ASYNC110 - seldom, and short
                     await asyncio.sleep(self.config.heartbeat_interval / 10)
                 # Once this is applied, so is everything that was proposed before it.
                 with suppress(RpcError):  # the alarm CORRUPT refuses it

@@ -54,6 +54,8 @@ class ObservedNode(Node):
         # Members need not agree on the length of a step.
         self.store.step = max(1, self.store.step - process.id % 2)
         self.applier.large_changes = process.world.plan.large_changes
+        # The meter measures real time, which must not steer a run.
+        self.meter.charge = lambda *_: None
 
     def announcement(self, to: int) -> Announcement:
         """The old release announces nothing."""

@@ -155,7 +155,7 @@ def _skip_what_fails(patch: pytest.MonkeyPatch) -> None:
 
 @fault("given up, yet done", "commands are proposed although their callers have gone")
 def _propose_abandoned(patch: pytest.MonkeyPatch) -> None:
-    patch.setattr(Proposals, "_drop_abandoned", lambda self: self._batch)
+    patch.setattr("pykvd.node.proposals._drop_abandoned", lambda batch: batch)
 
 
 # Directories

@@ -2,13 +2,14 @@
 
 import asyncio
 from functools import partial
+from itertools import chain, repeat
 
 import pytest
 
 from pykvd.apply.commands import Command
 from pykvd.auth.identity import Identity
 from pykvd.errors import Failure
-from pykvd.node import backlog, parts
+from pykvd.node import backlog, meter, parts
 from pykvd.node.backlog import ENTRY_COST_MAX, ENTRY_COST_MIN, HOLD_ABOVE, EntryLimit
 from pykvd.pb import rpc_pb2 as rpc
 from tests.unit.node.running import CONFIG, HeldLog, start_node, turn
@@ -188,3 +189,21 @@ async def test_confirmed_reads_take_turns_when_they_exceed_a_slice(node):
     while not all(each.done for each in waiters):
         await turn()
     assert order.index(QUIET) <= 5
+
+
+async def test_a_stop_finishes_the_backlog(node):
+    node.parts.log.held = None
+    greedy = [put(node, GREEDY, LARGE) for _ in range(30)]
+    await node.hand_over()
+    assert all(each.done and not each.error for each in greedy)
+
+
+async def test_one_long_command_among_many_hardly_raises_their_cost(node, monkeypatch):
+    times = chain([0.0], repeat(0.1))  # the first command takes 0.1 s
+    monkeypatch.setattr(meter, "perf_counter", lambda: next(times))
+    charged = []
+    node.meter.charge = lambda proposal, seconds: charged.append((proposal.peer, seconds))
+    grants = [rpc.LeaseGrantRequest(ID=number, TTL=100) for number in range(1, 101)]
+    waiters = [send(node, GREEDY, Command.LEASE_GRANT, each) for each in grants]
+    await sync_until(node, waiters[-1])
+    assert charged == [(GREEDY, 0.001)]
