@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import os
 import threading
+from itertools import count
 from typing import TYPE_CHECKING, NamedTuple, Protocol
 
 from pykvd.api.calls import LocalCall, LocalStream
@@ -17,6 +18,14 @@ if TYPE_CHECKING:
 
     from pykvd.api.calls import ClientEvent
     from pykvd.api.services import Services
+
+
+_numbers = count(1)
+
+
+def new_peer() -> str:
+    """An address for a client in this process; clients take turns by it."""
+    return f"in-process:{next(_numbers)}"
 
 
 class ForkedError(RuntimeError):
@@ -34,7 +43,7 @@ class _Program(NamedTuple):
 
     metadata: Mapping[str, str]
     deadline: float | None
-    peer: str = "in-process"
+    peer: str
     common_name: str = ""
 
 
@@ -82,9 +91,10 @@ class InProcessServices:
         metadata: Mapping[str, str],
         deadline: float | None,
         answered: Callable[[bytes | RpcError], None],
+        peer: str = "in-process",
     ) -> LocalCall:
         """Start a unary call, which may be answered at once. `deadline` is on the loop's clock."""
-        call = LocalCall(_Program(metadata, deadline), answered)
+        call = LocalCall(_Program(metadata, deadline, peer), answered)
         handler = self._services.unary.get(path)
         if refusal := self._refusal(known=handler is not None, path=path, request=request):
             call.fail(refusal.code, refusal.message)
@@ -97,10 +107,14 @@ class InProcessServices:
         return call
 
     def stream(
-        self, path: str, metadata: Mapping[str, str], deliver: Callable[[ClientEvent], None]
+        self,
+        path: str,
+        metadata: Mapping[str, str],
+        deliver: Callable[[ClientEvent], None],
+        peer: str = "in-process",
     ) -> LocalStream:
         """Start a streaming call."""
-        stream = LocalStream(_Program(metadata, None), deliver)
+        stream = LocalStream(_Program(metadata, None, peer), deliver)
         handler = self._services.streams.get(path)
         if refusal := self._refusal(known=handler is not None, path=path):
             stream.finish(refusal.code, refusal.message)

@@ -15,6 +15,7 @@ from queue import Empty, SimpleQueue
 from typing import TYPE_CHECKING
 
 from pykvd.api.calls import LOW_WATER
+from pykvd.api.in_process import new_peer
 from pykvd.client.transport import CallError
 from pykvd.server.loop_transport import CLOSED, DEADLINE, NOT_RUNNING, services_of
 from pykvd.status import Code, RpcError
@@ -39,6 +40,7 @@ class ThreadTransport:
 
     def __init__(self, host: Host) -> None:
         self._host = host
+        self._peer = new_peer()
         self._owner = os.getpid()
         self._lock = threading.Lock()
         self._closed = False
@@ -47,7 +49,7 @@ class ThreadTransport:
     def unary(self, path: str, request: bytes, deadline: float, metadata: Metadata) -> bytes:
         """See `Transport.unary`."""
         services = self._enter(deadline)
-        waiting = _Unary(services, path, request, deadline, metadata)
+        waiting = _Unary(services, self._peer, path, request, deadline, metadata)
         self._add(waiting)
         try:
             waiting.post(waiting.start)
@@ -57,7 +59,7 @@ class ThreadTransport:
 
     def stream(self, path: str, deadline: float, metadata: Metadata) -> ThreadStream:
         """See `Transport.stream`."""
-        stream = ThreadStream(self._enter(deadline), path, metadata, self._discard)
+        stream = ThreadStream(self._enter(deadline), self._peer, path, metadata, self._discard)
         self._add(stream)
         stream.post(stream.start)
         return stream
@@ -120,12 +122,14 @@ class _Unary(_Waiting):
     def __init__(
         self,
         services: InProcessServices,
+        peer: str,
         path: str,
         request: bytes,
         deadline: float,
         metadata: Metadata,
     ) -> None:
         super().__init__(services)
+        self._peer = peer
         self._path = path
         self._request = request
         self._deadline = deadline
@@ -139,7 +143,12 @@ class _Unary(_Waiting):
             return
         loop_deadline = self.services.loop.time() + self._deadline - time.monotonic()
         self._call = self.services.call(
-            self._path, self._request, dict(self._metadata), loop_deadline, self.heard.put
+            self._path,
+            self._request,
+            dict(self._metadata),
+            loop_deadline,
+            self.heard.put,
+            self._peer,
         )
 
     def answer(self, deadline: float) -> bytes:
@@ -176,11 +185,13 @@ class ThreadStream(_Waiting):
     def __init__(
         self,
         services: InProcessServices,
+        peer: str,
         path: str,
         metadata: Metadata,
         over: Callable[[_Waiting], None],
     ) -> None:
         super().__init__(services)
+        self._peer = peer
         self._path = path
         self._metadata = metadata
         self._over = over
@@ -189,7 +200,9 @@ class ThreadStream(_Waiting):
 
     def start(self) -> None:
         """On the loop: begin the call."""
-        self._stream = self.services.stream(self._path, dict(self._metadata), self.heard.put)
+        self._stream = self.services.stream(
+            self._path, dict(self._metadata), self.heard.put, self._peer
+        )
 
     def send(self, message: bytes, *, last: bool = False) -> None:
         """See `Stream.send`."""

@@ -8,7 +8,7 @@ import time
 from collections import deque
 from typing import TYPE_CHECKING
 
-from pykvd.api.in_process import ForkedError
+from pykvd.api.in_process import ForkedError, new_peer
 from pykvd.client.transport import CallError
 from pykvd.status import Code, RpcError
 
@@ -33,6 +33,7 @@ class LoopTransport:
 
     def __init__(self, host: Host) -> None:
         self._host = host
+        self._peer = new_peer()
         self._owner = os.getpid()
         self._closed = False
         self._calls: dict[asyncio.Future[bytes], None] = {}
@@ -49,6 +50,7 @@ class LoopTransport:
             dict(metadata),
             services.loop.time() + left,
             lambda it: _settle(answer, it),
+            self._peer,
         )
         if answer.done():
             return answer.result()
@@ -63,7 +65,7 @@ class LoopTransport:
 
     async def stream(self, path: str, deadline: float, metadata: Metadata) -> LoopStream:
         """See `AsyncTransport.stream`."""
-        stream = LoopStream(self._enter(deadline), path, metadata, self._streams)
+        stream = LoopStream(self._enter(deadline), self._peer, path, metadata, self._streams)
         self._streams[stream] = None
         return stream
 
@@ -107,6 +109,7 @@ class LoopStream:
     def __init__(
         self,
         services: InProcessServices,
+        peer: str,
         path: str,
         metadata: Metadata,
         siblings: dict[LoopStream, None],
@@ -115,7 +118,7 @@ class LoopStream:
         self._siblings = siblings
         self._heard: deque[ClientEvent] = deque()
         self._waiter: asyncio.Future[None] | None = None
-        self._stream: LocalStream = services.stream(path, dict(metadata), self._deliver)
+        self._stream: LocalStream = services.stream(path, dict(metadata), self._deliver, peer)
 
     def _deliver(self, item: ClientEvent) -> None:
         self._heard.append(item)

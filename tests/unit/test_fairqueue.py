@@ -99,7 +99,7 @@ def test_a_new_connection_for_each_request_starves_no_old_one():
     [
         ("10.0.0.1:4242", "", "10.0.0.1"),
         ("[::1]:4242", "", "[::1]"),
-        ("in-process", "", "in-process"),
+        ("in-process:1", "", "in-process"),
         ("10.0.0.1:4242", "10.0.0.1", "user 10.0.0.1"),
     ],
 )

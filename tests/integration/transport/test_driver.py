@@ -299,3 +299,19 @@ async def test_a_client_that_connects_while_the_server_closes_is_disconnected(tu
             async with asyncio.timeout(10):
                 with suppress(ConnectionResetError):
                     assert await asyncio.get_running_loop().sock_recv(client, 1) == b""
+
+
+async def test_a_held_connection_is_not_read_until_it_is_released(clients: list[Raw]) -> None:
+    async with running() as (server, _, target):
+        held, other = await Raw.connect(target), await Raw.connect(target)
+        clients += [held, other]
+        peer = "{}:{}".format(*held.writer.get_extra_info("sockname"))
+        server.scheduler.hold(peer, True)
+        held.writer.write(b"".join(held.request(ECHO, bytes(10_000)) for _ in range(400)))
+        await eventually(lambda: any(each._backed_up for each in server._protocols))
+        other.writer.write(other.request(ECHO, b"x"))
+        await other.frame_of(frames.DATA)
+        assert server.statistics().calls == 1
+        assert server.statistics().bytes_received < 1_000_000
+        server.scheduler.hold(peer, False)
+        await eventually(lambda: server.statistics().calls == 401)

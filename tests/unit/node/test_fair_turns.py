@@ -11,6 +11,7 @@ from pykvd.auth.identity import Identity
 from pykvd.errors import Failure
 from pykvd.node import backlog, meter, parts
 from pykvd.node.backlog import ENTRY_COST_MAX, ENTRY_COST_MIN, HOLD_ABOVE, EntryLimit
+from pykvd.node.machine import THIS_MACHINE
 from pykvd.pb import rpc_pb2 as rpc
 from tests.unit.node.running import CONFIG, HeldLog, start_node, turn
 
@@ -30,7 +31,10 @@ class Waiter:
 
 
 async def held_node(directory, config=CONFIG):
-    node, _ = await start_node(directory, HeldLog, config=config)
+    """A node whose steps do not depend on real time."""
+    machine = THIS_MACHINE._replace(apply_stopwatch=lambda: 0.0)
+    node, _ = await start_node(directory, HeldLog, machine=machine, config=config)
+    node.meter.charge = lambda *_: None
     node.parts.log.held = []
     return node
 
@@ -162,7 +166,7 @@ def test_entries_grow_on_a_long_round_trip_and_shrink_when_they_queue():
 
 
 async def test_each_change_of_a_batch_is_audited_with_its_own_client(tmp_path, caplog):
-    node = await held_node(tmp_path, CONFIG._replace(audit_writes=True))
+    node = await held_node(tmp_path, CONFIG._replace(audit_writes=True, election_timeout=600.0))
     caplog.set_level("INFO", "pykvd.audit")
     put(node, GREEDY)
     send(node, "10.0.0.3:1", Command.DELETE_RANGE, rpc.DeleteRangeRequest(key=b"absent"))
