@@ -9,8 +9,8 @@ import pytest
 from pykvd.apply.commands import Command
 from pykvd.auth.identity import Identity
 from pykvd.errors import Failure
-from pykvd.node import backlog, meter, parts
-from pykvd.node.backlog import ENTRY_COST_MAX, ENTRY_COST_MIN, HOLD_ABOVE, EntryLimit
+from pykvd.node import meter, parts
+from pykvd.node.backlog import ENTRY_COST_MAX, ENTRY_COST_MIN, HOLD_ABOVE, REFUSE_ABOVE, EntryLimit
 from pykvd.node.machine import THIS_MACHINE
 from pykvd.pb import rpc_pb2 as rpc
 from tests.unit.node.running import CONFIG, HeldLog, start_node, turn
@@ -35,14 +35,13 @@ async def held_node(directory, config=CONFIG):
     machine = THIS_MACHINE._replace(apply_stopwatch=lambda: 0.0)
     node, _ = await start_node(directory, HeldLog, machine=machine, config=config)
     node.meter.charge = lambda *_: None
+    node.parts.proposals._limit.observe(-1.0, full=False)  # all entries seem slow, and stay small
     node.parts.log.held = []
     return node
 
 
 @pytest.fixture
-async def node(tmp_path, monkeypatch):
-    # The held disk takes no time, which would let entries grow.
-    monkeypatch.setattr(backlog, "ENTRY_COST_MAX", ENTRY_COST_MIN)
+async def node(tmp_path):
     node = await held_node(tmp_path, CONFIG._replace(election_timeout=600.0))
     yield node
     node.close()
@@ -112,20 +111,24 @@ async def test_only_the_client_that_is_ahead_is_not_read_and_only_for_a_while(no
     assert not node.parts.scheduler.held
 
 
-async def test_above_the_limit_only_the_client_that_is_ahead_is_refused(node, monkeypatch):
-    monkeypatch.setattr(backlog, "REFUSE_ABOVE", 20 * LARGE)
-    greedy = [put(node, f"10.0.0.1:{port}", LARGE) for port in range(30)]
-    others = [put(node, QUIET, LARGE), put(node, "10.0.0.1:99")]
-    await sync_until(node, greedy[18])
-    assert [each.error for each in greedy] == [None] * 19 + [Failure.TOO_MANY_REQUESTS.text] * 11
-    assert [(each.done, each.error) for each in others] == [(True, None)] * 2
+async def test_above_the_limit_only_the_client_that_is_ahead_is_refused(node):
+    request = rpc.PutRequest(key=b"k", value=bytes(1 << 20))
+    payload, fitting = request.SerializeToString(), (REFUSE_ABOVE >> 20) - 1
+    greedy = [Waiter(f"10.0.0.1:{port}") for port in range(fitting + 10)]
+    for each in greedy:
+        node.propose(Command.PUT, payload, request, each)
+    others = [put(node, QUIET, 1 << 20), put(node, "10.0.0.1:9999")]
+    await sync_until(node, others[0])
+    refused = [Failure.TOO_MANY_REQUESTS.text] * 10
+    assert [each.error for each in greedy] == [None] * fitting + refused
+    assert [each.error for each in others] == [None, None]
 
 
 async def test_a_command_that_overload_keeps_out_of_the_log_is_not_to_be_repeated(node):
     proposals = node.parts.proposals
     greedy = [put(node, GREEDY, LARGE) for _ in range(30)]
     await sync_until(node, greedy[0])
-    proposals.backlog.remove(lambda each: setattr(each, "since", -1e9))  # ages all, removes none
+    proposals.backlog.remove(lambda each: bool(setattr(each, "since", -1e9)))  # only ages them
     proposals.tick(asyncio.get_running_loop().time())
     assert greedy[-1].error == Failure.TOO_MANY_REQUESTS.text
     assert not proposals.backlog
