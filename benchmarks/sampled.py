@@ -27,7 +27,7 @@ class _Sampler:
     def __init__(self, directory: Path) -> None:
         self._samples = os.open(directory / "samples", os.O_WRONLY | os.O_CREAT | os.O_APPEND)
         self._threads = directory / "threads"
-        self._thread_count = 0
+        self._names: list[str] = []
 
     def sample(self, _signal: int, frame: FrameType | None) -> None:
         # Handlers run between instructions: at a function's first, the time was its caller's.
@@ -38,10 +38,12 @@ class _Sampler:
             line.append(f"{frame.f_globals['__name__']}:{frame.f_code.co_name}")
             frame = frame.f_back
         os.write(self._samples, " ".join(line).encode() + b"\n")
-        if threading.active_count() != self._thread_count:
-            self._thread_count = threading.active_count()
-            names = (f"{each.native_id} {each.name}\n" for each in threading.enumerate())
-            self._threads.write_text("".join(names))
+        names = [f"{one.native_id} {one.name}\n" for one in threading.enumerate() if one.native_id]
+        if names != self._names:
+            self._names = names
+            new = self._threads.with_suffix(".new")
+            new.write_text("".join(names))
+            new.replace(self._threads)
 
 
 def _start_timer() -> None:
