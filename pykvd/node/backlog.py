@@ -25,11 +25,11 @@ RANGES_COST: Final = 4096
 SECOND_COST: Final = 32 << 20
 #: Bounds of the cost of an entry; its last command may exceed them.
 ENTRY_COST_MIN: Final = 256 << 10
-ENTRY_COST_MAX: Final = 4 << 20
+ENTRY_COST_MAX = 4 << 20
 #: Waiting cost of all connections together; a connection above its share is not read.
 HOLD_ABOVE: Final = 8 << 20
 #: Waiting cost above which commands of the clients that are ahead are refused.
-REFUSE_ABOVE: Final = 256 << 20
+REFUSE_ABOVE = 256 << 20
 #: Commands that go first.
 URGENT: Final = frozenset(
     {Command.LEASE_REVOKE, Command.LEASE_CHECKPOINT, Command.ALARM, Command.PUBLISH}
