@@ -209,6 +209,14 @@ def test_a_backup_has_the_quotas_of_its_moment(server, client, place, tmp_path):
     assert said[-1].startswith('No room in the quota of "a"')
 
 
+@pytest.mark.long
+def test_a_member_that_exports_etcds_format_logs_that_quotas_are_left_out(tmp_path):
+    with running(PYKVD, ["--snapshot-format=etcd"]) as exporting:
+        ctl(exporting, "quota", "set", "a", "--keys=1")
+        assert ctl(exporting, "snapshot", "save", tmp_path / "file")[0] == 0
+        assert "quotas of prefixes are left out" in exporting.log_text()
+
+
 def test_quotas_need_the_feature_level():
     with running(PYKVD, ["--hold-level"]) as held:
         status, _, lines = ctl(held, "quota", "set", "a", "--keys=1")
