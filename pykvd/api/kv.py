@@ -14,6 +14,7 @@ from pykvd.api.quota import Quota
 from pykvd.api.tasks import CallTasks
 from pykvd.apply.commands import Command
 from pykvd.apply.validate import (
+    check_counts,
     check_put,
     check_txn,
     compares_store_revision,
@@ -34,6 +35,8 @@ from pykvd.transport import AsyncStream, Call, StreamHandler, UnaryHandler, asyn
 _PUT: Final = Command.PUT
 _TXN: Final = Command.TXN
 _V0_3: Final = Level.V0_3
+#: A smaller transaction is decoded within 20 ms, however many operations it has.
+_COUNTED_BYTES: Final = 32 << 10
 #: etcd's bookkeeping cost of a key-value pair against the quota, in bytes.
 PUT_OVERHEAD: Final = 256
 #: An upper bound for the cost of a transaction's puts, as a multiple of its size; each takes 7
@@ -126,6 +129,8 @@ class KVService:
     def txn(self, call: Call, payload: bytes) -> bytes | None:
         """Run a read-only transaction here, and propose any other."""
         try:
+            if len(payload) > _COUNTED_BYTES:
+                check_counts(rpc.TxnRequest.FromString(payload), self._max_txn_ops)
             request = decode_txn(payload)
         except DecodeError as error:
             raise malformed(error) from None

@@ -14,11 +14,12 @@ from pykvd.api.tasks import CallTasks
 from pykvd.api.turns import ReadScheduler, check_still_wanted
 from pykvd.errors import Code, Failure, RpcError
 from pykvd.mvcc.errors import UncertainTimeError
+from pykvd.mvcc.index import PAGE_BYTES
 from pykvd.mvcc.record import MAIN_SHIFT, TOMBSTONE
 from pykvd.node.node import Node
 from pykvd.pb import pykvd_pb2 as pb
 from pykvd.pb import rpc_pb2 as rpc
-from pykvd.steps import STEP
+from pykvd.steps import STEP, fitting
 from pykvd.transport import Call, UnaryHandler
 
 #: Changes, or keys, in one answer.
@@ -144,9 +145,10 @@ class TimelineService:
         self._permit(call, "deleted", request.key, request.range_end)
         limit = _limit(request.limit)
         found = list(islice(self._store.deleted(request.key, request.range_end), limit + 1))
-        response = pb.DeletedResponse(next=found.pop()[0] if len(found) > limit else b"")
+        limit = min(limit, fitting([key for key, _ in found], PAGE_BYTES))
+        response = pb.DeletedResponse(next=found[limit][0] if len(found) > limit else b"")
         now, time_of = self._time_ns(), self._timeline.time_of
-        for key, revision in found:
+        for key, revision in found[:limit]:
             if revision:
                 response.keys.add(key=key, revision=revision, time_ns=time_of(revision, now) or 0)
         return self._node.header(self._store.revision) + response.SerializeToString()

@@ -9,6 +9,7 @@ from pykvd.api.access import Access
 from pykvd.api.decode import decode
 from pykvd.errors import Failure
 from pykvd.keyrange import prefix_end
+from pykvd.mvcc.index import PAGE_BYTES
 from pykvd.mvcc.record import LEASED, MAIN_SHIFT
 from pykvd.node.node import Node
 from pykvd.pb import pykvd_pb2 as pb
@@ -50,7 +51,7 @@ class TreeService:
             raise Failure.FUTURE_REVISION.error()
         if 0 < revision < store.compact_revision:
             raise Failure.COMPACTED.error()
-        index, looks = store.index, LOOKS
+        index, looks, size = store.index, LOOKS, 0
         limit = min(request.limit, MOST) if request.limit > 0 else MOST
         response = pb.NamesResponse()
         # The prefix itself is a name one level up.
@@ -58,9 +59,10 @@ class TreeService:
         while (key := next(self._keys(start, end, revision), None)) is not None:
             record_id = index.id_at(key, revision or store.revision)
             looks -= 1
-            if len(response.names) == limit or not looks:
+            if len(response.names) == limit or not looks or size > PAGE_BYTES:
                 response.next = key
                 break
+            size += len(key)
             if not record_id:
                 start = key + b"\0"
                 continue

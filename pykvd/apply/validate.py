@@ -9,6 +9,7 @@ from pykvd.methods import STORE_REVISION
 from pykvd.mvcc.operations import DeleteOp, Op, PutOp, RangeOp, TxnOp
 from pykvd.mvcc.reads import check_range
 from pykvd.nesting import MAX_NESTED_TRANSACTIONS, NESTING_TEXT
+from pykvd.pb.rpc_pb2 import TxnRequest
 
 #: Most operations of all levels together, as a multiple of those allowed in one level. Without this
 #: limit their number could grow exponentially with the depth.
@@ -35,6 +36,19 @@ def check_txn(request: TxnOp, max_ops: int) -> None:
     if len(request.success) > 1 or len(request.failure) > 1 or not request.single_keys:
         check_overlaps(request.success, request.single_keys)
         check_overlaps(request.failure, request.single_keys)
+
+
+def check_counts(request: TxnRequest, max_ops: int) -> None:
+    """Refuse too many operations as `check_txn` does, but before they are decoded."""
+    left, waiting = TOGETHER * max_ops, [(request, max_ops)]
+    while waiting:
+        each, most = waiting.pop()
+        count = max(len(each.compare), len(each.success), len(each.failure))
+        left -= count
+        if count > most or left < 0:
+            raise Failure.TOO_MANY_OPS.error()
+        for ops in (each.success, each.failure):
+            waiting += [(op.request_txn, most - count) for op in ops if op.HasField("request_txn")]
 
 
 def _check_fields(request: TxnOp, max_ops: int, levels: int, left: int) -> int:

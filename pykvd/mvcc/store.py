@@ -43,6 +43,8 @@ from pykvd.steps import ITEM_BYTES, STEP, Budget, Work
 LOADED_TOGETHER = 1000
 #: A Range is answered at once if its records take no more than this many steps to copy.
 BRIEF_STEPS = 4
+#: Records that a sweep removes in a step, if keys have many versions.
+SWEPT_TOGETHER = 5000
 COMPACT_KEY = b"compact_revision"
 
 
@@ -438,19 +440,31 @@ class Store:
         self.backend.set("meta", COMPACT_KEY, str(revision).encode())
 
     def sweep(self, batch: int, revision: int | None = None) -> Iterator[None]:
-        """Remove the records of the last compaction; yields after every `batch` keys.
+        """Remove the records of the last compaction; yields after `batch` keys or many records.
 
         With an earlier `revision` it removes only what a compaction at that one would.
         """
         if revision is None:
             revision = self.compact_revision
         self.swept_revision = max(self.swept_revision, revision)
-        for position, key in enumerate(list(self.index.past), 1):
-            removed = self.index.compact_key(key, revision)
-            self.compacted_records += len(removed)
-            self.backend.remove(removed)
-            if position % batch == 0:
+        past, records = self.index.past, 0
+        for position, key in enumerate(list(past), 1):
+            # A sweep may be given up at any yield, so each part is a whole, earlier compaction.
+            while len(ids := past.get(key, [])) > SWEPT_TOGETHER:
+                earlier = ids[SWEPT_TOGETHER] >> MAIN_SHIFT
+                if earlier >= revision or not self._sweep_key(key, earlier):
+                    break
                 yield
+            records += self._sweep_key(key, revision)
+            if position % batch == 0 or records >= SWEPT_TOGETHER:
+                records = 0
+                yield
+
+    def _sweep_key(self, key: bytes, revision: int) -> int:
+        removed = self.index.compact_key(key, revision)
+        self.compacted_records += len(removed)
+        self.backend.remove(removed)
+        return len(removed)
 
 
 def _chosen(slices: Iterable[Slice], wanted: Callable[[bytes], bool]) -> Iterator[Slice]:

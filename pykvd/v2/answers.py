@@ -7,7 +7,8 @@ from typing import TYPE_CHECKING, Final
 
 from pykvd.http import Response
 from pykvd.http.message import JSON, text_response
-from pykvd.v2.nodes import describe, describe_indexes, is_hidden, to_bytes
+from pykvd.steps import STEP, Budget, Work, in_order, joined, portions
+from pykvd.v2.nodes import describe, describe_indexes, is_hidden, to_bytes, to_text
 
 if TYPE_CHECKING:
     from pykvd.http.message import Headers
@@ -39,12 +40,31 @@ def _escape(text: str) -> bytes:
     return text.translate(_ESCAPES).encode(errors="replace")
 
 
-def encode_listing(top: nodes.Node, now: float, *, recursive: bool, in_order: bool) -> bytes:
-    """Return JSON of a node with its visible children, and theirs if `recursive`.
+def encode_listing(top: nodes.Node, now: float, *, recursive: bool, ordered: bool) -> Work[bytes]:
+    """The answer to a get: JSON of a node with its visible children, and theirs if `recursive`.
 
-    Directories are opened and closed here because the `json` module recurses into nested values.
+    It is encoded in steps, from the tree as it is at this call.
     """
-    parts: list[str] = []
+    directories: dict[nodes.Node, dict[str, nodes.Node]] = {}
+    waiting = [top]
+    while waiting:
+        node = waiting.pop()
+        if node.children:
+            directories[node] = node.children.copy()
+            if recursive:
+                waiting += [child for child in node.children.values() if child.children]
+    return _encode_listing(top, directories, now, ordered=ordered)
+
+
+def _encode_listing(
+    top: nodes.Node,
+    directories: dict[nodes.Node, dict[str, nodes.Node]],
+    now: float,
+    *,
+    ordered: bool,
+) -> Work[bytes]:
+    """Directories are opened and closed here because the `json` module recurses into values."""
+    budget, pieces, parts = Budget(STEP), [b'{"action":"get","node":'], []
     waiting: list[nodes.Node | str] = [top]
     while waiting:
         node = waiting.pop()
@@ -52,19 +72,42 @@ def encode_listing(top: nodes.Node, now: float, *, recursive: bool, in_order: bo
             parts.append(node)
             continue
         fields = describe(node, now)
-        children = (node.children if recursive or node is top else None) or {}
-        names = [name for name in children if not is_hidden(name)]
-        if not names:
+        children = directories.get(node)
+        listed = (yield from _visible(children, budget, ordered=ordered)) if children else []
+        if listed:
+            indexes = describe_indexes(node.modified, node.created)
+            before = {name: value for name, value in fields.items() if name not in indexes}
+            parts.append(_dump(before)[:-1] + ',"nodes":[')
+            waiting.append("]," + _dump(indexes)[1:] if indexes else "]}")
+            waiting += reversed(listed)
+        else:
             parts.append(_dump(fields))
-            continue
-        indexes = describe_indexes(node.modified, node.created)
-        before = {name: value for name, value in fields.items() if name not in indexes}
-        parts.append(_dump(before)[:-1] + ',"nodes":[')
-        waiting.append("]," + _dump(indexes)[1:] if indexes else "]}")
-        for name in reversed(sorted(names, key=to_bytes) if in_order else names):
-            waiting += children[name], ","
-        waiting.pop()
-    return _escape("".join(parts))
+        # Escaping a byte costs many times as much as copying it.
+        if budget.spend(4, 16 * len(parts[-1])):
+            pieces.append(_escape("".join(parts)))
+            parts.clear()
+            yield
+    pieces.append(_escape("".join(parts)) + b"}\n")
+    return (yield from joined(pieces, budget))
+
+
+def _visible(
+    children: dict[str, nodes.Node], budget: Budget, *, ordered: bool
+) -> Work[list[nodes.Node | str]]:
+    """The children that are not hidden, with commas between them."""
+    names: list[bytes] = []
+    for name in children:
+        if not is_hidden(name):
+            names.append(to_bytes(name))
+        if budget.spend(1):
+            yield
+    listed: list[nodes.Node | str] = []
+    for some in in_order(names, STEP) if ordered else portions(names, STEP):
+        for encoded in some:
+            listed += children[to_text(encoded)], ","
+        if budget.spend(len(some) or STEP):
+            yield
+    return listed[:-1]
 
 
 def cluster_header(node: Node) -> Headers:

@@ -5,12 +5,14 @@ from __future__ import annotations
 from time import perf_counter
 from typing import TYPE_CHECKING, Final
 
+from pykvd.api.turns import ReadScheduler
 from pykvd.http import Response
 from pykvd.http.message import JSON
 from pykvd.http.tasks import async_handler
 from pykvd.node.describe import describe
 from pykvd.node.slow import SlowRequest
 from pykvd.pb.rpc_pb2 import RangeRequest
+from pykvd.steps import finish
 from pykvd.v2.answers import cluster_header, encode, encode_listing, json_response, wrong_method
 from pykvd.v2.changes import ENDINGS
 from pykvd.v2.errors import V2Error
@@ -38,6 +40,7 @@ class Keys:
         self._users = users
         self._directory = directory
         self._cluster = cluster_header(store.node)
+        self._turns = ReadScheduler(store.node.machine.stopwatch)
         self._answer: Handler = async_handler(self._respond)
 
     def __call__(self, exchange: Exchange) -> None:
@@ -105,11 +108,13 @@ class Keys:
             state.counts["failed get"] += 1
             raise
         state.counts["get"] += 1
-        shown = encode_listing(
-            node, self._store.now, recursive=request.recursive, in_order=question.in_order
+        headers = (("Content-Type", JSON), *self._headers())
+        work = encode_listing(
+            node, self._store.now, recursive=request.recursive, ordered=question.in_order
         )
-        body = b'{"action":"get","node":%b}\n' % shown
-        return Response(200, (("Content-Type", JSON), *self._headers()), body)
+        if node.is_dir:
+            return Response(200, headers, await self._turns.run(work, lambda _: None, lambda: None))
+        return Response(200, headers, finish(work))
 
     def _headers(self, index: int = 0) -> Headers:
         node = self._store.node

@@ -179,6 +179,38 @@ async def test_the_keys_of_a_lease_are_those_before_or_after_a_long_write(member
     await work.of(during_a_deletion())
 
 
+@pytest.mark.parametrize("nested", [False, True])
+async def test_too_many_operations_are_refused_before_they_are_decoded(member, nested):
+    ops = [{"request_range": {"key": b"k"}}] * 50_000
+    request = rpc.TxnRequest(success=[{"request_txn": {"failure": ops}}] if nested else ops)
+    with counting() as steps, pytest.raises(RpcError, match="too many operations"):
+        await member.ask(KV + "Txn", [request])
+    assert steps.count < 10_000
+
+
+async def test_the_versions_of_one_key_are_swept_in_parts(member):
+    store = member.node.store
+    for _ in range(12_000):
+        store.put_alone(b"often", b"")
+    store.compact(store.revision - 1)
+    removed = [0, *(store.compacted_records for _ in store.sweep(1000)), store.compacted_records]
+    assert removed[-1] == 11_998
+    assert max(map(int.__sub__, removed[1:], removed)) <= 5000
+
+
+async def test_answers_about_long_keys_are_cut_by_bytes(member):
+    keys = [b"a/%d" % number + bytes(600_000) for number in range(5)]
+    for key in keys:
+        member.node.applier.apply(Command.PUT, rpc.PutRequest(key=key))
+    answer = await ask(member, "/pykvdpb.Tree/Names", pb.NamesRequest(prefix=b"a/"))
+    names = pb.NamesResponse.FromString(answer)
+    assert (len(names.names), names.next) == (2, keys[2])
+    member.node.applier.apply(Command.DELETE_RANGE, rpc.DeleteRangeRequest(**ALL))
+    answer = await ask(member, TIMELINE + "Deleted", pb.DeletedRequest(**ALL))
+    deleted = pb.DeletedResponse.FromString(answer)
+    assert (len(deleted.keys), deleted.next) == (1, keys[1])
+
+
 async def test_a_short_lease_does_not_wait_for_a_crowd_that_ends(member):
     node, now = member.node, asyncio.get_running_loop().time()
     crowd, later, together = range(1, 4001), 5000, 5001
