@@ -248,15 +248,8 @@ class Applier:
 
     def _put(self, request: PutOp) -> bytes:
         store = self.store
-        has_options = request.prev_kv or request.ignore_value or request.ignore_lease
-        if not (has_options or request.lease or request.key in store.lease_of):
-            if self.quotas.by_prefix:
-                self._quota_check.put(request)
-            events = [store.put_alone(request.key, request.value)]
-            for listener in self.listeners:
-                listener(store.revision, events)
-            return self.header(store.revision)
-        self._writer.check_put(request)
+        if request.lease or request.ignore_value or request.ignore_lease:
+            self._writer.check_put(request)
         if self.quotas.by_prefix:
             self._quota_check.put(request)
         store.begin()

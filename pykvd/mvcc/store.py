@@ -383,22 +383,6 @@ class Store:
         self._record(key, record_id, framed)
         return previous
 
-    def put_alone(self, key: bytes, value: bytes) -> Event:
-        """A complete write of one put, for a key without a lease before and after.
-
-        It does the same as `begin`, `put` and `end` in half the time, because most writes are like
-        this.
-        """
-        self.puts += 1
-        if self.accounts is not None:
-            self.accounts.change((key,), value)
-        main = self.revision + 1
-        record_id, create, version, _ = self.index.put(key, main, 0, False)
-        framed = encode_key_value(key, create, main, version, value, 0)
-        self.backend.add(record_id, framed)
-        self.revision = main
-        return Event(key, record_id, framed)
-
     def delete(self, *keys: bytes) -> list[tuple[bytes, int]]:
         """Delete live keys; returns those that had a lease, with its id."""
         self.deletes += len(keys)

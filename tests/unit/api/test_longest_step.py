@@ -19,6 +19,7 @@ from pykvd.pb import rpc_pb2 as rpc
 from pykvd.version import build
 from tests.harness.steps import Steps, counting
 from tests.unit.api.test_growth import AUTH, KV, LEASE, QUIET, TIMELINE, Asked, Member
+from tests.unit.mvcc.disk import put_alone
 from tests.unit.node.running import HeldLog, start_node
 
 pytestmark = pytest.mark.skipif(build() == "compiled", reason="counts lines of Python")
@@ -191,7 +192,7 @@ async def test_too_many_operations_are_refused_before_they_are_decoded(member, n
 async def test_the_versions_of_one_key_are_swept_in_parts(member):
     store = member.node.store
     for _ in range(12_000):
-        store.put_alone(b"often", b"")
+        put_alone(store, b"often", b"")
     store.compact(store.revision - 1)
     removed = [0, *(store.compacted_records for _ in store.sweep(1000)), store.compacted_records]
     assert removed[-1] == 11_998

@@ -5,7 +5,7 @@ from collections.abc import Iterator
 import pytest
 
 from pykvd.datadir.committer import RELEASE_BYTES, Committer
-from tests.unit.mvcc.disk import Disk
+from tests.unit.mvcc.disk import Disk, put_alone
 
 
 @pytest.fixture
@@ -29,7 +29,7 @@ def released(disk: Disk, *, entries: int, value_bytes: int) -> list[int]:
             advanced=lambda index, _term: marks.append(index),
         )
         for index in range(1, entries + 1):
-            disk.store.put_alone(b"k", bytes(value_bytes))
+            put_alone(disk.store, b"k", bytes(value_bytes))
             committer.applied(index, 1)
             await committer.flush()
 

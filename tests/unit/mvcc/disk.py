@@ -9,7 +9,7 @@ from typing import TypeVar
 
 from pykvd.mvcc.backend import RECENT_BYTES, Backend
 from pykvd.mvcc.environment import Environment
-from pykvd.mvcc.store import Store
+from pykvd.mvcc.store import Event, Store
 
 T = TypeVar("T")
 SHARED_MEMORY = Path("/dev/shm")
@@ -85,3 +85,11 @@ def since(backend: Backend, first: int, limit: int) -> list[tuple[int, bytes]]:
         found += zip(ids, records, strict=True)
         first = ids[-1] + 1
     return found
+
+
+def put_alone(store: Store, key: bytes, value: bytes) -> Event:
+    """Put a key in a revision of its own."""
+    store.begin()
+    store.put(key, value, 0)
+    (event,) = store.end()
+    return event

@@ -8,7 +8,7 @@ import pytest
 from pykvd.mvcc import key_runs
 from pykvd.pb.rpc_pb2 import RangeRequest
 from tests.harness.steps import assert_linear, count_steps
-from tests.unit.mvcc.disk import Disk
+from tests.unit.mvcc.disk import Disk, put_alone
 from tests.unit.mvcc.requests import take_all
 
 OPTIONS: dict[str, dict[str, Any]] = {
@@ -94,7 +94,7 @@ def test_a_page_of_an_old_revision_costs_what_has_changed_since(disk: Disk) -> N
         fill(disk, size)
         revision = disk.store.revision
         for number in range(20):
-            disk.store.put_alone(b"%06d+" % number, b"new")
+            put_alone(disk.store, b"%06d+" % number, b"new")
         request = RangeRequest(key=b"000100", range_end=b"\0", limit=10)
         return count_steps(lambda: disk.store.range(request, revision))
 
@@ -114,8 +114,8 @@ def test_listing_keys_again_costs_what_has_changed_since(disk: Disk) -> None:
     whole = steps()
     changes: tuple[Callable[[], object], ...] = (
         lambda: None,
-        lambda: store.put_alone(b"000001", b"new"),
-        lambda: store.put_alone(b"0000001", b"more"),
+        lambda: put_alone(store, b"000001", b"new"),
+        lambda: put_alone(store, b"0000001", b"more"),
         lambda: (store.begin(), store.delete(b"000001", b"0000001"), store.end()),
     )
     for change in changes:

@@ -11,7 +11,7 @@ from pykvd.datadir import compaction_hashes, sweeper
 from pykvd.datadir.committer import Committer
 from pykvd.mvcc import environment, export, read_ahead
 from pykvd.mvcc.environment import Environment
-from tests.unit.mvcc.disk import Disk
+from tests.unit.mvcc.disk import Disk, put_alone
 
 KEYS, VALUE_BYTES = 400, 10_000
 BATCH, PAUSE = 100, 1e-4
@@ -22,7 +22,7 @@ def disk():
     """A store that is half history."""
     made = Disk(recent_bytes=0)
     for number in range(2 * KEYS):
-        made.store.put_alone(b"%d" % (number % KEYS), bytes(VALUE_BYTES))
+        put_alone(made.store, b"%d" % (number % KEYS), bytes(VALUE_BYTES))
     made.commit()
     yield made
     made.remove()

@@ -6,7 +6,7 @@ import pytest
 
 from pykvd.mvcc import store as module
 from tests.harness.steps import assert_linear
-from tests.unit.mvcc.disk import Disk
+from tests.unit.mvcc.disk import Disk, put_alone
 
 
 @pytest.fixture
@@ -32,7 +32,7 @@ def test_index_and_leases_come_back(
     keys = [b"%d-" % size + b"k" * size for size in (0, 1, 110, 125, 126, 130, 16_400)]
     for size in (0, 100, 127, 20_000):
         for key in keys:
-            store.put_alone(key + b"%d" % size, b"v" * size)
+            put_alone(store, key + b"%d" % size, b"v" * size)
     for lease in (7, 0, 1 << 40):
         store.begin()
         store.put(keys[0] + b"0", b"", lease)
@@ -56,7 +56,7 @@ def test_twice_the_keys_take_twice_the_steps(disk: Disk, versions: int) -> None:
     def prepared(size: int) -> Callable[[], object]:
         for number in range(len(disk.store.index.live), size):
             for _ in range(versions):
-                disk.store.put_alone(b"%06d" % number, b"v")
+                put_alone(disk.store, b"%06d" % number, b"v")
         disk.commit()
         return disk.store.load
 

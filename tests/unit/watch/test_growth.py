@@ -11,7 +11,7 @@ from pykvd.watch import intervals
 from pykvd.watch.hub import Hub
 from pykvd.watch.watcher import Selector, Watcher
 from tests.harness.steps import assert_linear, count_steps
-from tests.unit.mvcc.disk import Disk
+from tests.unit.mvcc.disk import Disk, put_alone
 from tests.unit.watch.sessions import RecordingSession
 
 KINDS: dict[str, Callable[[int], tuple[bytes, bytes]]] = {
@@ -69,7 +69,7 @@ class Watched:
 
     def put(self, key: bytes, count: int) -> None:
         for _ in range(count):
-            self.hub.notify(self.store.revision + 1, [self.store.put_alone(key, b"v")])
+            self.hub.notify(self.store.revision + 1, [put_alone(self.store, key, b"v")])
         self.hub.flush()
 
     def catch_up(self) -> None:
@@ -116,7 +116,7 @@ def test_events(disk: Disk) -> None:
 
 def test_catching_up(disk: Disk) -> None:
     """With many more watchers than a slice serves."""
-    disk.store.put_alone(b"000007", b"v")
+    put_alone(disk.store, b"000007", b"v")
 
     def work(size: int) -> Callable[[], object]:
         watched = Watched(disk, "keys", size, start=2)
