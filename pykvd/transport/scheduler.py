@@ -57,6 +57,7 @@ class Scheduler:
         #: Called by `hold`, for connections that other processes read.
         self.on_hold: list[Callable[[str, bool], None]] = []
         self._spent = 0.0
+        self._armed = self._paused = False
         self._jobs: FairQueue[Job] = FairQueue()
 
     def spend(self, seconds: float) -> None:
@@ -81,23 +82,29 @@ class Scheduler:
         for listener in self.on_hold:
             listener(peer, held)
 
+    def pause(self, paused: bool) -> None:
+        """Stop or resume handling all input."""
+        self._paused = paused
+        self._arm()
+
     def _arm(self) -> None:
-        if not self.busy:
-            self.busy = True
+        self.busy = True
+        if not (self._armed or self._paused):
+            self._armed = True
             asyncio.get_running_loop().call_soon(self._run)
 
     def _run(self) -> None:
         try:
             self._run_slice()
         finally:
-            self.busy, self._spent = False, 0.0
+            self._armed, self.busy, self._spent = False, self._paused, 0.0
             if self._jobs:
                 self._arm()
 
     def _run_slice(self) -> None:
         jobs, now = self._jobs, self.clock()
         end = now + SLICE_S
-        while jobs and now < end:
+        while jobs and now < end and not self._paused:
             client, job = jobs.pop()
             if client.connection in self.held:
                 self.held[client.connection].append((client, job))

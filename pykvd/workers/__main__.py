@@ -50,6 +50,8 @@ class Worker:
             lambda: os._exit(0),
         )
         self._channel = self._front.channel
+        # Requests wait at their connections, where clients take turns, and not in the channel.
+        self._channel.on_congestion = self._scheduler.pause
 
     async def run(self, descriptor: int) -> None:
         """Serve until the main process asks to stop."""

@@ -55,6 +55,9 @@ HOLD: Final = 29  # extra: 1 to stop reading a connection, 0 to resume; payload:
 #: A channel has the loop for so many seconds, and then to the end of a batch.
 SLICE: Final = 0.01
 
+#: Unsent bytes above which a channel is congested.
+CONGESTED_BYTES: Final = 1 << 20
+
 _TABLE = "I"
 _COLUMNS: Final = 4
 _HEAD = Struct("=QI")
@@ -66,6 +69,8 @@ class Channel(asyncio.Protocol):
     def __init__(self, handlers: Mapping[int, Handler], lost: Callable[[], None]) -> None:
         self._handlers = handlers
         self._lost = lost
+        #: Called with True when the other end falls behind, and with False when it has caught up.
+        self.on_congestion: Callable[[bool], None] = lambda _: None
         self._loop = asyncio.get_running_loop()
         self._transport: asyncio.Transport | None = None
         self._table = array(_TABLE)
@@ -97,6 +102,15 @@ class Channel(asyncio.Protocol):
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         """Begin."""
         self._transport = cast("asyncio.Transport", transport)
+        self._transport.set_write_buffer_limits(high=CONGESTED_BYTES)
+
+    def pause_writing(self) -> None:
+        """The other end has fallen behind."""
+        self.on_congestion(True)
+
+    def resume_writing(self) -> None:
+        """It has caught up."""
+        self.on_congestion(False)
 
     def data_received(self, data: bytes) -> None:
         """Hand the records of complete batches over."""

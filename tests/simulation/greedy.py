@@ -11,7 +11,7 @@ from tests.simulation.worker import Worker
 if TYPE_CHECKING:
     from tests.simulation.member import Process
 
-IN_FLIGHT = 80
+IN_FLIGHT = 150
 VALUE_BYTES = 20_000
 #: Seconds between an answer and the next Put, so that refusals are no busy loop.
 PAUSE_SECONDS = 0.1

@@ -10,9 +10,10 @@ from tests.simulation.operation import Method, Outcome
 from tests.simulation.plan import FAULTS, Plan
 from tests.simulation.run import run_seed
 
-#: An entry of the least size takes a quarter of a second, all Puts of a greedy client 1.6 s.
+#: An entry of the least size takes a quarter of a second, all Puts of a greedy client 3 s.
 #: Without jitter a link keeps the order, as TCP does.
 NARROW = NetworkConditions(bandwidth=1_000_000, jitter=0.0)
+ONLY_PUTS = dict.fromkeys(("get", "delete", "txn", "lease"), 0.0)
 
 
 def plan(**settings: object) -> Plan:
@@ -21,17 +22,18 @@ def plan(**settings: object) -> Plan:
 
 @pytest.mark.parametrize("seed", seeds(12, short=1))
 def test_others_pass_the_backlog_of_a_greedy_client(seed: int) -> None:
-    world = run_seed(seed, plan(greedy=1))
+    world = run_seed(seed, plan(greedy=1, clients=6, weights=ONLY_PUTS))
     puts = [each for each in world.history if each.method is Method.PUT and each.invoked > 3.0]
     greedy = [each for each in puts if each.request.key == b"greedy"]
-    others = [each for each in puts if each.request.key != b"greedy" and not each.request.lease]
-    assert others
+    others = [each for each in puts if each.request.key != b"greedy"]
+    assert any(each.member == greedy[0].member for each in others)
     assert all(each.outcome is Outcome.ANSWERED for each in greedy + others)
     passed = [
         sum(quiet.invoked < each.returned < quiet.returned for each in greedy) for quiet in others
     ]
-    # Two entries in flight and its own, of 13 Puts each; without turns it waits for all.
-    assert max(passed) <= 3 * 13
+    # Entries have 13 Puts: two in flight, its own, and two on the link before the news of its
+    # commit. Without turns it waits for all 150.
+    assert max(passed) <= 5 * 13
 
 
 @pytest.mark.parametrize("seed", seeds(20, short=1))

@@ -63,3 +63,16 @@ async def test_a_held_connection_waits_for_its_release():
     rig.scheduler.hold("a:1", False)
     await rig.finish()
     assert rig.served == ["a:2", "a:1"]
+
+
+async def test_nothing_runs_during_a_pause():
+    rig = Rig()
+    rig.submit("a:1", 0.001)
+    rig.scheduler.pause(True)
+    for _ in range(3):
+        await asyncio.sleep(0)
+    assert rig.scheduler.busy
+    assert not rig.served
+    rig.scheduler.pause(False)
+    await rig.finish()
+    assert rig.served == ["a:1"]
