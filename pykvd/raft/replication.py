@@ -6,7 +6,7 @@ reports progress; `leader` decides what is committed.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 from pykvd.raft.errors import InvariantError
 from pykvd.raft.inflights import Inflights
@@ -18,6 +18,10 @@ from pykvd.raft.types import Snapshot
 if TYPE_CHECKING:
     from pykvd.raft.core import Raft
     from pykvd.raft.types import Entry
+
+#: A larger probe is sent without its entries. Each answer to a heartbeat repeats the probe, and the
+#: copies would fill a slow link.
+PROBE_BYTES: Final = 64 << 10
 
 
 class Replication:
@@ -114,7 +118,10 @@ class Replication:
         if log.term(progress.next - 1) is None:
             return self._send_snapshot(peer)
         limit = self.raft.config.max_message_bytes
-        self._append(peer, log.slice(progress.next, log.last_index + 1, limit))
+        entries = log.slice(progress.next, log.last_index + 1, limit)
+        if progress.state is ProgressState.PROBE and sum(map(entry_size, entries)) > PROBE_BYTES:
+            entries = []
+        self._append(peer, entries)
         return True
 
     def _append(self, peer: int, entries: list[Entry]) -> None:

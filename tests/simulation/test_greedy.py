@@ -31,9 +31,9 @@ def test_others_pass_the_backlog_of_a_greedy_client(seed: int) -> None:
     passed = [
         sum(quiet.invoked < each.returned < quiet.returned for each in greedy) for quiet in others
     ]
-    # Entries have 13 Puts: two in flight, its own, and two on the link before the news of its
-    # commit. Without turns it waits for all 150.
-    assert max(passed) <= 5 * 13
+    # Entries have 13 Puts: one being answered, two in flight, its own, and two on the link before
+    # the news of its commit. Without turns it waits for nearly all 150.
+    assert max(passed) <= 6 * 13
 
 
 @pytest.mark.parametrize("seed", seeds(20, short=1))
