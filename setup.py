@@ -105,7 +105,6 @@ COMPILED = [
     "pykvd/watch/hub.py",
     "pykvd/watch/intervals.py",
     "pykvd/watch/responses.py",
-    "pykvd/watch/responses.py",
     "pykvd/watch/watcher.py",
     "pykvd/workers/http.py",
 ]

@@ -71,3 +71,8 @@ def test_different_exceptions_have_different_names() -> None:
         if len(dict(caught)) < len(caught):
             mixed.append(name)
     assert mixed == []
+
+
+def test_no_module_is_listed_twice() -> None:
+    """Otherwise mypyc refuses the list."""
+    assert len(set(FILES)) == len(FILES)
