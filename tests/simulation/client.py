@@ -110,7 +110,7 @@ class Client:
         call.timeout = operation.deadline - world.scheduler.now
         self._calls[operation.number] = process, call
         seen: Any = call
-        if self._maybe(world.plan.curses):
+        if self._maybe(world.plan.curses) and not world.healed:
             seen = CursedCall(call, self._rng.randint(1, CURSE_TOUCHES))
         world.scheduler.after(self._delay(), lambda: _arrive(operation, process, call, seen))
 
