@@ -22,7 +22,7 @@ from time import perf_counter
 from typing import Final
 
 from pykvd.histogram import DISK_BOUNDS, Histogram
-from pykvd.mvcc.record import MAIN_SHIFT, keys_of
+from pykvd.mvcc.record import MAIN_SHIFT
 from pykvd.mvcc.store import Event, Events, Store, StoredEvents
 from pykvd.steps import ITEM_BYTES, Budget, Work
 from pykvd.watch.responses import encode_event, response_head, responses
@@ -30,7 +30,7 @@ from pykvd.watch.watcher import Group, Watcher, WatcherSet
 
 #: Records and bytes of history in a slice of catching up, and the rest of their last revision.
 CATCH_UP_RECORDS = 1000
-CATCH_UP_BYTES = 256 << 10
+CATCH_UP_BYTES = 6 << 20
 #: Watchers served by one slice (etcd's figure).
 CATCH_UP_WATCHERS = 512
 #: A turn of the loop has at most this many steps, and starts none after this many seconds.
@@ -373,7 +373,7 @@ class Hub:
 
     def _send_history(self, ready: list[Watcher], first: int) -> Work[None]:
         store, budget = self._store, Budget(-(-self._store.step // 2))
-        events, last = self._history(first)
+        events, last = yield from self._history(first, budget)
         header = self._header(store.revision)
         lookup, served = WatcherSet(), [each for each in ready if first <= each.next <= last + 1]
         for watcher in served:
@@ -393,18 +393,21 @@ class Hub:
             for watcher in group.watchers:
                 self._advance(watcher, last)
 
-    def _history(self, first: int) -> tuple[Iterable[Event], int]:
+    def _history(self, first: int, budget: Budget) -> Work[tuple[Iterable[Event], int]]:
         """Events from revision `first` on, whole revisions, and the last revision covered."""
-        store = self._store
-        backend = store.backend
-        ids, records = backend.slice_since(first << MAIN_SHIFT, CATCH_UP_RECORDS, CATCH_UP_BYTES)
-        # A write in progress has records too.
-        del ids[bisect_left(ids, (store.revision + 1) << MAIN_SHIFT) :]
-        if not ids:
-            return (), store.revision
-        last = ids[-1] >> MAIN_SHIFT
-        rest = StoredEvents(backend, ids[-1] + 1, last, store.step)
-        return chain(map(Event, keys_of(records), ids, records), rest), last
+        store, newest = self._store, self._store.revision
+        events: list[Event] = []
+        size = 0
+        for event in StoredEvents(store.backend, first << MAIN_SHIFT, newest, store.step):
+            events.append(event)
+            size += len(event.framed)
+            if len(events) == CATCH_UP_RECORDS or size >= CATCH_UP_BYTES:
+                last = event.record_id >> MAIN_SHIFT
+                rest = StoredEvents(store.backend, event.record_id + 1, last, store.step)
+                return chain(events, rest), last
+            if budget.spend(1, len(event.framed)):
+                yield
+        return events, newest
 
     def _advance(self, watcher: Watcher, last: int) -> None:
         """A lagging watcher has got the history up to a revision."""
