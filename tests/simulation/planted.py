@@ -35,7 +35,6 @@ from pykvd.mvcc.reads import oldest_revision, read_in_steps
 from pykvd.mvcc.store import Store
 from pykvd.node.batches import Batches
 from pykvd.node.clock import ClusterClock
-from pykvd.node.large_writes import LargeWrites
 from pykvd.node.node import Node
 from pykvd.node.proposals import Proposals
 from pykvd.node.responder import refuse
@@ -44,7 +43,6 @@ from pykvd.raft import RawNode
 from pykvd.transport.request import OVERDUE
 from pykvd.upkeep.autopilot import Autopilot
 from pykvd.wal import Wal
-from pykvd.watch.hub import Hub
 from tests.simulation.call import InjectedError
 from tests.simulation.offered import Offered
 from tests.simulation.run import SeedFailed, run_seed
@@ -280,17 +278,6 @@ def _read_the_newest_state(patch: pytest.MonkeyPatch) -> None:
 def _commit_during_pauses(patch: pytest.MonkeyPatch) -> None:
     never = property(lambda _: False, lambda *_: None)
     patch.setattr(Committer, "paused", never, raising=False)
-
-
-@fault("follower shows first", "a follower shows a large write while the leader reads before it")
-def _show_without_the_leader(patch: pytest.MonkeyPatch) -> None:
-    patch.setattr(LargeWrites, "_may_show", lambda _: True)
-
-
-@fault("progress before events", "progress is reported while events are still being sent")
-def _report_progress_at_once(patch: pytest.MonkeyPatch) -> None:
-    patch.setattr(Hub, "when_served", lambda _, callback: callback())
-    patch.setattr(_WatchStream, "_note_progress", lambda *_: None)
 
 
 # Reads

@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING
 
 import pytest
 
+from pykvd.node.large_writes import LargeWrites
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.version import build
 from tests.simulation.disaster import lose_all_but
@@ -65,6 +66,24 @@ def test_linearizable_reads_are_answered_during_a_large_write(role: str) -> None
         assert script.leader.node.raft.term == term
 
 
+def _count_in_the_middle(script: Script) -> None:
+    begin_deleting(script, script.leader)
+    request = rpc.RangeRequest(**ALL, count_only=True, serializable=True)
+    assert script.do(script.leader, Method.RANGE, request).count in (0, KEYS), "half a write"
+
+
+def test_a_range_sees_all_of_a_write_or_nothing() -> None:
+    with cluster() as script:
+        _count_in_the_middle(script)
+
+
+@pytest.mark.skipif(build() == "compiled", reason="changes a compiled class")
+def test_a_read_of_half_a_write_is_noticed(monkeypatch: pytest.MonkeyPatch) -> None:
+    FAULTS["half a write read"][1](monkeypatch)
+    with pytest.raises(AssertionError, match="half a write"), cluster() as script:
+        _count_in_the_middle(script)
+
+
 def _read_after_a_fast_follower(script: Script) -> None:
     leader, fast = script.leader, script.followers[0]
     deletion = begin_deleting(script, fast)
@@ -79,7 +98,7 @@ def test_a_fast_follower_does_not_answer_before_the_leader_has_the_write() -> No
 
 
 def test_a_follower_that_shows_the_write_first_is_noticed(monkeypatch: pytest.MonkeyPatch) -> None:
-    FAULTS["follower shows first"][1](monkeypatch)
+    monkeypatch.setattr(LargeWrites, "_may_show", lambda _: True)
     with pytest.raises(AssertionError, match="1 == 0"), cluster() as script:
         _read_after_a_fast_follower(script)
 

@@ -76,7 +76,9 @@ def work(monkeypatch):
 @pytest.fixture
 async def member(tmp_path, work):
     machine = THIS_MACHINE._replace(stopwatch=work, apply_stopwatch=work)
-    node, failures = await start_node(tmp_path, HeldLog, machine=machine, config=QUIET)
+    # Lines about slow requests would count as work.
+    config = QUIET._replace(slow_apply=1e9, slow_request=1e9)
+    node, failures = await start_node(tmp_path, HeldLog, machine=machine, config=config)
     member = Member(node, tmp_path, 0)
     node.store.step = STEP
     yield member
@@ -187,6 +189,22 @@ async def test_too_many_operations_are_refused_before_they_are_decoded(member, n
     with counting() as steps, pytest.raises(RpcError, match="too many operations"):
         await member.ask(KV + "Txn", [request])
     assert steps.count < 10_000
+
+
+async def test_progress_is_reported_after_the_events_that_are_still_being_sent(member):
+    fill(member, 500, 1)
+    call = Asked("", 3)
+    call.send_shared = lambda framed: call.send(framed[5:])
+    receiver = member.services.streams[WATCH](call)
+    receiver.message_received(rpc.WatchRequest(create_request=ALL).SerializeToString())
+    member.node.applier.apply(Command.DELETE_RANGE, rpc.DeleteRangeRequest(**ALL))
+    member.node.hub.flush()
+    assert member.node.hub.busy
+    receiver.message_received(rpc.WatchRequest(progress_request={}).SerializeToString())
+    await call.ended.wait()
+    _, events, progress = map(rpc.WatchResponse.FromString, call.messages)
+    assert (len(events.events), progress.watch_id) == (500, -1)
+    receiver.closed()
 
 
 async def test_the_versions_of_one_key_are_swept_in_parts(member):
