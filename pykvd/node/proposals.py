@@ -192,7 +192,8 @@ class Proposals:
         backlog = self.backlog
         if (
             backlog.cost
-            or self._batch_cost > self._limit.cost
+            # Splitting a batch that is only a little too large costs more than it saves.
+            or self._batch_cost > 2 * self._limit.cost
             or backlog.estimates
             or self._throttled
         ):

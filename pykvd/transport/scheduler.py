@@ -65,6 +65,9 @@ class Scheduler:
         self._spent += seconds
         if self._spent > SLICE_S:
             self._arm()
+        elif self._spent > SLICE_S / 8:
+            # The count restarts with each iteration, but for little input that is not worth a call.
+            self._run_soon()
 
     def submit(self, sender: Sender, job: Job) -> None:
         """Run a job in the turns of its client until no work is left."""
@@ -89,6 +92,9 @@ class Scheduler:
 
     def _arm(self) -> None:
         self.busy = True
+        self._run_soon()
+
+    def _run_soon(self) -> None:
         if not (self._armed or self._paused):
             self._armed = True
             asyncio.get_running_loop().call_soon(self._run)

@@ -76,3 +76,14 @@ async def test_nothing_runs_during_a_pause():
     rig.scheduler.pause(False)
     await rig.finish()
     assert rig.served == ["a:1"]
+
+
+async def test_input_of_earlier_iterations_does_not_count_against_the_slice():
+    scheduler = Rig().scheduler
+    for _ in range(10):
+        scheduler.spend(SLICE_S / 2)
+        assert not scheduler.busy
+        await asyncio.sleep(0)
+    scheduler.spend(SLICE_S / 2)
+    scheduler.spend(SLICE_S)
+    assert scheduler.busy
