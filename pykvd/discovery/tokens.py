@@ -12,6 +12,7 @@ import json
 from functools import partial
 from typing import TYPE_CHECKING, Any, TypeVar
 
+from pykvd.client.wire.tls import verifying_context
 from pykvd.cluster.membership import member_id
 from pykvd.config.urls import parse_members
 from pykvd.config.values import format_duration
@@ -140,7 +141,7 @@ class _Joining:
         url = self._url + path
         try:
             async with asyncio.timeout(limit):
-                page = await fetch(method, url, form, proxy=self._proxy)
+                page = await fetch(method, url, form, tls=verifying_context(), proxy=self._proxy)
         except TimeoutError:
             raise WebError(f"{method} {url}: no answer in {limit:g} s") from None
         if page.status >= 500:

@@ -1,4 +1,4 @@
-"""Requests over HTTP/1.1 to a discovery service, through a proxy if there is one."""
+"""An HTTP/1.1 client for single requests, through a proxy if there is one."""
 
 from __future__ import annotations
 
@@ -36,8 +36,8 @@ async def fetch(
     url: str,
     form: Mapping[str, str] | None = None,
     *,
+    tls: ssl.SSLContext,
     proxy: str = "",
-    tls: ssl.SSLContext | None = None,
 ) -> Page:
     """Send a request and return the answer, after redirections. Raises WebError.
 
@@ -61,7 +61,7 @@ async def _fetch(
     url: SplitResult,
     form: Mapping[str, str] | None,
     proxy: SplitResult,
-    tls: ssl.SSLContext | None,
+    tls: ssl.SSLContext,
 ) -> Page:
     body = urlencode(form).encode() if form is not None else b""
     target = (url.path or "/") + (f"?{url.query}" if url.query else "")
@@ -71,9 +71,7 @@ async def _fetch(
     if form is not None:
         headers.append(("Content-Type", "application/x-www-form-urlencoded"))
         headers.append(("Content-Length", str(len(body))))
-    from pykvd.client.wire.tls import verifying_context  # noqa: PLC0415 - few members need it
-
-    async with _connected(url, proxy, tls or verifying_context()) as (reader, writer):
+    async with _connected(url, proxy, tls) as (reader, writer):
         connection = h11.Connection(h11.CLIENT)
         request = h11.Request(method=method, target=target, headers=headers)
         writer.write(connection.send(request) or b"")

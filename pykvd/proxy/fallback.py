@@ -6,6 +6,7 @@ import asyncio
 import json
 from typing import TYPE_CHECKING
 
+from pykvd.client.wire.tls import verifying_context
 from pykvd.config.urls import URL
 from pykvd.discovery.web import WebError, fetch
 from pykvd.listening import listen_error
@@ -55,7 +56,7 @@ class FallbackProxy:
         for peer_url in self._peer_urls:
             try:
                 async with asyncio.timeout(_TIMEOUT):
-                    page = await fetch("GET", f"{peer_url}/members")
+                    page = await fetch("GET", f"{peer_url}/members", tls=verifying_context())
                 members = json.loads(page.body)
                 urls = [URL.parse(url) for each in members for url in each.get("clientURLs", ())]
             except (WebError, TimeoutError, ValueError, TypeError, AttributeError) as error:

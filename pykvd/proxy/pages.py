@@ -6,6 +6,7 @@ import asyncio
 import json
 from typing import TYPE_CHECKING
 
+from pykvd.client.wire.tls import verifying_context
 from pykvd.discovery.web import WebError, fetch
 from pykvd.http import Application, Exchange, Handler, HttpServer, Response
 from pykvd.http.message import TEXT, text_response
@@ -66,7 +67,9 @@ class Pages:
         for url in self._members:
             try:
                 async with asyncio.timeout(METRICS_TIMEOUT):
-                    page = await fetch("GET", f"{url}/metrics", tls=self._tls)
+                    page = await fetch(
+                        "GET", f"{url}/metrics", tls=self._tls or verifying_context()
+                    )
                 return Response(page.status, (("Content-Type", CONTENT_TYPE),), page.body)
             except (WebError, TimeoutError) as error:
                 failure = str(error) or f"{url}: no answer in time"
