@@ -348,7 +348,7 @@ def test_stopping_ends_watches_with_an_error_line() -> None:
         assert watching.next()["error"]["message"] == "etcdserver: server stopped"
         assert watching.next() is None
         watching.close()
-        assert server.stop() == 0
+        assert server.process.wait(30) == 0
 
 
 def test_grpc_sees_what_the_gateway_wrote(server: Server) -> None:

@@ -9,6 +9,7 @@ import pytest
 
 from pykvd import AsyncClient, Config, Server
 from pykvd.client import TLS
+from pykvd.client.wire.tls import verifying_context
 from pykvd.config.urls import URL
 from pykvd.discovery.web import fetch
 from pykvd.proxy.commands import run
@@ -131,8 +132,13 @@ async def test_a_grpc_proxy_registers_and_tells_how_it_is() -> None:
             await eventually(registered, "the registration")
             async with AsyncClient(address) as client:
                 assert [each.client_urls for each in await client.cluster.members()] == [[address]]
-            assert (await fetch("GET", f"{url}/health")).body == b'{"health":"true","reason":""}'
-            assert b"etcd_server_has_leader 1" in (await fetch("GET", f"{url}/metrics")).body
-            own = (await fetch("GET", f"{url}/proxy/metrics")).body
+            assert (
+                await fetch("GET", f"{url}/health", tls=verifying_context())
+            ).body == b'{"health":"true","reason":""}'
+            assert (
+                b"etcd_server_has_leader 1"
+                in (await fetch("GET", f"{url}/metrics", tls=verifying_context())).body
+            )
+            own = (await fetch("GET", f"{url}/proxy/metrics", tls=verifying_context())).body
             assert b"etcd_grpc_proxy_cache_hits_total" in own
         assert not await registered()

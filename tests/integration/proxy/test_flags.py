@@ -20,6 +20,7 @@ from cryptography import x509
 
 from pykvd import AsyncClient, Config, Server
 from pykvd.client.errors import EtcdError
+from pykvd.client.wire.tls import verifying_context
 from pykvd.config.urls import URL
 from pykvd.discovery.web import fetch
 from pykvd.proxy import commands
@@ -195,7 +196,9 @@ async def test_limits_towards_clients_and_members(server: Server) -> None:
         with pytest.raises(EtcdError, match="unacceptable message"):
             await client.range("", prefix=True)
         assert (await client.get("a")) is not None
-        assert (await fetch("GET", f"http://{address}/debug/pprof/")).status == 200
+        assert (
+            await fetch("GET", f"http://{address}/debug/pprof/", tls=verifying_context())
+        ).status == 200
         # With the usual five seconds between pings the third one would be one too many.
         heard = await asyncio.to_thread(lambda: list(events(address, pings=9)))
     changed = [each for each in heard if isinstance(each, h2.events.RemoteSettingsChanged)]
