@@ -89,9 +89,14 @@ class Forwarder:
         task.add_done_callback(self._tasks.discard)
 
     def _accept(self) -> SplicedSocket:
-        return SplicedSocket(self._connected, self._sockets.discard)
+        return SplicedSocket(self.connected, self.forget)
 
-    def _connected(self, client: SplicedSocket) -> None:
+    def forget(self, end: SplicedSocket) -> None:
+        """Forget a closed connection."""
+        self._sockets.discard(end)
+
+    def connected(self, client: SplicedSocket) -> None:
+        """Find an endpoint for a new client."""
         self._sockets.add(client)
         self._run(self._serve(client))
 
@@ -119,7 +124,7 @@ class Forwarder:
     async def _dial(self, remote: Remote) -> SplicedSocket:
         async with asyncio.timeout(DIAL_TIMEOUT):
             loop = asyncio.get_running_loop()
-            made = SplicedSocket(self._sockets.add, self._sockets.discard)
+            made = SplicedSocket(self._sockets.add, self.forget)
             await loop.create_connection(lambda: made, remote.host, remote.port)
         return made
 
