@@ -78,7 +78,7 @@ class AuthService:
         action = command.name.lower()
         caller = self._access.permit(call, action)
         payload = request.SerializeToString()
-        self._node.check_size(payload, caller)
+        self._node.admission.check_size(payload, caller)
         change = _Change(self._node, call, action, caller, request)
         self._node.propose(command, payload, request, change, caller=caller)
 

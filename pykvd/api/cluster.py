@@ -140,7 +140,7 @@ class ClusterService:
             if self._node.is_leader:
                 await self._answer_promote(payload)
             else:
-                await self._node.ask_leader(PROMOTE, payload)
+                await self._node.leader_calls.ask(PROMOTE, payload)
                 # The leader has answered; wait until this member has applied the change too.
                 await self._node.read_barrier()
             response = rpc.MemberPromoteResponse(members=self._messages())

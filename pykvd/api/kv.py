@@ -50,7 +50,7 @@ class KVService:
     def __init__(self, node: Node, quota: Quota, access: Access, *, max_txn_ops: int) -> None:
         self._node = node
         self._admission = node.admission
-        self._proposals = node.parts.proposals
+        self._proposals = node.proposals
         self._auth = node.auth
         self._permissions = node.applier.permissions
         self._cluster = node.applier.cluster

@@ -86,14 +86,14 @@ class LeaseService:
         while request.ID == 0 or (not payload and request.ID in self._lessor.leases):
             request.ID, payload = self._new_id(), b""
         payload = payload or request.SerializeToString()
-        self._node.check_size(payload, caller)
+        self._node.admission.check_size(payload, caller)
         self._node.propose(Command.LEASE_GRANT, payload, request, call, caller=caller)
 
     def revoke(self, call: Call, payload: bytes) -> None:
         """Propose the end of a lease."""
         request = decode(rpc.LeaseRevokeRequest, payload)
         caller = self._access.require_user(call, "lease_revoke")
-        self._node.check_size(payload, caller)
+        self._node.admission.check_size(payload, caller)
         self._node.propose(Command.LEASE_REVOKE, payload, request, call, caller=caller)
 
     def time_to_live(self, call: Call, payload: bytes) -> bytes | None:
@@ -109,7 +109,7 @@ class LeaseService:
         if self._node.is_leader:
             answer = await self._answer_time_to_live(payload)
         else:
-            answer = await self._node.ask_leader(TIME_TO_LIVE, payload, repeatable=True)
+            answer = await self._node.leader_calls.ask(TIME_TO_LIVE, payload, repeatable=True)
         if self._node.auth.enabled:
             # The keys of the answer are checked: this member's lease may have others.
             keys = rpc.LeaseTimeToLiveResponse.FromString(answer).keys
@@ -335,7 +335,7 @@ class _KeepAlive:
             if self._node.is_leader:
                 await self._service.look_again(lease_id)
                 self._permit(lease_id)
-            renewal.reply(await self._node.ask_leader(KEEP_ALIVE, message, repeatable=True))
+            renewal.reply(await self._node.leader_calls.ask(KEEP_ALIVE, message, repeatable=True))
         except RpcError as error:
             renewal.fail(error.code, error.message)
         except Exception:  # noqa: BLE001 - the client must not wait for an answer for ever

@@ -84,7 +84,7 @@ class MaintenanceService:
             caller = self._access.require_user(call, "alarm")
         else:
             caller = self._access.require_admin(call, "alarm")
-        self._node.check_size(payload, caller)
+        self._node.admission.check_size(payload, caller)
         self._node.propose(Command.ALARM, payload, request, call, caller=caller)
 
     def status(self, call: Call, _payload: bytes) -> bytes:

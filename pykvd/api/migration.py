@@ -46,7 +46,7 @@ class MigrationService:
         caller = self._access.require_admin(call, "fill")
         node.require_level(Level.V0_3)
         self._quota.check(len(request.data))
-        node.check_size(payload, caller)
+        node.admission.check_size(payload, caller)
         most = node.config.max_request_bytes
         response = FillResponse(max_data_bytes=max(most // 2, most - _ENVELOPE_BYTES))
 

@@ -58,7 +58,7 @@ class QuotaService:
     ) -> None:
         node = self._node
         node.require_level(Level.V0_3)
-        node.check_size(request.SerializeToString(), caller)
+        node.admission.check_size(request.SerializeToString(), caller)
 
         async def work() -> None:
             response = await node.execute(command, request, caller, call)

@@ -64,7 +64,7 @@ def make_services(node: Node, config: Config, scratch: Path, quota: Quota) -> Se
     """The services of `node`; `scratch` is a directory for temporary files."""
     access = Access(node, client_cert_auth=config.client_cert_auth)
     node.meter.user_of = access.user
-    node.parts.scheduler.identify = access.client
+    node.scheduler.identify = access.client
     passwords = Passwords(config.bcrypt_cost, clock=asyncio.get_running_loop().time)
     kv = KVService(node, quota, access, max_txn_ops=config.max_txn_ops)
     lease = LeaseService(node, quota, access)

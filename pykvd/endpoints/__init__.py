@@ -96,7 +96,7 @@ class Endpoints:
             limits=limits,
             http=http,
             budget=budget,
-            scheduler=node.parts.scheduler,
+            scheduler=node.scheduler,
         )
         try:
             for group in by_address(config.listen_client_http_urls or config.listen_client_urls):

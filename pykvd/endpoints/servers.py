@@ -82,7 +82,7 @@ class HttpServers:
             routes |= pprof_routes()
         clients = Application(routes, cors=config.cors, hosts=config.host_whitelist, home=ROOT)
         limits = HttpLimits(max_body_bytes=json_bytes(config.max_request_bytes))
-        self.clients = HttpServer(clients, _refusal, limits, budget, node.parts.scheduler)
+        self.clients = HttpServer(clients, _refusal, limits, budget, node.scheduler)
         self.metrics = HttpServer(Application(watching), _refusal, None, budget)
         starting = Application(watching | {"/": _starting}, hosts=config.host_whitelist)
         self.starting = HttpServer(starting, _refusal, None, budget)

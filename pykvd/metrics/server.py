@@ -96,7 +96,7 @@ def _raft(node: Node) -> Iterator[Family]:
     yield gauge(
         "etcd_server_snapshot_apply_in_progress_total",
         "Whether a snapshot is being installed.",
-        int(node.parts.driver.installing),
+        int(node.driver.installing),
     )
     yield counter(
         "etcd_server_learner_promote_successes",
@@ -108,12 +108,12 @@ def _raft(node: Node) -> Iterator[Family]:
     yield counter(
         "etcd_server_read_indexes_failed_total",
         "Linearizable reads timed out.",
-        node.parts.reads.failed,
+        node.reads.failed,
     )
     yield counter(
         "etcd_server_slow_read_indexes_total",
         "ReadIndex requests that took too long.",
-        node.parts.reads.slow,
+        node.reads.slow,
     )
     yield gauge("etcd_server_proposals_committed_total", "Index of the last commit.", status.commit)
 
@@ -125,25 +125,25 @@ def _proposals(node: Node) -> Iterator[Family]:
         node.committer.index,
     )
     yield gauge(
-        "etcd_server_proposals_pending", "Proposals not applied yet.", node.parts.proposals.pending
+        "etcd_server_proposals_pending", "Proposals not applied yet.", node.proposals.pending
     )
     yield counter(
-        "etcd_server_proposals_failed_total", "Proposals that failed.", node.parts.proposals.failed
+        "etcd_server_proposals_failed_total", "Proposals that failed.", node.proposals.failed
     )
     yield gauge(
         "pykvd_proposals_waiting_bytes",
         "Cost of the commands that wait for their client's turn.",
-        node.parts.proposals.backlog.cost,
+        node.proposals.backlog.cost,
     )
     yield counter(
         "pykvd_proposals_refused_total",
         "Commands refused because of overload.",
-        node.parts.proposals.refused,
+        node.proposals.refused,
     )
     yield gauge(
         "pykvd_connections_held",
         "Connections that are not read because too many of their commands wait.",
-        len(node.parts.scheduler.held),
+        len(node.scheduler.held),
     )
     yield histogram(
         "pykvd_batch_size", "Commands that shared one raft entry.", node.meter.batch_sizes

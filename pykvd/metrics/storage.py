@@ -31,21 +31,21 @@ def families(node: Node, clients: Sequence[Counters]) -> Iterator[Family]:
 def _disk(node: Node) -> Iterator[Family]:
     backend = node.store.backend
     statistics = backend.statistics
-    if isinstance(node.parts.log, WalWriter):
+    if isinstance(node.log, WalWriter):
         yield histogram(
             "etcd_disk_wal_fsync_duration_seconds",
             "Making a batch of log records durable: one call that writes and syncs.",
-            node.parts.log.sync_seconds,
+            node.log.sync_seconds,
         )
         yield histogram(
             "etcd_disk_wal_write_duration_seconds",
             "Writing a batch of log records: the same call, which syncs too.",
-            node.parts.log.sync_seconds,
+            node.log.sync_seconds,
         )
         yield gauge(
             "etcd_disk_wal_write_bytes_total",
             "Bytes written to the log.",
-            node.parts.log.written_bytes,
+            node.log.written_bytes,
         )
     yield histogram(
         "etcd_disk_backend_commit_duration_seconds",
@@ -206,6 +206,6 @@ def _leases(node: Node) -> Iterator[Family]:
     yield counter(
         "etcd_debugging_server_lease_expired_total",
         "Leases that this member found expired.",
-        node.parts.keeper.expired,
+        node.keeper.expired,
     )
     yield gauge("pykvd_leases", "Leases that exist.", len(lessor.leases))

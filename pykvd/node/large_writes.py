@@ -34,8 +34,8 @@ class LargeWrites:
     def __init__(self, node: Node) -> None:
         self._node = node
         self._store = node.store
-        self._reads = node.parts.reads
-        self._applying = node.parts.applying
+        self._reads = node.reads
+        self._applying = node.applying
         #: The highest revision that another member is known to have shown.
         self._shown = 0
         self._following: asyncio.Task[None] | None = None

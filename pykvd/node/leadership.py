@@ -32,13 +32,13 @@ class Leadership:
     def __init__(self, node: Node, storage: Storage) -> None:
         self._node = node
         self._timeout = timeout = node.config.election_timeout
-        driver, backend = node.parts.driver, storage.backend
+        driver, backend = node.driver, storage.backend
         self.disks = DiskWatch(
             WatchedFile(
                 "log", lambda: storage.wal.directory, lambda: (driver.writing(), 0), timeout
             ),
             WatchedFile("store", lambda: backend.environment.path, backend.writing, timeout),
-            node.parts.log.sync_seconds,
+            node.log.sync_seconds,
             timeout,
         )
         #: Set when this member is about to stop or leave: it must not be given the lead.
@@ -122,7 +122,7 @@ class Leadership:
         log = _log.info if move.reason is Reason.PRIORITY else _log.warn
         log(f"handing leadership to {node.story.name(move.to)}", reason=move.reason.value)
         node.raft.transfer_leader(move.to)
-        node.parts.driver.process()
+        node.driver.process()
 
     async def _ask(self, member_id: int) -> Report | None:
         network = self._node.network

@@ -34,7 +34,6 @@ from pykvd.formats import NewerFormatError
 from pykvd.levels import HIGHEST, Level
 from pykvd.logs import get_logger
 from pykvd.logs.repeats import Repeats
-from pykvd.node.admission import Admission
 from pykvd.node.clock import ClusterClock
 from pykvd.node.config import NodeConfig
 from pykvd.node.driver import LogWriter
@@ -45,7 +44,7 @@ from pykvd.node.leadership import Leadership
 from pykvd.node.leases import EXPIRY_INTERVAL
 from pykvd.node.machine import THIS_MACHINE, Machine
 from pykvd.node.network import Network
-from pykvd.node.parts import Parts, build_parts
+from pykvd.node.parts import Parts
 from pykvd.node.reads import run_read
 from pykvd.node.reconfigurer import MembershipFollower
 from pykvd.node.responder import FutureResponder, Responder
@@ -76,7 +75,7 @@ class ApplyError(Exception):
     """A committed entry could not be applied; the member stopped before it."""
 
 
-class Node:
+class Node(Parts):
     """One running member.
 
     `make_network` makes the links to the other members; a cluster of one needs none. `on_failure`
@@ -130,49 +129,23 @@ class Node:
         self.directory = storage.scratch
         storage.backend.on_failure = self.post_failure
         storage.backend.altered = storage.altered
-        self.parts = build_parts(
+        super().__init__(
             self, config, storage, log_writer=log_writer, tokens=tokens, machine=machine
         )
-        self._name_parts(self.parts)
+        # Bound once: every write calls one of them.
+        self.propose = self.proposals.propose
+        self.execute = self.proposals.execute
+        #: Applies the data of an entry; backups and the simulation wrap it.
+        self.apply_batch = self.batches.apply
         self._configured(storage.conf_state)
         self.network = make_network(self) if make_network else None
-        self.parts.feature_level.network = self.network
+        self.feature_level.network = self.network
         self.follower = MembershipFollower(
             self.member_id, self.membership, self.story, self.network, leave=self._leave
         )
         self.leadership = Leadership(self, storage)
         self.leader_calls = LeaderCalls(self)
         self._large_writes = LargeWrites(self)
-        self.ask_leader = self.leader_calls.ask
-
-    def _name_parts(self, parts: Parts) -> None:
-        """Give parts and methods of parts a direct name: requests use them all the time."""
-        self.store = self._storage.store
-        self.applier = parts.applier
-        self.header = parts.applier.header
-        self.auth = parts.applier.auth
-        self.lessor = parts.applier.lessor
-        self.membership = parts.applier.membership
-        self.audit = parts.audit
-        self.meter = parts.meter
-        self.recent = parts.recent
-        self.hub = parts.hub
-        self.story = parts.story
-        self.raft = parts.raft
-        self.committer = parts.committer
-        self.compaction_hashes = parts.compaction_hashes
-        self.sweeper = parts.sweeper
-        self.admission = Admission(self.config.max_request_bytes, self._storage.backend)
-        self.check_size = self.admission.check_size
-        self.propose = parts.proposals.propose
-        self.execute = parts.proposals.execute
-        self._deadline = parts.proposals.deadline
-        self._proposals = parts.proposals
-        #: Applies the data of an entry; the simulation puts its checks around it.
-        self.apply_batch = parts.batches.apply
-        self._applying = parts.applying
-        self._driver = parts.driver
-        self._reads = parts.reads
 
     # Start and stop
 
@@ -181,15 +154,15 @@ class Node:
         self.follower.reach_members()
         heartbeat = self.config.heartbeat_interval
         self._every(heartbeat, self._tick)
-        self._every(EXPIRY_INTERVAL, self.parts.keeper.expire)
-        self._every(self.config.checkpoint_interval, self.parts.keeper.checkpoint)
+        self._every(EXPIRY_INTERVAL, self.keeper.expire)
+        self._every(self.config.checkpoint_interval, self.keeper.checkpoint)
         self._every(LOOK_INTERVAL, self._look)
         self.sweeper.resume()
         if self._alone:
             self.raft.campaign()
         elif self._is_first_founder():
             self._first_campaigns = round(self.config.election_timeout / heartbeat)
-        self._driver.process()
+        self.driver.process()
         if not self.identity or self.level < HIGHEST:
             await self._offer_identity()
         await self._publish_name()
@@ -210,12 +183,12 @@ class Node:
         electing = self._loop.time() < self._term_began + self.config.election_timeout
         if not (self.leader or electing or self._stopping or self.leadership.reluctant):
             self.raft.campaign()
-            self._driver.process()
+            self.driver.process()
 
     async def _offer_identity(self) -> None:
         """Give a new cluster its identity. Meanwhile a leader raises the level if it can."""
         await self._publish(identity_request(random_identity(self.machine.rng)))
-        if not self.parts.feature_level.started:
+        if not self.feature_level.started:
             # Peers refuse a member that has published its name and lacks the identity.
             await self.committer.flush()
 
@@ -227,7 +200,7 @@ class Node:
         )
         if not self.identity:
             await self.committer.flush()
-        self.parts.feature_level.published()
+        self.feature_level.published()
         _log.info(
             "published local member to cluster through raft",
             local_member_id=f"{self.member_id:x}",
@@ -241,7 +214,7 @@ class Node:
         """Replicate a PUBLISH; retries until it is applied."""
         repeats = Repeats()
         while True:
-            deadline = self._deadline()
+            deadline = self.proposals.deadline()
             try:
                 await self.execute(Command.PUBLISH, member)
                 return
@@ -278,7 +251,7 @@ class Node:
             self._stopping = True
             self.sweeper.stop()
             # What is not applied stays in the log; a large write may wait for a leader for ever.
-            self._applying.stop()
+            self.applying.stop()
             if not self.committer.paused:
                 with suppress(RpcError):
                     await self.committer.flush()
@@ -292,11 +265,11 @@ class Node:
         try:
             async with asyncio.timeout(None if self._alone else HAND_OVER_S):
                 # The checkpoint passes a backlog, which no other member could take over.
-                while self._alone and self._proposals.queued:  # noqa: ASYNC110 - seldom, and short
+                while self._alone and self.proposals.queued:  # noqa: ASYNC110 - seldom, and short
                     await asyncio.sleep(self.config.heartbeat_interval / 10)
                 # Once this is applied, so is everything that was proposed before it.
                 with suppress(RpcError):  # the alarm CORRUPT refuses it
-                    checkpoint = self.parts.keeper.last_checkpoint()
+                    checkpoint = self.keeper.last_checkpoint()
                     await self.execute(Command.LEASE_CHECKPOINT, checkpoint)
                 target = self.leadership.best_successor()
                 if target:
@@ -313,7 +286,7 @@ class Node:
     def close(self) -> None:
         """Stop the threads and close the files. Changes not yet in the store are in the log."""
         self._halt()
-        self.parts.log.stop()
+        self.log.stop()
         self._storage.backend.close()
         self._storage.lock.release()
 
@@ -339,20 +312,20 @@ class Node:
 
     def _halt(self) -> None:
         self._stopping = True
-        self._driver.stop()
+        self.driver.stop()
         for timer in self._timers:
             timer.cancel()
         self.leadership.stop()
         self.committer.halt()
-        self._applying.stop()
+        self.applying.stop()
         self._large_writes.stop()
         self.hub.stop()
-        self.parts.keeper.stop()
+        self.keeper.stop()
         self.sweeper.stop()
-        self.parts.shipper.stop()
-        self._reads.fail_all(Failure.STOPPED)
-        self._proposals.stop()
-        self.parts.reconfigurer.stop()
+        self.shipper.stop()
+        self.reads.fail_all(Failure.STOPPED)
+        self.proposals.stop()
+        self.reconfigurer.stop()
 
     # Feature level and identity
 
@@ -368,7 +341,7 @@ class Node:
 
     def level_refusal(self, level: Level) -> str | None:
         """Why a request that needs `level` is refused; None if the cluster has that level."""
-        return self.parts.feature_level.refusal(level)
+        return self.feature_level.refusal(level)
 
     def require_level(self, level: Level) -> None:
         """Raise RpcError, with the members that hold it back, unless the cluster has `level`."""
@@ -377,7 +350,7 @@ class Node:
 
     def announcement(self, to: int) -> Announcement:
         """What this member tells another about level and identity (PeerHandler)."""
-        return self.parts.feature_level.announcement(to)
+        return self.feature_level.announcement(to)
 
     # Reads
 
@@ -403,7 +376,7 @@ class Node:
         """Answer a linearizable read once local state is recent enough (thesis 6.4)."""
         if self._stopping:
             raise Failure.STOPPED.error()
-        self._reads.add(self._deadline(), responder, read)
+        self.reads.add(self.proposals.deadline(), responder, read)
 
     def between_writes(
         self, responder: Responder, read: Callable[[], bytes | None]
@@ -416,7 +389,7 @@ class Node:
             return read()
         if self._stopping:
             raise Failure.STOPPED.error()
-        self._applying.after_entry(
+        self.applying.after_entry(
             lambda: run_read(responder, lambda: self.between_writes(responder, read))
         )
         return None
@@ -436,7 +409,7 @@ class Node:
         """Change the membership through the log (`Reconfigurer.change`). Raises RpcError."""
         if self._stopping:
             raise Failure.STOPPED.error()
-        await self.parts.reconfigurer.change(action, member, check)
+        await self.reconfigurer.change(action, member, check)
 
     async def move_leader(self, target: int) -> None:
         """Hand leadership to another voter and wait until it leads. Raises RpcError."""
@@ -447,8 +420,8 @@ class Node:
         if target == self.member_id:
             return
         self.raft.transfer_leader(target)
-        self._driver.process()
-        deadline = self._deadline()
+        self.driver.process()
+        deadline = self.proposals.deadline()
         while self.leader != target:
             if self._loop.time() > deadline:
                 raise Failure.TRANSFER_TIMEOUT.error()
@@ -468,7 +441,7 @@ class Node:
             return
         if messages and messages[-1].commit > self.story.heard:
             self.story.heard = messages[-1].commit
-        self._driver.process()
+        self.driver.process()
 
     def unreachable(self, peer_id: int) -> None:
         """Messages to a member were probably lost."""
@@ -476,20 +449,20 @@ class Node:
 
     def snapshot_sent(self, peer_id: int, ok: bool) -> None:
         """Sending a snapshot has succeeded or failed."""
-        self.parts.shipper.ended(peer_id, ok=ok)
+        self.shipper.ended(peer_id, ok=ok)
 
     def report_snapshot(self, peer_id: int, ok: bool) -> None:
         """Tell Raft whether a member has installed the snapshot that it was sent."""
         self.raft.report_snapshot(peer_id, ok)
-        self._driver.process()
+        self.driver.process()
 
     async def snapshot_received(self, message: RaftMessage, path: Path) -> None:
         """Install a snapshot whose file has arrived; returns once it is installed or ignored."""
         # Raft takes the snapshot's configuration at once: no older entry may be applied after it.
-        await self._applying.drained()
-        self.parts.shipper.received(message, path)
+        await self.applying.drained()
+        self.shipper.received(message, path)
         self.receive([message])
-        await self._driver.settled()
+        await self.driver.settled()
 
     async def forwarded(self, kind: str, payload: bytes) -> bytes:
         """Answer another member's call. Raises RpcError."""
@@ -515,7 +488,7 @@ class Node:
             return
         self._left = True
         _log.warn("this member has been removed from the cluster; its data cannot be used again")
-        self.parts.reconfigurer.member_removed()
+        self.reconfigurer.member_removed()
         # Pending proposals can never be committed: fail them after the current entries are applied.
         self._loop.call_soon(self._halt)
         self._on_removed()
@@ -528,11 +501,11 @@ class Node:
     def send_snapshot(self, message: RaftMessage) -> None:
         """Send the present state (Owner)."""
         if self.network:
-            self.parts.shipper.send(message, self.network)
+            self.shipper.send(message, self.network)
 
     async def install(self, snapshot: Snapshot) -> None:
         """Replace the state with the received one (Owner)."""
-        await self.parts.shipper.install(snapshot, self._reload)
+        await self.shipper.install(snapshot, self._reload)
         self._configured(snapshot.conf_state)
         self.follower.reach_members()
 
@@ -545,7 +518,7 @@ class Node:
         self.hub.resync(seen)
         if self.lessor.primary:
             self.lessor.demote()
-        self._proposals.snapshot_installed()
+        self.proposals.snapshot_installed()
 
     # What Raft decides (Owner)
 
@@ -560,10 +533,10 @@ class Node:
         if self._first_campaigns:
             self._first_campaigns -= 1
             self.campaign()
-        self._driver.process()
-        self._reads.tick(now)
-        self._proposals.tick(now)
-        self.parts.quota_keeper.count()
+        self.driver.process()
+        self.reads.tick(now)
+        self.proposals.tick(now)
+        self.quota_keeper.count()
 
     def _look(self) -> None:
         last = self.raft.status().last_index
@@ -584,7 +557,7 @@ class Node:
             term = self.raft.status().term
             self.story.leader_changed(before, self.leader, term)
             self.recent.leader_changed(self.leader, term)
-            self._proposals.leader_changed()
+            self.proposals.leader_changed()
             self.leader_calls.leader_changed()
         self.follower.role_changed(before, state.role)
         if state.role is Role.LEADER and not self.lessor.primary:
@@ -592,26 +565,26 @@ class Node:
             self.lessor.promote(self._loop.time(), self.config.election_timeout)
         elif state.role is not Role.LEADER and self.lessor.primary:
             self.lessor.demote()
-            self._proposals.drop_duties()
+            self.proposals.drop_duties()
 
     def reads_confirmed(self, states: Sequence[ReadState]) -> None:
         """Reads may run once their index is applied."""
-        self._reads.confirm(states)
+        self.reads.confirm(states)
 
     def turn_done(self) -> None:
         """After applying: send watch events, run reads that waited, propose the next batch."""
-        self.parts.batches.end_slice()
+        self.batches.end_slice()
         self.hub.flush()
-        self._reads.answer(self.committer.index)
+        self.reads.answer(self.committer.index)
         if self.store.suspended:
             self._large_writes.attend()
-        self._proposals.arm()
+        self.proposals.arm()
         if self.leader == self.member_id:
-            self.parts.feature_level.check()
+            self.feature_level.check()
 
     def apply(self, entries: Sequence[Entry]) -> None:
         """Apply committed entries, now or in the next turns of the loop (Owner)."""
-        self._applying.add(entries)
+        self.applying.add(entries)
 
     def applied(self, entry: Entry) -> None:
         """An entry is applied whole (EntryOwner)."""
@@ -628,8 +601,8 @@ class Node:
                 self.network.flush_now(origin_of(entry.data))
             yield from self.apply_batch(entry.index, entry.data)
         else:
-            self._proposals.term_begun(entry.term)
-            self.parts.reconfigurer.term_begun(entry.term)
+            self.proposals.term_begun(entry.term)
+            self.reconfigurer.term_begun(entry.term)
 
     def not_applied(self, entry: Entry, error: Exception) -> None:
         """Stop before the next entry: a member that skipped one would differ from the others."""
@@ -643,7 +616,7 @@ class Node:
         self._halt()
 
     def _apply_change(self, raft_change: ConfChange) -> None:
-        state, change = self.parts.reconfigurer.apply(raft_change)
+        state, change = self.reconfigurer.apply(raft_change)
         self._storage.backend.set("meta", CONF_STATE_KEY, state.encode())
         self._configured(state)
         if change:

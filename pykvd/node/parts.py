@@ -2,7 +2,6 @@
 
 import asyncio
 from collections.abc import Callable
-from dataclasses import dataclass
 from typing import Protocol
 
 from pykvd.apply.applier import Applier
@@ -13,7 +12,7 @@ from pykvd.datadir.committer import Committer
 from pykvd.datadir.compaction_hashes import CompactionHashes
 from pykvd.datadir.storage import Storage
 from pykvd.datadir.sweeper import Sweeper
-from pykvd.node.admission import UNCOMMITTED_BYTES_SLOW
+from pykvd.node.admission import UNCOMMITTED_BYTES_SLOW, Admission
 from pykvd.node.applying import ApplyQueue, EntryOwner
 from pykvd.node.audit import Audit
 from pykvd.node.batches import Batches
@@ -32,7 +31,6 @@ from pykvd.node.reconfigurer import Reconfigurer
 from pykvd.node.shipper import SnapshotShipper
 from pykvd.node.story import Story
 from pykvd.node.write_audit import WriteAudit
-from pykvd.raft import RawNode
 from pykvd.transport.scheduler import Scheduler
 from pykvd.wal import Wal
 from pykvd.watch.hub import Hub
@@ -52,131 +50,103 @@ class PartsOwner(Owner, EntryOwner, Protocol):
         """Tell Raft whether a member has installed the snapshot that it was sent."""
 
 
-@dataclass(frozen=True, slots=True)
 class Parts:
-    """All parts of a node, for the node itself and for the metrics."""
+    """The parts of a node, wired together. `Node` derives from it."""
 
-    applier: Applier
-    audit: Audit
-    meter: Meter
-    recent: Recent
-    hub: Hub
-    story: Story
-    raft: RawNode
-    log: LogWriter
-    driver: RaftDriver
-    reads: ReadQueue
-    committer: Committer
-    compaction_hashes: CompactionHashes
-    """What compactions hashed before they removed anything."""
-    sweeper: Sweeper
-    scheduler: Scheduler
-    """Shares the loop's time among the clients."""
-    proposals: Proposals
-    batches: Batches
-    applying: ApplyQueue
-    reconfigurer: Reconfigurer
-    feature_level: FeatureLevel
-    keeper: LeaseKeeper
-    quota_keeper: QuotaKeeper
-    shipper: SnapshotShipper
+    def __init__(
+        self,
+        owner: PartsOwner,
+        config: NodeConfig,
+        storage: Storage,
+        *,
+        log_writer: Callable[[Wal, Callable[[BaseException], None]], LogWriter],
+        tokens: Tokens | None,
+        machine: Machine,
+    ) -> None:
+        """Build the parts of the member in `storage`; the state machine has read its small tables.
 
-
-def build_parts(
-    owner: PartsOwner,
-    config: NodeConfig,
-    storage: Storage,
-    *,
-    log_writer: Callable[[Wal, Callable[[BaseException], None]], LogWriter],
-    tokens: Tokens | None,
-    machine: Machine,
-) -> Parts:
-    """Build the parts of the member in `storage`; the state machine has read its small tables.
-
-    Raises what reading a damaged store raises.
-    """
-    clock = asyncio.get_running_loop().time
-    member_id = storage.identity.member_id
-    audit = Audit(clock)
-    meter = Meter(apply_limit=config.slow_apply, request_limit=config.slow_request, clock=clock)
-    applier = _make_applier(config, storage, tokens, meter)
-    story = Story(member_id, applier.membership, config.expected_names, clock, machine.time_ns)
-    raft = make_raft(config, storage, machine.rng, story.name)
-    log = log_writer(storage.wal, owner.post_failure)
-    driver = RaftDriver(raft, log, owner)
-    committer = _make_committer(config, storage, driver)
-    hashes, sweeper = _make_sweeper(config, storage, committer)
-    scheduler = Scheduler(machine.apply_stopwatch)
-    proposals = Proposals(
-        driver,
-        member_id,
-        config.request_timeout,
-        machine.time_ns,
-        hold=scheduler.hold,
-        store_lags=lambda: storage.backend.uncommitted_bytes > UNCOMMITTED_BYTES_SLOW,
-    )
-    meter.charge = proposals.backlog.charge
-    hub = Hub(
-        storage.store,
-        header=applier.header,
-        schedule=asyncio.get_running_loop().call_soon,
-        fragment_bytes=message_bytes(config.max_request_bytes),
-        failed=owner.failed,
-        stopwatch=machine.apply_stopwatch,
-        note_step=lambda seconds: meter.loop_steps.note(seconds, "watch events"),
-    )
-    applier.listeners.append(hub.notify)
-    applier.compacted = sweeper.start
-    write_audit = WriteAudit(audit, member_id) if config.audit_writes else None
-    if write_audit:
-        applier.listeners.append(write_audit.changed)
-    batches = Batches(
-        applier,
-        proposals,
-        meter=meter,
-        audit=audit,
-        write_audit=write_audit,
-        stopwatch=machine.apply_stopwatch,
-    )
-    return Parts(
-        applier=applier,
-        audit=audit,
-        meter=meter,
-        recent=Recent(meter, lambda: storage.store.backend.size, machine.time_ns),
-        hub=hub,
-        story=story,
-        raft=raft,
-        log=log,
-        driver=driver,
-        reads=ReadQueue(raft, driver.process, scheduler),
-        committer=committer,
-        compaction_hashes=hashes,
-        sweeper=sweeper,
-        scheduler=scheduler,
-        proposals=proposals,
-        batches=batches,
-        applying=ApplyQueue(owner, batches, committer, hub, driver.process),
-        reconfigurer=Reconfigurer(
+        Raises what reading a damaged store raises.
+        """
+        clock = asyncio.get_running_loop().time
+        member_id = storage.identity.member_id
+        self.audit = audit = Audit(clock)
+        self.meter = meter = Meter(
+            apply_limit=config.slow_apply, request_limit=config.slow_request, clock=clock
+        )
+        self.applier = applier = _make_applier(config, storage, tokens, meter)
+        self.story = story = Story(
+            member_id, applier.membership, config.expected_names, clock, machine.time_ns
+        )
+        self.raft = raft = make_raft(config, storage, machine.rng, story.name)
+        self.log = log = log_writer(storage.wal, owner.post_failure)
+        self.driver = driver = RaftDriver(raft, log, owner)
+        self.committer = committer = _make_committer(config, storage, driver)
+        hashes, sweeper = _make_sweeper(config, storage, committer)
+        self.scheduler = scheduler = Scheduler(machine.apply_stopwatch)
+        self.proposals = proposals = Proposals(
+            driver,
+            member_id,
+            config.request_timeout,
+            machine.time_ns,
+            hold=scheduler.hold,
+            store_lags=lambda: storage.backend.uncommitted_bytes > UNCOMMITTED_BYTES_SLOW,
+        )
+        meter.charge = proposals.backlog.charge
+        self.hub = hub = Hub(
+            storage.store,
+            header=applier.header,
+            schedule=asyncio.get_running_loop().call_soon,
+            fragment_bytes=message_bytes(config.max_request_bytes),
+            failed=owner.failed,
+            stopwatch=machine.apply_stopwatch,
+            note_step=lambda seconds: meter.loop_steps.note(seconds, "watch events"),
+        )
+        applier.listeners.append(hub.notify)
+        applier.compacted = sweeper.start
+        write_audit = WriteAudit(audit, member_id) if config.audit_writes else None
+        if write_audit:
+            applier.listeners.append(write_audit.changed)
+        self.batches = batches = Batches(
+            applier,
+            proposals,
+            meter=meter,
+            audit=audit,
+            write_audit=write_audit,
+            stopwatch=machine.apply_stopwatch,
+        )
+        self.recent = Recent(meter, lambda: storage.store.backend.size, machine.time_ns)
+        self.reads = ReadQueue(raft, driver.process, scheduler)
+        self.compaction_hashes = hashes
+        self.sweeper = sweeper
+        self.applying = ApplyQueue(owner, batches, committer, hub, driver.process)
+        self.reconfigurer = Reconfigurer(
             driver,
             applier,
             member_id,
             sequence=machine.time_ns(),
             timeout=config.request_timeout,
             retry=config.heartbeat_interval,
-        ),
-        feature_level=FeatureLevel(
+        )
+        self.feature_level = FeatureLevel(
             member_id, applier, driver, storage.wal, story, holds=config.hold_level, rng=machine.rng
-        ),
-        keeper=LeaseKeeper(
+        )
+        self.keeper = LeaseKeeper(
             applier.lessor,
             proposals.propose,
             lambda: owner.keeps_leases,
             checkpoint_interval=config.checkpoint_interval,
             retry_after=config.request_timeout,
-        ),
-        quota_keeper=QuotaKeeper(applier.quotas, proposals.propose, lambda: owner.keeps_leases),
-        shipper=SnapshotShipper(storage, committer, owner.report_snapshot, story.name),
-    )
+        )
+        self.quota_keeper = QuotaKeeper(
+            applier.quotas, proposals.propose, lambda: owner.keeps_leases
+        )
+        self.shipper = SnapshotShipper(storage, committer, owner.report_snapshot, story.name)
+        self.admission = Admission(config.max_request_bytes, storage.backend)
+        self.store = storage.store
+        self.header = applier.header
+        self.auth = applier.auth
+        self.lessor = applier.lessor
+        self.membership = applier.membership
 
 
 def _make_applier(

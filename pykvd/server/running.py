@@ -211,7 +211,7 @@ class RunningMember:
             timed=config.metrics == "extensive",
             budget=self._budget,
             overdue=services.overdue,
-            scheduler=node.parts.scheduler,
+            scheduler=node.scheduler,
         )
         self._add(self.listener)
         upkeep.metrics.clients.append(self.listener.counters)

@@ -89,7 +89,7 @@ class Autopilot:
         if not node.is_leader:
             self._steward = Steward(self._policy)
             if self._wants_vote and node.is_learner and node.leader:
-                await node.ask_leader(VOTE, node.member_id.to_bytes(8, "big"))
+                await node.leader_calls.ask(VOTE, node.member_id.to_bytes(8, "big"))
             return
         if self._disarms:
             await self._disarm_removed()
@@ -178,7 +178,7 @@ class Autopilot:
             node.stay()
             raise RpcError(Code.FAILED_PRECONDITION, "pykvd: no other member can lead")
         try:
-            await node.ask_leader(LEAVE, node.member_id.to_bytes(8, "big"))
+            await node.leader_calls.ask(LEAVE, node.member_id.to_bytes(8, "big"))
         except RpcError:
             node.stay()
             raise
@@ -204,7 +204,7 @@ class Autopilot:
         """Answer a member without data that wants to join: the leader adds it as a learner."""
         if self._node.is_leader:
             return await self._admit(payload)
-        return await self._node.ask_leader(ADMIT, payload)
+        return await self._node.leader_calls.ask(ADMIT, payload)
 
     async def _admit(self, payload: bytes) -> bytes:
         try:

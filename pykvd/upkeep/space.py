@@ -131,7 +131,7 @@ class SpaceKeeper:
         node = self._node
         if self.may_disarm():
             own = node.member_id.to_bytes(8, "big")
-            await (self._disarm(own) if node.is_leader else node.ask_leader(DISARM, own))
+            await (self._disarm(own) if node.is_leader else node.leader_calls.ask(DISARM, own))
         if node.is_leader:
             for member, kind in sorted(node.applier.alarms):
                 if kind == rpc.NOSPACE and self._is_gone(member):

@@ -254,7 +254,7 @@ class V2Store:
             return node.lessor.remaining(lease, self._loop.time()) if known else None
         request = rpc.LeaseTimeToLiveRequest(ID=lease)
         try:
-            answer = await node.ask_leader(TIME_TO_LIVE, request.SerializeToString())
+            answer = await node.leader_calls.ask(TIME_TO_LIVE, request.SerializeToString())
         except RpcError:
             return None
         return max(0, rpc.LeaseTimeToLiveResponse.FromString(answer).TTL)

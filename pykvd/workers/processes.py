@@ -103,7 +103,7 @@ class Workers:
         if self._parts.http:
             await self._open_entrance(self._parts.http)
         self._parts.node.applier.listeners.append(self._changed)
-        self._parts.node.parts.scheduler.on_hold.append(self._hold)
+        self._parts.node.scheduler.on_hold.append(self._hold)
         serving = [self._loop.create_future() for _ in self._sockets]
         for slot, ready in enumerate(serving):
             self._tasks.append(self._loop.create_task(self._keep(slot, ready)))

@@ -53,7 +53,7 @@ class Checks:
             sweep()
 
         node.applier.compacted = compacted
-        proposals = node.parts.proposals
+        proposals = node.proposals
         time_ns = proposals._time_ns
 
         def date() -> int:

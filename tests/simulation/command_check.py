@@ -62,7 +62,7 @@ class CommandChecks:
 
     def watch(self, process: Process) -> None:
         """Look at all that a new life of a process applies."""
-        node, applier, batches = process.node, process.node.applier, process.node.parts.batches
+        node, applier, batches = process.node, process.node.applier, process.node.batches
         apply_command, apply_batch = batches.run, node.apply_batch
         position = 0
 

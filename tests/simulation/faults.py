@@ -303,6 +303,6 @@ class Faults:
                 leader.node.raft.transfer_leader(target)
             except ProposalDropped:
                 return
-            leader.node.parts.driver.process()
+            leader.node.driver.process()
 
         leader.loop.run(ask)

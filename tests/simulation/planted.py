@@ -144,7 +144,7 @@ def _call_overdue_writes_refused(patch: pytest.MonkeyPatch) -> None:
 @fault("error passed over", "a member continues after an entry that it could not apply")
 def _skip_what_fails(patch: pytest.MonkeyPatch) -> None:
     def not_applied(self: Node, entry: Entry, _: Exception) -> None:
-        self.parts.applying._entries.popleft()
+        self.applying._entries.popleft()
         self.raft.applied_to(entry.index)
         self.committer.applied(entry.index, entry.term)
 

@@ -39,7 +39,7 @@ def test_a_stop_while_a_snapshot_is_installed_holds_nobody() -> None:
         for _ in range(30):
             script.put(script.leader, b"k")
         script.reconnect()
-        script.until_exactly(lambda: behind.node._driver.installing)
+        script.until_exactly(lambda: behind.node.driver.installing)
         behind.loop.run(behind.node.close)
         script.run(1.0)
         behind.crash()

@@ -31,7 +31,7 @@ async def test_probes_log_and_metrics_name_the_file(
         async def handed_over() -> bool:
             return not cluster.node(sick).is_leader and cluster.node(sick).leadership.disks.stalled
 
-        with cluster.node(sick).parts.log._owner:  # its thread cannot write without this lock
+        with cluster.node(sick).log._owner:  # its thread cannot write without this lock
             await cluster.clients[healthy].put(b"key")
             await eventually(handed_over, "another leader")
             ready = await page("/readyz")

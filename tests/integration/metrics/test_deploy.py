@@ -164,7 +164,7 @@ async def hang_the_log(node: Any, scrapes: Scrapes) -> None:
     async def waits() -> bool:
         return node.leadership.disks.log.wait > 0
 
-    with node.parts.log._owner:
+    with node.log._owner:
         write = asyncio.ensure_future(node.execute(Command.ALARM, rpc.AlarmRequest()))
         await eventually(waits, "a write to wait")
         scrapes.take()
@@ -173,7 +173,7 @@ async def hang_the_log(node: Any, scrapes: Scrapes) -> None:
 
 async def break_everything(cluster: Together, leader: str, scrapes: Scrapes) -> None:
     """A late loop and a read that waits for it, an odd member, an alarm, a lost leader."""
-    reads = cluster.node(leader).parts.reads
+    reads = cluster.node(leader).reads
     before = reads.slow
     while reads.slow == before:  # again, if it was between two leaders
         read = FutureResponder()
@@ -251,7 +251,7 @@ async def test_what_dashboards_and_alerts_name_exists_and_moves(
         await mend_backups(cluster, archive)
 
         async def expired() -> bool:
-            return bool(cluster.node(leader).parts.keeper.expired)
+            return bool(cluster.node(leader).keeper.expired)
 
         await eventually(expired, "the lease to expire")
         await break_everything(cluster, leader, scrapes)

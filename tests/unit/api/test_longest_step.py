@@ -240,13 +240,13 @@ async def test_a_short_lease_does_not_wait_for_a_crowd_that_ends(member):
         node.lessor._run_until(node.lessor.leases[lease_id], end)
     for lease_id in (*crowd[::2], later, together):
         node.applier.apply(Command.PUT, rpc.PutRequest(key=b"%d" % lease_id, lease=lease_id))
-    order, revoke = [], node.parts.keeper._revoke
-    node.parts.keeper._revoke = lambda lease_id: (order.append(lease_id), revoke(lease_id))
-    node.parts.keeper.expire()
+    order, revoke = [], node.keeper._revoke
+    node.keeper._revoke = lambda lease_id: (order.append(lease_id), revoke(lease_id))
+    node.keeper.expire()
     for _ in range(10**6):
         if len(node.lessor.leases) == 1:
             break
-        assert node.parts.proposals.pending <= 500
+        assert node.proposals.pending <= 500
         await asyncio.sleep(0)
     assert sorted(order) == sorted(ends)
     assert max(order.index(later), order.index(together)) < len(crowd) * 2 // 3

@@ -35,8 +35,8 @@ async def held_node(directory, config=CONFIG):
     machine = THIS_MACHINE._replace(apply_stopwatch=lambda: 0.0)
     node, _ = await start_node(directory, HeldLog, machine=machine, config=config)
     node.meter.charge = lambda *_: None
-    node.parts.proposals._limit.observe(-1.0, full=False)  # all entries seem slow, and stay small
-    node.parts.log.held = []
+    node.proposals._limit.observe(-1.0, full=False)  # all entries seem slow, and stay small
+    node.log.held = []
     return node
 
 
@@ -63,7 +63,7 @@ async def sync_until(node, waiter):
     syncs = 0
     await turn()
     while not waiter.done:
-        node.parts.log.held.pop(0)()
+        node.log.held.pop(0)()
         syncs += 1
         await turn()
     return syncs
@@ -106,9 +106,9 @@ async def test_only_the_client_that_is_ahead_is_not_read_and_only_for_a_while(no
     greedy = [put(node, GREEDY, 1 << 19) for _ in range(2 * HOLD_ABOVE >> 19)]
     put(node, QUIET)
     await turn()
-    assert list(node.parts.scheduler.held) == [GREEDY]
+    assert list(node.scheduler.held) == [GREEDY]
     await sync_until(node, greedy[-4])
-    assert not node.parts.scheduler.held
+    assert not node.scheduler.held
 
 
 async def test_above_the_limit_only_the_client_that_is_ahead_is_refused(node):
@@ -125,7 +125,7 @@ async def test_above_the_limit_only_the_client_that_is_ahead_is_refused(node):
 
 
 async def test_a_command_that_overload_keeps_out_of_the_log_is_not_to_be_repeated(node):
-    proposals = node.parts.proposals
+    proposals = node.proposals
     greedy = [put(node, GREEDY, LARGE) for _ in range(30)]
     await sync_until(node, greedy[0])
     proposals.backlog.remove(lambda each: bool(setattr(each, "since", -1e9)))  # only ages them
@@ -137,7 +137,7 @@ async def test_a_command_that_overload_keeps_out_of_the_log_is_not_to_be_repeate
 async def test_commands_that_take_long_to_apply_count_by_their_time(node):
     request = rpc.DeleteRangeRequest(key=b"a", range_end=b"b")
     deletes = [send(node, GREEDY, Command.DELETE_RANGE, request) for _ in range(100)]
-    proposals = node.parts.proposals
+    proposals = node.proposals
     proposals.backlog.charge(proposals._batch[0], 1000.0)
     await turn()
     assert await sync_until(node, put(node, QUIET)) <= 3
@@ -146,8 +146,8 @@ async def test_commands_that_take_long_to_apply_count_by_their_time(node):
 
 async def test_writes_slow_down_while_the_store_lags(node, monkeypatch):
     monkeypatch.setattr(parts, "UNCOMMITTED_BYTES_SLOW", -1)
-    proposals, now = node.parts.proposals, asyncio.get_running_loop().time
-    node.parts.log.held = None
+    proposals, now = node.proposals, asyncio.get_running_loop().time
+    node.log.held = None
     proposals.tick(now())
     ticks = proposals._ticks
     greedy = [put(node, GREEDY, LARGE) for _ in range(60)]
@@ -181,8 +181,8 @@ async def test_each_change_of_a_batch_is_audited_with_its_own_client(tmp_path, c
 
 async def test_confirmed_reads_take_turns_when_they_exceed_a_slice(node):
     now, order = [0.0], []
-    node.parts.log.held = None
-    node.parts.scheduler.clock = lambda: now[0]
+    node.log.held = None
+    node.scheduler.clock = lambda: now[0]
 
     def read(waiter):
         now[0] += 0.002
@@ -199,7 +199,7 @@ async def test_confirmed_reads_take_turns_when_they_exceed_a_slice(node):
 
 
 async def test_a_stop_finishes_the_backlog(node):
-    node.parts.log.held = None
+    node.log.held = None
     greedy = [put(node, GREEDY, LARGE) for _ in range(30)]
     await node.hand_over()
     assert all(each.done and not each.error for each in greedy)

@@ -18,7 +18,7 @@ async def node(tmp_path: Path) -> AsyncIterator[Node]:
 
 
 async def test_it_is_dropped_while_it_waits_for_earlier_ones(node: Node) -> None:
-    log = node.parts.log
+    log = node.log
     assert isinstance(log, HeldLog)
     log.held = []
     flying = []
@@ -50,21 +50,21 @@ async def test_an_entry_is_not_made_for_nothing(node: Node) -> None:
 
 async def test_what_is_never_proposed_is_given_up_each_in_its_own_time(node: Node) -> None:
     """Without a leader every command waits as long as the server lets any wait."""
-    log = node.parts.log
+    log = node.log
     assert isinstance(log, HeldLog)
     log.held = []
     put(node, b"first")
     await turn()
     put(node, b"second")
     await turn()
-    now = node.parts.proposals.deadline() - node.config.request_timeout
+    now = node.proposals.deadline() - node.config.request_timeout
     old = put(node, b"old")
     await turn()
-    node.parts.proposals.tick(now + node.config.request_timeout - 1)
+    node.proposals.tick(now + node.config.request_timeout - 1)
     young = put(node, b"young")
     await turn()
     assert not old.done()
-    node.parts.proposals.tick(now + node.config.request_timeout + 1)
+    node.proposals.tick(now + node.config.request_timeout + 1)
     with pytest.raises(RpcError, match="context deadline exceeded"):
         await old
     assert not young.done()

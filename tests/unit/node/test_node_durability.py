@@ -22,7 +22,7 @@ async def node(tmp_path: Path) -> Node:
 
 
 async def test_an_entry_waits_for_its_own_sync_while_an_older_one_commits(node: Node) -> None:
-    log = node.parts.log
+    log = node.log
     assert isinstance(log, HeldLog)
     log.held = []
     first = put(node, b"a")
@@ -42,7 +42,7 @@ async def test_an_entry_waits_for_its_own_sync_while_an_older_one_commits(node: 
 
 
 async def test_an_entry_is_bounded_however_much_is_proposed_at_once(node: Node) -> None:
-    log = node.parts.log
+    log = node.log
     assert isinstance(log, HeldLog)
     log.held = []
     value = bytes(1 << 19)

@@ -28,7 +28,7 @@ class Link:
 async def test_raft_asks_again_as_soon_as_it_is_told_of_the_end(tmp_path: Path) -> None:
     """The member may already be behind the log once more."""
     node, _ = await start_node(tmp_path)
-    shipper, done = node.parts.shipper, asyncio.Event()
+    shipper, done = node.shipper, asyncio.Event()
 
     def end(number: int) -> None:
         shipper.ended(2, ok=True)
