@@ -166,6 +166,32 @@ QUOTA_LIST = Method(
     _quotas("List"), quota_pb2.QuotaListRequest, quota_pb2.QuotaListResponse, repeatable=True
 )
 
+# Only the paths of the other services: their messages are imported when they are first called.
+ELECTION_CAMPAIGN = "/v3electionpb.Election/Campaign"
+ELECTION_LEADER = "/v3electionpb.Election/Leader"
+ELECTION_OBSERVE = "/v3electionpb.Election/Observe"
+ELECTION_PROCLAIM = "/v3electionpb.Election/Proclaim"
+ELECTION_RESIGN = "/v3electionpb.Election/Resign"
+HEALTH_CHECK = "/grpc.health.v1.Health/Check"
+HEALTH_LIST = "/grpc.health.v1.Health/List"
+HEALTH_WATCH = "/grpc.health.v1.Health/Watch"
+LOCK = "/v3lockpb.Lock/Lock"
+LOCK_UNLOCK = "/v3lockpb.Lock/Unlock"
+MIGRATION_FILL = "/pykvdpb.Migration/Fill"
+OVERVIEW_LOG = "/pykvdpb.Overview/Log"
+OVERVIEW_MEMBERS = "/pykvdpb.Overview/Members"
+OVERVIEW_MOVE_LEADER = "/pykvdpb.Overview/MoveLeader"
+OVERVIEW_RECENT = "/pykvdpb.Overview/Recent"
+OVERVIEW_SLOW = "/pykvdpb.Overview/Slow"
+OVERVIEW_TOP = "/pykvdpb.Overview/Top"
+REFLECTION = "/grpc.reflection.v1.ServerReflection/ServerReflectionInfo"
+REFLECTION_V1ALPHA = "/grpc.reflection.v1alpha.ServerReflection/ServerReflectionInfo"
+TIMELINE_DELETED = "/pykvdpb.Timeline/Deleted"
+TIMELINE_HISTORY = "/pykvdpb.Timeline/History"
+TIMELINE_REVISION_AT = "/pykvdpb.Timeline/RevisionAt"
+TIMELINE_TIMES = "/pykvdpb.Timeline/Times"
+TREE_NAMES = "/pykvdpb.Tree/Names"
+
 #: Paths of the methods that change nothing.
 REPEATABLE = frozenset(
     each.path for each in list(globals().values()) if isinstance(each, Method) and each.repeatable

@@ -13,15 +13,16 @@ from pykvctl.session import Session
 from pykvctl.tasks.timeline import format_time
 from pykvctl.terminal.fancy import console_on, is_fancy
 from pykvctl.terminal.interrupts import interruptible
+from pykvd import methods
 from pykvd.gotext.durations import MILLISECOND, SECOND
 from pykvd.gotext.numbers import human_bytes
 from pykvd.gotext.quoting import visible
 from pykvd.methods import Method, Req, Resp
 from pykvd.pb import pykvd_pb2 as pb
 
-TOP = Method("/pykvdpb.Overview/Top", pb.TopRequest, pb.TopResponse, repeatable=True)
+TOP = Method(methods.OVERVIEW_TOP, pb.TopRequest, pb.TopResponse, repeatable=True)
 SLOW = Method(
-    "/pykvdpb.Overview/Slow", pb.SlowRequestsRequest, pb.SlowRequestsResponse, repeatable=True
+    methods.OVERVIEW_SLOW, pb.SlowRequestsRequest, pb.SlowRequestsResponse, repeatable=True
 )
 GROUPS = {
     "client": pb.TopRequest.CLIENT,

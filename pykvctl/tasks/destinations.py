@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING
 
 from pykvctl.errors import CommandError
 from pykvctl.tasks.clusters import LONG_S, WINDOW, call
+from pykvd import methods
 from pykvd.client import AsyncClient, EtcdError, Event, errors, txn
 from pykvd.client.txn import Operation
 from pykvd.methods import LEASE_REVOKE, LEASE_TIME_TO_LIVE, STORE_REVISION, Method
@@ -20,7 +21,7 @@ from pykvd.pb.migration_pb2 import Changes, FillRequest, FillResponse
 if TYPE_CHECKING:
     from pykvd.client.aio.lease import Lease
 
-FILL = Method("/pykvdpb.Migration/Fill", FillRequest, FillResponse)
+FILL = Method(methods.MIGRATION_FILL, FillRequest, FillResponse)
 #: Most bytes of changes in one request: larger log entries delay heartbeats.
 PART_BYTES = 1 << 20
 #: Seconds between two searches for leases to renew; etcd's shortest TTL is 2.

@@ -5,15 +5,16 @@ from datetime import UTC, datetime
 
 from pykvctl.connection.client import Client
 from pykvctl.errors import BadArgumentsError, CommandError, RequestError
+from pykvd import methods
 from pykvd.gotext.durations import parse_duration
 from pykvd.gotext.quoting import quote
 from pykvd.methods import Method
 from pykvd.pb import pykvd_pb2 as pb
 
 REVISION_AT = Method(
-    "/pykvdpb.Timeline/RevisionAt", pb.RevisionAtRequest, pb.RevisionAtResponse, repeatable=True
+    methods.TIMELINE_REVISION_AT, pb.RevisionAtRequest, pb.RevisionAtResponse, repeatable=True
 )
-TIMES = Method("/pykvdpb.Timeline/Times", pb.TimesRequest, pb.TimesResponse, repeatable=True)
+TIMES = Method(methods.TIMELINE_TIMES, pb.TimesRequest, pb.TimesResponse, repeatable=True)
 
 #: Revisions asked for at once.
 BATCH = 10_000

@@ -4,6 +4,7 @@ import asyncio
 import time
 from collections.abc import Iterable
 
+from pykvd import methods
 from pykvd.api.access import Access
 from pykvd.api.decode import decode
 from pykvd.api.tasks import CallTasks
@@ -38,11 +39,11 @@ class ClusterService:
     def unary(self) -> dict[str, UnaryHandler]:
         """The service's unary methods by path."""
         return {
-            "/etcdserverpb.Cluster/MemberAdd": self.member_add,
-            "/etcdserverpb.Cluster/MemberRemove": self.member_remove,
-            "/etcdserverpb.Cluster/MemberUpdate": self.member_update,
-            "/etcdserverpb.Cluster/MemberPromote": self.member_promote,
-            "/etcdserverpb.Cluster/MemberList": self.member_list,
+            methods.MEMBER_ADD.path: self.member_add,
+            methods.MEMBER_REMOVE.path: self.member_remove,
+            methods.MEMBER_UPDATE.path: self.member_update,
+            methods.MEMBER_PROMOTE.path: self.member_promote,
+            methods.MEMBER_LIST.path: self.member_list,
         }
 
     def member_add(self, call: Call, payload: bytes) -> None:

@@ -3,6 +3,7 @@
 from collections.abc import Mapping
 from contextlib import aclosing
 
+from pykvd import methods
 from pykvd.api.contest import Contest
 from pykvd.api.decode import decode
 from pykvd.api.local import LocalClient
@@ -40,15 +41,15 @@ class ElectionService:
     def unary(self) -> dict[str, UnaryHandler]:
         """The service's unary methods by path."""
         return {
-            "/v3electionpb.Election/Campaign": self.campaign,
-            "/v3electionpb.Election/Proclaim": self.proclaim,
-            "/v3electionpb.Election/Leader": self.leader,
-            "/v3electionpb.Election/Resign": self.resign,
+            methods.ELECTION_CAMPAIGN: self.campaign,
+            methods.ELECTION_PROCLAIM: self.proclaim,
+            methods.ELECTION_LEADER: self.leader,
+            methods.ELECTION_RESIGN: self.resign,
         }
 
     def streams(self) -> dict[str, StreamHandler]:
         """The service's streaming methods by path."""
-        return {"/v3electionpb.Election/Observe": async_stream(self.observe)}
+        return {methods.ELECTION_OBSERVE: async_stream(self.observe)}
 
     def campaign(self, call: Call, payload: bytes) -> None:
         """Answer once elected; if the client gives up, its candidate's key is deleted."""

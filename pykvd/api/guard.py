@@ -9,6 +9,7 @@ from collections.abc import Mapping
 from functools import partial
 from time import perf_counter
 
+from pykvd import methods
 from pykvd.api.access import Access
 from pykvd.api.decode import decode
 from pykvd.api.held import DeferredStream
@@ -25,19 +26,18 @@ REQUIRE_LEADER = "hasleader"
 #: Consecutive checks without a leader, an election timeout apart, after which such streams end
 #: (etcd's figure).
 CHECKS = 3
-RANGE = "/etcdserverpb.KV/Range"
 #: Methods that a learner serves, besides serializable Ranges.
 LEARNER_UNARY = frozenset(
     {
-        "/etcdserverpb.Maintenance/Status",
-        "/pykvdpb.Overview/Log",
-        "/pykvdpb.Overview/Members",
-        "/pykvdpb.Overview/Recent",
-        "/pykvdpb.Overview/Slow",
-        "/pykvdpb.Overview/Top",
+        methods.STATUS.path,
+        methods.OVERVIEW_LOG,
+        methods.OVERVIEW_MEMBERS,
+        methods.OVERVIEW_RECENT,
+        methods.OVERVIEW_SLOW,
+        methods.OVERVIEW_TOP,
     }
 )
-LEARNER_STREAMS = frozenset({"/etcdserverpb.Maintenance/Snapshot"})
+LEARNER_STREAMS = frozenset({methods.SNAPSHOT.path})
 
 
 class Guard:
@@ -151,6 +151,6 @@ def _wants_leader(call: Call | Stream) -> bool:
 def _check_learner(path: str, payload: bytes) -> None:
     if path in LEARNER_UNARY:
         return
-    if path == RANGE and decode(rpc.RangeRequest, payload).serializable:
+    if path == methods.RANGE.path and decode(rpc.RangeRequest, payload).serializable:
         return
     raise Failure.LEARNER.error()

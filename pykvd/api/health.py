@@ -7,6 +7,7 @@ without a leader is not serving while this member knows none, or its disk does n
 import asyncio
 from collections.abc import Iterable
 
+from pykvd import methods
 from pykvd.api.decode import decode
 from pykvd.errors import Code, RpcError
 from pykvd.node.node import Node
@@ -34,13 +35,13 @@ class HealthService:
     def unary(self) -> dict[str, UnaryHandler]:
         """The service's unary methods by path."""
         return {
-            "/grpc.health.v1.Health/Check": self.check,
-            "/grpc.health.v1.Health/List": self.list,
+            methods.HEALTH_CHECK: self.check,
+            methods.HEALTH_LIST: self.list,
         }
 
     def streams(self) -> dict[str, StreamHandler]:
         """The service's streaming methods by path."""
-        return {"/grpc.health.v1.Health/Watch": async_stream(self.watch)}
+        return {methods.HEALTH_WATCH: async_stream(self.watch)}
 
     def check(self, _call: Call, payload: bytes) -> bytes:
         """Return the service's health; NOT_FOUND for an unknown service name."""

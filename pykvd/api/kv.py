@@ -7,6 +7,7 @@ from typing import Final
 
 from google.protobuf.message import DecodeError
 
+from pykvd import methods
 from pykvd.api.access import Access, Caller
 from pykvd.api.decode import decode, malformed
 from pykvd.api.long_reads import LongReads
@@ -65,16 +66,16 @@ class KVService:
     def unary(self) -> dict[str, UnaryHandler]:
         """The service's unary methods by path."""
         return {
-            "/etcdserverpb.KV/Range": self.range,
-            "/etcdserverpb.KV/Put": self.put,
-            "/etcdserverpb.KV/DeleteRange": self.delete_range,
-            "/etcdserverpb.KV/Txn": self.txn,
-            "/etcdserverpb.KV/Compact": self.compact,
+            methods.RANGE.path: self.range,
+            methods.PUT.path: self.put,
+            methods.DELETE_RANGE.path: self.delete_range,
+            methods.TXN.path: self.txn,
+            methods.COMPACT.path: self.compact,
         }
 
     def streams(self) -> dict[str, StreamHandler]:
         """The service's streaming methods by path."""
-        return {"/etcdserverpb.KV/RangeStream": async_stream(self.range_stream)}
+        return {methods.RANGE_STREAM.path: async_stream(self.range_stream)}
 
     def range(self, call: Call, payload: bytes) -> bytes | None:
         """Answer a Range from the store."""

@@ -5,25 +5,27 @@ from __future__ import annotations
 from functools import cache
 from typing import TYPE_CHECKING, ParamSpec, TypeVar
 
+from pykvd import methods
+
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
 
 P = ParamSpec("P")
 R = TypeVar("R")
 
-LOCK = ("/v3lockpb.Lock/Lock", "/v3lockpb.Lock/Unlock")
+LOCK = (methods.LOCK, methods.LOCK_UNLOCK)
 ELECTION = (
-    "/v3electionpb.Election/Campaign",
-    "/v3electionpb.Election/Proclaim",
-    "/v3electionpb.Election/Leader",
-    "/v3electionpb.Election/Resign",
+    methods.ELECTION_CAMPAIGN,
+    methods.ELECTION_PROCLAIM,
+    methods.ELECTION_LEADER,
+    methods.ELECTION_RESIGN,
 )
-OBSERVE = "/v3electionpb.Election/Observe"
-HEALTH = ("/grpc.health.v1.Health/Check", "/grpc.health.v1.Health/List")
-HEALTH_WATCH = "/grpc.health.v1.Health/Watch"
+OBSERVE = methods.ELECTION_OBSERVE
+HEALTH = (methods.HEALTH_CHECK, methods.HEALTH_LIST)
+HEALTH_WATCH = methods.HEALTH_WATCH
 REFLECTION = (
-    "/grpc.reflection.v1.ServerReflection/ServerReflectionInfo",
-    "/grpc.reflection.v1alpha.ServerReflection/ServerReflectionInfo",
+    methods.REFLECTION,
+    methods.REFLECTION_V1ALPHA,
 )
 
 

@@ -5,6 +5,7 @@ from collections import deque
 from collections.abc import Generator, Iterator, Sequence
 from itertools import chain
 
+from pykvd import methods
 from pykvd.api.access import Access, Caller
 from pykvd.api.decode import decode
 from pykvd.api.quota import Quota
@@ -68,15 +69,15 @@ class LeaseService:
     def unary(self) -> dict[str, UnaryHandler]:
         """The service's unary methods by path."""
         return {
-            "/etcdserverpb.Lease/LeaseGrant": self.grant,
-            "/etcdserverpb.Lease/LeaseRevoke": self.revoke,
-            "/etcdserverpb.Lease/LeaseTimeToLive": self.time_to_live,
-            "/etcdserverpb.Lease/LeaseLeases": self.leases,
+            methods.LEASE_GRANT.path: self.grant,
+            methods.LEASE_REVOKE.path: self.revoke,
+            methods.LEASE_TIME_TO_LIVE.path: self.time_to_live,
+            methods.LEASE_LEASES.path: self.leases,
         }
 
     def streams(self) -> dict[str, StreamHandler]:
         """The service's streaming methods by path."""
-        return {"/etcdserverpb.Lease/LeaseKeepAlive": self.keep_alive}
+        return {methods.LEASE_KEEP_ALIVE.path: self.keep_alive}
 
     def grant(self, call: Call, payload: bytes) -> None:
         """Propose a lease; id 0 is replaced with a new one."""

@@ -7,6 +7,7 @@ from typing import Final, TypeVar
 
 from google.protobuf.message import Message
 
+from pykvd import methods
 from pykvd.api.access import Access
 from pykvd.api.decode import decode
 from pykvd.api.overview import PATIENCE_S
@@ -47,7 +48,7 @@ class LoadService:
 
     def unary(self) -> dict[str, UnaryHandler]:
         """The service's methods by path."""
-        return {"/pykvdpb.Overview/Top": self.top, "/pykvdpb.Overview/Slow": self.slow}
+        return {methods.OVERVIEW_TOP: self.top, methods.OVERVIEW_SLOW: self.slow}
 
     def top(self, call: Call, payload: bytes) -> None:
         """Sample the load of all members for a while, and return its sums."""

@@ -12,6 +12,7 @@ from typing import TypeVar
 
 from google.protobuf.message import Message
 
+from pykvd import methods
 from pykvd.api.calls import ClientEvent, LocalCall, LocalStream
 from pykvd.errors import Code, RpcError
 from pykvd.pb import rpc_pb2 as rpc
@@ -20,12 +21,11 @@ from pykvd.transport.service import Caller
 
 R = TypeVar("R", bound=Message)
 
-RANGE = "/etcdserverpb.KV/Range"
-TXN = "/etcdserverpb.KV/Txn"
-DELETE_RANGE = "/etcdserverpb.KV/DeleteRange"
-LEASE_GRANT = "/etcdserverpb.Lease/LeaseGrant"
-LEASE_TIME_TO_LIVE = "/etcdserverpb.Lease/LeaseTimeToLive"
-WATCH = "/etcdserverpb.Watch/Watch"
+RANGE = methods.RANGE.path
+TXN = methods.TXN.path
+DELETE_RANGE = methods.DELETE_RANGE.path
+LEASE_GRANT = methods.LEASE_GRANT.path
+LEASE_TIME_TO_LIVE = methods.LEASE_TIME_TO_LIVE.path
 
 WATCH_ENDED = "the watch has ended"
 #: Codes that say how the outer call ended; all others come from an inner call.
@@ -63,7 +63,7 @@ class LocalClient:
         """Run one watch; iterate over its responses (see `_Responses`)."""
         heard: asyncio.Queue[ClientEvent] = asyncio.Queue()
         stream = LocalStream(self._caller, heard.put_nowait)
-        stream.start(self._streams[WATCH])
+        stream.start(self._streams[methods.WATCH.path])
         stream.request(rpc.WatchRequest(create_request=request).SerializeToString(), last=False)
         try:
             yield _Responses(stream, heard)

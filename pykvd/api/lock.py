@@ -2,6 +2,7 @@
 
 from collections.abc import Mapping
 
+from pykvd import methods
 from pykvd.api.contest import Contest
 from pykvd.api.decode import decode
 from pykvd.api.local import DELETE_RANGE, LocalClient
@@ -26,7 +27,7 @@ class LockService:
 
     def unary(self) -> dict[str, UnaryHandler]:
         """The service's unary methods by path."""
-        return {"/v3lockpb.Lock/Lock": self.lock, "/v3lockpb.Lock/Unlock": self.unlock}
+        return {methods.LOCK: self.lock, methods.LOCK_UNLOCK: self.unlock}
 
     def lock(self, call: Call, payload: bytes) -> None:
         """Answer once the lock is held; if the client gives up, its key is deleted."""

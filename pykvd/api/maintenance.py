@@ -10,6 +10,7 @@ from typing import BinaryIO
 
 import lmdb
 
+from pykvd import methods
 from pykvd.api.access import Access
 from pykvd.api.decode import decode
 from pykvd.api.hashing import hash_kv
@@ -64,18 +65,18 @@ class MaintenanceService:
     def unary(self) -> dict[str, UnaryHandler]:
         """The service's unary methods by path."""
         return {
-            "/etcdserverpb.Maintenance/Alarm": self.alarm,
-            "/etcdserverpb.Maintenance/Status": self.status,
-            "/etcdserverpb.Maintenance/Defragment": self.defragment,
-            "/etcdserverpb.Maintenance/Hash": self.hash,
-            "/etcdserverpb.Maintenance/HashKV": self.hash_kv,
-            "/etcdserverpb.Maintenance/MoveLeader": self.move_leader,
-            "/etcdserverpb.Maintenance/Downgrade": self.downgrade,
+            methods.ALARM.path: self.alarm,
+            methods.STATUS.path: self.status,
+            methods.DEFRAGMENT.path: self.defragment,
+            methods.HASH.path: self.hash,
+            methods.HASH_KV.path: self.hash_kv,
+            methods.MOVE_LEADER.path: self.move_leader,
+            methods.DOWNGRADE.path: self.downgrade,
         }
 
     def streams(self) -> dict[str, StreamHandler]:
         """The service's streaming methods by path."""
-        return {"/etcdserverpb.Maintenance/Snapshot": async_stream(self.snapshot)}
+        return {methods.SNAPSHOT.path: async_stream(self.snapshot)}
 
     def alarm(self, call: Call, payload: bytes) -> None:
         """Get, activate or deactivate alarms, through the log."""

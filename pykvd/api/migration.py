@@ -1,5 +1,6 @@
 """The Migration service, by which `pykvctl migrate-from` fills this cluster (`apply.filling`)."""
 
+from pykvd import methods
 from pykvd.api.access import Access
 from pykvd.api.decode import decode
 from pykvd.api.quota import Quota
@@ -37,7 +38,7 @@ class MigrationService:
 
     def unary(self) -> dict[str, UnaryHandler]:
         """The service's methods by path."""
-        return {"/pykvdpb.Migration/Fill": self.fill}
+        return {methods.MIGRATION_FILL: self.fill}
 
     def fill(self, call: Call, payload: bytes) -> None:
         """Propose a FILL."""

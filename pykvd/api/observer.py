@@ -18,9 +18,7 @@ from pykvd.status import Code
 from pykvd.transport import Call, UnaryHandler
 
 #: Methods that wait on purpose.
-_WAITING: Final = frozenset(
-    {"/v3lockpb.Lock/Lock", "/v3electionpb.Election/Campaign", "/pykvdpb.Overview/Top"}
-)
+_WAITING: Final = frozenset({methods.LOCK, methods.ELECTION_CAMPAIGN, methods.OVERVIEW_TOP})
 #: The methods whose requests are shown, by path; no other is parsed, so no password can be.
 _SHOWN: Final[dict[str, type[Message]]] = {
     method.path: method.request
@@ -34,9 +32,9 @@ _SHOWN: Final[dict[str, type[Message]]] = {
         methods.LEASE_REVOKE,
     )
 } | {
-    "/pykvdpb.Tree/Names": pb.NamesRequest,
-    "/pykvdpb.Timeline/History": pb.HistoryRequest,
-    "/pykvdpb.Timeline/Deleted": pb.DeletedRequest,
+    methods.TREE_NAMES: pb.NamesRequest,
+    methods.TIMELINE_HISTORY: pb.HistoryRequest,
+    methods.TIMELINE_DELETED: pb.DeletedRequest,
 }
 
 _log = get_logger("api")

@@ -4,6 +4,7 @@ import asyncio
 from collections.abc import Callable
 from typing import Final
 
+from pykvd import methods
 from pykvd.api.access import Access
 from pykvd.api.cluster import message_of
 from pykvd.api.decode import decode
@@ -50,10 +51,10 @@ class OverviewService:
     def unary(self) -> dict[str, UnaryHandler]:
         """The service's methods by path."""
         return {
-            "/pykvdpb.Overview/Members": self.members,
-            "/pykvdpb.Overview/Recent": self.recent,
-            "/pykvdpb.Overview/Log": self.log,
-            "/pykvdpb.Overview/MoveLeader": self.move_leader,
+            methods.OVERVIEW_MEMBERS: self.members,
+            methods.OVERVIEW_RECENT: self.recent,
+            methods.OVERVIEW_LOG: self.log,
+            methods.OVERVIEW_MOVE_LEADER: self.move_leader,
         }
 
     async def _answer(self, _payload: bytes) -> bytes:

@@ -8,6 +8,7 @@ from functools import partial
 from itertools import islice
 from typing import Final
 
+from pykvd import methods
 from pykvd.api.access import Access, Caller
 from pykvd.api.decode import decode
 from pykvd.api.tasks import CallTasks
@@ -45,10 +46,10 @@ class TimelineService:
     def unary(self) -> dict[str, UnaryHandler]:
         """The service's methods by path."""
         return {
-            "/pykvdpb.Timeline/RevisionAt": self.revision_at,
-            "/pykvdpb.Timeline/Times": self.times,
-            "/pykvdpb.Timeline/History": self.history,
-            "/pykvdpb.Timeline/Deleted": self.deleted,
+            methods.TIMELINE_REVISION_AT: self.revision_at,
+            methods.TIMELINE_TIMES: self.times,
+            methods.TIMELINE_HISTORY: self.history,
+            methods.TIMELINE_DELETED: self.deleted,
         }
 
     def revision_at(self, call: Call, payload: bytes) -> bytes | None:

@@ -5,6 +5,7 @@ from functools import partial
 from heapq import merge
 from typing import Final
 
+from pykvd import methods
 from pykvd.api.access import Access
 from pykvd.api.decode import decode
 from pykvd.errors import Failure
@@ -31,7 +32,7 @@ class TreeService:
 
     def unary(self) -> dict[str, UnaryHandler]:
         """The service's methods by path."""
-        return {"/pykvdpb.Tree/Names": self.names}
+        return {methods.TREE_NAMES: self.names}
 
     def names(self, call: Call, payload: bytes) -> bytes | None:
         """List keys and folders below a prefix."""

@@ -3,6 +3,7 @@
 import asyncio
 from collections.abc import Iterator
 
+from pykvd import methods
 from pykvd.api.access import Access
 from pykvd.api.decode import decode
 from pykvd.errors import Code, Failure, RpcError
@@ -43,7 +44,7 @@ class WatchService:
 
     def streams(self) -> dict[str, StreamHandler]:
         """The service's streaming methods by path."""
-        return {"/etcdserverpb.Watch/Watch": self.watch}
+        return {methods.WATCH.path: self.watch}
 
     def watch(self, stream: Stream) -> StreamReceiver:
         """Start a watch stream."""

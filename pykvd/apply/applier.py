@@ -31,7 +31,16 @@ from pykvd.levels import Level
 from pykvd.mvcc.errors import CompactedError, FutureRevisionError
 from pykvd.mvcc.operations import CONVERTERS, DeleteOp, PutOp, TxnOp
 from pykvd.mvcc.store import Events, Store
-from pykvd.mvcc.tables import ALARM, LEASE, LEASE_ID
+from pykvd.mvcc.tables import (
+    ALARM,
+    ALARM_TABLE,
+    LEASE,
+    LEASE_ID,
+    LEASE_TABLE,
+    MEMBER_TABLE,
+    META_TABLE,
+    REMOVED_TABLE,
+)
 from pykvd.mvcc.timeline import TABLE, Entry, Timeline
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.pb.pykvd_pb2 import LevelRequest
@@ -137,26 +146,26 @@ class Applier:
         self.lessor.leases.clear()
         self.alarms.clear()
         self.membership.members.clear()
-        for key, value in backend.table("lease"):
+        for key, value in backend.table(LEASE_TABLE):
             ttl, remaining = LEASE.unpack(value)
             self.lessor.grant(LEASE_ID.unpack(key)[0], ttl, 0.0, remaining)
         for name, lease_id in self.store.lease_of.items():
             if lease_id in self.lessor.leases:
                 self.lessor.attach(lease_id, name)
-        for key, _ in backend.table("alarm"):
+        for key, _ in backend.table(ALARM_TABLE):
             self.alarms.add(ALARM.unpack(key))
         self._alarms_changed()
-        meta = dict(backend.table("meta"))
+        meta = dict(backend.table(META_TABLE))
         self.downgrade_target = meta.get(_DOWNGRADE_KEY, b"").decode()
         self.auth.load(backend.table)
         # A snapshot does not say which passwords changed, so drop every token.
         self.tokens.forget_all()
         self.timeline.load(backend.table(TABLE))
-        for _, value in backend.table("member"):
+        for _, value in backend.table(MEMBER_TABLE):
             member = Member.decode(value)
             self.membership.members[member.id] = member
         self.membership.removed = {
-            int.from_bytes(key, "big") for key, _ in backend.table("removed")
+            int.from_bytes(key, "big") for key, _ in backend.table(REMOVED_TABLE)
         }
         self.cluster.load(meta)
         self.filling.load(meta)
@@ -353,7 +362,7 @@ class Applier:
     def _save_lease(self, lease_id: int) -> None:
         lease = self.lessor.leases[lease_id]
         value = LEASE.pack(lease.ttl, lease.remaining)
-        self.store.backend.set("lease", LEASE_ID.pack(lease_id), value)
+        self.store.backend.set(LEASE_TABLE, LEASE_ID.pack(lease_id), value)
 
     def _lease_revoke(self, request: rpc.LeaseRevokeRequest) -> Outcome:
         if request.ID not in self.lessor.leases:
@@ -375,7 +384,7 @@ class Applier:
                     yield
             yield from self._show()
         self.lessor.revoke(lease_id)
-        store.backend.set("lease", LEASE_ID.pack(lease_id), None)
+        store.backend.set(LEASE_TABLE, LEASE_ID.pack(lease_id), None)
         return self.header(store.revision)
 
     def _lease_checkpoint(self, request: rpc.LeaseCheckpointRequest) -> Outcome:
@@ -400,11 +409,11 @@ class Applier:
                 shown = sorted(wanted)
             case rpc.AlarmRequest.ACTIVATE if request.alarm != rpc.NONE:
                 self.alarms.add(alarm)
-                self.store.backend.set("alarm", ALARM.pack(*alarm), b"")
+                self.store.backend.set(ALARM_TABLE, ALARM.pack(*alarm), b"")
                 shown = [alarm]
             case rpc.AlarmRequest.DEACTIVATE if alarm in self.alarms:
                 self.alarms.remove(alarm)
-                self.store.backend.set("alarm", ALARM.pack(*alarm), None)
+                self.store.backend.set(ALARM_TABLE, ALARM.pack(*alarm), None)
                 shown = [alarm]
             case _:
                 shown = []
@@ -425,7 +434,7 @@ class Applier:
         if wanted and self.downgrade_target:
             raise Failure.DOWNGRADE_IN_PROGRESS.error()
         self.downgrade_target = wanted
-        self.store.backend.set("meta", _DOWNGRADE_KEY, wanted.encode() or None)
+        self.store.backend.set(META_TABLE, _DOWNGRADE_KEY, wanted.encode() or None)
         return self.header(self.store.revision)
 
     def _raise_level(self, request: LevelRequest) -> bytes:
@@ -454,9 +463,9 @@ class Applier:
             self._save_member(member)
             return None
         key = change.member.id.to_bytes(8, "big")
-        self.store.backend.set("member", key, None)
-        self.store.backend.set("removed", key, b"")
+        self.store.backend.set(MEMBER_TABLE, key, None)
+        self.store.backend.set(REMOVED_TABLE, key, b"")
         return None
 
     def _save_member(self, member: Member) -> None:
-        self.store.backend.set("member", member.id.to_bytes(8, "big"), member.encode())
+        self.store.backend.set(MEMBER_TABLE, member.id.to_bytes(8, "big"), member.encode())

@@ -6,7 +6,7 @@ from typing import Final
 from pykvd import formats
 from pykvd.formats import NewerFormatError
 from pykvd.levels import HIGHEST, Level
-from pykvd.mvcc.tables import FORMAT_KEY, IDENTITY_KEY, SNAPSHOT_KEY
+from pykvd.mvcc.tables import FORMAT_KEY, IDENTITY_KEY, META_TABLE, SNAPSHOT_KEY
 from pykvd.pb import pykvd_pb2 as pb
 from pykvd.pb import rpc_pb2 as rpc
 
@@ -52,7 +52,7 @@ class ClusterState:
         if request.level > self.level:
             self.level = Level(request.level)
             for key in (FORMAT_KEY, SNAPSHOT_KEY):
-                self._save("meta", key, b"%d" % self.level)
+                self._save(META_TABLE, key, b"%d" % self.level)
             if not self.identity:
                 self._identify(request.identity)
             self.changed()
@@ -61,4 +61,4 @@ class ClusterState:
     def _identify(self, identity: str) -> None:
         self.former = tuple(filter(None, (self.identity, *self.former)))
         self.identity = identity
-        self._save("meta", IDENTITY_KEY, " ".join((identity, *self.former)).encode())
+        self._save(META_TABLE, IDENTITY_KEY, " ".join((identity, *self.former)).encode())

@@ -21,7 +21,7 @@ from pykvd.errors import Code, RpcError
 from pykvd.lease.lessor import MAX_TTL, Lessor
 from pykvd.levels import Level
 from pykvd.mvcc.store import Store
-from pykvd.mvcc.tables import LEASE, LEASE_ID
+from pykvd.mvcc.tables import LEASE, LEASE_ID, LEASE_TABLE, META_TABLE
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.pb.kv_pb2 import Event
 from pykvd.pb.migration_pb2 import Changes, FillRequest
@@ -139,7 +139,7 @@ class Filling:
         if received + len(request.data) > CHANGES_BYTES_MAX:
             raise _invalid(f"changes have more than {CHANGES_BYTES_MAX} bytes")
         if request.more:
-            self._store.backend.set("meta", _part_key(len(self._parts)), request.data)
+            self._store.backend.set(META_TABLE, _part_key(len(self._parts)), request.data)
             self._parts.append(request.data)
             return
         try:
@@ -199,7 +199,7 @@ class Filling:
         for lease_id in changes.revokes:
             if lease_id in leases and not leases[lease_id].keys:
                 self._lessor.revoke(lease_id)
-                self._store.backend.set("lease", LEASE_ID.pack(lease_id), None)
+                self._store.backend.set(LEASE_TABLE, LEASE_ID.pack(lease_id), None)
         if changes.compact_revision > max(0, self._store.compact_revision):
             self._compact(rpc.CompactionRequest(revision=changes.compact_revision))
 
@@ -210,13 +210,13 @@ class Filling:
                 self._reset_lease(lease.id, lease.ttl)
         self._drop_parts()
         self._marked = 0
-        self._store.backend.set("meta", FILLING_KEY, None)
+        self._store.backend.set(META_TABLE, FILLING_KEY, None)
         self._activate(active=False)
 
     def _reset_lease(self, lease_id: int, ttl: int) -> None:
         lease = self._lessor.leases[lease_id]
         lease.ttl, lease.remaining = ttl, 0
-        self._store.backend.set("lease", LEASE_ID.pack(lease_id), LEASE.pack(ttl, 0))
+        self._store.backend.set(LEASE_TABLE, LEASE_ID.pack(lease_id), LEASE.pack(ttl, 0))
 
     def _activate(self, *, active: bool) -> None:
         if active == self.active:
@@ -230,11 +230,11 @@ class Filling:
 
     def _save(self) -> None:
         self._marked = self._store.revision
-        self._store.backend.set("meta", FILLING_KEY, FILLING.pack(self._session, self._marked))
+        self._store.backend.set(META_TABLE, FILLING_KEY, FILLING.pack(self._session, self._marked))
 
     def _drop_parts(self) -> None:
         for number in range(len(self._parts)):
-            self._store.backend.set("meta", _part_key(number), None)
+            self._store.backend.set(META_TABLE, _part_key(number), None)
         self._parts = []
 
 

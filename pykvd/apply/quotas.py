@@ -16,7 +16,7 @@ from pykvd.errors import Code, RpcError
 from pykvd.gotext.quoting import quote
 from pykvd.keyrange import prefix_end
 from pykvd.mvcc.store import Store
-from pykvd.mvcc.tables import QUOTA_KEY, QUOTA_LIMITS, QUOTA_USE, QUOTA_USE_KEY
+from pykvd.mvcc.tables import META_TABLE, QUOTA_KEY, QUOTA_LIMITS, QUOTA_USE, QUOTA_USE_KEY
 from pykvd.pb import quota_pb2 as pb
 from pykvd.steps import Budget, Work
 
@@ -151,7 +151,7 @@ class Quotas:
 
     def _save_use(self, quota: PrefixQuota) -> None:
         value = QUOTA_USE.pack(quota.used_bytes, quota.used_keys) + quota.uncounted
-        self._store.backend.set("meta", QUOTA_USE_KEY + quota.prefix, value)
+        self._store.backend.set(META_TABLE, QUOTA_USE_KEY + quota.prefix, value)
 
     # Commands
 
@@ -161,7 +161,7 @@ class Quotas:
         quota = self.by_prefix.get(prefix) or self._create(prefix)
         limits = request.max_bytes, request.max_keys, request.warn
         quota.max_bytes, quota.max_keys, quota.warn = limits
-        self._store.backend.set("meta", QUOTA_KEY + prefix, QUOTA_LIMITS.pack(*limits))
+        self._store.backend.set(META_TABLE, QUOTA_KEY + prefix, QUOTA_LIMITS.pack(*limits))
         body = pb.QuotaSetResponse(quota=quota.message()).SerializeToString()
         return self._header(self._store.revision) + body
 
@@ -181,7 +181,7 @@ class Quotas:
             shown = quote(prefix[:MAX_PREFIX_BYTES])
             raise RpcError(Code.NOT_FOUND, f"pykvd: the prefix {shown} has no quota")
         for name in (QUOTA_KEY, QUOTA_USE_KEY):
-            self._store.backend.set("meta", name + prefix, None)
+            self._store.backend.set(META_TABLE, name + prefix, None)
         self._arrange()
         return self._header(self._store.revision)
 

@@ -19,11 +19,20 @@ from typing import NamedTuple
 
 from pykvd.mvcc.record import ID_BYTES, MAIN_SHIFT
 from pykvd.mvcc.store import COMPACT_KEY
-from pykvd.mvcc.tables import QUOTA_KEY
+from pykvd.mvcc.tables import (
+    ALARM_TABLE,
+    AUTH_TABLE,
+    LEASE_TABLE,
+    META_TABLE,
+    QUOTA_KEY,
+    ROLE_TABLE,
+    TIME_TABLE,
+    USER_TABLE,
+)
 from pykvd.protowire import read_varint
 
 #: The tables that a restored cluster keeps; it gets new members and a new log position.
-TABLES = ("lease", "alarm", "auth", "user", "role", "time")
+TABLES = (LEASE_TABLE, ALARM_TABLE, AUTH_TABLE, USER_TABLE, ROLE_TABLE, TIME_TABLE)
 #: The numbers in a step.
 STEP = 3
 _STEPS = Struct(">I")
@@ -148,7 +157,7 @@ def _split(data: bytes, offset: int, count: int) -> Iterator[bytes]:
 def is_kept(table: str, key: bytes) -> bool:
     """Whether an entry of a small table is archived."""
     return table in TABLES or (
-        table == "meta" and (key == COMPACT_KEY or key.startswith(QUOTA_KEY))
+        table == META_TABLE and (key == COMPACT_KEY or key.startswith(QUOTA_KEY))
     )
 
 

@@ -14,11 +14,11 @@ from hashlib import sha256
 from pykvd.auth.identity import Identity
 from pykvd.auth.intervals import EVERYTHING, IntervalSet, is_valid
 from pykvd.errors import Code, Failure, RpcError
+from pykvd.mvcc.tables import AUTH_TABLE, ROLE_TABLE, USER_TABLE
 from pykvd.pb.auth_pb2 import Permission, Role, User
 
 ROOT = "root"
-META_TABLE, USER_TABLE, ROLE_TABLE = "auth", "user", "role"
-#: Keys of META_TABLE.
+#: Keys of AUTH_TABLE.
 ENABLED, REVISION = b"enabled", b"revision"
 #: The longest key that the store's tables take (LMDB's limit).
 MAX_KEY_BYTES = 511
@@ -65,7 +65,7 @@ class AuthStore:
 
     def load(self, table: Callable[[str], list[tuple[bytes, bytes]]]) -> None:
         """Replace everything with the content of the tables."""
-        meta = dict(table(META_TABLE))
+        meta = dict(table(AUTH_TABLE))
         self.enabled = meta.get(ENABLED) == b"1"
         self.revision = int(meta.get(REVISION, b"1"))
         users = (User.FromString(value) for _, value in table(USER_TABLE))
@@ -76,7 +76,7 @@ class AuthStore:
 
     def _changed(self) -> None:
         self.revision += 1
-        self._save(META_TABLE, REVISION, b"%d" % self.revision)
+        self._save(AUTH_TABLE, REVISION, b"%d" % self.revision)
         self._grants.clear()
 
     # Checks
@@ -141,14 +141,14 @@ class AuthStore:
         if ROOT not in root.roles:
             raise Failure.ROOT_ROLE_MISSING.error()
         self.enabled = True
-        self._save(META_TABLE, ENABLED, b"1")
+        self._save(AUTH_TABLE, ENABLED, b"1")
 
     def disable(self) -> None:
         """Turn auth off."""
         if not self.enabled:
             return
         self.enabled = False
-        self._save(META_TABLE, ENABLED, None)
+        self._save(AUTH_TABLE, ENABLED, None)
         self._changed()
 
     # Users

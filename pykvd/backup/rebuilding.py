@@ -18,7 +18,15 @@ from pykvd.mvcc.backend import DIGEST_KEY
 from pykvd.mvcc.digest import Digest
 from pykvd.mvcc.environment import Environment
 from pykvd.mvcc.record import LEASED, MAIN_SHIFT, key_of, parse
-from pykvd.mvcc.tables import ALARM, LEASE, LEASE_ID, QUOTA_USE_KEY
+from pykvd.mvcc.tables import (
+    ALARM,
+    ALARM_TABLE,
+    LEASE,
+    LEASE_ID,
+    LEASE_TABLE,
+    META_TABLE,
+    QUOTA_USE_KEY,
+)
 from pykvd.mvcc.timeline import TABLE as TIME_TABLE
 from pykvd.offline.snapshot_file import opened
 from pykvd.offline.snapshot_file import revision_of as store_revision
@@ -84,12 +92,12 @@ class _Builder:
         self._environment = environment
         self._plan = plan
         self._at = store_revision(environment)
-        meta = dict(environment.table("meta"))
+        meta = dict(environment.table(META_TABLE))
         self._digest = Digest.decode(meta[DIGEST_KEY]) if DIGEST_KEY in meta else Digest()
         kind = Replay if plan.snapshot.history.format > 1 else ReplayOfFormat1
         self._replay = kind(environment, plan)
         #: All leases in the archive, for keys that need one.
-        self._leases = dict(environment.table("lease"))
+        self._leases = dict(environment.table(LEASE_TABLE))
 
     def apply(self, name: Name, changes: Changes) -> bool:
         """Apply a log as far as the plan goes; returns whether it goes on. Raises ArchiveError."""
@@ -104,8 +112,10 @@ class _Builder:
         ids, records = changes.ids[first:end], changes.records[first:end]
         if ids:
             self._digest.extend(ids, records)
-            entries["meta", DIGEST_KEY] = self._digest.encode()
-        self._leases.update((e.key, e.value) for e in changes.tables if e[1] == "lease" and e.value)
+            entries[META_TABLE, DIGEST_KEY] = self._digest.encode()
+        self._leases.update(
+            (e.key, e.value) for e in changes.tables if e[1] == LEASE_TABLE and e.value
+        )
         self._environment.write(list(zip(ids, records, strict=True)), [], entries)
         self._at = max(self._at, revision)
         return not is_last
@@ -118,19 +128,20 @@ class _Builder:
             revision = replay.revision_at(plan.time_ns, self._at)
         if revision is not None and revision < self._at:
             self._cut(max(revision, plan.snapshot.first))
-        leases = dict(self._environment.table("lease"))
+        leases = dict(self._environment.table(LEASE_TABLE))
         if replay.inexact:
             short = LEASE.pack(SHORT_TTL, 0)
             leases |= {key: self._leases.get(key, short) for key in self._attached() - set(leases)}
         entries: Entries = {
-            ("lease", key): LEASE.pack(LEASE.unpack(value)[0], 0) for key, value in leases.items()
+            (LEASE_TABLE, key): LEASE.pack(LEASE.unpack(value)[0], 0)
+            for key, value in leases.items()
         }
-        for key, _ in self._environment.table("alarm"):
+        for key, _ in self._environment.table(ALARM_TABLE):
             if ALARM.unpack(key)[1] == NOSPACE:
-                entries["alarm", key] = None
+                entries[ALARM_TABLE, key] = None
         # The use of quotas is that of the snapshot; without it the first start counts again.
-        meta = self._environment.table("meta")
-        entries |= {("meta", key): None for key, _ in meta if key.startswith(QUOTA_USE_KEY)}
+        meta = self._environment.table(META_TABLE)
+        entries |= {(META_TABLE, key): None for key, _ in meta if key.startswith(QUOTA_USE_KEY)}
         self._environment.write([], [], entries)
         time_ns = replay.timeline().time_of(self._at, replay.end_ns) or 0
         return Rebuilt(self._at, time_ns, replay.inexact)
@@ -146,7 +157,7 @@ class _Builder:
             if sampled_revision(value) >= revision
         }
         # The checksum of the remaining records is unknown; the next change begins a new one.
-        entries["meta", DIGEST_KEY] = None
+        entries[META_TABLE, DIGEST_KEY] = None
         environment.write([], [], entries)
         self._at = revision
 

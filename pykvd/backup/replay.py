@@ -7,17 +7,17 @@ from pykvd.archive import ArchiveError
 from pykvd.archive.changes import STEP, TABLES, Changes, TableChange, sampled_revision
 from pykvd.archive.line import Plan
 from pykvd.archive.names import Name, show_time
-from pykvd.auth.store import META_TABLE, REVISION, ROLE_TABLE, USER_TABLE
+from pykvd.auth.store import REVISION
 from pykvd.mvcc.environment import Environment
 from pykvd.mvcc.errors import UncertainTimeError
-from pykvd.mvcc.tables import LEASE
+from pykvd.mvcc.tables import AUTH_TABLE, LEASE, LEASE_TABLE, ROLE_TABLE, USER_TABLE
 from pykvd.mvcc.timeline import TABLE as TIME_TABLE
 from pykvd.mvcc.timeline import Timeline
 
 Entries = dict[tuple[str, bytes], bytes | None]
 """Entries of the small tables by table and key; None deletes."""
 
-_AUTH_TABLES = (META_TABLE, USER_TABLE, ROLE_TABLE)
+_AUTH_TABLES = (AUTH_TABLE, USER_TABLE, ROLE_TABLE)
 
 
 class Part(NamedTuple):
@@ -124,7 +124,7 @@ class ReplayOfFormat1(Replay):
         """Whether a leader wrote it after it was replaced: its successor has all that is in it."""
         if name.last > at:
             return False
-        key, takeover = (META_TABLE, REVISION), self._takeover
+        key, takeover = (AUTH_TABLE, REVISION), self._takeover
         present = self._tables.get(key) or b"0"
         if int(_entries(changes.tables, at).get(key) or present) < int(present):
             return True
@@ -143,7 +143,7 @@ class ReplayOfFormat1(Replay):
 def _effect(key: tuple[str, bytes], changes: Entries, tables: Entries) -> object:
     """What a restore keeps of an entry of users, roles or leases after some changes."""
     value = changes[key] if key in changes else tables.get(key)
-    if key[0] == "lease" and isinstance(value, bytes):
+    if key[0] == LEASE_TABLE and isinstance(value, bytes):
         return LEASE.unpack(value)[0]
     return value if key[0] in _AUTH_TABLES else None
 

@@ -23,6 +23,7 @@ from pykvd.client.requests import span
 from pykvd.config.backup import Keep
 from pykvd.config.urls import parse_members
 from pykvd.mvcc.environment import Environment
+from pykvd.mvcc.tables import META_TABLE
 from pykvd.offline.restore import Target, make_member
 from pykvd.offline.store_check import check_store
 from pykvd.pb.kv_pb2 import KeyValue
@@ -107,7 +108,9 @@ def restore(
         if not (exact or bump_revision):
             _check_not_started(catalog, target, done.revision)
         environment = Environment(store)
-        environment.write([], [], {("meta", PARENT_KEY): _replaced(catalog, plan).short.encode()})
+        environment.write(
+            [], [], {(META_TABLE, PARENT_KEY): _replaced(catalog, plan).short.encode()}
+        )
         environment.close()
         found.append(done)
 

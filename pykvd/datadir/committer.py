@@ -7,7 +7,7 @@ from collections.abc import Callable
 from pykvd.datadir.storage import APPLIED
 from pykvd.errors import Failure
 from pykvd.mvcc.backend import Backend
-from pykvd.mvcc.tables import APPLIED_KEY
+from pykvd.mvcc.tables import APPLIED_KEY, META_TABLE
 
 #: Bytes of records after which the log is released in any case. An entry is a batch of requests, so
 #: their number alone bounds neither the log's memory nor the time for reading it at a start.
@@ -66,7 +66,7 @@ class Committer:
             return
         self._wanted = False
         index, term = self.index, self._term
-        self._backend.set("meta", APPLIED_KEY, APPLIED.pack(index, term))
+        self._backend.set(META_TABLE, APPLIED_KEY, APPLIED.pack(index, term))
         self._backend.commit(lambda: self._committed(index, term))
 
     @property

@@ -24,7 +24,15 @@ from pykvd.mvcc.pages import check_tables
 from pykvd.mvcc.seal import SEAL_KEY
 from pykvd.mvcc.store import COMPACT_KEY, Store
 from pykvd.mvcc.table_seal import TABLE_SEAL_KEY
-from pykvd.mvcc.tables import APPLIED_KEY, FORMAT_KEY, IDENTITY_KEY, SNAPSHOT_KEY
+from pykvd.mvcc.tables import (
+    APPLIED_KEY,
+    FORMAT_KEY,
+    IDENTITY_KEY,
+    MEMBER_TABLE,
+    META_TABLE,
+    REMOVED_TABLE,
+    SNAPSHOT_KEY,
+)
 from pykvd.raft import ConfState, HardState
 from pykvd.system import check_machine
 from pykvd.wal import SEGMENT_BYTES, DataDirLock, Replay, ReplayError, Snapshot, Wal, WalNotFound
@@ -150,7 +158,7 @@ def open_storage(
             environment = Environment.open_latest(directory.db, sync=sync)
         backend = make_backend(environment, post=post, on_failure=on_failure)
         undo.callback(backend.close)
-        meta = dict(backend.table("meta"))
+        meta = dict(backend.table(META_TABLE))
         store = Store(backend)
         with reading(file):
             facts = _facts(meta)
@@ -161,10 +169,10 @@ def open_storage(
         undo.callback(wal.close)
         identity = Identity.decode(replay.metadata)
         if CLUSTER_KEY not in meta:
-            backend.set("meta", CLUSTER_KEY, CLUSTER.pack(identity.cluster_id))
+            backend.set(META_TABLE, CLUSTER_KEY, CLUSTER.pack(identity.cluster_id))
         for key in (FORMAT_KEY, SNAPSHOT_KEY):
             if key not in meta:
-                backend.set("meta", key, b"1")
+                backend.set(META_TABLE, key, b"1")
         applied = APPLIED.unpack(meta[APPLIED_KEY])
         follow_store(wal, replay, applied)
         state = replay.hard_state
@@ -246,8 +254,8 @@ def _open_log(
 def received_marks(index: int, term: int, cluster_id: int) -> dict[tuple[str, bytes], bytes | None]:
     """The entries of `meta` that turn another member's store into this one's."""
     return {
-        ("meta", INSTALLED_KEY): APPLIED.pack(index, term),
-        ("meta", CLUSTER_KEY): CLUSTER.pack(cluster_id),
+        (META_TABLE, INSTALLED_KEY): APPLIED.pack(index, term),
+        (META_TABLE, CLUSTER_KEY): CLUSTER.pack(cluster_id),
     }
 
 
@@ -304,22 +312,22 @@ def refound(directory: Directory, founding: Founding, *, sync: bool) -> None:
 def _write_store(environment: Environment, founding: Founding) -> None:
     voters = () if founding.joining else sorted(member.id for member in founding.members)
     # Restored data keep their feature level: they may use what it has brought.
-    number = dict(environment.table("meta")).get(FORMAT_KEY, b"1")
+    number = dict(environment.table(META_TABLE)).get(FORMAT_KEY, b"1")
     meta: dict[tuple[str, bytes], bytes | None] = {
-        ("meta", APPLIED_KEY): APPLIED.pack(*_start(founding)),
-        ("meta", CONF_STATE_KEY): ConfState(voters=tuple(voters)).encode(),
-        ("meta", CLUSTER_KEY): CLUSTER.pack(founding.identity.cluster_id),
-        ("meta", INSTALLED_KEY): None,
-        ("meta", IDENTITY_KEY): None,
-        ("meta", SEAL_KEY): None,
-        ("meta", TABLE_SEAL_KEY): None,
-        ("meta", FORMAT_KEY): number,
-        ("meta", SNAPSHOT_KEY): number,
+        (META_TABLE, APPLIED_KEY): APPLIED.pack(*_start(founding)),
+        (META_TABLE, CONF_STATE_KEY): ConfState(voters=tuple(voters)).encode(),
+        (META_TABLE, CLUSTER_KEY): CLUSTER.pack(founding.identity.cluster_id),
+        (META_TABLE, INSTALLED_KEY): None,
+        (META_TABLE, IDENTITY_KEY): None,
+        (META_TABLE, SEAL_KEY): None,
+        (META_TABLE, TABLE_SEAL_KEY): None,
+        (META_TABLE, FORMAT_KEY): number,
+        (META_TABLE, SNAPSHOT_KEY): number,
     }
-    for table in ("member", "removed"):
+    for table in (MEMBER_TABLE, REMOVED_TABLE):
         meta |= {(table, key): None for key, _ in environment.table(table)}
     for member in founding.members:
-        meta["member", member.id.to_bytes(8, "big")] = member.encode()
+        meta[MEMBER_TABLE, member.id.to_bytes(8, "big")] = member.encode()
     environment.write([], [], meta)
 
 

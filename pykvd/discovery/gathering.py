@@ -11,6 +11,7 @@ import json
 from contextlib import suppress
 from typing import TYPE_CHECKING, NamedTuple, TypeVar
 
+from pykvd import methods
 from pykvd.autopilot.founders import (
     Ballot,
     Founder,
@@ -48,7 +49,6 @@ QUIET = 600.0
 #: Seconds that founding may take once all are there, before the log mentions it.
 USUAL = 5.0
 
-MEMBER_LIST = "/etcdserverpb.Cluster/MemberList"
 
 T = TypeVar("T")
 
@@ -195,7 +195,7 @@ class Gathering:
         with suppress(_NotServedError):
             return await self._running_at(place)
         with suppress(_NotServedError):
-            listed = await self._get(place, MEMBER_LIST, b"", _peer_urls)
+            listed = await self._get(place, methods.MEMBER_LIST.path, b"", _peer_urls)
             for url in listed or ():
                 if running := await self._running_at(Place(url, "")):
                     return running

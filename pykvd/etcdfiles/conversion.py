@@ -9,7 +9,7 @@ from pathlib import Path
 from struct import Struct
 from typing import BinaryIO
 
-from pykvd.auth.store import ENABLED, META_TABLE, REVISION
+from pykvd.auth.store import ENABLED, REVISION
 from pykvd.bolt.writer import PAGE_BYTES, BoltWriter
 from pykvd.cluster.membership import Member
 from pykvd.datadir.storage import APPLIED, CONF_STATE_KEY
@@ -18,7 +18,20 @@ from pykvd.mvcc.environment import Environment
 from pykvd.mvcc.hash import record_key
 from pykvd.mvcc.record import MAIN_SHIFT, body_of
 from pykvd.mvcc.store import COMPACT_KEY
-from pykvd.mvcc.tables import ALARM, APPLIED_KEY, LEASE, LEASE_ID
+from pykvd.mvcc.tables import (
+    ALARM,
+    ALARM_TABLE,
+    APPLIED_KEY,
+    AUTH_TABLE,
+    LEASE,
+    LEASE_ID,
+    LEASE_TABLE,
+    MEMBER_TABLE,
+    META_TABLE,
+    REMOVED_TABLE,
+    ROLE_TABLE,
+    USER_TABLE,
+)
 from pykvd.pb.auth_pb2 import Role, User
 from pykvd.pb.etcd_files_pb2 import Lease
 from pykvd.pb.rpc_pb2 import AlarmMember
@@ -38,7 +51,16 @@ _COMMIT_BYTES = 8 << 20
 _HELD_BYTES = 64 << 20
 _LAST_ID = (1 << 96) - 1
 _U64 = Struct(">Q")
-_TABLES = ("meta", "lease", "alarm", "member", "removed", META_TABLE, "user", "role")
+_TABLES = (
+    META_TABLE,
+    LEASE_TABLE,
+    ALARM_TABLE,
+    MEMBER_TABLE,
+    REMOVED_TABLE,
+    AUTH_TABLE,
+    USER_TABLE,
+    ROLE_TABLE,
+)
 
 
 def fill_store(database: EtcdDatabase, directory: Path, progress: Progress) -> None:
@@ -111,7 +133,7 @@ Tables = dict[str, dict[bytes, bytes]]
 
 
 def _meta(tables: Tables) -> Iterator[Entry]:
-    meta = tables["meta"]
+    meta = tables[META_TABLE]
     index, term = APPLIED.unpack(meta[APPLIED_KEY])
     if index:
         yield b"consistent_index", _U64.pack(index)
@@ -127,26 +149,26 @@ def _meta(tables: Tables) -> Iterator[Entry]:
 
 
 def _leases(tables: Tables) -> Iterator[Entry]:
-    for key, value in tables["lease"].items():
+    for key, value in tables[LEASE_TABLE].items():
         ttl, remaining = LEASE.unpack(value)
         lease = Lease(id=LEASE_ID.unpack(key)[0], ttl=ttl, remaining_ttl=remaining)
         yield key, lease.SerializeToString()
 
 
 def _alarms(tables: Tables) -> Iterator[Entry]:
-    for key in tables["alarm"]:
+    for key in tables[ALARM_TABLE]:
         member_id, alarm = ALARM.unpack(key)
         yield AlarmMember(memberID=member_id, alarm=alarm).SerializeToString(), b""
 
 
 def _auth(tables: Tables) -> Iterator[Entry]:
-    auth = tables[META_TABLE]
+    auth = tables[AUTH_TABLE]
     yield b"authEnabled", b"\x01" if auth.get(ENABLED) == b"1" else b"\x00"
     yield b"authRevision", _U64.pack(int(auth.get(REVISION, b"1")))
 
 
 def _members(tables: Tables) -> Iterator[Entry]:
-    for value in tables["member"].values():
+    for value in tables[MEMBER_TABLE].values():
         member = Member.decode(value)
         fields = {
             "id": member.id,
@@ -163,11 +185,15 @@ _BUCKETS: dict[bytes, Callable[[Tables], Iterator[Entry]]] = {
     b"lease": _leases,
     b"alarm": _alarms,
     b"auth": _auth,
-    b"authUsers": lambda tables: ((User.FromString(v).name, v) for v in tables["user"].values()),
-    b"authRoles": lambda tables: ((Role.FromString(v).name, v) for v in tables["role"].values()),
+    b"authUsers": lambda tables: (
+        (User.FromString(v).name, v) for v in tables[USER_TABLE].values()
+    ),
+    b"authRoles": lambda tables: (
+        (Role.FromString(v).name, v) for v in tables[ROLE_TABLE].values()
+    ),
     b"members": _members,
     b"members_removed": lambda tables: (
-        (b"%x" % int.from_bytes(key, "big"), b"removed") for key in tables["removed"]
+        (b"%x" % int.from_bytes(key, "big"), b"removed") for key in tables[REMOVED_TABLE]
     ),
     # If the cluster's version is missing, etcd determines it anew.
     b"cluster": lambda _: iter(()),

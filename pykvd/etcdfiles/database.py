@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING
 import google_crc32c
 from google.protobuf.message import DecodeError
 
-from pykvd.auth.store import ENABLED, META_TABLE, REVISION, entry_key
+from pykvd.auth.store import ENABLED, REVISION, entry_key
 from pykvd.bolt.pages import BoltError
 from pykvd.bolt.reader import Bucket, is_bolt, open_map, open_root
 from pykvd.cluster.membership import Member
@@ -22,7 +22,20 @@ from pykvd.datadir.storage import APPLIED, CONF_STATE_KEY
 from pykvd.mvcc.hash import record_key
 from pykvd.mvcc.record import FLAGS, FRESH, LEASED, MAIN_SHIFT, SUB_SHIFT, TOMBSTONE
 from pykvd.mvcc.store import COMPACT_KEY
-from pykvd.mvcc.tables import ALARM, APPLIED_KEY, LEASE, LEASE_ID
+from pykvd.mvcc.tables import (
+    ALARM,
+    ALARM_TABLE,
+    APPLIED_KEY,
+    AUTH_TABLE,
+    LEASE,
+    LEASE_ID,
+    LEASE_TABLE,
+    MEMBER_TABLE,
+    META_TABLE,
+    REMOVED_TABLE,
+    ROLE_TABLE,
+    USER_TABLE,
+)
 from pykvd.pb.auth_pb2 import Role, User
 from pykvd.pb.etcd_files_pb2 import Lease
 from pykvd.pb.kv_pb2 import KeyValue
@@ -53,14 +66,14 @@ class EtcdDatabase:
             self.close()
             raise
         self._readers: dict[str, Callable[[], Iterator[Entry]]] = {
-            "meta": self._meta,
-            "lease": self._leases,
-            "alarm": self._alarms,
-            "member": self._members,
-            "removed": self._removed,
-            META_TABLE: self._auth,
-            "user": lambda: self._named(b"authUsers", User),
-            "role": lambda: self._named(b"authRoles", Role),
+            META_TABLE: self._meta,
+            LEASE_TABLE: self._leases,
+            ALARM_TABLE: self._alarms,
+            MEMBER_TABLE: self._members,
+            REMOVED_TABLE: self._removed,
+            AUTH_TABLE: self._auth,
+            USER_TABLE: lambda: self._named(b"authUsers", User),
+            ROLE_TABLE: lambda: self._named(b"authRoles", Role),
         }
 
     def scan(self, first: int, last: int) -> Iterator[tuple[int, bytes]]:

@@ -4,6 +4,7 @@ from collections import defaultdict
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import cache
 
+from pykvd import methods
 from pykvd.histogram import Histogram
 from pykvd.metrics.exposition import Family, Labels, counter, counters, histograms, labels
 from pykvd.status import Code
@@ -11,14 +12,14 @@ from pykvd.transport.statistics import CALL_BOUNDS, Counters, MethodCounters
 
 #: Streaming methods with their type; all others are unary.
 STREAMS = {
-    "/etcdserverpb.KV/RangeStream": "server_stream",
-    "/etcdserverpb.Maintenance/Snapshot": "server_stream",
-    "/etcdserverpb.Watch/Watch": "bidi_stream",
-    "/etcdserverpb.Lease/LeaseKeepAlive": "bidi_stream",
-    "/grpc.health.v1.Health/Watch": "server_stream",
-    "/grpc.reflection.v1.ServerReflection/ServerReflectionInfo": "bidi_stream",
-    "/grpc.reflection.v1alpha.ServerReflection/ServerReflectionInfo": "bidi_stream",
-    "/v3electionpb.Election/Observe": "server_stream",
+    methods.RANGE_STREAM.path: "server_stream",
+    methods.SNAPSHOT.path: "server_stream",
+    methods.WATCH.path: "bidi_stream",
+    methods.LEASE_KEEP_ALIVE.path: "bidi_stream",
+    methods.HEALTH_WATCH: "server_stream",
+    methods.REFLECTION: "bidi_stream",
+    methods.REFLECTION_V1ALPHA: "bidi_stream",
+    methods.ELECTION_OBSERVE: "server_stream",
 }
 #: Go's names of the codes.
 CODE_NAMES = {

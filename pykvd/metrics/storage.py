@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from pykvd import methods
 from pykvd.metrics.calls import stream_count
 from pykvd.metrics.exposition import Family, counter, counters, gauge, gauges, histogram, labels
 from pykvd.wal import WalWriter
@@ -13,8 +14,6 @@ if TYPE_CHECKING:
 
     from pykvd.node.node import Node
     from pykvd.transport.statistics import Counters
-
-WATCH = "/etcdserverpb.Watch/Watch"
 
 
 def families(node: Node, clients: Sequence[Counters]) -> Iterator[Family]:
@@ -169,7 +168,7 @@ def _watches(node: Node, clients: Sequence[Counters]) -> Iterator[Family]:
     yield gauge(
         "etcd_debugging_mvcc_watch_stream_total",
         "Open watch streams.",
-        stream_count(clients, WATCH),
+        stream_count(clients, methods.WATCH.path),
     )
 
 

@@ -31,6 +31,7 @@ from pykvd.mvcc.jobs import Jobs, JobThread
 from pykvd.mvcc.seal import SEAL_KEY, Seal, sums, total
 from pykvd.mvcc.statistics import BackendStatistics
 from pykvd.mvcc.table_seal import SEALED_TABLES, TABLES_DIFFER, sealed_entries, stored_table_seal
+from pykvd.mvcc.tables import META_TABLE
 from pykvd.steps import fitting
 
 T = TypeVar("T")
@@ -287,7 +288,7 @@ class Backend:
         written = [recent.get(each) or removed.get(each) or dropped[each] for each in ids]
         if ids:
             self.digest.extend(ids, written)
-            batch.meta["meta", DIGEST_KEY] = self.digest.encode()
+            batch.meta[META_TABLE, DIGEST_KEY] = self.digest.encode()
         records = list(zip(ids, written, strict=True))
         if dropped:
             records = [item for item in records if item[0] not in dropped]
@@ -303,14 +304,14 @@ class Backend:
         if seal is not None and not (records or batch.deleted):
             return
         if seal is None:
-            seal = stored_seal(dict(environment.table("meta")), environment.count())
+            seal = stored_seal(dict(environment.table(META_TABLE)), environment.count())
         if seal is None:
             seal = total(environment.scan(0, 1 << 95))
         seal = seal.changed([each[0] for each in records], [each[1] for each in records])
         if batch.deleted:
             seal = seal.without(total(environment.existing(sorted(set(batch.deleted)))))
         self._seal = seal
-        batch.meta["meta", SEAL_KEY] = seal.encode(self.digest.encode())
+        batch.meta[META_TABLE, SEAL_KEY] = seal.encode(self.digest.encode())
 
     def _committed_batch(self, batch: Batch, done: Callable[[], None] | None) -> None:
         self._committing = None
@@ -550,7 +551,7 @@ class Backend:
 
 
 def _load_digest(environment: Environment) -> Digest:
-    found = dict(environment.table("meta")).get(DIGEST_KEY)
+    found = dict(environment.table(META_TABLE)).get(DIGEST_KEY)
     return Digest.decode(found) if found else Digest()
 
 
@@ -561,7 +562,7 @@ def stored_seal(meta: Mapping[bytes, bytes], records: int) -> Seal | None:
 
 async def _difference(export: Export) -> str:
     """How an export differs from its seals; empty if it does not."""
-    meta = export.table("meta")
+    meta = export.table(META_TABLE)
     written = stored_seal(meta, export.count())
     if written and await _sum(export.records()) != written:
         return "stored records differ from their checksum"

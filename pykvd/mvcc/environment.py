@@ -28,10 +28,32 @@ from pykvd.mvcc.pages import read_records
 from pykvd.mvcc.read_ahead import ReadAhead
 from pykvd.mvcc.record import ID_BYTES
 from pykvd.mvcc.table_seal import write_entries
-from pykvd.mvcc.tables import FORMAT_KEY
+from pykvd.mvcc.tables import (
+    ALARM_TABLE,
+    AUTH_TABLE,
+    FORMAT_KEY,
+    LEASE_TABLE,
+    MEMBER_TABLE,
+    META_TABLE,
+    REMOVED_TABLE,
+    ROLE_TABLE,
+    TIME_TABLE,
+    USER_TABLE,
+)
 from pykvd.system import check_machine, sync_file
 
-TABLES = ("kv", "meta", "lease", "alarm", "member", "removed", "time", "auth", "user", "role")
+TABLES = (
+    "kv",
+    META_TABLE,
+    LEASE_TABLE,
+    ALARM_TABLE,
+    MEMBER_TABLE,
+    REMOVED_TABLE,
+    TIME_TABLE,
+    AUTH_TABLE,
+    USER_TABLE,
+    ROLE_TABLE,
+)
 #: py-lmdb 3 can write two formats; older versions read only the first.
 _ENGINE: dict[str, Any] = {"lib_version": 0} if hasattr(lmdb.Environment, "lib_version") else {}
 #: putmulti keeps the interpreter lock, about a quarter of a millisecond per slice.
@@ -148,7 +170,7 @@ class Environment:
         """Refuse a file from a newer version, before anything is written."""
         with self._env.begin() as txn:
             names = [key.decode(errors="replace") for key, _ in txn.cursor()]
-        if "meta" in names:
+        if META_TABLE in names:
             meta = self._env.open_db(b"meta", create=False)
             with self._env.begin(meta) as txn:
                 number = txn.get(FORMAT_KEY) or b"1"

@@ -36,6 +36,7 @@ from pykvd.mvcc.record import (
     keys_of,
     value_size,
 )
+from pykvd.mvcc.tables import META_TABLE
 from pykvd.pb.rpc_pb2 import RangeRequest, RangeResponse
 from pykvd.steps import ITEM_BYTES, STEP, Budget, Work
 
@@ -160,7 +161,7 @@ class Store:
             found = self.index.find(key)
             if not (found and found[0] & LEASED):
                 del self.lease_of[key]
-        for key, value in self.backend.table("meta"):
+        for key, value in self.backend.table(META_TABLE):
             if key == COMPACT_KEY:
                 self.compact_revision = int(value)
         self.revision = max(self.revision, self.compact_revision)
@@ -421,7 +422,7 @@ class Store:
         if revision <= self.compact_revision:
             raise CompactedError
         self.compact_revision = revision
-        self.backend.set("meta", COMPACT_KEY, str(revision).encode())
+        self.backend.set(META_TABLE, COMPACT_KEY, str(revision).encode())
 
     def sweep(self, batch: int, revision: int | None = None) -> Iterator[None]:
         """Remove the records of the last compaction; yields after `batch` keys or many records.

@@ -10,7 +10,14 @@ from typing import TYPE_CHECKING
 from google_crc32c import value as crc32c
 
 from pykvd.mvcc.seal import Seal, total
-from pykvd.mvcc.tables import APPLIED_KEY
+from pykvd.mvcc.tables import (
+    APPLIED_KEY,
+    AUTH_TABLE,
+    LEASE_TABLE,
+    META_TABLE,
+    ROLE_TABLE,
+    USER_TABLE,
+)
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator, Mapping
@@ -18,7 +25,7 @@ if TYPE_CHECKING:
     import lmdb
 
 TABLE_SEAL_KEY = b"table_seal"
-SEALED_TABLES = ("lease", "auth", "user", "role")
+SEALED_TABLES = (LEASE_TABLE, AUTH_TABLE, USER_TABLE, ROLE_TABLE)
 TABLES_DIFFER = "stored leases, users or roles differ from their checksum"
 
 
@@ -40,9 +47,9 @@ def write_entries(
     entries: Mapping[tuple[str, bytes], bytes | None],
 ) -> None:
     """Put or delete table entries and update the seal; deleting the seal has it computed anew."""
-    meta = tables["meta"]
+    meta = tables[META_TABLE]
     seal = None
-    if ("meta", TABLE_SEAL_KEY) not in entries:
+    if (META_TABLE, TABLE_SEAL_KEY) not in entries:
         known = {key: txn.get(key, db=meta) or b"" for key in (TABLE_SEAL_KEY, APPLIED_KEY)}
         count = sum(txn.stat(tables[table])["entries"] for table in SEALED_TABLES)
         seal = stored_table_seal(known, count)

@@ -1,6 +1,16 @@
-"""The encoding of entries of the store's small tables."""
+"""The names of the store's small tables, and the encoding of their entries."""
 
 from struct import Struct
+
+META_TABLE = "meta"
+LEASE_TABLE = "lease"
+ALARM_TABLE = "alarm"
+MEMBER_TABLE = "member"
+REMOVED_TABLE = "removed"
+TIME_TABLE = "time"
+AUTH_TABLE = "auth"
+USER_TABLE = "user"
+ROLE_TABLE = "role"
 
 #: Table `lease`: the key is the lease's id, the value its TTL and the recorded remaining time.
 LEASE_ID = Struct(">q")

@@ -34,6 +34,7 @@ from pykvd.formats import NewerFormatError
 from pykvd.levels import HIGHEST, Level
 from pykvd.logs import get_logger
 from pykvd.logs.repeats import Repeats
+from pykvd.mvcc.tables import META_TABLE
 from pykvd.node.clock import ClusterClock
 from pykvd.node.config import NodeConfig
 from pykvd.node.driver import LogWriter
@@ -617,7 +618,7 @@ class Node(Parts):
 
     def _apply_change(self, raft_change: ConfChange) -> None:
         state, change = self.reconfigurer.apply(raft_change)
-        self._storage.backend.set("meta", CONF_STATE_KEY, state.encode())
+        self._storage.backend.set(META_TABLE, CONF_STATE_KEY, state.encode())
         self._configured(state)
         if change:
             self.follower.membership_changed(change, self.leader)

@@ -10,6 +10,7 @@ import lmdb
 from pykvd.datadir.committer import Committer
 from pykvd.datadir.storage import Storage, received_marks, state_of
 from pykvd.logs import get_logger
+from pykvd.mvcc.tables import META_TABLE
 from pykvd.node.network import Network
 from pykvd.raft import Message, Snapshot
 
@@ -73,7 +74,7 @@ class SnapshotShipper:
         try:
             await self._committer.flush()
             async with self._storage.backend.export() as export:
-                applied, conf_state = state_of(export.table("meta"))
+                applied, conf_state = state_of(export.table(META_TABLE))
                 message = replace(message, snapshot=Snapshot(*applied, conf_state))
                 _log.info("sending a snapshot", to=self._name(message.to), index=applied[0])
                 handed_on = True

@@ -9,7 +9,7 @@ from pathlib import Path
 from pykvd.etcdfiles.conversion import QUOTAS_LEFT_OUT, fill_store, write_database
 from pykvd.etcdfiles.database import is_etcd
 from pykvd.mvcc.environment import fsync_directory
-from pykvd.mvcc.tables import QUOTA_KEY
+from pykvd.mvcc.tables import META_TABLE, QUOTA_KEY
 from pykvd.offline.snapshot_file import RestoreError, check_digest, digest_of, opened, opened_etcd
 from pykvd.oserrors import reason
 from pykvd.system import sync_file
@@ -47,7 +47,7 @@ def convert_snapshot(
         else:
             # This checks that it is a complete store; the conversion opens it again.
             with opened(source, size, readonly=True) as environment:
-                if any(key.startswith(QUOTA_KEY) for key, _ in environment.table("meta")):
+                if any(key.startswith(QUOTA_KEY) for key, _ in environment.table(META_TABLE)):
                     warn(QUOTAS_LEFT_OUT)
             with part.open("xb", buffering=1 << 20) as file:
                 write_database(source, file, lambda done: progress(done, size))

@@ -3,6 +3,7 @@
 from pathlib import Path
 
 from pykvd.apply.filling import FILLING, FILLING_KEY
+from pykvd.mvcc.tables import META_TABLE
 from pykvd.offline.filling import Progress, Report, fill_from_snapshot
 from pykvd.offline.restore import Target, make_member
 from pykvd.offline.snapshot_file import opened, revision_of
@@ -15,6 +16,6 @@ def restore_copy(snapshot: Path, target: Target, report: Report, progress: Progr
         fill_from_snapshot(snapshot, store, progress, skip_hash_check=False)
         with opened(store, (store / "data.mdb").stat().st_size) as environment:
             state = FILLING.pack(0, revision_of(environment))
-            environment.write([], [], {("meta", FILLING_KEY): state})
+            environment.write([], [], {(META_TABLE, FILLING_KEY): state})
 
     make_member(target, fill, source=str(snapshot), report=report)

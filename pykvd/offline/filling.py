@@ -10,7 +10,7 @@ from pykvd.etcdfiles.database import EtcdDatabase, is_etcd
 from pykvd.etcdfiles.log import LogError, LogTail, read_tail
 from pykvd.etcdfiles.replay import replay
 from pykvd.mvcc.environment import fsync_directory
-from pykvd.mvcc.tables import APPLIED_KEY
+from pykvd.mvcc.tables import APPLIED_KEY, META_TABLE
 from pykvd.offline.snapshot_file import (
     DIGEST_BYTES,
     RestoreError,
@@ -137,7 +137,7 @@ def _add_v2(
 
 def index_of(database: EtcdDatabase) -> int:
     """The last log entry in a database."""
-    index: int = APPLIED.unpack(dict(database.table("meta"))[APPLIED_KEY])[0]
+    index: int = APPLIED.unpack(dict(database.table(META_TABLE))[APPLIED_KEY])[0]
     return index
 
 

@@ -18,6 +18,7 @@ from pykvd.datadir.directory import ASIDE, Directory, State
 from pykvd.datadir.storage import Founding, refound
 from pykvd.mvcc.environment import Environment, fsync_directory
 from pykvd.mvcc.store import COMPACT_KEY
+from pykvd.mvcc.tables import META_TABLE
 from pykvd.offline.filling import Progress, Report, fill_from_member, fill_from_snapshot
 from pykvd.offline.snapshot_file import (
     RestoreError,
@@ -247,5 +248,5 @@ def _bump(environment: Environment, amount: int, report: Report) -> None:
         bump_amount=amount,
         new_latest_revision=bumped,
     )
-    environment.write([], [], {("meta", COMPACT_KEY): str(bumped).encode()})
+    environment.write([], [], {(META_TABLE, COMPACT_KEY): str(bumped).encode()})
     report("marking revision compacted", revision=bumped)

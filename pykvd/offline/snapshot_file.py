@@ -26,7 +26,7 @@ from pykvd.mvcc.pages import check_pages
 from pykvd.mvcc.reading import StoreFile
 from pykvd.mvcc.record import MAIN_SHIFT, TOMBSTONE, key_of
 from pykvd.mvcc.store import COMPACT_KEY
-from pykvd.mvcc.tables import APPLIED_KEY, SNAPSHOT_KEY
+from pykvd.mvcc.tables import APPLIED_KEY, META_TABLE, SNAPSHOT_KEY
 from pykvd.oserrors import reason
 from pykvd.version import STORAGE_VERSION
 
@@ -157,7 +157,7 @@ def opened(path: Path, size: int, *, readonly: bool = False) -> Iterator[Environ
     except NewerFormatError as error:
         raise RestoreError(str(error)) from None
     try:
-        meta = dict(environment.table("meta"))
+        meta = dict(environment.table(META_TABLE))
         number = meta.get(SNAPSHOT_KEY, b"1")
         if APPLIED_KEY not in meta or not number.isdigit():
             raise invalid
@@ -222,7 +222,7 @@ def revision_of(environment: StoreFile) -> int:
 
 def _compacted(environment: StoreFile) -> int:
     """The oldest revision that can be read; -1 before the first compaction."""
-    return int(dict(environment.table("meta")).get(COMPACT_KEY, b"-1"))
+    return int(dict(environment.table(META_TABLE)).get(COMPACT_KEY, b"-1"))
 
 
 def _count_keys(environment: StoreFile) -> int:

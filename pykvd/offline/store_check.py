@@ -45,7 +45,19 @@ from pykvd.mvcc.record import (
 from pykvd.mvcc.seal import Seal, total
 from pykvd.mvcc.store import COMPACT_KEY
 from pykvd.mvcc.table_seal import TABLES_DIFFER, sealed_entries, stored_table_seal
-from pykvd.mvcc.tables import ALARM, APPLIED_KEY, LEASE, LEASE_ID
+from pykvd.mvcc.tables import (
+    ALARM,
+    ALARM_TABLE,
+    APPLIED_KEY,
+    LEASE,
+    LEASE_ID,
+    LEASE_TABLE,
+    MEMBER_TABLE,
+    META_TABLE,
+    ROLE_TABLE,
+    TIME_TABLE,
+    USER_TABLE,
+)
 from pykvd.offline.findings import Finding, Severity
 from pykvd.offline.snapshot_file import RestoreError, opened_snapshot
 from pykvd.oserrors import reason
@@ -143,7 +155,7 @@ def _problems(environment: StoreFile, report: StoreReport) -> Iterator[Problem]:
     leases: set[int] = set()
     yield from map(Problem, _check_tables(environment, report, leases))
     chains = _Chains(report.compact_revision)
-    meta = dict(environment.table("meta"))
+    meta = dict(environment.table(META_TABLE))
     recorded = meta.get(DIGEST_KEY)
     digest = Digest.decode(recorded) if recorded else Digest()
     recount = Recount(digest, report.compact_revision)
@@ -169,7 +181,7 @@ def _problems(environment: StoreFile, report: StoreReport) -> Iterator[Problem]:
 
 
 def _check_meta(environment: StoreFile, report: StoreReport) -> Iterator[str]:
-    meta = dict(environment.table("meta"))
+    meta = dict(environment.table(META_TABLE))
     try:
         report.applied_index, report.applied_term = APPLIED.unpack(meta[APPLIED_KEY])
         if COMPACT_KEY in meta:
@@ -178,7 +190,7 @@ def _check_meta(environment: StoreFile, report: StoreReport) -> Iterator[str]:
     except (KeyError, ValueError, struct.error, MessageDecodeError) as error:
         yield f"table meta cannot be read: {error!r}"
         return
-    known = {int.from_bytes(key, "big") for key, _ in environment.table("member")}
+    known = {int.from_bytes(key, "big") for key, _ in environment.table(MEMBER_TABLE)}
     for member in conf_state.members():
         if member not in known:
             yield f"member {member:x} takes part in consensus, but is not in table member"
@@ -200,12 +212,12 @@ def _check_tables(environment: StoreFile, report: StoreReport, leases: set[int])
             raise ValueError("the stored member does not match the record's key")
 
     readers: dict[str, Callable[[bytes, bytes], object]] = {
-        "lease": read_lease,
-        "member": read_member,
-        "alarm": lambda key, _: ALARM.unpack(key),
-        "user": lambda key, value: read_named(User, key, value),
-        "role": lambda key, value: read_named(Role, key, value),
-        "time": lambda key, value: (_TIME.unpack(key), _TIME.unpack(value)),
+        LEASE_TABLE: read_lease,
+        MEMBER_TABLE: read_member,
+        ALARM_TABLE: lambda key, _: ALARM.unpack(key),
+        USER_TABLE: lambda key, value: read_named(User, key, value),
+        ROLE_TABLE: lambda key, value: read_named(Role, key, value),
+        TIME_TABLE: lambda key, value: (_TIME.unpack(key), _TIME.unpack(value)),
     }
     for table, read in readers.items():
         for key, value in environment.table(table):
@@ -214,7 +226,7 @@ def _check_tables(environment: StoreFile, report: StoreReport, leases: set[int])
             except (ValueError, KeyError, TypeError, struct.error, DecodeError) as error:
                 yield f"table {table}, key {key.hex()}: {error}"
     report.leases = len(leases)
-    report.members = len(environment.table("member"))
+    report.members = len(environment.table(MEMBER_TABLE))
 
 
 class _Version(NamedTuple):

@@ -13,7 +13,7 @@ from pykvd.etcdfiles.log import LogError, LogTail
 from pykvd.etcdfiles.replay import editing
 from pykvd.etcdfiles.v2_log import read_v2
 from pykvd.keyrange import prefix_end
-from pykvd.mvcc.tables import LEASE, LEASE_ID
+from pykvd.mvcc.tables import LEASE, LEASE_ID, LEASE_TABLE
 from pykvd.offline.v2_replay import AUTH, KEYS, V2Replay
 from pykvd.pb.etcd_files_pb2 import V2Request
 from pykvd.v2 import records
@@ -72,7 +72,7 @@ def _write(directory: Path, nodes: list[Node], others: dict[bytes, bytes], now: 
                 # A node that is overdue expires after the start, so that its watchers see it.
                 ttl = max(1, math.ceil(node.expiry.deadline - now))
                 node.lease, node.expiry = _lease_for(node), Expiry(now + ttl, node.expiry.stamp)
-                store.backend.set("lease", LEASE_ID.pack(node.lease), LEASE.pack(ttl, 0))
+                store.backend.set(LEASE_TABLE, LEASE_ID.pack(node.lease), LEASE.pack(ttl, 0))
                 store.put(records.lease_key(node.lease), to_bytes(node.path), node.lease)
             store.put(records.node_key(node.path), records.encode_node(node, now), 0)
         for key, value in others.items():

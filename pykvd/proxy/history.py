@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING
 
+from pykvd import methods
 from pykvd.api.decode import decode
 from pykvd.methods import QUOTA_LIST
 from pykvd.pb import pykvd_pb2 as pb
@@ -12,10 +13,6 @@ if TYPE_CHECKING:
     from pykvd.client.namespace import Namespace
     from pykvd.client.transport import Metadata
     from pykvd.proxy.upstream import Answer, Upstream
-
-NAMES: Final = "/pykvdpb.Tree/Names"
-HISTORY: Final = "/pykvdpb.Timeline/History"
-DELETED: Final = "/pykvdpb.Timeline/Deleted"
 
 
 class History:
@@ -28,9 +25,9 @@ class History:
     def unary(self) -> dict[str, Answer]:
         """The methods by path."""
         return {
-            NAMES: self._names,
-            HISTORY: self._history,
-            DELETED: self._deleted,
+            methods.TREE_NAMES: self._names,
+            methods.TIMELINE_HISTORY: self._history,
+            methods.TIMELINE_DELETED: self._deleted,
             QUOTA_LIST.path: self._quotas,
         }
 
@@ -38,7 +35,9 @@ class History:
         request, prefix = decode(pb.NamesRequest, payload), self._namespace.prefix
         request.prefix = prefix + request.prefix
         request.start = self._namespace.enter(request.start)
-        answer = await self._upstream.unary(NAMES, request.SerializeToString(), deadline, metadata)
+        answer = await self._upstream.unary(
+            methods.TREE_NAMES, request.SerializeToString(), deadline, metadata
+        )
         response = pb.NamesResponse.FromString(answer)
         for name in response.names:
             name.path = name.path.removeprefix(prefix)
@@ -48,13 +47,15 @@ class History:
     async def _history(self, payload: bytes, deadline: float | None, metadata: Metadata) -> bytes:
         request = decode(pb.HistoryRequest, payload)
         request.key = self._namespace.enter(request.key)
-        return await self._upstream.unary(HISTORY, request.SerializeToString(), deadline, metadata)
+        return await self._upstream.unary(
+            methods.TIMELINE_HISTORY, request.SerializeToString(), deadline, metadata
+        )
 
     async def _deleted(self, payload: bytes, deadline: float | None, metadata: Metadata) -> bytes:
         request = decode(pb.DeletedRequest, payload)
         self._namespace.enter_range(request)
         payload = request.SerializeToString()
-        answer = await self._upstream.unary(DELETED, payload, deadline, metadata)
+        answer = await self._upstream.unary(methods.TIMELINE_DELETED, payload, deadline, metadata)
         response = pb.DeletedResponse.FromString(answer)
         self._namespace.leave(response.keys)
         response.next = response.next.removeprefix(self._namespace.prefix)

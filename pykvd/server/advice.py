@@ -17,6 +17,7 @@ from pykvd.formats import NewerFormatError
 from pykvd.mvcc.environment import Environment, latest
 from pykvd.mvcc.errors import StoreDamagedError
 from pykvd.mvcc.pages import check_pages
+from pykvd.mvcc.tables import MEMBER_TABLE
 from pykvd.server.founding import ForgottenError, directory_of
 from pykvd.wal import Wal
 from pykvd.wal.log import SUFFIX
@@ -129,7 +130,7 @@ def _read_members(file: Path) -> list[Member]:
         check_pages(file)
         environment = Environment(file, readonly=True)
         try:
-            return [Member.decode(value) for _, value in environment.table("member")]
+            return [Member.decode(value) for _, value in environment.table(MEMBER_TABLE)]
         finally:
             environment.close()
     except (OSError, StoreDamagedError, NewerFormatError, lmdb.Error, LookupError, ValueError):

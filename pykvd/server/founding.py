@@ -17,6 +17,7 @@ from pykvd.datadir.sighting import Sighting
 from pykvd.datadir.storage import Founding, Identity
 from pykvd.errors import RpcError
 from pykvd.logs import get_logger
+from pykvd.mvcc.tables import MEMBER_TABLE
 from pykvd.server.etcd_directory import conversion_advice
 from pykvd.server.peer_urls import missing_from, resolve, same_places, spelled
 from pykvd.server.rejoining import was_set_aside
@@ -275,7 +276,7 @@ async def confirm_new(storage: Storage, tls: TlsClient | None) -> None:
     Raises ForgottenError.
     """
     number = storage.identity.member_id
-    members = [Member.decode(value) for _, value in storage.backend.table("member")]
+    members = [Member.decode(value) for _, value in storage.backend.table(MEMBER_TABLE)]
     own = next((each for each in members if each.id == number), None)
     if own is None or not storage.never_took_part:
         return

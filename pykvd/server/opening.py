@@ -5,6 +5,7 @@ from typing import TYPE_CHECKING
 from pykvd.cluster.membership import Member
 from pykvd.logs import get_logger
 from pykvd.mvcc.errors import StoreDamagedError
+from pykvd.mvcc.tables import MEMBER_TABLE, REMOVED_TABLE
 
 if TYPE_CHECKING:
     from pykvd.config import Config
@@ -32,7 +33,7 @@ def report_opened(storage: "Storage", config: "Config") -> None:
         _report_altered(storage, config)
     alone = storage.conf_state.members() == (storage.identity.member_id,)
     others = sorted(set(config.initial_members or ()) - {config.name})
-    if alone and others and not storage.backend.table("removed"):
+    if alone and others and not storage.backend.table(REMOVED_TABLE):
         _log.error(
             "this member is a cluster of its own, though --initial-cluster names others: to have "
             "one cluster, restore the same snapshot for each member with that --initial-cluster",
@@ -47,7 +48,7 @@ def _report_altered(storage: "Storage", config: "Config") -> None:
 
     file = storage.backend.environment.path / "data.mdb"
     error = StoreDamagedError(file, -1, storage.altered)
-    members = [Member.decode(value) for _, value in storage.backend.table("member")]
+    members = [Member.decode(value) for _, value in storage.backend.table(MEMBER_TABLE)]
     advise(config, error, members)
     _log.error(
         "some stored records are not what was written: keep running with them, or stop this "

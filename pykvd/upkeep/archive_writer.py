@@ -26,7 +26,7 @@ from pykvd.mvcc.digest import Digest
 from pykvd.mvcc.environment import Environment
 from pykvd.mvcc.export import Export
 from pykvd.mvcc.store import COMPACT_KEY
-from pykvd.mvcc.tables import APPLIED_KEY
+from pykvd.mvcc.tables import APPLIED_KEY, META_TABLE
 from pykvd.mvcc.timeline import EMPTY, TOLERANCE_NS
 from pykvd.node.node import Node
 from pykvd.upkeep.archive_state import ArchiveState
@@ -195,7 +195,7 @@ class Writer:
         for line in reversed(catalog.lines):
             if line.history.identity in former:
                 return line.history.number
-        meta = await self._store.backend.read(lambda environment: environment.table("meta"))
+        meta = await self._store.backend.read(lambda environment: environment.table(META_TABLE))
         return int(dict(meta).get(PARENT_KEY, b"0"), 16)
 
     # Times
@@ -339,7 +339,7 @@ class Writer:
 
     def _describe(self, export: Export, confirmed: int) -> tuple[Tip, Tip]:
         """The oldest revision of an export and its time, and the exported state."""
-        meta = export.table("meta")
+        meta = export.table(META_TABLE)
         entry, _ = APPLIED.unpack(meta[APPLIED_KEY])
         crc = Digest.decode(meta[DIGEST_KEY]).newest.crc if DIGEST_KEY in meta else 0
         first, newest = max(int(meta.get(COMPACT_KEY, b"0")), EMPTY), revision_of(export.newest())

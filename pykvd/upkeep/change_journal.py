@@ -14,7 +14,7 @@ from operator import attrgetter
 
 from pykvd.apply.commands import Command, decode_batch_head, decode_commands
 from pykvd.archive.changes import STEP, TableChange, is_kept, sampled_revision
-from pykvd.mvcc.tables import LEASE
+from pykvd.mvcc.tables import LEASE, LEASE_TABLE
 from pykvd.mvcc.timeline import RESOLUTION_NS, TABLE
 from pykvd.node.node import Node
 from pykvd.raft import EntryKind
@@ -86,7 +86,7 @@ class Journal:
 
     def _observe(self, table: str, key: bytes, value: bytes | None) -> None:
         # The remaining time of a lease is not restored.
-        if is_kept(table, key) and not (table == "lease" and value and LEASE.unpack(value)[1]):
+        if is_kept(table, key) and not (table == LEASE_TABLE and value and LEASE.unpack(value)[1]):
             self._tables.append(TableChange(self._store.revision, table, key, value, self._entry))
             self._changed = True
 
