@@ -55,7 +55,7 @@ COMPILED = [
     "pykvd/node/batches.py",
     "pykvd/node/clock.py",
     "pykvd/node/driver.py",
-    "pykvd/node/meter.py",
+    "pykvd/node/request_timings.py",
     "pykvd/node/proposals.py",
     "pykvd/node/reads.py",
     "pykvd/peer/channel.py",
@@ -106,7 +106,7 @@ COMPILED = [
     "pykvd/watch/intervals.py",
     "pykvd/watch/responses.py",
     "pykvd/watch/watcher.py",
-    "pykvd/workers/http.py",
+    "pykvd/workers/http_relay.py",
 ]
 
 

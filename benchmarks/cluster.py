@@ -65,9 +65,9 @@ class Cluster:
         for server in self._servers.values():
             server.check()
 
-    def processor_seconds(self) -> float:
+    def cpu_seconds(self) -> float:
         """CPU time of all members since their start."""
-        return sum(server.processor_seconds() for server in self._servers.values())
+        return sum(server.cpu_seconds() for server in self._servers.values())
 
     def server(self, port: int) -> Server:
         """The member that serves clients at `port`."""

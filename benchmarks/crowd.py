@@ -38,7 +38,7 @@ class Cost:
 
     def since(self, count: int) -> str:
         """The cost of each of so many things."""
-        seconds, size = self._server.processor_seconds(), self._server.memory().anonymous
+        seconds, size = self._server.cpu_seconds(), self._server.memory().anonymous
         spent, self._seconds = seconds - self._seconds, seconds
         grown, self._bytes = size - self._bytes, size
         return f"{spent / count * 1e6:.0f} us, {grown / count / 1e3:.1f} kB"

@@ -35,7 +35,7 @@ def measure(name: str, keys: int, value_bytes: int, data_root: Path) -> list[str
         time.sleep(_SETTLE_SECONDS)
         server.stop()
         wall = server.start()
-        cells.append(f"{wall:.1f} s, {server.processor_seconds():.1f} s")
+        cells.append(f"{wall:.1f} s, {server.cpu_seconds():.1f} s")
         time.sleep(_SETTLE_SECONDS)
         memory = server.memory()
         cells.append(f"{memory.anonymous / 1e6:,.0f} MB, {memory.total / 1e6:,.0f} MB")
@@ -45,9 +45,9 @@ def measure(name: str, keys: int, value_bytes: int, data_root: Path) -> list[str
 
 def _timed(server: Server, work: Callable[[], object]) -> tuple[float, float]:
     """Seconds that work took, and the server's processor time."""
-    begin, before = time.monotonic(), server.processor_seconds()
+    begin, before = time.monotonic(), server.cpu_seconds()
     work()
-    return time.monotonic() - begin, server.processor_seconds() - before
+    return time.monotonic() - begin, server.cpu_seconds() - before
 
 
 def _pages(server: Server, keys: int) -> tuple[float, float]:

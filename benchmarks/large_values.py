@@ -96,12 +96,12 @@ class _Run:
         client.revision()  # connects
         with ThreadPoolExecutor(1) as pool:
             longest = pool.submit(_longest_put, client, done)
-            begin, before = time.monotonic(), self._server.processor_seconds()
+            begin, before = time.monotonic(), self._server.cpu_seconds()
             try:
                 note = work()
             finally:
                 done.set()
-            wall, cpu = time.monotonic() - begin, self._server.processor_seconds() - before
+            wall, cpu = time.monotonic() - begin, self._server.cpu_seconds() - before
             return [step, *self._costs(wall, cpu), longest.result(), note]
 
     def _costs(self, wall: float, cpu: float) -> list[str]:
@@ -144,7 +144,7 @@ class _Run:
         self._server.launch()
         self._await_revision(self._server, 1)
         self._server.wait()
-        costs = self._costs(time.monotonic() - begin, self._server.processor_seconds())
+        costs = self._costs(time.monotonic() - begin, self._server.cpu_seconds())
         self._client = _Client(self._member.port)
         return [step, *costs, "", ""]
 
@@ -165,7 +165,7 @@ class _Run:
         server = self._make_server(member, "--initial-cluster-state=existing")
         server.launch()
         self._await_revision(server, self._client.revision())
-        note = f"its CPU {server.processor_seconds():.1f} s"
+        note = f"its CPU {server.cpu_seconds():.1f} s"
         server.kill()
         self._client.call("Cluster/MemberRemove", rpc.MemberRemoveRequest(ID=added.member.ID))
         return note

@@ -59,5 +59,5 @@ def measure_on(
         duration,
         ports[1:],
         certificate=servers.certificate,
-        cpu_seconds=cpu_seconds or servers.processor_seconds,
+        cpu_seconds=cpu_seconds or servers.cpu_seconds,
     )

@@ -154,13 +154,13 @@ class Samples:
 
     def measure(self, server: Server, ask: Callable[[], object]) -> None:
         """One round."""
-        before, begin, calls = server.processor_seconds(), time.perf_counter(), 0
+        before, begin, calls = server.cpu_seconds(), time.perf_counter(), 0
         while calls < CALLS or time.perf_counter() < begin + SECONDS:
             started = time.perf_counter()
             ask()
             self.seconds.append(time.perf_counter() - started)
             calls += 1
-        self.busy.append((server.processor_seconds() - before) / calls)
+        self.busy.append((server.cpu_seconds() - before) / calls)
 
 
 def measure(subjects: Sequence[Subject], rounds: int, only: str) -> Iterator[list[Samples]]:

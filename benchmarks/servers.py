@@ -249,7 +249,7 @@ class Server:
                 seconds[int(task.name)] = int((task / "schedstat").read_text().split()[0]) / 1e9
         return seconds
 
-    def processor_seconds(self) -> float:
+    def cpu_seconds(self) -> float:
         """CPU time of the process and its children since their start."""
         return sum(self.thread_seconds().values())
 

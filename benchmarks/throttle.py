@@ -33,11 +33,11 @@ def throttled(servers: Sequence[Server], cores: float) -> Iterator[None]:
 
 def _limit(server: Server, cores: float, over: threading.Event) -> None:
     with suppress(OSError):  # the server has ended, which `Server.check` reports
-        allowed = server.processor_seconds()
+        allowed = server.cpu_seconds()
         while not over.is_set():
             end = time.monotonic() + _PERIOD_SECONDS
-            allowed = min(allowed, server.processor_seconds()) + cores * _PERIOD_SECONDS
-            while time.monotonic() < end and (left := allowed - server.processor_seconds()) > 0:
+            allowed = min(allowed, server.cpu_seconds()) + cores * _PERIOD_SECONDS
+            while time.monotonic() < end and (left := allowed - server.cpu_seconds()) > 0:
                 time.sleep(max(_POLL_SECONDS, left / 2))
             if (rest := end - time.monotonic()) > 0:
                 server.signal(signal.SIGSTOP)

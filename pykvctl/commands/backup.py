@@ -15,7 +15,7 @@ from pykvd.gotext.numbers import human_bytes
 if TYPE_CHECKING:
     from rich.console import Console
 
-    from pykvd.archive.line import Stretch
+    from pykvd.archive.history import Stretch
 
 backup = Group(
     "backup",

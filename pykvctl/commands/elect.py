@@ -10,7 +10,7 @@ from pykvctl.session import Session
 from pykvctl.terminal.interrupts import interruptible
 
 if TYPE_CHECKING:
-    from pykvctl.tasks.holding import Held
+    from pykvctl.tasks.locking import Held
 
 TTL_S = 60
 EXPIRED = "elect: session expired"
@@ -39,7 +39,7 @@ def elect(session: Session, args: list[str], listen: bool) -> None:
     if listen:
         _observe(session, name)
         return
-    from pykvctl.tasks.holding import hold  # noqa: PLC0415  # slow to import
+    from pykvctl.tasks.locking import hold  # noqa: PLC0415  # slow to import
 
     def lead(held: "Held") -> None:
         session.printer.get(held.found)
@@ -51,7 +51,7 @@ def elect(session: Session, args: list[str], listen: bool) -> None:
 
 def _observe(session: Session, name: bytes) -> None:
     """Print leaders until interrupted."""
-    from pykvctl.tasks.holding import leaders  # noqa: PLC0415  # slow to import
+    from pykvctl.tasks.locking import leaders  # noqa: PLC0415  # slow to import
 
     try:
         with interruptible():

@@ -11,7 +11,7 @@ from pykvctl.terminal.interrupts import uninterrupted
 from pykvctl.terminal.programs import run_program
 
 if TYPE_CHECKING:
-    from pykvctl.tasks.holding import Held
+    from pykvctl.tasks.locking import Held
 
 DEFAULT_TTL_S = 10
 # Of a session whose time is not given, or makes no sense.
@@ -35,7 +35,7 @@ def lock(session: Session, args: list[str], ttl: int) -> None:
             "lock takes a lock name argument and an optional command to execute"
         )
     client = session.client
-    from pykvctl.tasks.holding import hold  # noqa: PLC0415  # slow to import
+    from pykvctl.tasks.locking import hold  # noqa: PLC0415  # slow to import
 
     def use(held: "Held") -> None:
         if len(args) > 1:

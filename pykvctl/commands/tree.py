@@ -25,7 +25,7 @@ SEPARATOR = b"/"
 
 
 @dataclass
-class Node:
+class TreeNode:
     """A key, or what keys have in common up to a slash, which then ends `path`.
 
     `size` is the bytes of keys and values below.
@@ -34,17 +34,17 @@ class Node:
     path: bytes
     keys: int = 0
     size: int = 0
-    children: dict[bytes, "Node"] = field(default_factory=dict)
+    children: dict[bytes, "TreeNode"] = field(default_factory=dict)
 
     def add(self, pair: kvpb.KeyValue) -> None:
         """Hang a pair of the tree below this node."""
         node, size = self, len(pair.key) + len(pair.value)
         node.keys, node.size = node.keys + 1, node.size + size
         for path in _steps(pair.key, len(self.path)):
-            node = node.children.setdefault(path, Node(path))
+            node = node.children.setdefault(path, TreeNode(path))
             node.keys, node.size = node.keys + 1, node.size + size
 
-    def walk(self, depth: int) -> Iterator["Node"]:
+    def walk(self, depth: int) -> Iterator["TreeNode"]:
         """The node and those below, down to `depth` levels; below 0 to all."""
         yield self
         if depth:
@@ -61,9 +61,9 @@ def _steps(key: bytes, start: int) -> Iterator[bytes]:
     yield key
 
 
-def build(prefix: bytes, pairs: Iterable[kvpb.KeyValue]) -> Node:
+def build(prefix: bytes, pairs: Iterable[kvpb.KeyValue]) -> TreeNode:
     """The tree of pairs whose keys begin with `prefix`."""
-    root = Node(prefix)
+    root = TreeNode(prefix)
     for pair in pairs:
         root.add(pair)
     return root
@@ -95,7 +95,7 @@ def tree(session: Session, args: list[str], depth: int) -> None:
     )
 
 
-def _value(node: Node, levels: int) -> object:
+def _value(node: TreeNode, levels: int) -> object:
     children = [_value(child, levels - 1) for child in node.children.values()] if levels else []
     return {
         "path": base64(node.path),
@@ -105,18 +105,18 @@ def _value(node: Node, levels: int) -> object:
     }
 
 
-def _draw(console: "Console", root: Node, levels: int) -> None:
+def _draw(console: "Console", root: TreeNode, levels: int) -> None:
     from rich.text import Text  # noqa: PLC0415
     from rich.tree import Tree  # noqa: PLC0415
 
-    def label(node: Node, name: bytes) -> Text:
+    def label(node: TreeNode, name: bytes) -> Text:
         size = human_bytes(node.size)
         count = "1 key" if node.keys == 1 else f"{node.keys} keys"
         text = f"  {count}, {size}" if node.children else f"  {size}"
         style = "bold blue" if node.children else ""
         return Text.assemble((quote(name)[1:-1], style), (text, "dim"))
 
-    def hang(drawn: "Tree", node: Node, levels: int) -> None:
+    def hang(drawn: "Tree", node: TreeNode, levels: int) -> None:
         if levels:
             for child in node.children.values():
                 name = child.path.removeprefix(node.path)

@@ -137,7 +137,7 @@ class Client:
             found = [locate(self.url(endpoint), tls) for endpoint in self.endpoints]
         except ValueError as error:
             raise CommandError(str(error)) from None
-        return [AsyncioTransport(*place) for place in found]
+        return [AsyncioTransport(*address) for address in found]
 
     def url(self, endpoint: Endpoint) -> str:
         """The endpoint with the scheme that the flags imply."""

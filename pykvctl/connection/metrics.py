@@ -57,26 +57,28 @@ def http_get(
 
 
 def _connect(endpoint: Endpoint, flags: GlobalFlags, timeout_s: float) -> HTTPConnection:
-    place = endpoint.locate()
+    address = endpoint.locate()
     context = tls_settings(flags).context if uses_tls(endpoint, flags) else None
     if context:
         context.set_alpn_protocols(["http/1.1"])
-    if place.path:
+    if address.path:
         local = HTTPConnection("localhost", timeout=timeout_s)
         with socket.socket(socket.AF_UNIX) as sock:
             sock.settimeout(timeout_s)
-            sock.connect(place.path)
+            sock.connect(address.path)
             local.sock = (
                 context.wrap_socket(sock, server_hostname="localhost") if context else sock.dup()
             )
         return local
     proxy = urlsplit(proxy_for(endpoint, os.environ))
-    host, port = (proxy.hostname, proxy.port or 80) if proxy.hostname else (place.host, place.port)
+    host, port = (
+        (proxy.hostname, proxy.port or 80) if proxy.hostname else (address.host, address.port)
+    )
     connection = HTTPConnection(host, port, timeout_s)
     if context:
         connection = HTTPSConnection(host, port, timeout=timeout_s, context=context)
     if proxy.hostname:
         login = b64encode(unquote(f"{proxy.username}:{proxy.password or ''}").encode()).decode()
         headers = {"Proxy-Authorization": f"Basic {login}"} if proxy.username else {}
-        connection.set_tunnel(place.host, place.port, headers)
+        connection.set_tunnel(address.host, address.port, headers)
     return connection

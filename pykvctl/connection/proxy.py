@@ -11,12 +11,12 @@ def proxy_for(endpoint: Endpoint, environ: Mapping[str, str]) -> str:
     if not proxy:
         return ""
     try:
-        place = endpoint.locate()
+        address = endpoint.locate()
     except ValueError:
         return ""
     listed = environ.get("NO_PROXY") or environ.get("no_proxy") or ""
     rules = ["localhost", "127.0.0.0/8", "::1", *listed.lower().replace(",", " ").split()]
-    if place.path or any(_matches(rule, place.host.lower(), place.port) for rule in rules):
+    if address.path or any(_matches(rule, address.host.lower(), address.port) for rule in rules):
         return ""
     return proxy if "://" in proxy else f"http://{proxy}"
 

@@ -118,7 +118,7 @@ def _check_size(message: bytes, limit: int) -> None:
 def _transport(endpoint: Endpoint, flags: GlobalFlags, proxy: str) -> Transport | str:
     """The transport, or what is wrong with the address: then each call fails, as in etcdctl."""
     try:
-        place = endpoint.locate()
+        address = endpoint.locate()
     except ValueError as error:
         return str(error)
     tls = None
@@ -132,10 +132,10 @@ def _transport(endpoint: Endpoint, flags: GlobalFlags, proxy: str) -> Transport 
         keepalive_timeout=max(flags.keepalive_timeout / SECOND, 0) or Times().keepalive_timeout,
     )
     if not proxy:
-        return BlockingTransport(place, tls, times)
+        return BlockingTransport(address, tls, times)
     from pykvd.client.wire.grpcio import GrpcioTransport  # noqa: PLC0415  # slow to import
 
     try:
-        return GrpcioTransport(place, tls, times, proxy)
+        return GrpcioTransport(address, tls, times, proxy)
     except ValueError as error:
-        raise CommandError(f"{error}; name {place.host} in NO_PROXY to avoid the proxy") from None
+        raise CommandError(f"{error}; name {address.host} in NO_PROXY to avoid the proxy") from None

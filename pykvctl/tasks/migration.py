@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from pykvctl.errors import CommandError
 from pykvctl.tasks.clusters import call, revision_of
 from pykvctl.tasks.destinations import FILL, FilledDestination, PlainDestination
-from pykvctl.tasks.following import Destination, Follower, Tell
+from pykvctl.tasks.replication import Destination, Replicator, Tell
 from pykvd.client import AsyncClient, errors
 from pykvd.pb.migration_pb2 import FillRequest
 from pykvd.status import Code
@@ -109,7 +109,7 @@ class Migration:
 
     async def _follow(self, destination: Destination, stop: asyncio.Event) -> None:
         while True:
-            follower = Follower(self.source, self.copy, destination, self.tell)
+            follower = Replicator(self.source, self.copy, destination, self.tell)
             try:
                 if await follower.run(stop, until_level=self.until_level):
                     await self._conclude(follower, destination)
@@ -125,7 +125,7 @@ class Migration:
             # The destination's revision shows which of the last changes were made.
             await asyncio.sleep(PAUSE_S)
 
-    async def _conclude(self, follower: Follower, destination: Destination) -> None:
+    async def _conclude(self, follower: Replicator, destination: Destination) -> None:
         if not await follower.compare():
             raise CommandError("the destination differs from the source")
         if self.finishes:

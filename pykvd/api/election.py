@@ -4,9 +4,9 @@ from collections.abc import Mapping
 from contextlib import aclosing
 
 from pykvd import methods
-from pykvd.api.contest import Contest
 from pykvd.api.decode import decode
 from pykvd.api.local import LocalClient
+from pykvd.api.lock_recipe import LockRecipe
 from pykvd.api.tasks import CallTasks
 from pykvd.errors import Code, RpcError
 from pykvd.pb import rpc_pb2 as rpc
@@ -57,7 +57,7 @@ class ElectionService:
         self._tasks.run_while_wanted(call, self._campaign(call, request))
 
     async def _campaign(self, call: Call, request: electionpb.CampaignRequest) -> None:
-        contest = self._contest(call, request.name)
+        contest = self._recipe(call, request.name)
         lease = await contest.own_lease(request.lease)
         candidate = await contest.enter(lease, request.value)
         if candidate.value != request.value:
@@ -76,7 +76,7 @@ class ElectionService:
         leader = _leader_of(request)
 
         async def proclaim() -> None:
-            contest = self._contest(call, leader.name)
+            contest = self._recipe(call, leader.name)
             lease = await contest.own_lease(leader.lease)
             header = await _proclaim(contest, leader.key, leader.rev, lease, request.value)
             call.reply(electionpb.ProclaimResponse(header=header).SerializeToString())
@@ -88,7 +88,7 @@ class ElectionService:
         leader = _leader_of(decode(electionpb.ResignRequest, payload))
 
         async def resign() -> None:
-            header = await self._contest(call, leader.name).leave(leader.key, leader.rev)
+            header = await self._recipe(call, leader.name).leave(leader.key, leader.rev)
             call.reply(electionpb.ResignResponse(header=header).SerializeToString())
 
         self._tasks.run_while_wanted(call, resign())
@@ -98,7 +98,7 @@ class ElectionService:
         request = decode(electionpb.LeaderRequest, payload)
 
         async def tell() -> None:
-            found = await self._contest(call, request.name).holder()
+            found = await self._recipe(call, request.name).holder()
             if not found.kvs:
                 raise RpcError(Code.UNKNOWN, NO_LEADER)
             answer = electionpb.LeaderResponse(header=found.header, kv=found.kvs[0])
@@ -110,13 +110,13 @@ class ElectionService:
         """Send the leader, each of its proclamations, and its successors."""
         request = decode(electionpb.LeaderRequest, await stream.recv() or b"")
         stream.send_headers()
-        async with aclosing(self._contest(stream, request.name).holders()) as holders:
+        async with aclosing(self._recipe(stream, request.name).holders()) as holders:
             async for header, leader in holders:
                 answer = electionpb.LeaderResponse(header=header, kv=leader)
                 await stream.send(answer.SerializeToString())
 
-    def _contest(self, caller: Caller, name: bytes) -> Contest:
-        return Contest(LocalClient(self._calls, self._streams, caller), name)
+    def _recipe(self, caller: Caller, name: bytes) -> LockRecipe:
+        return LockRecipe(LocalClient(self._calls, self._streams, caller), name)
 
 
 def _leader_of(
@@ -128,7 +128,7 @@ def _leader_of(
 
 
 async def _proclaim(
-    contest: Contest, key: bytes, revision: int, lease: int, value: bytes
+    contest: LockRecipe, key: bytes, revision: int, lease: int, value: bytes
 ) -> rpc.ResponseHeader:
     header = await contest.write(key, revision, lease, value)
     if header is None:

@@ -12,7 +12,7 @@ from time import perf_counter
 from pykvd import methods
 from pykvd.api.access import Access
 from pykvd.api.decode import decode
-from pykvd.api.held import DeferredStream
+from pykvd.api.deferred import DeferredStream
 from pykvd.api.observer import Observer
 from pykvd.api.tasks import CallTasks
 from pykvd.errors import Failure
@@ -65,7 +65,7 @@ class Guard:
 
     def _guard_unary(self, path: str, handler: UnaryHandler) -> UnaryHandler:
         node, auth, access = self._node, self._node.auth, self._access
-        samples, slow = node.meter.usage.samples, node.meter.slow_log.limit
+        samples, slow = node.timings.usage.samples, node.timings.slow_log.limit
         sampled, ended, held = self._observer.sampled, self._observer.ended, self._observer.held
 
         def guarded(call: Call, payload: bytes) -> bytes | None:

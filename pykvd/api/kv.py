@@ -11,7 +11,7 @@ from pykvd import methods
 from pykvd.api.access import Access, Caller
 from pykvd.api.decode import decode, malformed
 from pykvd.api.long_reads import LongReads
-from pykvd.api.quota import Quota
+from pykvd.api.quota import SpaceQuota
 from pykvd.api.tasks import CallTasks
 from pykvd.apply.commands import Command
 from pykvd.apply.validate import (
@@ -48,7 +48,7 @@ COST_FACTOR: Final = 1 + PUT_OVERHEAD // 7 + 1
 class KVService:
     """Range, Put, DeleteRange, Txn, Compact, RangeStream."""
 
-    def __init__(self, node: Node, quota: Quota, access: Access, *, max_txn_ops: int) -> None:
+    def __init__(self, node: Node, quota: SpaceQuota, access: Access, *, max_txn_ops: int) -> None:
         self._node = node
         self._admission = node.admission
         self._proposals = node.proposals
@@ -100,7 +100,7 @@ class KVService:
             self._tasks.run(call, self._long_reads.range(call, request.message))
             return None
         waited = started - arrived if arrived else 0.0
-        self._node.meter.ranged(call, request, perf_counter() - started, len(response), waited)
+        self._node.timings.ranged(call, request, perf_counter() - started, len(response), waited)
         return response
 
     def put(self, call: Call, payload: bytes) -> None:
@@ -185,7 +185,7 @@ class KVService:
             return None
         waited = started - arrived if arrived else 0.0
         seconds = perf_counter() - started
-        self._node.meter.transaction_read(call, request, seconds, len(response), waited)
+        self._node.timings.transaction_read(call, request, seconds, len(response), waited)
         return response
 
     def compact(self, call: Call, payload: bytes) -> None:

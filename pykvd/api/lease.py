@@ -8,9 +8,9 @@ from itertools import chain
 from pykvd import methods
 from pykvd.api.access import Access, Caller
 from pykvd.api.decode import decode
-from pykvd.api.quota import Quota
+from pykvd.api.quota import SpaceQuota
+from pykvd.api.read_scheduler import ReadScheduler, ResponseBuilder, check_still_wanted
 from pykvd.api.tasks import CallTasks
-from pykvd.api.turns import Assembly, ReadScheduler, check_still_wanted
 from pykvd.apply.commands import Command
 from pykvd.errors import Code, Failure, RpcError
 from pykvd.logs import get_logger
@@ -53,7 +53,7 @@ class LeaseIds:
 class LeaseService:
     """LeaseGrant, LeaseRevoke, LeaseKeepAlive, LeaseTimeToLive, LeaseLeases."""
 
-    def __init__(self, node: Node, quota: Quota, access: Access) -> None:
+    def __init__(self, node: Node, quota: SpaceQuota, access: Access) -> None:
         self._node = node
         self._access = access
         self._permissions = node.applier.permissions
@@ -120,7 +120,7 @@ class LeaseService:
                 lambda _: None,
                 lambda: check_still_wanted(self._access, call, caller),
             )
-        reply = Assembly(call)
+        reply = ResponseBuilder(call)
         reply.add([self._header(), answer])
         reply.reply()
 
@@ -213,7 +213,7 @@ class LeaseService:
     async def _answer_in_turns(
         self, call: Call, caller: Caller, steps: Generator[list[bytes], None, None]
     ) -> None:
-        answer = Assembly(call)
+        answer = ResponseBuilder(call)
         answer.add([self._header()])
         await self._turns.run(
             steps, answer.add, lambda: check_still_wanted(self._access, call, caller)

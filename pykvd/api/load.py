@@ -75,7 +75,7 @@ class LoadService:
         self._tasks.run_while_wanted(call, work())
 
     async def _sample(self, payload: bytes) -> bytes:
-        request, usage = decode(pb.TopRequest, payload), self._node.meter.usage
+        request, usage = decode(pb.TopRequest, payload), self._node.timings.usage
         if len(usage.samples) >= MAX_SAMPLES:
             raise Failure.TOO_MANY_REQUESTS.error()
         try:
@@ -122,7 +122,7 @@ class LoadService:
         self._tasks.run_while_wanted(call, work())
 
     async def _last_slow(self, _payload: bytes) -> bytes:
-        last = self._node.meter.slow_log.last
+        last = self._node.timings.slow_log.last
         found = (pb.SlowRequest(time_ns=time_ns, **slow._asdict()) for time_ns, slow in last)
         return pb.SlowRequestsResponse(requests=found).SerializeToString()
 

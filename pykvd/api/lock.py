@@ -3,9 +3,9 @@
 from collections.abc import Mapping
 
 from pykvd import methods
-from pykvd.api.contest import Contest
 from pykvd.api.decode import decode
 from pykvd.api.local import DELETE_RANGE, LocalClient
+from pykvd.api.lock_recipe import LockRecipe
 from pykvd.api.tasks import CallTasks
 from pykvd.errors import Code, RpcError
 from pykvd.pb import rpc_pb2 as rpc
@@ -35,7 +35,7 @@ class LockService:
         self._tasks.run_while_wanted(call, self._lock(call, request))
 
     async def _lock(self, call: Call, request: lockpb.LockRequest) -> None:
-        contest = Contest(self._client(call), request.name)
+        contest = LockRecipe(self._client(call), request.name)
         lease = await contest.own_lease(request.lease)
         contender = await contest.enter(lease)
         header = await contest.win(contender)

@@ -9,7 +9,7 @@ from collections.abc import Iterable, Iterator
 from time import perf_counter
 
 from pykvd.api.access import Access
-from pykvd.api.turns import Assembly, ReadScheduler, check_still_wanted
+from pykvd.api.read_scheduler import ReadScheduler, ResponseBuilder, check_still_wanted
 from pykvd.errors import Code, RpcError
 from pykvd.mvcc.operations import TxnOp
 from pykvd.mvcc.ranges import Totals, has_filters
@@ -44,17 +44,17 @@ class LongReads:
         caller = self._access.permit(call, "range", self._permissions.check_range, request)
         started = perf_counter()
         revision = self._pin(request)
-        answer = Assembly(call)
+        answer = ResponseBuilder(call)
         answer.add([self._node.header(self._store.revision)])
         with self._store.holding(revision):
             totals = await self._turns.run(
-                self._node.meter.counted(call, request, self._store.steps(request, revision)),
+                self._node.timings.counted(call, request, self._store.steps(request, revision)),
                 answer.add,
                 lambda: check_still_wanted(self._access, call, caller),
             )
         answer.add([encode_totals(*totals)])
         seconds = perf_counter() - started
-        self._node.meter.ranged(call, request, seconds, answer.reply())
+        self._node.timings.ranged(call, request, seconds, answer.reply())
 
     def _pin(self, request: rpc.RangeRequest) -> int:
         """The revision that a Range is answered at."""
@@ -68,16 +68,16 @@ class LongReads:
         """Run a transaction of Ranges alone; comparisons and answers are of one revision."""
         caller = self._access.permit(call, "txn", self._permissions.check_txn, request)
         started = perf_counter()
-        answer = Assembly(call)
+        answer = ResponseBuilder(call)
         answer.add([self._node.header(self._store.revision)])
         with self._store.holding(oldest_revision(self._store, request)):
             await self._turns.run(
-                self._node.meter.counted(call, request, read_in_steps(self._store, request)),
+                self._node.timings.counted(call, request, read_in_steps(self._store, request)),
                 answer.add,
                 lambda: check_still_wanted(self._access, call, caller),
             )
         seconds = perf_counter() - started
-        self._node.meter.transaction_read(call, request, seconds, answer.reply())
+        self._node.timings.transaction_read(call, request, seconds, answer.reply())
 
     async def stream(self, stream: AsyncStream, request: rpc.RangeRequest) -> None:
         """Answer a Range in several messages, which together equal the unary answer."""

@@ -15,7 +15,7 @@ from pykvd.api.access import Access
 from pykvd.api.decode import decode
 from pykvd.api.hashing import hash_kv
 from pykvd.api.migration import FILLING_NOTICE
-from pykvd.api.quota import Quota
+from pykvd.api.quota import SpaceQuota
 from pykvd.api.tasks import CallTasks
 from pykvd.apply.commands import Command
 from pykvd.datadir.disk_errors import explained
@@ -47,7 +47,7 @@ class MaintenanceService:
     def __init__(
         self,
         node: Node,
-        quota: Quota,
+        quota: SpaceQuota,
         access: Access,
         *,
         scratch: Path,

@@ -3,7 +3,7 @@
 from pykvd import methods
 from pykvd.api.access import Access
 from pykvd.api.decode import decode
-from pykvd.api.quota import Quota
+from pykvd.api.quota import SpaceQuota
 from pykvd.api.tasks import CallTasks
 from pykvd.apply.commands import Command
 from pykvd.levels import Level
@@ -26,7 +26,7 @@ _log = get_logger("migration")
 class MigrationService:
     """Fill."""
 
-    def __init__(self, node: Node, quota: Quota, access: Access) -> None:
+    def __init__(self, node: Node, quota: SpaceQuota, access: Access) -> None:
         self._node = node
         self._quota = quota
         self._access = access

@@ -45,9 +45,9 @@ class Observer:
 
     def __init__(self, node: Node, access: Access) -> None:
         self._user = access.user
-        self._meter = node.meter
-        self._slow = node.meter.slow_log
-        self._usage = node.meter.usage
+        self._timings = node.timings
+        self._slow = node.timings.slow_log
+        self._usage = node.timings.usage
         self._limit = self._slow.limit
 
     def sampled(self, path: str, handler: UnaryHandler, call: Call, payload: bytes) -> bytes | None:
@@ -65,7 +65,7 @@ class Observer:
         """Note a handler that has held the event loop for some time."""
         request = _parse(path, payload) if seconds > LONG_S else None
         method = path.rpartition("/")[2]
-        self._meter.loop_steps.note(seconds, method, request, call.peer, self._user(call))
+        self._timings.loop_steps.note(seconds, method, request, call.peer, self._user(call))
 
     def ended(
         self, path: str, payload: bytes, started: float, call: Call, code: int, size: int
@@ -96,7 +96,7 @@ class Observer:
                 took_us=round(seconds * 1e6),
                 status=Code(code).name,
             )
-            self._slow.write(slow, self._meter.steps_of(call, seconds))
+            self._slow.write(slow, self._timings.steps_of(call, seconds))
 
 
 def _parse(path: str, payload: bytes) -> Message | None:

@@ -13,7 +13,7 @@ from pykvd.cluster.membership import Member
 from pykvd.errors import Code, RpcError
 from pykvd.levels import HIGHEST, Level
 from pykvd.node.node import Node
-from pykvd.node.recent import STEP_S, Load
+from pykvd.node.statistics_history import STEP_S, Load
 from pykvd.pb import pykvd_pb2 as pb
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.transport import Call, UnaryHandler
@@ -22,7 +22,7 @@ from pykvd.version import VERSION, build
 #: The kind of call by which a member asks another for its status.
 STATUS: Final = "status"
 #: The kind of call by which it asks another for log lines about elections and members.
-STORY: Final = "story"
+EVENT_LOG: Final = "story"
 #: The kind of call by which it asks the leader to hand over.
 LEAD: Final = "lead"
 #: The kind of call by which it asks another for its metrics and health.
@@ -45,7 +45,7 @@ class OverviewService:
         self._status = status
         self._tasks = CallTasks()
         node.answers[STATUS] = self._answer
-        node.answers[STORY] = self._tell
+        node.answers[EVENT_LOG] = self._tell
         node.answers[LEAD] = self._hand_over
 
     def unary(self) -> dict[str, UnaryHandler]:
@@ -93,7 +93,7 @@ class OverviewService:
         return found
 
     async def _tell(self, _payload: bytes) -> bytes:
-        lines = self._node.story.lines
+        lines = self._node.event_log.lines
         found = (pb.LogLine(time_ns=line.time_ns, text=line.text) for line in lines)
         return pb.LogResponse(lines=found).SerializeToString()
 
@@ -115,9 +115,9 @@ class OverviewService:
 
     async def _listen(self, member: Member, response: pb.LogResponse) -> None:
         """Add a member's lines to the response."""
-        name = self._node.story.name_of(member.id)
+        name = self._node.event_log.name_of(member.id)
         try:
-            said = pb.LogResponse.FromString(await ask_member(self._node, member, STORY))
+            said = pb.LogResponse.FromString(await ask_member(self._node, member, EVENT_LOG))
         except RpcError:  # perhaps an older member, which does not know this call
             response.silent.append(name)
             return
@@ -159,7 +159,7 @@ class OverviewService:
             response.elections.add(
                 time_ns=election.time_ns,
                 leader=election.leader,
-                name=self._node.story.name_of(election.leader),
+                name=self._node.event_log.name_of(election.leader),
                 term=election.term,
             )
         return self._node.header(self._node.store.revision) + response.SerializeToString()

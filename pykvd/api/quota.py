@@ -30,7 +30,7 @@ def _report(limit: int) -> None:
         _log.info(f"enabled backend quota{usual}", quota_size_bytes=limit)
 
 
-class Quota:
+class SpaceQuota:
     """Limits the store's file to `limit` bytes; 0 or less means no limit."""
 
     def __init__(self, node: Node, limit: int) -> None:

@@ -10,10 +10,10 @@ from typing import TYPE_CHECKING
 from pykvd.api.access import Access
 from pykvd.api.auth import AuthService
 from pykvd.api.cluster import ClusterService
+from pykvd.api.concurrency import add_layers
 from pykvd.api.guard import Guard
 from pykvd.api.kv import KVService
-from pykvd.api.late import HEALTH, HEALTH_WATCH, REFLECTION, lazy_handlers
-from pykvd.api.layers import add_layers
+from pykvd.api.lazy import HEALTH, HEALTH_WATCH, REFLECTION, lazy_handlers
 from pykvd.api.lease import LeaseService
 from pykvd.api.load import LoadService
 from pykvd.api.maintenance import MaintenanceService
@@ -32,7 +32,7 @@ if TYPE_CHECKING:
     from pathlib import Path
 
     from pykvd.api.health import HealthService
-    from pykvd.api.quota import Quota
+    from pykvd.api.quota import SpaceQuota
     from pykvd.config import Config
     from pykvd.node.node import Node
     from pykvd.transport import StreamHandler, UnaryHandler
@@ -46,7 +46,7 @@ class Services:
     streams: Mapping[str, StreamHandler]
     guard: Guard
     passwords: Passwords
-    quota: Quota
+    quota: SpaceQuota
 
     @property
     def overdue(self) -> dict[str, tuple[int, str]]:
@@ -60,10 +60,10 @@ class Services:
         self.passwords.stop()
 
 
-def make_services(node: Node, config: Config, scratch: Path, quota: Quota) -> Services:
+def make_services(node: Node, config: Config, scratch: Path, quota: SpaceQuota) -> Services:
     """The services of `node`; `scratch` is a directory for temporary files."""
     access = Access(node, client_cert_auth=config.client_cert_auth)
-    node.meter.user_of = access.user
+    node.timings.user_of = access.user
     node.scheduler.identify = access.client
     passwords = Passwords(config.bcrypt_cost, clock=asyncio.get_running_loop().time)
     kv = KVService(node, quota, access, max_txn_ops=config.max_txn_ops)

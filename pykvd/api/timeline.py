@@ -11,8 +11,8 @@ from typing import Final
 from pykvd import methods
 from pykvd.api.access import Access, Caller
 from pykvd.api.decode import decode
+from pykvd.api.read_scheduler import ReadScheduler, check_still_wanted
 from pykvd.api.tasks import CallTasks
-from pykvd.api.turns import ReadScheduler, check_still_wanted
 from pykvd.errors import Code, Failure, RpcError
 from pykvd.mvcc.errors import UncertainTimeError
 from pykvd.mvcc.index import PAGE_BYTES

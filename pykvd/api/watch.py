@@ -96,14 +96,14 @@ class _WatchStream:
 
     def follow_sampling(self) -> None:
         """As `WatchService.follow_sampling`."""
-        sampling = self._node.meter.usage.samples
+        sampling = self._node.timings.usage.samples
         self.send_shared = self._send_counted if sampling else self._stream.send_shared
 
     def _send_counted(self, framed: bytes) -> None:
         """Send events, and count them under the key of the stream's oldest watch."""
         oldest = next(iter(self._watchers.values()), None)
         key = oldest.selector[0] if oldest else b""
-        self._node.meter.usage.add(self._peer, self._user, key, size=len(framed))
+        self._node.timings.usage.add(self._peer, self._user, key, size=len(framed))
         self._stream.send_shared(framed)
 
     def watched(self) -> list[tuple[str, str, bytes]]:

@@ -9,7 +9,7 @@ from copy import copy
 from itertools import pairwise
 
 from pykvd.archive import FORMAT, ArchiveError
-from pykvd.archive.line import Archived, Line, Plan, Stretch
+from pykvd.archive.history import Archived, Plan, RestorableHistory, Stretch
 from pykvd.archive.names import History, Name, show_time
 from pykvd.archive.stores import UNREADABLE
 
@@ -37,19 +37,19 @@ class Catalog:
             elif history := History.parse(path.rpartition("/")[0]):
                 self.format = max(self.format, history.format)
                 self.unreadable += [str(history)] if size == UNREADABLE else []
-        lines = (Line(each, now_ns) for each in objects.values())
+        lines = (RestorableHistory(each, now_ns) for each in objects.values())
         self.lines = sorted(lines, key=_age)
 
-    def _with(self, lines: Iterable[Line]) -> "Catalog":
+    def _with(self, lines: Iterable[RestorableHistory]) -> "Catalog":
         chosen = copy(self)
         chosen.lines = list(lines)
         return chosen
 
     def without(self, bad: Container[Name]) -> "Catalog":
         """What can be restored if these objects cannot be read."""
-        return self._with(Line(each.objects, self.now_ns, bad) for each in self.lines)
+        return self._with(RestorableHistory(each.objects, self.now_ns, bad) for each in self.lines)
 
-    def line(self, history: History) -> Line | None:
+    def line(self, history: History) -> RestorableHistory | None:
         """The objects of a history, if it has any."""
         return next((each for each in self.lines if each.history == history), None)
 
@@ -65,7 +65,7 @@ class Catalog:
             raise ArchiveError(f"the archive has no history {text!r}; it has: {known or 'none'}")
         return chosen
 
-    def lineage(self, line: Line) -> list[Line]:
+    def lineage(self, line: RestorableHistory) -> list[RestorableHistory]:
         """A history and those that it has replaced, the oldest first."""
         found = [line]
         for each in reversed(self.lines):
@@ -73,7 +73,7 @@ class Catalog:
                 found.append(each)
         return found[::-1]
 
-    def lineages(self) -> list[list[Line]]:
+    def lineages(self) -> list[list[RestorableHistory]]:
         """The lineage of each history that no other has replaced."""
         lines = self.lines
         heads = [each for each in lines if not any(_replaces(other, each) for other in lines)]
@@ -120,7 +120,7 @@ class Catalog:
             raise ArchiveError(_missing(lineage, what, time_ns))
         return next((each for each in plans if not each.keys_only), plans[-1])
 
-    def _only_lineage(self, cluster_id: int) -> list[Line]:
+    def _only_lineage(self, cluster_id: int) -> list[RestorableHistory]:
         lineages = self.lineages()
         if not lineages:
             raise ArchiveError("the archive holds no snapshot")
@@ -133,11 +133,11 @@ class Catalog:
         return (own or lineages)[0]
 
 
-def _age(line: Line) -> tuple[int, int]:
+def _age(line: RestorableHistory) -> tuple[int, int]:
     return line.until, line.history.number
 
 
-def _replaces(later: Line, line: Line) -> bool:
+def _replaces(later: RestorableHistory, line: RestorableHistory) -> bool:
     """Whether a history took the place of another, which has not been written since."""
     if _age(later) <= _age(line):
         return False
@@ -152,7 +152,7 @@ def _replaces(later: Line, line: Line) -> bool:
     return (continued or restored) and line.until <= later.begin + OVERLAP_NS
 
 
-def _plan_newest(line: Line) -> Plan:
+def _plan_newest(line: RestorableHistory) -> Plan:
     if plan := line.plan_newest():
         return plan
     if not line.runs:
@@ -164,12 +164,12 @@ def _plan_newest(line: Line) -> Plan:
     )
 
 
-def _describe(line: Line) -> str:
+def _describe(line: RestorableHistory) -> str:
     cluster, until = line.history.cluster_id, show_time(line.until)
     return f"{line.history.short} (cluster {cluster:x}, revision {line.newest.last} at {until})"
 
 
-def _missing(lineage: list[Line], what: str, time_ns: int | None) -> str:
+def _missing(lineage: list[RestorableHistory], what: str, time_ns: int | None) -> str:
     stretches = [each for line in lineage for each in line.stretches() if not each.gap]
     if not stretches:
         return "the archive holds no snapshot that can be read"
@@ -183,7 +183,7 @@ def _missing(lineage: list[Line], what: str, time_ns: int | None) -> str:
     return f"the archive does not hold {what}; it has {there}"
 
 
-def _with_gaps(lines: list[Line]) -> Iterator[Stretch]:
+def _with_gaps(lines: list[RestorableHistory]) -> Iterator[Stretch]:
     """The stretches of successive histories, and what lies between and after them."""
     stretches: list[Stretch] = []
     for line in lines:

@@ -27,7 +27,7 @@ _OBJECT = re.compile(
 )
 
 
-class Kind(StrEnum):
+class ObjectKind(StrEnum):
     """The kind of an object's content."""
 
     SNAPSHOT = "snapshot"
@@ -71,7 +71,7 @@ class Name(NamedTuple):
     """
 
     history: History
-    kind: Kind
+    kind: ObjectKind
     first: int
     last: int
     since: int
@@ -92,7 +92,7 @@ class Name(NamedTuple):
         """The positions in its history that it leads from and to: indexes, or revisions."""
         if self.history.format > 1:
             return self.start, self.end
-        return self.first if self.kind is Kind.LOG else self.last, self.last
+        return self.first if self.kind is ObjectKind.LOG else self.last, self.last
 
     @property
     def order(self) -> tuple[int, int]:
@@ -127,7 +127,15 @@ class Name(NamedTuple):
             return None
         return cls(
             history._replace(identity=identity),
-            *(Kind(kind), int(first), int(last), times[0], times[1], int(crc, 16), int(writer, 16)),
+            *(
+                ObjectKind(kind),
+                int(first),
+                int(last),
+                times[0],
+                times[1],
+                int(crc, 16),
+                int(writer, 16),
+            ),
             *(int(start or 0), int(end or 0), int(term or 0), int(parent or "0", 16)),
         )
 

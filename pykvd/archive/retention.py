@@ -8,7 +8,7 @@ from collections.abc import Iterator, Sequence
 from itertools import pairwise
 from statistics import median_low
 
-from pykvd.archive.line import Archived, Line
+from pykvd.archive.history import Archived, RestorableHistory
 from pykvd.archive.names import Name
 from pykvd.config.backup import Keep
 
@@ -22,7 +22,12 @@ _INTERVALS = 8
 
 
 def to_remove(
-    lineage: Sequence[Line], keep: Keep, now_ns: int, *, every_ns: int = 0, waited_ns: int = 0
+    lineage: Sequence[RestorableHistory],
+    keep: Keep,
+    now_ns: int,
+    *,
+    every_ns: int = 0,
+    waited_ns: int = 0,
 ) -> list[Archived]:
     """The objects of a lineage that `keep` does not keep, the oldest first.
 
@@ -46,7 +51,7 @@ def to_remove(
     return found
 
 
-def _before(line: Line, base: Name | None, kept: set[Name]) -> list[Archived]:
+def _before(line: RestorableHistory, base: Name | None, kept: set[Name]) -> list[Archived]:
     """The objects that a restore from `base` does not need; all without one."""
     old = (each for each in line.objects if base is None or each.name.order < base.order)
     return [each for each in old if each.name not in kept]

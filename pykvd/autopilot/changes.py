@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, NamedTuple
 if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence
 
-    from pykvd.autopilot.founders import Founder
+    from pykvd.autopilot.bootstrap import BootstrapMember
 
 #: A learner that lacks no more entries than this counts as caught up.
 CLOSE = 1000
@@ -23,7 +23,7 @@ PATIENCE = 6
 LEARNER_GRACE = 5.0
 
 
-class Seen(NamedTuple):
+class MemberHealth(NamedTuple):
     """One member as the leader sees it now."""
 
     id: int
@@ -56,17 +56,17 @@ class Policy(NamedTuple):
     max_learners: int = 1
 
 
-class Kind(Enum):
+class ChangeKind(Enum):
     """What to do with a member."""
 
     PROMOTE = "promote"
     REMOVE = "remove"
 
 
-class Change(NamedTuple):
+class PlannedChange(NamedTuple):
     """A change to propose."""
 
-    kind: Kind
+    kind: ChangeKind
     member: int
 
 
@@ -75,7 +75,7 @@ def majority(count: int) -> int:
     return count // 2 + 1
 
 
-def may_remove(members: Iterable[Seen], gone: int) -> bool:
+def may_remove(members: Iterable[MemberHealth], gone: int) -> bool:
     """Whether the cluster keeps its majority, now and afterwards, without the member `gone`."""
     voters = [member for member in members if member.voter]
     left = [member for member in voters if member.id != gone]
@@ -85,7 +85,7 @@ def may_remove(members: Iterable[Seen], gone: int) -> bool:
     return bool(left) and alive >= max(majority(len(left)), majority(len(voters)))
 
 
-class Steward:
+class MembershipPlanner:
     """Remembers since when members are healthy or gone. Each new leader makes a new one."""
 
     def __init__(self, policy: Policy) -> None:
@@ -93,7 +93,7 @@ class Steward:
         self._healthy_since: dict[int, float] = {}
         self._gone_since: dict[int, float] = {}
 
-    def next_change(self, members: Sequence[Seen], now: float) -> Change | None:
+    def next_change(self, members: Sequence[MemberHealth], now: float) -> PlannedChange | None:
         """The change to propose now, if any. Call it regularly, also while one is in progress."""
         for member in members:
             close = member.connected and member.behind <= CLOSE
@@ -105,7 +105,7 @@ class Steward:
                 del since[gone]
         return self._promotion(members, now) or self._removal(members, now)
 
-    def _promotion(self, members: Sequence[Seen], now: float) -> Change | None:
+    def _promotion(self, members: Sequence[MemberHealth], now: float) -> PlannedChange | None:
         learners = [each for each in members if not each.voter and each.wants_vote]
         ready = [each for each in learners if self._is_stable(each, now)]
         voters = [member for member in members if member.voter]
@@ -116,32 +116,36 @@ class Steward:
         if len(voters) % 2 and len(ready) == 1 and more and self._may_wait(ready[0], now):
             # Promote both together: an even number of voters tolerates no more failures.
             return None
-        return Change(Kind.PROMOTE, min(ready).id)
+        return PlannedChange(ChangeKind.PROMOTE, min(ready).id)
 
-    def _is_stable(self, member: Seen, now: float) -> bool:
+    def _is_stable(self, member: MemberHealth, now: float) -> bool:
         since = self._healthy_since.get(member.id)
         return since is not None and now - since >= self._policy.stabilization_time
 
-    def _may_wait(self, member: Seen, now: float) -> bool:
+    def _may_wait(self, member: MemberHealth, now: float) -> bool:
         patience = PATIENCE * self._policy.stabilization_time
         return now - self._healthy_since[member.id] < patience
 
-    def _removal(self, members: Sequence[Seen], now: float) -> Change | None:
+    def _removal(self, members: Sequence[MemberHealth], now: float) -> PlannedChange | None:
         patience = self._policy.remove_dead_after
         spare_voters = sum(member.voter for member in members) > self._policy.min_members
         for member in self._gone_for(patience, members, now) if patience else ():
             if (spare_voters or not member.voter) and may_remove(members, member.id):
-                return Change(Kind.REMOVE, member.id)
+                return PlannedChange(ChangeKind.REMOVE, member.id)
         return None
 
-    def _gone_for(self, seconds: float, members: Sequence[Seen], now: float) -> list[Seen]:
+    def _gone_for(
+        self, seconds: float, members: Sequence[MemberHealth], now: float
+    ) -> list[MemberHealth]:
         """The members that have not answered for more than `seconds`, the longest first."""
         gone = [
             (self._gone_since.get(each.id, now), each) for each in members if not each.connected
         ]
         return [each for since, each in sorted(gone) if now - since > seconds]
 
-    def make_room(self, members: Sequence[Seen], newcomer: Founder, now: float) -> list[int]:
+    def make_room(
+        self, members: Sequence[MemberHealth], newcomer: BootstrapMember, now: float
+    ) -> list[int]:
         """The members to remove, in order, before a new one without data is added as a learner.
 
         These are dead learners in its way, then those that it replaces. Raises Refused unless
@@ -172,7 +176,7 @@ class Refused(Exception):  # noqa: N818 - an answer, not a fault
     """A member cannot join now; the text says why. It may try again."""
 
 
-def to_replace(members: Sequence[Seen], newcomer: Founder) -> list[int]:
+def to_replace(members: Sequence[MemberHealth], newcomer: BootstrapMember) -> list[int]:
     """The members that a new one without data replaces; they must be removed first.
 
     They have its name or one of its addresses. Their data is lost, including their votes. Raises
@@ -190,10 +194,10 @@ def to_replace(members: Sequence[Seen], newcomer: Founder) -> list[int]:
     return [member.id for member in lost]
 
 
-def _check_removal(members: Sequence[Seen], member: Seen) -> None:
+def _check_removal(members: Sequence[MemberHealth], member: MemberHealth) -> None:
     if not may_remove(members, member.id):
         raise Refused(f"no majority would be left without member {member.id:x}")
 
 
-def _described(member: Seen) -> str:
+def _described(member: MemberHealth) -> str:
     return f"{member.id:x} ({member.name or ', '.join(member.urls)})"

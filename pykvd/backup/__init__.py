@@ -12,7 +12,7 @@ ArchiveError, and RestoreError for a target that cannot be made.
 
 from pykvd.archive import ArchiveError, StoreError
 from pykvd.archive.catalog import BUMP_REVISION
-from pykvd.archive.line import Stretch
+from pykvd.archive.history import Stretch
 from pykvd.backup.moments import Restored
 from pykvd.backup.verbs import (
     Verified,

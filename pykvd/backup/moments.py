@@ -6,9 +6,9 @@ from pathlib import Path
 
 from pykvd.archive import ArchiveError
 from pykvd.archive.catalog import Catalog
-from pykvd.archive.line import Plan
+from pykvd.archive.history import Plan
 from pykvd.archive.names import History, Name, show_time
-from pykvd.archive.place import Archive, BadObjectError
+from pykvd.archive.objects import Archive, BadObjectError
 from pykvd.backup.rebuilding import SHORT_TTL, Progress, Rebuilt, rebuild
 
 _NS = 10**9

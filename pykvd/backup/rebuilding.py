@@ -10,9 +10,9 @@ import google_crc32c
 
 from pykvd.archive.changes import Changes, sampled_revision
 from pykvd.archive.container import damaged
-from pykvd.archive.line import Plan
+from pykvd.archive.history import Plan
 from pykvd.archive.names import Name
-from pykvd.archive.place import Archive, BadObjectError
+from pykvd.archive.objects import Archive, BadObjectError
 from pykvd.backup.replay import Entries, Replay, ReplayOfFormat1
 from pykvd.mvcc.backend import DIGEST_KEY
 from pykvd.mvcc.digest import Digest

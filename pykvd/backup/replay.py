@@ -5,7 +5,7 @@ from typing import NamedTuple
 
 from pykvd.archive import ArchiveError
 from pykvd.archive.changes import STEP, TABLES, Changes, TableChange, sampled_revision
-from pykvd.archive.line import Plan
+from pykvd.archive.history import Plan
 from pykvd.archive.names import Name, show_time
 from pykvd.auth.store import REVISION
 from pykvd.mvcc.environment import Environment

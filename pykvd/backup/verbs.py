@@ -12,9 +12,9 @@ from typing import Any
 
 from pykvd.archive import FORMAT, PARENT_KEY, ArchiveError, NewerArchiveError
 from pykvd.archive.catalog import BUMP_REVISION, Catalog
-from pykvd.archive.line import Line, Plan, Stretch
-from pykvd.archive.names import History, Kind, Name
-from pykvd.archive.place import Archive, BadObjectError
+from pykvd.archive.history import Plan, RestorableHistory, Stretch
+from pykvd.archive.names import History, Name, ObjectKind
+from pykvd.archive.objects import Archive, BadObjectError
 from pykvd.archive.retention import to_remove
 from pykvd.backup.moments import INEXACT, Moment, Restored, no_progress, rebuild_moment
 from pykvd.backup.rebuilding import Progress, read_log, rebuild
@@ -27,7 +27,7 @@ from pykvd.mvcc.tables import META_TABLE
 from pykvd.offline.restore import Target, make_member
 from pykvd.offline.store_check import check_store
 from pykvd.pb.kv_pb2 import KeyValue
-from pykvd.server.founding import new_cluster
+from pykvd.server.bootstrap import new_cluster
 
 
 def _silent(_message: str, **_fields: object) -> None:
@@ -235,14 +235,14 @@ def survey(
 
 
 def _read_through(archive: Archive, name: Name) -> None:
-    if name.kind is Kind.LOG:
+    if name.kind is ObjectKind.LOG:
         read_log(archive, name)
     else:
         for _ in archive.read(name):
             pass
 
 
-def _try_newest(archive: Archive, line: Line) -> tuple[int, Sequence[str]]:
+def _try_newest(archive: Archive, line: RestorableHistory) -> tuple[int, Sequence[str]]:
     """Restore a history's newest state and check its records; returns revision and problems."""
     plan = line.plan_newest()
     if plan is None:

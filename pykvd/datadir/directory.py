@@ -27,7 +27,7 @@ from pykvd.wal import Wal
 from pykvd.wal.filesystem import FileSystem, OsFileSystem
 
 #: The store has this name until the log exists: a member needs both.
-FOUNDING_NAME = "founding"
+BOOTSTRAP_NAME = "founding"
 #: What was set aside has this name, with a number.
 ASIDE = "set-aside-"
 #: An empty file in the directory of a member that was asked to remove itself.
@@ -75,7 +75,7 @@ class Directory:
         """Return the state of the directory; changes nothing."""
         has_log = Wal.exists(self.wal, self.log_files)
         has_store = self.db.is_dir() and latest(self.db) is not None
-        if has_log and (has_store or (self.db / FOUNDING_NAME).is_dir()):
+        if has_log and (has_store or (self.db / BOOTSTRAP_NAME).is_dir()):
             return Condition(State.WHOLE)
         if has_log:
             return Condition(State.BROKEN, f"{self.wal} holds a log, but {self.db} holds no store")
@@ -108,7 +108,7 @@ class Directory:
 
     def vacate_store(self) -> Path:
         """Make the directory for the store of a member that is being founded."""
-        path = self.db / FOUNDING_NAME
+        path = self.db / BOOTSTRAP_NAME
         if path.exists():
             shutil.rmtree(path)  # from a founding that was interrupted before it had a log
         path.mkdir(parents=True, mode=0o700)
@@ -116,7 +116,7 @@ class Directory:
 
     def complete(self) -> None:
         """Give the store its final name once the log exists; may be repeated."""
-        path = self.db / FOUNDING_NAME
+        path = self.db / BOOTSTRAP_NAME
         if path.is_dir() and latest(self.db) is None:
             path.rename(self.db / FIRST)
             fsync_directory(self.db)

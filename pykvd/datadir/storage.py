@@ -13,7 +13,7 @@ import lmdb
 from google.protobuf.message import DecodeError
 
 from pykvd.cluster.membership import Member
-from pykvd.damage import DamagedError
+from pykvd.corruption import DamagedError
 from pykvd.datadir.agreement import MismatchError, StoreFacts, check_together
 from pykvd.datadir.directory import Directory, State
 from pykvd.mvcc.backend import Backend
@@ -72,7 +72,7 @@ class Identity(NamedTuple):
         return cls(fields["member"], fields["cluster"])
 
 
-class Founding(NamedTuple):
+class Bootstrap(NamedTuple):
     """What is written to an empty directory.
 
     A founding member knows the first configuration; a joining one gets it with a snapshot.
@@ -107,8 +107,11 @@ class Storage:
     @property
     def never_took_part(self) -> bool:
         """Whether the member has neither voted nor stored anything since it was founded."""
-        founded = HardState(FOUNDATION[1], 0, FOUNDATION[0])
-        return (self.applied, self.hard_state) == (FOUNDATION, founded) and not self.replay.entries
+        bootstrapped = HardState(FOUNDATION[1], 0, FOUNDATION[0])
+        return (self.applied, self.hard_state) == (
+            FOUNDATION,
+            bootstrapped,
+        ) and not self.replay.entries
 
     def close(self) -> None:
         """Close the files and unlock the directory, if no node has taken them over."""
@@ -121,7 +124,7 @@ def open_storage(
     data_dir: Path,
     wal_dir: Path | None,
     *,
-    founding: Founding | None,
+    bootstrap: Bootstrap | None,
     sync: bool,
     post: Callable[[Callable[[], object]], object],
     on_failure: Callable[[BaseException], None],
@@ -148,9 +151,9 @@ def open_storage(
             raise StorageMismatchError(condition.reason)
         fresh = condition.state is State.EMPTY
         if fresh:
-            if founding is None:
+            if bootstrap is None:
                 raise WalNotFound(f"{directory.wal} holds no log")
-            fill(directory, founding, segment_bytes=segment_bytes, sync=sync)
+            fill(directory, bootstrap, segment_bytes=segment_bytes, sync=sync)
         directory.complete()
         directory.clear()
         file = _check_file(directory)
@@ -283,7 +286,7 @@ def state_of(meta: Mapping[bytes, bytes]) -> tuple[tuple[int, int], ConfState]:
 
 
 def fill(
-    directory: Directory, founding: Founding, *, sync: bool, segment_bytes: int = SEGMENT_BYTES
+    directory: Directory, bootstrap: Bootstrap, *, sync: bool, segment_bytes: int = SEGMENT_BYTES
 ) -> None:
     """Found a member in an empty directory.
 
@@ -292,31 +295,31 @@ def fill(
     """
     path = directory.vacate_store()
     environment = Environment(path, sync=sync)
-    _write_store(environment, founding)
+    _write_store(environment, bootstrap)
     environment.close()
-    _write_log(directory, founding, segment_bytes=segment_bytes, sync=sync)
+    _write_log(directory, bootstrap, segment_bytes=segment_bytes, sync=sync)
     if sync:
         for each in (path, directory.db, directory.member, directory.member.parent):
             fsync_directory(each)
     directory.complete()
 
 
-def refound(directory: Directory, founding: Founding, *, sync: bool) -> None:
+def bootstrap_again(directory: Directory, bootstrap: Bootstrap, *, sync: bool) -> None:
     """Give a store without a log new members and a log; keeps its keys, leases and alarms."""
     environment = Environment.open_latest(directory.db, sync=sync)
-    _write_store(environment, founding)
+    _write_store(environment, bootstrap)
     environment.close()
-    _write_log(directory, founding, sync=sync)
+    _write_log(directory, bootstrap, sync=sync)
 
 
-def _write_store(environment: Environment, founding: Founding) -> None:
-    voters = () if founding.joining else sorted(member.id for member in founding.members)
+def _write_store(environment: Environment, bootstrap: Bootstrap) -> None:
+    voters = () if bootstrap.joining else sorted(member.id for member in bootstrap.members)
     # Restored data keep their feature level: they may use what it has brought.
     number = dict(environment.table(META_TABLE)).get(FORMAT_KEY, b"1")
     meta: dict[tuple[str, bytes], bytes | None] = {
-        (META_TABLE, APPLIED_KEY): APPLIED.pack(*_start(founding)),
+        (META_TABLE, APPLIED_KEY): APPLIED.pack(*_start(bootstrap)),
         (META_TABLE, CONF_STATE_KEY): ConfState(voters=tuple(voters)).encode(),
-        (META_TABLE, CLUSTER_KEY): CLUSTER.pack(founding.identity.cluster_id),
+        (META_TABLE, CLUSTER_KEY): CLUSTER.pack(bootstrap.identity.cluster_id),
         (META_TABLE, INSTALLED_KEY): None,
         (META_TABLE, IDENTITY_KEY): None,
         (META_TABLE, SEAL_KEY): None,
@@ -326,19 +329,19 @@ def _write_store(environment: Environment, founding: Founding) -> None:
     }
     for table in (MEMBER_TABLE, REMOVED_TABLE):
         meta |= {(table, key): None for key, _ in environment.table(table)}
-    for member in founding.members:
+    for member in bootstrap.members:
         meta[MEMBER_TABLE, member.id.to_bytes(8, "big")] = member.encode()
     environment.write([], [], meta)
 
 
 def _write_log(
-    directory: Directory, founding: Founding, *, sync: bool, segment_bytes: int = SEGMENT_BYTES
+    directory: Directory, bootstrap: Bootstrap, *, sync: bool, segment_bytes: int = SEGMENT_BYTES
 ) -> None:
-    index, term = _start(founding)
+    index, term = _start(bootstrap)
     first = (HardStateRecord(term, 0, index), Snapshot(index, term)) if index else ()
     Wal.create(
         directory.wal,
-        founding.identity.encode(),
+        bootstrap.identity.encode(),
         segment_bytes=segment_bytes,
         sync=sync,
         filesystem=directory.log_files,
@@ -346,6 +349,6 @@ def _write_log(
     ).close()
 
 
-def _start(founding: Founding) -> tuple[int, int]:
+def _start(bootstrap: Bootstrap) -> tuple[int, int]:
     """The index and term that the member starts from."""
-    return (0, 0) if founding.joining else FOUNDATION
+    return (0, 0) if bootstrap.joining else FOUNDATION

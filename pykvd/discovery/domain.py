@@ -125,7 +125,7 @@ async def _targets(config: Config, service: str, scheme: str) -> list[Target]:
         server_name=config.name,
         discovery_srv=config.discovery_srv,
         advertise_peer_urls=format_urls(config.initial_advertise_peer_urls),
-        found_cluster=[str(url) for url in urls],
+        bootstrap_cluster=[str(url) for url in urls],
         error=failure,
     )
     if failure:

@@ -23,7 +23,7 @@ _MAX_SIZE = 2**63 - 1
 _REUSED = "do not reuse discovery token; generate a new one to bootstrap a cluster"
 
 
-class Entry(NamedTuple):
+class Registration(NamedTuple):
     """One registered member: `text` is `name=url,name=url`."""
 
     create_revision: int
@@ -71,13 +71,13 @@ class Registry:
 
     def __init__(self, size: int) -> None:
         self.size = size
-        self._entries: dict[str, Entry] = {}
+        self._entries: dict[str, Registration] = {}
 
     def put(self, key: str, text: str, create_revision: int) -> bool:
         """Add or change a key; returns whether it is a valid registration."""
         if "=" not in text:
             return False
-        self._entries[key] = Entry(create_revision, key, text)
+        self._entries[key] = Registration(create_revision, key, text)
         return True
 
     def delete(self, key: str) -> None:
@@ -85,7 +85,7 @@ class Registry:
         self._entries.pop(key, None)
 
     @property
-    def found(self) -> list[Entry]:
+    def found(self) -> list[Registration]:
         """The members so far, in the order of registration."""
         return sorted(self._entries.values())[: self.size]
 
@@ -108,7 +108,7 @@ class Registry:
     def _way_in(self, name: str, text: str) -> str:
         """Advice for a member that the full cluster has no place for."""
         there = ",".join(url for entry in self.found for url in entry.urls)
-        own = ",".join(Entry(0, "", text).urls)
+        own = ",".join(Registration(0, "", text).urls)
         return (
             f"the cluster has its {self.size} members. To add this one, start it with "
             f"--join={shlex.quote(there)} and without the --discovery flags; or run "

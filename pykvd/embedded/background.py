@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from pykvd.client import Client
     from pykvd.config import Config
     from pykvd.embedded.thread_transport import ThreadTransport
-    from pykvd.server.place import PathLike
+    from pykvd.server.settings import PathLike
 
 Ending: TypeAlias = "Callable[[], Coroutine[None, None, None]]"
 #: Seconds that calls of other processes may take to end when the server stops; watches are ended.

@@ -18,9 +18,9 @@ from typing import TYPE_CHECKING, Self, TypeAlias
 from pykvd.config.config import Config
 from pykvd.embedded.background import BackgroundServer
 from pykvd.embedded.network import CuttableNetwork
-from pykvd.server.founding import new_cluster
+from pykvd.server.bootstrap import new_cluster
 from pykvd.server.member import Server
-from pykvd.server.place import (
+from pykvd.server.settings import (
     PathLike,
     ReservedPort,
     check_arguments,

@@ -63,9 +63,9 @@ class Endpoints:
         self._v2 = (
             _v2_store(node, services) if config.enable_v2 or config.discovery_service else None
         )
-        self.clients = LateHttp(lambda: self._made().clients)
-        self._metrics = LateHttp(lambda: self._made().metrics)
-        self.peers = LateHttp(lambda: self._made().peers)
+        self.clients = LazyHttp(lambda: self._made().clients)
+        self._metrics = LazyHttp(lambda: self._made().metrics)
+        self.peers = LazyHttp(lambda: self._made().peers)
         node.answers[EXAMINE] = lambda _: self._made().doctor.report()
 
     def _made(self) -> HttpServers:
@@ -136,7 +136,7 @@ class Endpoints:
         _, _, config, _, _ = self._parts
         await self._listen(listen, config.listen_client_http_urls, self.clients)
 
-    async def _listen(self, listen: Listen, urls: tuple[URL, ...], http: LateHttp) -> None:
+    async def _listen(self, listen: Listen, urls: tuple[URL, ...], http: LazyHttp) -> None:
         listener = Listener(unary={}, streams={}, http=http, budget=self._parts[-1])
         self._listeners.append(listener)
         for group in by_address(urls):
@@ -169,7 +169,7 @@ def _v2_store(node: Node, services: Services) -> V2Store:
     return V2Store(node, services.quota)
 
 
-class LateHttp:
+class LazyHttp:
     """An HTTP server that is made when it is first needed (`transport.Http`)."""
 
     def __init__(self, make: Callable[[], HttpServer]) -> None:

@@ -77,7 +77,7 @@ class HealthChecks:
 
     def leaderless(self) -> str:
         """Which members do and do not answer, if no leader is known; else empty."""
-        return "" if self.has_leader else self._node.story.leaderless(self._node.network)
+        return "" if self.has_leader else self._node.event_log.leaderless(self._node.network)
 
     def backups(self) -> dict[str, object] | None:
         """The state of the archive, if this member writes it; None without backups."""

@@ -97,7 +97,7 @@ def _connections(node: Node, network: PeerNetwork) -> Iterator[Family]:
         "Whether a member accepts our messages.",
         ((pairs[peer], int(up[peer])) for peer in peers),
     )
-    away = node.story.unreachable_seconds()
+    away = node.event_log.unreachable_seconds()
     yield gauges(
         "pykvd_peer_unreachable_seconds",
         "For how long a member has been unreachable.",

@@ -146,17 +146,17 @@ def _proposals(node: Node) -> Iterator[Family]:
         len(node.scheduler.held),
     )
     yield histogram(
-        "pykvd_batch_size", "Commands that shared one raft entry.", node.meter.batch_sizes
+        "pykvd_batch_size", "Commands that shared one raft entry.", node.timings.batch_sizes
     )
     yield histogram(
         "pykvd_batch_apply_duration_seconds",
         "Applying all commands of a raft entry.",
-        node.meter.batch_seconds,
+        node.timings.batch_seconds,
     )
 
 
 def _loop(node: Node) -> Iterator[Family]:
-    steps = node.meter.loop_steps
+    steps = node.timings.loop_steps
     yield gauge(
         "pykvd_loop_longest_step_seconds",
         "Longest time for which the event loop was held in the last minute.",
@@ -170,14 +170,14 @@ def _loop(node: Node) -> Iterator[Family]:
 
 
 def _applies(node: Node) -> Iterator[Family]:
-    meter = node.meter
+    timings = node.timings
     yield counter(
         "etcd_server_slow_apply_total",
         "Applies and reads longer than --warning-apply-duration.",
-        meter.slow,
+        timings.slow,
     )
     # Put is always included, so that dashboards have data from the start.
-    applied = {("Put", True): Histogram(REQUEST_BOUNDS)} | meter.apply_seconds
+    applied = {("Put", True): Histogram(REQUEST_BOUNDS)} | timings.apply_seconds
     yield histograms(
         "etcd_server_apply_duration_seconds",
         "Applying a command; that of a Put is its share of a batch.",
@@ -186,7 +186,7 @@ def _applies(node: Node) -> Iterator[Family]:
             for (name, succeeded), seconds in applied.items()
         ),
     )
-    requested = {("Put", True): Histogram(DISK_BOUNDS)} | meter.request_seconds
+    requested = {("Put", True): Histogram(DISK_BOUNDS)} | timings.request_seconds
     yield histograms(
         "etcd_server_request_duration_seconds",
         "Requests from their arrival to the answer; those of a batch count from its first one.",
@@ -198,5 +198,5 @@ def _applies(node: Node) -> Iterator[Family]:
     yield histograms(
         "etcd_server_range_duration_seconds",
         "Reading a Range from the store.",
-        [(labels(success="true"), meter.range_seconds)],
+        [(labels(success="true"), timings.range_seconds)],
     )

@@ -112,7 +112,7 @@ def _keys(node: Node) -> Iterator[Family]:
         yield counter(f"{prefix}_put_total", "Puts, in transactions too.", store.puts)
         yield counter(f"{prefix}_delete_total", "Keys deleted, in transactions too.", store.deletes)
         yield counter(f"{prefix}_range_total", "Ranges, in transactions too.", store.ranges)
-        yield counter(f"{prefix}_txn_total", "Transactions.", node.meter.transactions)
+        yield counter(f"{prefix}_txn_total", "Transactions.", node.timings.transactions)
     yield gauge("etcd_debugging_mvcc_keys_total", "Live keys.", len(store.index.live))
     yield gauge("etcd_debugging_mvcc_current_revision", "Revision of the store.", store.revision)
     yield gauge(

@@ -2,7 +2,7 @@
 
 from pathlib import Path
 
-from pykvd.damage import DamagedError
+from pykvd.corruption import DamagedError
 
 
 class CompactedError(Exception):

@@ -17,8 +17,8 @@ from pykvd.errors import Code, Failure, RpcError
 from pykvd.logs import get_logger
 from pykvd.node.audit import Audit
 from pykvd.node.loop_steps import NOTED_S
-from pykvd.node.meter import Meter, operation
-from pykvd.node.proposals import Flight, Proposal, Proposals
+from pykvd.node.proposals import InFlightBatch, Proposal, Proposals
+from pykvd.node.request_timings import RequestTimings, operation
 from pykvd.node.responder import refuse
 from pykvd.node.write_audit import WriteAudit
 from pykvd.steps import Work
@@ -41,7 +41,7 @@ class Batches:
         applier: Applier,
         proposals: Proposals,
         *,
-        meter: Meter,
+        timings: RequestTimings,
         audit: Audit,
         write_audit: WriteAudit | None,
         stopwatch: Callable[[], float],
@@ -49,7 +49,7 @@ class Batches:
         self._applier = applier
         self._store = applier.store
         self._proposals = proposals
-        self._meter = meter
+        self._timings = timings
         self._audit = audit
         self._stopwatch = stopwatch
         #: When the slice ends; 0 before the first of a turn.
@@ -76,7 +76,7 @@ class Batches:
         seconds = self._stopwatch() - until + SLICE_S
         if seconds <= NOTED_S:
             return
-        note = self._meter.loop_steps.note
+        note = self._timings.loop_steps.note
         if isinstance(running, Proposal):
             user = running.caller.user if running.caller else ""
             note(
@@ -133,10 +133,12 @@ class Batches:
             if self.overdue():
                 yield
 
-    def _measure(self, count: int, failed: int, seconds: float, flight: Flight | None) -> None:
+    def _measure(
+        self, count: int, failed: int, seconds: float, flight: InFlightBatch | None
+    ) -> None:
         """Count the batch. Never raises: it looks at the calls, for the log of slow ones."""
         try:
-            self._meter.batch_applied(count, failed, seconds, flight)
+            self._timings.batch_applied(count, failed, seconds, flight)
         except Exception:  # noqa: BLE001 - what is applied is applied, measured or not
             _log.exception("could not measure a batch")
 
@@ -157,7 +159,7 @@ class Batches:
                 _log.debug("refused while applying", error=str(error))
         return count, failed
 
-    def _apply_own(self, flight: Flight, outcomes: list[bytes | RpcError]) -> Work[int]:
+    def _apply_own(self, flight: InFlightBatch, outcomes: list[bytes | RpcError]) -> Work[int]:
         """Apply a batch of this member and collect its outcomes; counts the Puts that failed."""
         run, failed = self.run, 0
         for each in flight.proposals:

@@ -179,7 +179,9 @@ class RaftDriver:
         """Have the log make it durable; a quick one is synced by the loop, which saves time."""
         self._unconfirmed.append(ready)
         for entry in ready.entries:
-            self._unsaved.append(records.Entry(entry.term, entry.index, entry.kind, entry.data))
+            self._unsaved.append(
+                records.EntryRecord(entry.term, entry.index, entry.kind, entry.data)
+            )
         if ready.hard_state:
             state = ready.hard_state
             self._unsaved.append(records.HardState(state.term, state.vote, state.commit))

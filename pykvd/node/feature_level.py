@@ -10,7 +10,7 @@ from pykvd.cluster.announcement import Announcement, holds_back
 from pykvd.levels import HIGHEST, Level
 from pykvd.logs import get_logger
 from pykvd.node.driver import RaftDriver
-from pykvd.node.story import Story
+from pykvd.node.event_log import EventLog
 from pykvd.pb import pykvd_pb2 as pb
 from pykvd.raft import ProposalDropped, Role
 from pykvd.wal import Wal
@@ -35,7 +35,7 @@ class FeatureLevel:
         applier: Applier,
         driver: RaftDriver,
         wal: Wal,
-        story: Story,
+        event_log: EventLog,
         *,
         holds: bool,
         rng: Random,
@@ -45,7 +45,7 @@ class FeatureLevel:
         self._members = applier.membership.members
         self._driver = driver
         self._wal = wal
-        self._story = story
+        self._event_log = event_log
         self._holds = holds
         self._rng = rng
         self._loop = asyncio.get_running_loop()
@@ -104,7 +104,7 @@ class FeatureLevel:
         if self._state.level >= level:
             return None
         reasons = {each: holds_back(self.announced(each), level) for each in sorted(self._members)}
-        names = [f"{self._story.name_of(each)} ({why})" for each, why in reasons.items() if why]
+        names = [f"{self._event_log.name_of(each)} ({why})" for each, why in reasons.items() if why]
         cause = f"held back by {', '.join(names)}" if names else "it is about to rise: try again"
         return (
             f"pykvd: this request needs feature level {level}, and the cluster is at level "

@@ -120,7 +120,7 @@ class Leadership:
     def _hand_over(self, move: Move) -> None:
         node = self._node
         log = _log.info if move.reason is Reason.PRIORITY else _log.warn
-        log(f"handing leadership to {node.story.name(move.to)}", reason=move.reason.value)
+        log(f"handing leadership to {node.event_log.name(move.to)}", reason=move.reason.value)
         node.raft.transfer_leader(move.to)
         node.driver.process()
 

@@ -38,6 +38,7 @@ from pykvd.mvcc.tables import META_TABLE
 from pykvd.node.clock import ClusterClock
 from pykvd.node.config import NodeConfig
 from pykvd.node.driver import LogWriter
+from pykvd.node.event_log import LOOK_INTERVAL
 from pykvd.node.feature_level import random_identity
 from pykvd.node.large_writes import LargeWrites
 from pykvd.node.leader_calls import LeaderCalls
@@ -45,11 +46,10 @@ from pykvd.node.leadership import Leadership
 from pykvd.node.leases import EXPIRY_INTERVAL
 from pykvd.node.machine import THIS_MACHINE, Machine
 from pykvd.node.network import Network
-from pykvd.node.parts import Parts
+from pykvd.node.parts import NodeParts
 from pykvd.node.reads import run_read
 from pykvd.node.reconfigurer import MembershipFollower
 from pykvd.node.responder import FutureResponder, Responder
-from pykvd.node.story import LOOK_INTERVAL
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.raft import (
     ConfChange,
@@ -76,7 +76,7 @@ class ApplyError(Exception):
     """A committed entry could not be applied; the member stopped before it."""
 
 
-class Node(Parts):
+class Node(NodeParts):
     """One running member.
 
     `make_network` makes the links to the other members; a cluster of one needs none. `on_failure`
@@ -142,7 +142,7 @@ class Node(Parts):
         self.network = make_network(self) if make_network else None
         self.feature_level.network = self.network
         self.follower = MembershipFollower(
-            self.member_id, self.membership, self.story, self.network, leave=self._leave
+            self.member_id, self.membership, self.event_log, self.network, leave=self._leave
         )
         self.leadership = Leadership(self, storage)
         self.leader_calls = LeaderCalls(self)
@@ -161,14 +161,14 @@ class Node(Parts):
         self.sweeper.resume()
         if self._alone:
             self.raft.campaign()
-        elif self._is_first_founder():
+        elif self._campaigns_first():
             self._first_campaigns = round(self.config.election_timeout / heartbeat)
         self.driver.process()
         if not self.identity or self.level < HIGHEST:
             await self._offer_identity()
         await self._publish_name()
 
-    def _is_first_founder(self) -> bool:
+    def _campaigns_first(self) -> bool:
         """Whether this member calls the first election of a new cluster.
 
         The others would only do so after an election timeout.
@@ -323,7 +323,7 @@ class Node(Parts):
         self.hub.stop()
         self.keeper.stop()
         self.sweeper.stop()
-        self.shipper.stop()
+        self.snapshot_transfer.stop()
         self.reads.fail_all(Failure.STOPPED)
         self.proposals.stop()
         self.reconfigurer.stop()
@@ -440,8 +440,8 @@ class Node(Parts):
         except InvariantError as error:
             self.failed(error)
             return
-        if messages and messages[-1].commit > self.story.heard:
-            self.story.heard = messages[-1].commit
+        if messages and messages[-1].commit > self.event_log.heard:
+            self.event_log.heard = messages[-1].commit
         self.driver.process()
 
     def unreachable(self, peer_id: int) -> None:
@@ -450,7 +450,7 @@ class Node(Parts):
 
     def snapshot_sent(self, peer_id: int, ok: bool) -> None:
         """Sending a snapshot has succeeded or failed."""
-        self.shipper.ended(peer_id, ok=ok)
+        self.snapshot_transfer.ended(peer_id, ok=ok)
 
     def report_snapshot(self, peer_id: int, ok: bool) -> None:
         """Tell Raft whether a member has installed the snapshot that it was sent."""
@@ -461,7 +461,7 @@ class Node(Parts):
         """Install a snapshot whose file has arrived; returns once it is installed or ignored."""
         # Raft takes the snapshot's configuration at once: no older entry may be applied after it.
         await self.applying.drained()
-        self.shipper.received(message, path)
+        self.snapshot_transfer.received(message, path)
         self.receive([message])
         await self.driver.settled()
 
@@ -474,7 +474,7 @@ class Node(Parts):
 
     def name_of(self, member_id: int) -> str:
         """The name of a member in log lines."""
-        return self.story.name_of(member_id)
+        return self.event_log.name_of(member_id)
 
     def members(self) -> list[bytes]:
         """The members, encoded, for one that wants to join."""
@@ -502,11 +502,11 @@ class Node(Parts):
     def send_snapshot(self, message: RaftMessage) -> None:
         """Send the present state (Owner)."""
         if self.network:
-            self.shipper.send(message, self.network)
+            self.snapshot_transfer.send(message, self.network)
 
     async def install(self, snapshot: Snapshot) -> None:
         """Replace the state with the received one (Owner)."""
-        await self.shipper.install(snapshot, self._reload)
+        await self.snapshot_transfer.install(snapshot, self._reload)
         self._configured(snapshot.conf_state)
         self.follower.reach_members()
 
@@ -527,7 +527,7 @@ class Node(Parts):
         now = self._loop.time()
         late = now - self._ticked > 2 * self.config.heartbeat_interval
         self.late_ticks += late and self.is_leader
-        self.meter.loop_steps.tick(now, now - self._ticked - self.config.heartbeat_interval)
+        self.timings.loop_steps.tick(now, now - self._ticked - self.config.heartbeat_interval)
         self._ticked = now
         self.leadership.tick(now)
         self.raft.tick()
@@ -541,7 +541,7 @@ class Node(Parts):
 
     def _look(self) -> None:
         last = self.raft.status().last_index
-        self.story.look(self.leader, self.committer.index, last, self.network)
+        self.event_log.look(self.leader, self.committer.index, last, self.network)
         self.recent.look(self._loop.time())
 
     def term_changed(self, term: int) -> None:
@@ -556,7 +556,7 @@ class Node(Parts):
             self.leader_changes += bool(self.leader)
             self.leader_since = self.machine.time_ns()
             term = self.raft.status().term
-            self.story.leader_changed(before, self.leader, term)
+            self.event_log.leader_changed(before, self.leader, term)
             self.recent.leader_changed(self.leader, term)
             self.proposals.leader_changed()
             self.leader_calls.leader_changed()
@@ -566,7 +566,7 @@ class Node(Parts):
             self.lessor.promote(self._loop.time(), self.config.election_timeout)
         elif state.role is not Role.LEADER and self.lessor.primary:
             self.lessor.demote()
-            self.proposals.drop_duties()
+            self.proposals.drop_leader_proposals()
 
     def reads_confirmed(self, states: Sequence[ReadState]) -> None:
         """Reads may run once their index is applied."""

@@ -18,18 +18,18 @@ from pykvd.node.audit import Audit
 from pykvd.node.batches import Batches
 from pykvd.node.config import NodeConfig
 from pykvd.node.driver import LogWriter, Owner, RaftDriver
+from pykvd.node.event_log import EventLog
 from pykvd.node.feature_level import FeatureLevel
 from pykvd.node.leases import LeaseKeeper
 from pykvd.node.machine import Machine
-from pykvd.node.meter import Meter
 from pykvd.node.proposals import Proposals
 from pykvd.node.quotas import QuotaKeeper
 from pykvd.node.raft_core import make_raft
 from pykvd.node.reads import ReadQueue
-from pykvd.node.recent import Recent
 from pykvd.node.reconfigurer import Reconfigurer
-from pykvd.node.shipper import SnapshotShipper
-from pykvd.node.story import Story
+from pykvd.node.request_timings import RequestTimings
+from pykvd.node.snapshot_transfer import SnapshotTransfer
+from pykvd.node.statistics_history import StatisticsHistory
 from pykvd.node.write_audit import WriteAudit
 from pykvd.transport.scheduler import Scheduler
 from pykvd.wal import Wal
@@ -50,7 +50,7 @@ class PartsOwner(Owner, EntryOwner, Protocol):
         """Tell Raft whether a member has installed the snapshot that it was sent."""
 
 
-class Parts:
+class NodeParts:
     """The parts of a node, wired together. `Node` derives from it."""
 
     def __init__(
@@ -70,14 +70,14 @@ class Parts:
         clock = asyncio.get_running_loop().time
         member_id = storage.identity.member_id
         self.audit = audit = Audit(clock)
-        self.meter = meter = Meter(
+        self.timings = timings = RequestTimings(
             apply_limit=config.slow_apply, request_limit=config.slow_request, clock=clock
         )
-        self.applier = applier = _make_applier(config, storage, tokens, meter)
-        self.story = story = Story(
+        self.applier = applier = _make_applier(config, storage, tokens, timings)
+        self.event_log = event_log = EventLog(
             member_id, applier.membership, config.expected_names, clock, machine.time_ns
         )
-        self.raft = raft = make_raft(config, storage, machine.rng, story.name)
+        self.raft = raft = make_raft(config, storage, machine.rng, event_log.name)
         self.log = log = log_writer(storage.wal, owner.post_failure)
         self.driver = driver = RaftDriver(raft, log, owner)
         self.committer = committer = _make_committer(config, storage, driver)
@@ -91,7 +91,7 @@ class Parts:
             hold=scheduler.hold,
             store_lags=lambda: storage.backend.uncommitted_bytes > UNCOMMITTED_BYTES_SLOW,
         )
-        meter.charge = proposals.backlog.charge
+        timings.charge = proposals.backlog.charge
         self.hub = hub = Hub(
             storage.store,
             header=applier.header,
@@ -99,7 +99,7 @@ class Parts:
             fragment_bytes=message_bytes(config.max_request_bytes),
             failed=owner.failed,
             stopwatch=machine.apply_stopwatch,
-            note_step=lambda seconds: meter.loop_steps.note(seconds, "watch events"),
+            note_step=lambda seconds: timings.loop_steps.note(seconds, "watch events"),
         )
         applier.listeners.append(hub.notify)
         applier.compacted = sweeper.start
@@ -109,12 +109,14 @@ class Parts:
         self.batches = batches = Batches(
             applier,
             proposals,
-            meter=meter,
+            timings=timings,
             audit=audit,
             write_audit=write_audit,
             stopwatch=machine.apply_stopwatch,
         )
-        self.recent = Recent(meter, lambda: storage.store.backend.size, machine.time_ns)
+        self.recent = StatisticsHistory(
+            timings, lambda: storage.store.backend.size, machine.time_ns
+        )
         self.reads = ReadQueue(raft, driver.process, scheduler)
         self.compaction_hashes = hashes
         self.sweeper = sweeper
@@ -128,7 +130,13 @@ class Parts:
             retry=config.heartbeat_interval,
         )
         self.feature_level = FeatureLevel(
-            member_id, applier, driver, storage.wal, story, holds=config.hold_level, rng=machine.rng
+            member_id,
+            applier,
+            driver,
+            storage.wal,
+            event_log,
+            holds=config.hold_level,
+            rng=machine.rng,
         )
         self.keeper = LeaseKeeper(
             applier.lessor,
@@ -140,7 +148,9 @@ class Parts:
         self.quota_keeper = QuotaKeeper(
             applier.quotas, proposals.propose, lambda: owner.keeps_leases
         )
-        self.shipper = SnapshotShipper(storage, committer, owner.report_snapshot, story.name)
+        self.snapshot_transfer = SnapshotTransfer(
+            storage, committer, owner.report_snapshot, event_log.name
+        )
         self.admission = Admission(config.max_request_bytes, storage.backend)
         self.store = storage.store
         self.header = applier.header
@@ -150,7 +160,7 @@ class Parts:
 
 
 def _make_applier(
-    config: NodeConfig, storage: Storage, tokens: Tokens | None, meter: Meter
+    config: NodeConfig, storage: Storage, tokens: Tokens | None, timings: RequestTimings
 ) -> Applier:
     header = HeaderEncoder(storage.identity.cluster_id, storage.identity.member_id)
     header.set_term(storage.hard_state.term)
@@ -163,7 +173,7 @@ def _make_applier(
         tokens=tokens,
     )
     applier.load()
-    applier.wrap(meter.timed)
+    applier.wrap(timings.timed)
     return applier
 
 

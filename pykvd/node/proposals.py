@@ -64,7 +64,7 @@ class Proposal:
         self.cost = len(payload) + (COMMAND_COST if command is _PUT else cost_of(request))
 
 
-class Flight(NamedTuple):
+class InFlightBatch(NamedTuple):
     """A batch in flight; the times are on the loop's clock."""
 
     begun: float
@@ -118,7 +118,7 @@ class Proposals:
         self._flush_armed = False
         #: Batches up to this one no longer count as in flight.
         self._settled = self._sequence
-        self._waiting: dict[int, Flight] = {}
+        self._waiting: dict[int, InFlightBatch] = {}
         self._stopped = False
         #: Proposals that were answered with a failure before they were applied.
         self.failed = 0
@@ -239,20 +239,20 @@ class Proposals:
             self._again.insert(0, batch)
             return
         begun = min(each.since for each in batch) if waited else self._batch_begun
-        self._waiting[self._sequence] = Flight(begun, self._now(), self._raft.term, batch)
+        self._waiting[self._sequence] = InFlightBatch(begun, self._now(), self._raft.term, batch)
         self._driver.process()
 
-    def take(self, batch: BatchId) -> Flight | None:
+    def take(self, batch: BatchId) -> InFlightBatch | None:
         """Take the proposals of a batch that is being applied, if they are ours and still wait."""
         if batch.origin != self._member_id:
             return None
         # Earlier batches are applied too, or were lost on the way to the leader.
         self._settled = max(self._settled, batch.sequence)
-        flight = self._waiting.pop(batch.sequence, None)
-        if flight is not None:
+        in_flight = self._waiting.pop(batch.sequence, None)
+        if in_flight is not None:
             self._committed_at = now = self._now()
-            self._limit.observe(now - flight.sent, full=self.backlog.cost > 0)
-        return flight
+            self._limit.observe(now - in_flight.sent, full=self.backlog.cost > 0)
+        return in_flight
 
     def tick(self, now: float) -> None:
         """Fail proposals whose time is over; try again to propose the others."""
@@ -318,8 +318,8 @@ class Proposals:
         numbers = [number for number, each in self._waiting.items() if each.term < term]
         lost = [self._waiting.pop(number).proposals for number in numbers]
         self._again[:0] = [[each for each in batch if not each.as_leader] for batch in lost]
-        duties = [each for batch in lost for each in batch if each.as_leader]
-        self._fail(duties, Failure.NOT_LEADER)
+        leader_proposals = [each for batch in lost for each in batch if each.as_leader]
+        self._fail(leader_proposals, Failure.NOT_LEADER)
         self.arm()
 
     def snapshot_installed(self) -> None:
@@ -329,18 +329,18 @@ class Proposals:
         """
         waiting, self._waiting = self._waiting, {}
         self._settled = self._sequence
-        for flight in waiting.values():
-            self._fail(flight.proposals, Failure.TIMEOUT)
+        for in_flight in waiting.values():
+            self._fail(in_flight.proposals, Failure.TIMEOUT)
         self.arm()
 
-    def drop_duties(self) -> None:
+    def drop_leader_proposals(self) -> None:
         """Fail commands that only a leader may propose: the next one decides by its own clock."""
         self._fail(self._remove(lambda each: each.as_leader), Failure.NOT_LEADER)
 
     def stop(self) -> None:
         """Fail all waiting proposals and refuse new ones."""
         self._stopped = True
-        waiting = [each for flight in self._waiting.values() for each in flight.proposals]
+        waiting = [each for in_flight in self._waiting.values() for each in in_flight.proposals]
         waiting += self._remove(lambda _: True)
         self._waiting, self._again = {}, []
         self._fail(waiting, Failure.STOPPED)

@@ -55,7 +55,7 @@ class ReadQueue:
         #: Until when new reads wait for the answer to the last request; 0 once it has come.
         self._patient_until = 0.0
         self._timer: asyncio.Handle | None = None
-        self._gathering: list[_Read] = []
+        self._join_loop: list[_Read] = []
         self._waiting: dict[int, _Round] = {}
         self._confirmed: list[ReadState] = []
         #: ReadIndex requests that took longer than SLOW_S, and reads that timed out.
@@ -64,9 +64,9 @@ class ReadQueue:
 
     def add(self, deadline: float, responder: Responder, read: Callable[[], bytes | None]) -> None:
         """Answer `responder` with `read()` once it is linearizable, or fail it at the deadline."""
-        if not self._gathering:
+        if not self._join_loop:
             self._ask_later()
-        self._gathering.append(_Read(deadline, responder, read))
+        self._join_loop.append(_Read(deadline, responder, read))
 
     def _ask_later(self) -> None:
         if self._timer is not None:
@@ -78,15 +78,15 @@ class ReadQueue:
 
     def _ask(self) -> None:
         """Send a ReadIndex request; without a leader the reads keep waiting."""
-        if not self._gathering:
+        if not self._join_loop:
             return
         try:
             self._raft.read_index((self._context + 1).to_bytes(8, "big"))
         except ProposalDropped:
             return
         self._context += 1
-        self._waiting[self._context] = _Round(self._loop.time(), self._gathering)
-        self._gathering = []
+        self._waiting[self._context] = _Round(self._loop.time(), self._join_loop)
+        self._join_loop = []
         self._patient_until = self._loop.time() + PATIENCE_S
         self._process()
 
@@ -95,7 +95,7 @@ class ReadQueue:
         self._confirmed += states
         if states and int.from_bytes(states[-1].context, "big") == self._context:
             self._patient_until = 0.0
-            if self._gathering:
+            if self._join_loop:
                 self._ask_later()
 
     def answer(self, applied: int) -> None:
@@ -157,7 +157,7 @@ class ReadQueue:
 
     def tick(self, now: float) -> None:
         """Fail reads whose time is over; repeat the request for those that had no leader."""
-        self._gathering = self._expire(self._gathering, now)
+        self._join_loop = self._expire(self._join_loop, now)
         for context, waiting in list(self._waiting.items()):
             left = self._expire(waiting.reads, now)
             if left:
@@ -170,8 +170,8 @@ class ReadQueue:
         """Fail all reads."""
         self._failure = failure
         reads = [read for waiting in self._waiting.values() for read in waiting.reads]
-        reads += self._gathering
-        self._waiting, self._gathering = {}, []
+        reads += self._join_loop
+        self._waiting, self._join_loop = {}, []
         for read in reads:
             refuse(read.responder, failure.code, failure.text)
 

@@ -8,9 +8,9 @@ from pykvd.apply.applier import Applier
 from pykvd.cluster.membership import Action, Member, MemberChange, Membership
 from pykvd.errors import Failure
 from pykvd.node.driver import RaftDriver
+from pykvd.node.event_log import EventLog
 from pykvd.node.network import Network
 from pykvd.node.responder import FutureResponder
-from pykvd.node.story import Story
 from pykvd.raft import (
     ConfChange,
     ConfChangeError,
@@ -157,14 +157,14 @@ class MembershipFollower:
         self,
         member_id: int,
         membership: Membership,
-        story: Story,
+        event_log: EventLog,
         network: Network | None,
         *,
         leave: Callable[[], None],
     ) -> None:
         self._member_id = member_id
         self._membership = membership
-        self._story = story
+        self._event_log = event_log
         self._network = network
         self._leave = leave
         #: Whether this member was removed from the cluster.
@@ -193,7 +193,7 @@ class MembershipFollower:
         member_id = change.member.id
         member = self._membership.members.get(member_id)
         self.promotions += change.action is Action.PROMOTE and leader == self._member_id
-        self._story.membership_changed(change)
+        self._event_log.membership_changed(change)
         if member is not None:
             self._reach(member)
         elif member_id == self._member_id:

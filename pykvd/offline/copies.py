@@ -4,12 +4,12 @@ from pathlib import Path
 
 from pykvd.apply.filling import FILLING, FILLING_KEY
 from pykvd.mvcc.tables import META_TABLE
-from pykvd.offline.filling import Progress, Report, fill_from_snapshot
+from pykvd.offline.filling import Progress, RestoreReport, fill_from_snapshot
 from pykvd.offline.restore import Target, make_member
 from pykvd.offline.snapshot_file import opened, revision_of
 
 
-def restore_copy(snapshot: Path, target: Target, report: Report, progress: Progress) -> None:
+def restore_copy(snapshot: Path, target: Target, report: RestoreReport, progress: Progress) -> None:
     """As `restore`, for a member whose leases are frozen from its first start on."""
 
     def fill(store: Path) -> None:

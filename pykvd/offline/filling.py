@@ -29,7 +29,7 @@ _WAY_OUT = (
 )
 
 
-class Report(Protocol):
+class RestoreReport(Protocol):
     """Called with progress messages."""
 
     def __call__(self, message: str, **fields: object) -> object:
@@ -77,7 +77,7 @@ def fill_from_member(
     wal_dir: Path | None,
     directory: Path,
     progress: Progress,
-    report: Report,
+    report: RestoreReport,
     *,
     skip_v2: bool = False,
     alone: bool = True,
@@ -122,7 +122,7 @@ def fill_from_member(
 
 
 def _add_v2(
-    snap: Path, wal: Path, tail: LogTail, directory: Path, report: Report, *, alone: bool
+    snap: Path, wal: Path, tail: LogTail, directory: Path, report: RestoreReport, *, alone: bool
 ) -> None:
     try:
         counts = import_v2(snap, wal, tail, directory, alone=alone)

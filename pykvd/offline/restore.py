@@ -15,11 +15,11 @@ from pathlib import Path
 from pykvd.config.urls import parse_members, parse_urls
 from pykvd.config.values import quote
 from pykvd.datadir.directory import ASIDE, Directory, State
-from pykvd.datadir.storage import Founding, refound
+from pykvd.datadir.storage import Bootstrap, bootstrap_again
 from pykvd.mvcc.environment import Environment, fsync_directory
 from pykvd.mvcc.store import COMPACT_KEY
 from pykvd.mvcc.tables import META_TABLE
-from pykvd.offline.filling import Progress, Report, fill_from_member, fill_from_snapshot
+from pykvd.offline.filling import Progress, RestoreReport, fill_from_member, fill_from_snapshot
 from pykvd.offline.snapshot_file import (
     RestoreError,
     SnapshotHash,
@@ -29,7 +29,7 @@ from pykvd.offline.snapshot_file import (
     snapshot_hash,
     snapshot_status,
 )
-from pykvd.server.founding import BootstrapError, check_named, new_cluster
+from pykvd.server.bootstrap import BootstrapError, check_named, new_cluster
 from pykvd.server.peer_urls import look_up, same_places
 
 __all__ = [
@@ -82,9 +82,9 @@ def restore(
     skip_v2: bool = False,
     bump_revision: int = 0,
     mark_compacted: bool = False,
-    report: Report = _silent,
+    report: RestoreReport = _silent,
     progress: Progress = lambda _done, _total: None,
-) -> Founding:
+) -> Bootstrap:
     """Make the data directory of one member of a new cluster; returns what it was founded with.
 
     `snapshot` is a file, or the data directory of a stopped etcd; then `from_wal_dir` is the
@@ -123,15 +123,15 @@ def make_member(
     source: str,
     bump_revision: int = 0,
     mark_compacted: bool = False,
-    report: Report = _silent,
-) -> Founding:
+    report: RestoreReport = _silent,
+) -> Bootstrap:
     """Make the data directory of a member; `fill` makes the store in a given directory.
 
     `source` is the name of the data's origin for `report`; the rest is as for `restore`.
     """
     if mark_compacted != (bump_revision > 0):
         raise UsageError("--mark-compacted required if --revision-bump > 0")
-    founding = _founding(target)
+    bootstrap = _bootstrap(target)
     _check_vacant(target)
     place = {
         "path": source,
@@ -147,21 +147,21 @@ def make_member(
             report("Trimming membership information from the backend...")
             if bump_revision:
                 _bump(environment, bump_revision, report)
-        refound(Directory(member_dir, wal_dir), founding, sync=True)
-        for member in founding.members:
+        bootstrap_again(Directory(member_dir, wal_dir), bootstrap, sync=True)
+        for member in bootstrap.members:
             report(
                 "added member",
-                cluster_id=f"{founding.identity.cluster_id:x}",
-                local_member_id=f"{founding.identity.member_id:x}",
+                cluster_id=f"{bootstrap.identity.cluster_id:x}",
+                local_member_id=f"{bootstrap.identity.member_id:x}",
                 added_peer_id=f"{member.id:x}",
                 added_peer_peer_urls=list(member.peer_urls),
                 added_peer_is_learner=member.is_learner,
             )
     report("restored snapshot", **place)
-    return founding
+    return bootstrap
 
 
-def _founding(target: Target) -> Founding:
+def _bootstrap(target: Target) -> Bootstrap:
     try:
         advertised = parse_urls(target.initial_advertise_peer_urls)
         named = parse_members(target.initial_cluster)
@@ -236,7 +236,7 @@ def _move(source: Path, target: Path) -> None:
     fsync_directory(target.parent)
 
 
-def _bump(environment: Environment, amount: int, report: Report) -> None:
+def _bump(environment: Environment, amount: int, report: RestoreReport) -> None:
     """Compact at a later revision, and raise the store's own revision to it."""
     revision = revision_of(environment)
     bumped = revision + amount

@@ -22,7 +22,7 @@ from google.protobuf.message import DecodeError
 
 from pykvd.auth.store import entry_key
 from pykvd.cluster.membership import Member
-from pykvd.damage import ANY_WAY_OUT
+from pykvd.corruption import ANY_WAY_OUT
 from pykvd.datadir.storage import APPLIED, CONF_STATE_KEY
 from pykvd.etcdfiles.database import is_etcd
 from pykvd.formats import NewerFormatError

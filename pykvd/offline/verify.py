@@ -14,7 +14,7 @@ from google.protobuf.message import DecodeError
 
 from pykvd.apply.commands import decode_batch_head, decode_commands
 from pykvd.cluster.membership import MemberChange
-from pykvd.damage import ANY_WAY_OUT
+from pykvd.corruption import ANY_WAY_OUT
 from pykvd.datadir.storage import Identity
 from pykvd.formats import NewerFormatError
 from pykvd.offline.directory import DATA_FILE, MemberDirectory
@@ -23,7 +23,7 @@ from pykvd.offline.snapshot_file import check_digest
 from pykvd.offline.store_check import StoreReport, check_store
 from pykvd.raft import ConfChange, EntryKind
 from pykvd.raft.errors import MessageDecodeError
-from pykvd.wal import Entry, Replay, Wal, WalDamaged, WalError, WalNewer
+from pykvd.wal import EntryRecord, Replay, Wal, WalDamaged, WalError, WalNewer
 from pykvd.wal.filesystem import OsFileSystem
 from pykvd.wal.log import SUFFIX
 from pykvd.wal.segment import SegmentReader
@@ -152,7 +152,7 @@ def _check_entries(path: Path) -> Iterator[Finding]:
     reader = SegmentReader(path.read_bytes())
     reader.read_head()
     for offset, record in reader.records():
-        if not isinstance(record, Entry):
+        if not isinstance(record, EntryRecord):
             continue
         try:
             _parse(record)
@@ -163,7 +163,7 @@ def _check_entries(path: Path) -> Iterator[Finding]:
             yield Finding(Severity.DAMAGE, str(path), offset, text, ANY_WAY_OUT)
 
 
-def _parse(entry: Entry) -> None:
+def _parse(entry: EntryRecord) -> None:
     if not entry.data:
         return
     if EntryKind(entry.kind) is EntryKind.CONF_CHANGE:

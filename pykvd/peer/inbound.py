@@ -28,7 +28,7 @@ REMOVED_TEXT = "etcdserver: the member has been permanently removed from the clu
 _log = get_logger("peer")
 
 
-class Doorkeeper:
+class PeerValidator:
     """Checks the greetings of senders."""
 
     def __init__(
@@ -44,30 +44,30 @@ class Doorkeeper:
         self._removed = removed
         self._refused: dict[int, str] = {}
 
-    def check(self, metadata: Mapping[str, str | bytes]) -> wire.Greeting:
+    def check(self, metadata: Mapping[str, str | bytes]) -> wire.Handshake:
         """Return the greeting of an accepted sender; raises RpcError to refuse it."""
-        greeting = wire.Greeting.parse(metadata)
+        handshake = wire.Handshake.parse(metadata)
         try:
-            self._check(greeting)
+            self._check(handshake)
         except RpcError as error:
-            self._note(greeting, error)
+            self._note(handshake, error)
             raise
-        self._refused.pop(greeting.sender, None)
-        return greeting
+        self._refused.pop(handshake.sender, None)
+        return handshake
 
-    def _check(self, greeting: wire.Greeting) -> None:
-        if greeting.cluster_id != self._cluster_id:
+    def _check(self, handshake: wire.Handshake) -> None:
+        if handshake.cluster_id != self._cluster_id:
             raise RpcError(Code.FAILED_PRECONDITION, "etcdserver: cluster ID mismatch")
-        if greeting.to != self._member_id:
+        if handshake.to != self._member_id:
             raise RpcError(
                 Code.FAILED_PRECONDITION,
-                f"etcdserver: member ID mismatch: this is {self._member_id:x}, not {greeting.to:x}",
+                f"etcdserver: member ID mismatch: this is {self._member_id:x}, not {handshake.to:x}",
             )
-        own = self._handler.announcement(greeting.sender)
+        own = self._handler.announcement(handshake.sender)
         # In another cluster the same id is another member, which was not removed.
-        if not is_foreign(own, greeting.announcement):
-            self.check_member(greeting.sender)
-        self.check_announcement(greeting.sender, greeting.announcement)
+        if not is_foreign(own, handshake.announcement):
+            self.check_member(handshake.sender)
+        self.check_announcement(handshake.sender, handshake.announcement)
 
     def check_announcement(self, sender: int, announcement: Announcement) -> None:
         """Refuse a member that is too old, too new, or of another cluster with the same id."""
@@ -79,15 +79,15 @@ class Doorkeeper:
         if sender in self._removed:
             raise RpcError(Code.PERMISSION_DENIED, REMOVED_TEXT)
 
-    def _note(self, greeting: wire.Greeting, error: RpcError) -> None:
+    def _note(self, handshake: wire.Handshake, error: RpcError) -> None:
         """Log each reason once per sender; remembers a bounded number of senders."""
-        if self._refused.get(greeting.sender) == error.message:
+        if self._refused.get(handshake.sender) == error.message:
             return
         while len(self._refused) >= 256:
             del self._refused[next(iter(self._refused))]
-        self._refused[greeting.sender] = error.message
-        fields = peer_fields(self._handler.name_of, greeting.sender)
-        _log.warn("refused a peer", **fields, urls=greeting.urls, reason=error.message)
+        self._refused[handshake.sender] = error.message
+        fields = peer_fields(self._handler.name_of, handshake.sender)
+        _log.warn("refused a peer", **fields, urls=handshake.urls, reason=error.message)
 
 
 class Inbox:
@@ -95,13 +95,13 @@ class Inbox:
 
     def __init__(
         self,
-        door: Doorkeeper,
+        validator: PeerValidator,
         handler: PeerHandler,
-        welcome: Callable[[wire.Greeting], None],
+        welcome: Callable[[wire.Handshake], None],
         left: Callable[[int], None],
     ) -> None:
         """`welcome` is called for each new stream and may refuse it, `left` after the last one."""
-        self._door = door
+        self._validator = validator
         self._handler = handler
         self._welcome = welcome
         self._left = left
@@ -115,9 +115,9 @@ class Inbox:
 
     def open(self, stream: Stream) -> MessageReceiver:
         """A `StreamHandler`."""
-        greeting = self._door.check(stream.metadata)
-        self._welcome(greeting)
-        receiver = MessageReceiver(self, stream, greeting)
+        handshake = self._validator.check(stream.metadata)
+        self._welcome(handshake)
+        receiver = MessageReceiver(self, stream, handshake)
         self._streams[receiver] = None
         stream.send_headers()  # the sender waits for the headers
         return receiver
@@ -130,7 +130,7 @@ class Inbox:
 
     def deliver(self, sender: int, data: bytes) -> None:
         """Pass a batch to the member. Raises RpcError if it cannot be from this sender."""
-        self._door.check_member(sender)
+        self._validator.check_member(sender)
         self.bytes[sender] += len(data)
         try:
             messages = wire.decode_batch(data)
@@ -154,7 +154,7 @@ class Inbox:
         """End the streams that would not be accepted now."""
         for receiver in list(self._streams):
             try:
-                self._door.check_announcement(receiver.sender, receiver.announcement)
+                self._validator.check_announcement(receiver.sender, receiver.announcement)
             except RpcError as error:
                 # Not as a refusal: the sender may have changed too, and shall greet again soon.
                 receiver.finish(Code.UNAVAILABLE, error.message)
@@ -173,11 +173,11 @@ class Inbox:
 class MessageReceiver:
     """One stream of raft messages."""
 
-    def __init__(self, inbox: Inbox, stream: Stream, greeting: wire.Greeting) -> None:
+    def __init__(self, inbox: Inbox, stream: Stream, handshake: wire.Handshake) -> None:
         self._inbox = inbox
         self._stream = stream
-        self.sender = greeting.sender
-        self.announcement = greeting.announcement
+        self.sender = handshake.sender
+        self.announcement = handshake.announcement
 
     def message_received(self, message: bytes) -> None:
         """A batch."""
@@ -203,18 +203,18 @@ class MessageReceiver:
         self._stream.finish(code, text)
 
 
-class CallDesk:
+class CallServer:
     """Serves forwarded calls, each in a task."""
 
-    def __init__(self, door: Doorkeeper, handler: PeerHandler, limits: PeerLimits) -> None:
-        self._door = door
+    def __init__(self, validator: PeerValidator, handler: PeerHandler, limits: PeerLimits) -> None:
+        self._validator = validator
         self._handler = handler
         self._limits = limits
         self._tasks: set[asyncio.Task[None]] = set()
 
     def serve(self, call: Call, request: bytes) -> None:
         """A `UnaryHandler`."""
-        self._door.check(call.metadata)
+        self._validator.check(call.metadata)
         try:
             kind, payload = wire.decode_call(request)
         except wire.WireError as error:
@@ -223,7 +223,7 @@ class CallDesk:
 
     def serve_newcomer(self, call: Call, request: bytes) -> None:
         """A `UnaryHandler` for `Join`, whose callers are not members yet."""
-        self._door.check_announcement(0, wire.parse_announcement(call.metadata))
+        self._validator.check_announcement(0, wire.parse_announcement(call.metadata))
         self._start(call, JOIN, request)
 
     def _start(self, call: Call, kind: str, payload: bytes) -> None:

@@ -15,7 +15,7 @@ from pykvd.logs import get_logger
 from pykvd.peer import wire
 from pykvd.peer.content import FileContent
 from pykvd.peer.handler import peer_fields
-from pykvd.peer.inbound import CallDesk, Doorkeeper, Inbox
+from pykvd.peer.inbound import CallServer, Inbox, PeerValidator
 from pykvd.peer.limits import PeerLimits
 from pykvd.peer.outbound import Peer
 from pykvd.peer.snapshot_receiver import SnapshotReceiver
@@ -90,16 +90,16 @@ class PeerNetwork:
         self._context = PeerContext(
             limits=self.limits,
             rng=rng or random.Random(),
-            greeting=self._greeting,
+            handshake=self._handshake,
             unreachable=self._unreachable,
             removed=self._removed_from_cluster,
             name_of=handler.name_of,
             tls=tls,
         )
-        self._door = Doorkeeper(member_id, cluster_id, self.removed, handler)
-        self._inbox = Inbox(self._door, handler, self._welcome, self._left)
-        self._desk = CallDesk(self._door, handler, self.limits)
-        self._receiver = SnapshotReceiver(scratch, self._door, handler, self.limits)
+        self._validator = PeerValidator(member_id, cluster_id, self.removed, handler)
+        self._inbox = Inbox(self._validator, handler, self._welcome, self._left)
+        self._call_server = CallServer(self._validator, handler, self.limits)
+        self._receiver = SnapshotReceiver(scratch, self._validator, handler, self.limits)
         self.snapshot_fsync_seconds = self._receiver.fsync_seconds
         self.snapshot_save_seconds = self._receiver.save_seconds
         """Of the files of received snapshots."""
@@ -110,9 +110,9 @@ class PeerNetwork:
     def unary(self) -> dict[str, UnaryHandler]:
         """Handlers of unary calls, by path."""
         return {
-            wire.CALL: self._desk.serve,
+            wire.CALL: self._call_server.serve,
             wire.MEMBERS: self._list_members,
-            wire.JOIN: self._desk.serve_newcomer,
+            wire.JOIN: self._call_server.serve_newcomer,
         }
 
     def streams(self) -> dict[str, StreamHandler]:
@@ -172,7 +172,7 @@ class PeerNetwork:
         if member_id in self.removed:
             self._inbox.expel(member_id)
 
-    def _welcome(self, greeting: wire.Greeting) -> None:
+    def _welcome(self, handshake: wire.Handshake) -> None:
         """Make sure that the sender of a new stream can be answered. Raises RpcError.
 
         A member that lags behind may not know newer members yet, and one of them may be the leader
@@ -180,18 +180,18 @@ class PeerNetwork:
         """
         if self._closed:
             raise RpcError(Code.UNAVAILABLE, "etcdserver: server stopped")
-        peer = self._peers.get(greeting.sender)
+        peer = self._peers.get(handshake.sender)
         if peer is None:
-            if not greeting.urls or len(self._strangers) >= self.limits.max_strangers:
+            if not handshake.urls or len(self._strangers) >= self.limits.max_strangers:
                 raise RpcError(
-                    Code.FAILED_PRECONDITION, f"etcdserver: unknown member {greeting.sender:x}"
+                    Code.FAILED_PRECONDITION, f"etcdserver: unknown member {handshake.sender:x}"
                 )
-            self._strangers.add(greeting.sender)
-            self._peers[greeting.sender] = Peer(self._context, greeting.sender, greeting.urls)
+            self._strangers.add(handshake.sender)
+            self._peers[handshake.sender] = Peer(self._context, handshake.sender, handshake.urls)
         else:
-            if greeting.sender in self._strangers:
-                peer.set_urls(greeting.urls)
-            peer.greeted_urls = greeting.urls
+            if handshake.sender in self._strangers:
+                peer.set_urls(handshake.urls)
+            peer.greeted_urls = handshake.urls
             peer.retry_now()
 
     def _left(self, sender: int) -> None:
@@ -199,15 +199,15 @@ class PeerNetwork:
         if sender in self._strangers:
             self.remove_peer(sender)
 
-    def _greeting(self, to: int) -> wire.Greeting:
+    def _handshake(self, to: int) -> wire.Handshake:
         announcement = self._handler.announcement(to)
         urls = tuple(dict.fromkeys((*self._own_urls, *self._advertised)))
-        return wire.Greeting(self.cluster_id, self.member_id, to, urls, announcement)
+        return wire.Handshake(self.cluster_id, self.member_id, to, urls, announcement)
 
     def announce(self) -> None:
         """The handler's announcement has changed: tell the peers, and check theirs again."""
         for peer in self._peers.values():
-            peer.greet_again()
+            peer.repeat_handshake()
         self._inbox.check_again()
 
     def announced(self, peer_id: int) -> Announcement | None:
@@ -319,7 +319,7 @@ class PeerNetwork:
         """Disconnect all peers; calls in progress fail. The owner closes the listener."""
         self._closed = True
         self._inbox.close()
-        await self._desk.close()
+        await self._call_server.close()
         await self._receiver.close()
         peers = list(self._peers.values())
         self._peers.clear()

@@ -7,7 +7,7 @@ from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING
 
-from pykvd.damage import NO_DATA
+from pykvd.corruption import NO_DATA
 from pykvd.errors import Code, RpcError
 from pykvd.logs import get_logger
 from pykvd.logs.repeats import Repeats
@@ -135,7 +135,7 @@ class Peer:
         channel = self._channel
         if channel is None or self._stream is None:
             raise RpcError(Code.UNAVAILABLE, f"peer {self.member_id:x} is unreachable")
-        metadata = self._context.greeting(self.member_id).metadata()
+        metadata = self._context.handshake(self.member_id).metadata()
         request = wire.encode_call(kind, payload)
         return await channel.unary(wire.CALL, metadata, request, deadline - self._loop.time())
 
@@ -156,13 +156,13 @@ class Peer:
         if self._stream is None:
             self._retry.set()
 
-    def greet_again(self) -> None:
+    def repeat_handshake(self) -> None:
         """Continue on a stream with the present greeting; no message is lost if it is accepted."""
         channel, old = self._channel, self._stream
         if channel is None or old is None:
             return
         try:
-            stream = channel.open(wire.STREAM, self._context.greeting(self.member_id).metadata())
+            stream = channel.open(wire.STREAM, self._context.handshake(self.member_id).metadata())
         except RpcError:
             return  # the connection is ending, and the next one has the new greeting
         self._use(channel, stream)
@@ -236,8 +236,8 @@ class Peer:
 
     async def _open_stream(self, channel: Channel) -> None:
         """Greet the peer and wait for its answer."""
-        greeting = self._context.greeting(self.member_id)
-        stream = channel.open(wire.STREAM, greeting.metadata())
+        handshake = self._context.handshake(self.member_id)
+        stream = channel.open(wire.STREAM, handshake.metadata())
         answered = asyncio.Event()
         stream.changed = answered.set
         async with asyncio.timeout(self._context.limits.connect_timeout):
@@ -250,8 +250,8 @@ class Peer:
                 text = NO_DATA
             raise RpcError(stream.code or Code.UNAVAILABLE, text)
         self._use(channel, stream)
-        if greeting != self._context.greeting(self.member_id):
-            self.greet_again()
+        if handshake != self._context.handshake(self.member_id):
+            self.repeat_handshake()
 
     def _connected(self, url: str) -> None:
         self.totals.connected_since = self._loop.time()

@@ -28,7 +28,7 @@ if TYPE_CHECKING:
     from pathlib import Path
 
     from pykvd.peer.handler import PeerHandler
-    from pykvd.peer.inbound import Doorkeeper
+    from pykvd.peer.inbound import PeerValidator
     from pykvd.peer.limits import PeerLimits
     from pykvd.raft import Message
     from pykvd.transport import AsyncStream
@@ -46,10 +46,10 @@ class SnapshotReceiver:
     """One transfer at a time; the same snapshot on a newer connection replaces the older one."""
 
     def __init__(
-        self, scratch: Path, door: Doorkeeper, handler: PeerHandler, limits: PeerLimits
+        self, scratch: Path, validator: PeerValidator, handler: PeerHandler, limits: PeerLimits
     ) -> None:
         self._scratch = scratch
-        self._door = door
+        self._validator = validator
         self._handler = handler
         self._limits = limits
         self._current_id = b""
@@ -65,9 +65,9 @@ class SnapshotReceiver:
 
     async def serve(self, stream: AsyncStream) -> None:
         """A coroutine for `async_stream`."""
-        greeting = self._door.check(stream.metadata)
+        handshake = self._validator.check(stream.metadata)
         stream.send_headers()
-        offer = _expect_offer(await stream.recv(), greeting.sender)
+        offer = _expect_offer(await stream.recv(), handshake.sender)
         if offer.id == self._installed_id:
             return
         if self._installing is not None and offer.id == self._current_id:
@@ -82,7 +82,7 @@ class SnapshotReceiver:
             with timing(self.save_seconds):
                 path = await self._receive(stream, offer)
             await self._install(offer, path)
-            self.received[greeting.sender] += 1
+            self.received[handshake.sender] += 1
         finally:
             if self._current is task:
                 self._current = None

@@ -100,7 +100,7 @@ class SnapshotSender:
         url = urls[self._attempts_left % len(urls)]
         channel = await Channel.connect(url, self._limits, self._context.tls)
         try:
-            metadata = self._context.greeting(self._peer.member_id).metadata()
+            metadata = self._context.handshake(self._peer.member_id).metadata()
             transfer = _Transfer(channel, channel.open(wire.SNAPSHOT, metadata), self._confirm)
             transfer.send(wire.encode_offer(offer))
             patience = self._limits.snapshot_stall_timeout

@@ -20,7 +20,7 @@ class PeerContext:
 
     limits: PeerLimits
     rng: random.Random
-    greeting: Callable[[int], wire.Greeting]
+    handshake: Callable[[int], wire.Handshake]
     """The greeting for the member with this id."""
     unreachable: Callable[[int], None]
     removed: Callable[[], None]

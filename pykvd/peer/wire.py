@@ -7,7 +7,7 @@ Forwarded calls: length of the kind (1 byte), the kind in ASCII, the payload. Th
 
 Members: the cluster id (8 bytes), then each member preceded by its length (4 bytes).
 
-Members without data: JSON both ways (`discovery.lobby`); the answer to `Join` is the new member's
+Members without data: JSON both ways (`discovery.acceptor`); the answer to `Join` is the new member's
 id (8 bytes), then that to `Members`.
 
 Snapshots: the first byte of each gRPC message is its type. The sender offers a snapshot (`OFFER`);
@@ -174,7 +174,7 @@ def parse_announcement(metadata: Mapping[str, str | bytes]) -> Announcement:
 
 
 @dataclass(frozen=True, slots=True)
-class Greeting:
+class Handshake:
     """The metadata of every stream and call except `Members`.
 
     `urls` are the sender's peer URLs, at which a member can answer that does not know it yet.
@@ -197,7 +197,7 @@ class Greeting:
         ]
 
     @classmethod
-    def parse(cls, metadata: Mapping[str, str | bytes]) -> Greeting:
+    def parse(cls, metadata: Mapping[str, str | bytes]) -> Handshake:
         """Decode request headers. Raises RpcError INVALID_ARGUMENT if there is no greeting."""
         try:
             return cls(

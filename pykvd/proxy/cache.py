@@ -34,19 +34,19 @@ class Cache:
     def __len__(self) -> int:
         return len(self._entries)
 
-    def get(self, question: object, now: float) -> bytes | None:
+    def get(self, query: object, now: float) -> bytes | None:
         """Return a recent answer."""
-        entry = self._entries.get(question)
+        entry = self._entries.get(query)
         if entry is None or entry.until < now:
             self.misses += 1
             return None
         self.hits += 1
-        self._entries.move_to_end(question)
+        self._entries.move_to_end(query)
         return entry.answer
 
-    def put(self, question: object, request: rpc.RangeRequest, answer: bytes, now: float) -> None:
+    def put(self, query: object, request: rpc.RangeRequest, answer: bytes, now: float) -> None:
         """Keep an answer."""
-        self._entries[question] = _Entry(answer, now + MAX_AGE, request.key, request.range_end)
+        self._entries[query] = _Entry(answer, now + MAX_AGE, request.key, request.range_end)
         if len(self._entries) > CAPACITY:
             self._entries.popitem(last=False)
 
@@ -54,8 +54,8 @@ class Cache:
         """Drop the answers that a write to a key or a range makes outdated."""
         self.writes += 1
         old = [each for each, entry in self._entries.items() if _overlap(entry, key, end)]
-        for question in old:
-            del self._entries[question]
+        for query in old:
+            del self._entries[query]
 
     def clear(self) -> None:
         """Drop all answers."""

@@ -9,9 +9,9 @@ import time
 from typing import TYPE_CHECKING, Final, Self
 
 from pykvd import methods
+from pykvd.api.concurrency import add_layers
 from pykvd.api.decode import decode
-from pykvd.api.late import HEALTH, HEALTH_WATCH
-from pykvd.api.layers import add_layers
+from pykvd.api.lazy import HEALTH, HEALTH_WATCH
 from pykvd.api.reflection import ReflectionService
 from pykvd.api.tasks import CallTasks
 from pykvd.client.namespace import Namespace
@@ -204,9 +204,9 @@ class GrpcProxy:
         request = decode(rpc.RangeRequest, payload)
         self.namespace.enter_range(request)
         local, request.serializable = request.serializable, True
-        question = request.SerializeToString(deterministic=True), metadata
+        query = request.SerializeToString(deterministic=True), metadata
         cached, writes = not any(name in _CREDENTIALS for name, _ in metadata), self.cache.writes
-        known = self.cache.get(question, time.monotonic()) if local and cached else None
+        known = self.cache.get(query, time.monotonic()) if local and cached else None
         if known and self._note_order(known):
             return known
         request.serializable = local
@@ -226,7 +226,7 @@ class GrpcProxy:
             answer = response.SerializeToString()
         # A write that ended during the read may have outdated the answer.
         if cached and writes == self.cache.writes:
-            self.cache.put(question, request, answer, time.monotonic())
+            self.cache.put(query, request, answer, time.monotonic())
         return answer
 
     def _note_order(self, answer: bytes) -> bool:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from pykvd import methods
-from pykvd.api.late import HEALTH, HEALTH_WATCH
+from pykvd.api.lazy import HEALTH, HEALTH_WATCH
 from pykvd.errors import Code, RpcError
 
 #: Methods that neither show nor change keys, and so pass a namespace unchanged. A method that is

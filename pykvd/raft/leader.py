@@ -221,7 +221,7 @@ class Leader(RoleState):
         elif not self._retire_at:
             self._append(EntryKind.NORMAL, b"")
             self._retire_at = raft.log.last_index
-        self.peers.greet_new_members()
+        self.peers.probe_new_members()
         self._maybe_commit()
         self._confirm_reads()
 

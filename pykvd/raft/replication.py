@@ -57,7 +57,7 @@ class Replication:
         self.has_peers = any(node != raft.id for node in self.progress)
         self.count_own_log()
 
-    def greet_new_members(self) -> None:
+    def probe_new_members(self) -> None:
         """Begin to probe members that a change of configuration has just added."""
         for peer, progress in self.progress.items():
             if progress.match == 0 and peer != self.raft.id:

@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from collections.abc import Coroutine
 
     from pykvd.config import Config
-    from pykvd.discovery.places import Place
+    from pykvd.discovery.join_addresses import JoinAddress
     from pykvd.node.node import Node
     from pykvd.tls import TlsClient
 
@@ -107,7 +107,7 @@ class Addresses:
         raise Failure.PEER_URL_EXISTS.error()
 
     async def _search(self) -> None:
-        from pykvd.discovery.places import find_places  # noqa: PLC0415 - only for --join
+        from pykvd.discovery.join_addresses import find_places  # noqa: PLC0415 - only for --join
 
         node, config = self._node, self._config
         while True:
@@ -122,7 +122,7 @@ class Addresses:
             for member_id, urls in found.items():
                 node.network.hint(member_id, sorted(urls))
 
-    async def _members_at(self, place: Place) -> list[Member]:
+    async def _members_at(self, place: JoinAddress) -> list[Member]:
         """The members as one of this cluster at `place` reaches them; none if there is no such."""
         from pykvd.peer import ask, wire  # noqa: PLC0415 - a lone member starts without it
 

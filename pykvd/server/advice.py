@@ -18,7 +18,7 @@ from pykvd.mvcc.environment import Environment, latest
 from pykvd.mvcc.errors import StoreDamagedError
 from pykvd.mvcc.pages import check_pages
 from pykvd.mvcc.tables import MEMBER_TABLE
-from pykvd.server.founding import ForgottenError, directory_of
+from pykvd.server.bootstrap import ForgottenError, directory_of
 from pykvd.wal import Wal
 from pykvd.wal.log import SUFFIX
 from pykvd.wal.record import FrameError, Metadata, NewerRecordError
@@ -29,7 +29,7 @@ if TYPE_CHECKING:
     from pathlib import Path
 
     from pykvd.config import Config
-    from pykvd.damage import DamagedError
+    from pykvd.corruption import DamagedError
     from pykvd.datadir.directory import Directory
 
 

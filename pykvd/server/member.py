@@ -7,11 +7,11 @@ import contextlib
 import warnings
 from typing import TYPE_CHECKING, Self
 
-from pykvd.damage import DamagedError
+from pykvd.corruption import DamagedError
 from pykvd.hostport import join_host_port
 from pykvd.raft import InvariantError
-from pykvd.server.place import EmbeddedSettings, PathLike
 from pykvd.server.running import RunningMember
+from pykvd.server.settings import EmbeddedSettings, PathLike
 from pykvd.shield import shield
 
 if TYPE_CHECKING:
@@ -33,7 +33,7 @@ class Server:
 
     Use `async with`, or `start` and `stop` any number of times and finally `close`. Without a
     `config` it is a lone member that listens on a free loopback port, with a temporary directory;
-    `data_dir` and `port` override that, or the values in `config` (`pykvd.server.place`).
+    `data_dir` and `port` override that, or the values in `config` (`pykvd.server.settings`).
     """
 
     def __init__(
@@ -43,8 +43,8 @@ class Server:
         data_dir: PathLike | None = None,
         port: int | EllipsisType | None = ...,
     ) -> None:
-        self._place = EmbeddedSettings(config, data_dir, port)
-        self.config = self._place.config
+        self._settings = EmbeddedSettings(config, data_dir, port)
+        self.config = self._settings.config
         #: Replaces `PeerNetwork` as the network between the members.
         self.network_type: Callable[..., PeerNetwork] | None = None
         #: Makes the processes of --workers. Embedded servers start no subprocesses.
@@ -73,7 +73,11 @@ class Server:
     @property
     def metrics(self) -> Metrics | None:
         """The metrics, while the server runs."""
-        return self._running.upkeep.metrics if self._running and self._running.upkeep else None
+        return (
+            self._running.maintenance.metrics
+            if self._running and self._running.maintenance
+            else None
+        )
 
     @property
     def _node(self) -> Node | None:
@@ -112,7 +116,7 @@ class Server:
     @property
     def closed(self) -> bool:
         """Whether `close` was called: the server cannot start again."""
-        return self._place.closed
+        return self._settings.closed
 
     @property
     def leader_id(self) -> int:
@@ -131,7 +135,11 @@ class Server:
         node = self._node
         if node is None:
             return self._running.waiting_for if self._running else "its start"
-        return "catching up with the leader" if node.leader else node.story.leaderless(node.network)
+        return (
+            "catching up with the leader"
+            if node.leader
+            else node.event_log.leaderless(node.network)
+        )
 
     def campaign(self) -> None:
         """Start an election now if this member knows no leader and no election is in progress."""
@@ -195,8 +203,8 @@ class Server:
 
         Raises RpcError. Its data cannot be used afterwards; `stop` it then.
         """
-        if self._running and self._running.upkeep:
-            await self._running.upkeep.autopilot.leave()
+        if self._running and self._running.maintenance:
+            await self._running.maintenance.autopilot.leave()
 
     async def stop(self, grace: float | None = None) -> None:
         """Hand leadership over, drain the listeners, finish what was proposed, close.
@@ -226,7 +234,7 @@ class Server:
 
     def vacate(self) -> None:
         """Remove the directory of a stopped server if it was a temporary one; release its port."""
-        self._place.close()
+        self._settings.close()
 
 
 def _advise(config: Config, error: DamagedError, members: Sequence[Member] = ()) -> None:

@@ -14,7 +14,7 @@ from pathlib import Path
 import uvloop
 
 from pykvd.config import Config, ConfigError
-from pykvd.damage import DamagedError
+from pykvd.corruption import DamagedError
 from pykvd.errors import RpcError
 from pykvd.formats import NewerFormatError
 from pykvd.levels import HIGHEST
@@ -22,8 +22,8 @@ from pykvd.logs import get_logger
 from pykvd.logs.repeats import Repeats
 from pykvd.mvcc.environment import fsync_directory
 from pykvd.oserrors import opening
+from pykvd.server.bootstrap import BootstrapError, FullClusterError
 from pykvd.server.descriptors import raise_limit
-from pykvd.server.founding import BootstrapError, FullClusterError
 from pykvd.server.member import Server
 from pykvd.server.rejoining import left_file, may_rejoin, set_aside, stay_out
 from pykvd.server.running import RemovedError

@@ -10,7 +10,7 @@ import asyncio
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from pykvd.damage import DamagedError
+from pykvd.corruption import DamagedError
 from pykvd.datadir.directory import ASIDE, LEFT, Directory
 from pykvd.logs import get_logger
 from pykvd.wal import DataDirLock

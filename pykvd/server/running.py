@@ -12,22 +12,28 @@ from pykvd.api.services import make_services
 from pykvd.auth.options import InvalidAuthOptionsError, make_tokens
 from pykvd.config import Config, ConfigError
 from pykvd.config.sizes import RECOMMENDED_REQUEST_BYTES, message_bytes
-from pykvd.damage import DamagedError
+from pykvd.corruption import DamagedError
 from pykvd.datadir.storage import Storage, open_storage, reading
 from pykvd.listening import by_address, check_free
 from pykvd.logs import get_logger
 from pykvd.node.config import NodeConfig
-from pykvd.node.disaster import RemovedMemberError, expel_others
 from pykvd.node.feature_level import random_identity
+from pykvd.node.force_new_cluster import RemovedMemberError, expel_others
 from pykvd.node.machine import THIS_MACHINE
 from pykvd.node.node import Node
 from pykvd.raft import InvariantError
-from pykvd.server.background import Upkeep, open_archive
+from pykvd.server.bootstrap import (
+    BootstrapError,
+    bootstrap_member,
+    confirm_new,
+    directory_of,
+    has_data,
+)
 from pykvd.server.descriptors import connections
-from pykvd.server.founding import BootstrapError, confirm_new, directory_of, found_member, has_data
 from pykvd.server.listeners import client_limits, listen
 from pykvd.server.machine_memory import usable_memory
-from pykvd.server.opening import report_opened
+from pykvd.server.maintenance import MaintenanceTasks, open_archive
+from pykvd.server.storage_report import report_opened
 from pykvd.transport import Server as Listener
 from pykvd.transport.budget import MemoryBudget
 from pykvd.version import API_VERSION
@@ -88,7 +94,7 @@ class RunningMember:
         self.waiting_for = "looking for the other members"
         #: None before the data directory is open, and from the beginning of a stop.
         self.node: Node | None = None
-        self.upkeep: Upkeep | None = None
+        self.maintenance: MaintenanceTasks | None = None
         self.endpoints: Endpoints | None = None
         self.in_process: InProcessServices | None = None
         self.services: Services
@@ -110,11 +116,13 @@ class RunningMember:
         tokens = _tokens(config)
         storage, names = await self._open_storage()
         self.node = node = self._make_node(storage, tokens, names)
-        self.upkeep = upkeep = Upkeep(node, config, self._tls and self._tls.dialler, archive)
-        self._make_services(node, upkeep)
+        self.maintenance = maintenance = MaintenanceTasks(
+            node, config, self._tls and self._tls.dialler, archive
+        )
+        self._make_services(node, maintenance)
         await self._listen_to_peers()
-        await self._join(node, upkeep, storage)
-        await self._listen_to_clients(node, upkeep)
+        await self._join(node, maintenance, storage)
+        await self._listen_to_clients(node, maintenance)
         _log.info("enabled capabilities for version", cluster_version=API_VERSION[:3])
         _log.info("ready to serve client requests")
 
@@ -126,8 +134,8 @@ class RunningMember:
             await node.hand_over()
             seconds = node.config.request_timeout if grace is None else grace
             await asyncio.gather(*(drain(seconds) for drain in self._draining))
-            if self.upkeep:
-                await self.upkeep.finish()
+            if self.maintenance:
+                await self.maintenance.finish()
             with contextlib.suppress(asyncio.CancelledError):
                 await node.stop()
         await self._closing.aclose()
@@ -136,8 +144,8 @@ class RunningMember:
         """Close without announcing or finishing anything."""
         node, self.node = self.node, None
         self._refusing.close()
-        if self.upkeep:
-            self.upkeep.abandon()
+        if self.maintenance:
+            self.maintenance.abandon()
         await self._closing.aclose()
         if node:
             node.close()
@@ -151,7 +159,7 @@ class RunningMember:
             # A failed start must leave neither a directory nor a registration for discovery.
             check_free((*config.listen_peer_urls, *config.listen_client_urls))
         dialler = self._tls and self._tls.dialler
-        founding = await found_member(config, dialler, self._answering, self._note_wait)
+        bootstrap = await bootstrap_member(config, dialler, self._answering, self._note_wait)
 
         def failed(error: BaseException) -> None:
             loop.call_soon_threadsafe(self._on_failure, error)
@@ -159,7 +167,7 @@ class RunningMember:
         storage = open_storage(
             Path(config.data_dir),
             directory_of(config).wal,
-            founding=founding,
+            bootstrap=bootstrap,
             sync=not config.unsafe_no_fsync,
             post=loop.call_soon_threadsafe,
             on_failure=failed,
@@ -167,7 +175,7 @@ class RunningMember:
         report_opened(storage, config)
         if config.force_new_cluster:
             _force_new_cluster(storage)
-        return storage, founding.names if founding else {}
+        return storage, bootstrap.names if bootstrap else {}
 
     def _make_node(self, storage: Storage, tokens: Tokens, names: Mapping[str, str]) -> Node:
         """Make the node, which reads the store's small tables. Raises DamagedError."""
@@ -189,19 +197,19 @@ class RunningMember:
                 raise DamagedError(f"the log contradicts itself: {error}") from error
             raise
 
-    def _make_services(self, node: Node, upkeep: Upkeep) -> None:
+    def _make_services(self, node: Node, maintenance: MaintenanceTasks) -> None:
         """Make the gRPC services, the HTTP endpoints and the clients' listener, still unbound."""
         config = self._config
-        self._refusing.callback(upkeep.stop)
-        self._closing.push_async_callback(upkeep.send_last_spans)
-        self.services = services = upkeep.traced(
-            make_services(node, config, node.directory, upkeep.quota)
+        self._refusing.callback(maintenance.stop)
+        self._closing.push_async_callback(maintenance.send_last_spans)
+        self.services = services = maintenance.traced(
+            make_services(node, config, node.directory, maintenance.quota)
         )
         self._refusing.callback(services.stop)
         if _listens(config):
             from pykvd.endpoints import Endpoints  # noqa: PLC0415
 
-            self.endpoints = Endpoints(node, services, config, upkeep.metrics, self._budget)
+            self.endpoints = Endpoints(node, services, config, maintenance.metrics, self._budget)
             self._add(self.endpoints)
         self.listener = Listener(
             unary=services.unary,
@@ -214,7 +222,7 @@ class RunningMember:
             scheduler=node.scheduler,
         )
         self._add(self.listener)
-        upkeep.metrics.clients.append(self.listener.counters)
+        maintenance.metrics.clients.append(self.listener.counters)
 
     async def _listen_to_peers(self) -> None:
         network, endpoints = self._network, self.endpoints
@@ -234,22 +242,22 @@ class RunningMember:
             await listen(self._config, listener, [url], self._tls and self._tls.peers)
             _log.info("serving peer traffic", address=url)
 
-    async def _join(self, node: Node, upkeep: Upkeep, storage: Storage) -> None:
+    async def _join(self, node: Node, maintenance: MaintenanceTasks, storage: Storage) -> None:
         """Check the data and catch up with the cluster; health probes are answered meanwhile."""
         if self.endpoints:
             await self.endpoints.listen_early(self._listen_for_clients)
         if len(storage.conf_state.members()) > 1:
             await confirm_new(storage, self._tls and self._tls.dialler)
-        await upkeep.prepare()
+        await maintenance.prepare()
         await node.start()
         if self._network:
             await self._network.caught_up()
-        upkeep.start()
+        maintenance.start()
         if self.endpoints:
             await self.endpoints.start()
 
-    async def _listen_to_clients(self, node: Node, upkeep: Upkeep) -> None:
-        workers = self._make_workers(node, upkeep)
+    async def _listen_to_clients(self, node: Node, maintenance: MaintenanceTasks) -> None:
+        workers = self._make_workers(node, maintenance)
         for urls in by_address(self._config.listen_client_urls):
             if workers and not urls[0].is_unix:
                 self.addresses.append(workers.listen(urls))
@@ -309,7 +317,7 @@ class RunningMember:
         self._closing.push_async_callback(self._network.close)
         return self._network
 
-    def _make_workers(self, node: Node, upkeep: Upkeep) -> Workers | None:
+    def _make_workers(self, node: Node, maintenance: MaintenanceTasks) -> Workers | None:
         if not self._workers_type:
             return None
         from pykvd.workers.processes import Parts  # noqa: PLC0415
@@ -321,7 +329,7 @@ class RunningMember:
             limits=self.listener.limits,
             tls=self._tls and self._tls.clients,
             memory=self._budget.limit,
-            counters=upkeep.metrics.clients,
+            counters=maintenance.metrics.clients,
         )
         workers = self._workers_type(self._config, parts)
         self._add(workers)

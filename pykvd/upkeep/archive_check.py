@@ -6,9 +6,9 @@ Of an object that is too large for that it reads the beginning once, and compare
 
 from typing import NamedTuple
 
-from pykvd.archive.line import Line
+from pykvd.archive.history import RestorableHistory
 from pykvd.archive.names import Name
-from pykvd.archive.place import Archive, BadObjectError
+from pykvd.archive.objects import Archive, BadObjectError
 
 #: Bytes that are read back for each second between two checks, and in one check at most.
 BYTES_PER_SECOND = 512 << 10
@@ -50,7 +50,7 @@ class Inspector:
         missing = f"the object that follows {end} is missing"
         return Verdict(next(reversed(self._bad.values()), missing), end.until)
 
-    def _read_back(self, line: Line) -> None:
+    def _read_back(self, line: RestorableHistory) -> None:
         plan = line.plan_newest()
         needed = {plan.snapshot, *plan.logs} if plan else set()
         sizes = {name: size for name, size in line.objects if name in needed}

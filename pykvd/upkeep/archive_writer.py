@@ -14,9 +14,9 @@ import google_crc32c
 from pykvd.archive import PARENT_KEY, ArchiveError, StoreError
 from pykvd.archive.catalog import Catalog
 from pykvd.archive.changes import STEP, TABLES, Changes, TableChange, revision_of
-from pykvd.archive.line import Line
-from pykvd.archive.names import History, Kind, Name
-from pykvd.archive.place import Archive
+from pykvd.archive.history import RestorableHistory
+from pykvd.archive.names import History, Name, ObjectKind
+from pykvd.archive.objects import Archive
 from pykvd.datadir.storage import APPLIED
 from pykvd.errors import RpcError
 from pykvd.levels import Level
@@ -74,7 +74,7 @@ def history_of(node: Node) -> History:
     return History(node.cluster_id, int(node.identity[:8], 16), identity=node.identity)
 
 
-def own_lines(catalog: Catalog, node: Node) -> list[Line]:
+def own_lines(catalog: Catalog, node: Node) -> list[RestorableHistory]:
     """The histories that may be this cluster's, the newest first."""
     own = history_of(node)._replace(number=0)
     return [each for each in catalog.lines[::-1] if each.history._replace(number=0) == own]
@@ -114,7 +114,7 @@ class Writer:
 
     # Which history
 
-    async def join(self, catalog: Catalog, *, leads: bool = True) -> Line | None:
+    async def join(self, catalog: Catalog, *, leads: bool = True) -> RestorableHistory | None:
         """Continue the history that leads to this store's state; returns it if there is one.
 
         Unless this member `leads`, it only adds to a history that is behind it.
@@ -144,7 +144,7 @@ class Writer:
         self.joined = True
         return found
 
-    async def _is_own(self, line: Line) -> bool:
+    async def _is_own(self, line: RestorableHistory) -> bool:
         """Whether this store had the history's newest state; in format 1, provably."""
         newest = line.newest
         if newest.end > self._journal.index:
@@ -304,7 +304,7 @@ class Writer:
             and tip.time_ns - TOLERANCE_NS <= min(times) <= max(times) <= until + TOLERANCE_NS
         )
         end = Tip(entry, revision, crc, until)
-        name = self._name(Kind.LOG, tip._replace(time_ns=tip.time_ns if dated else 0), end)
+        name = self._name(ObjectKind.LOG, tip._replace(time_ns=tip.time_ns if dated else 0), end)
         tables = [*(self._complete or ()), *self._journal.tables(tip.entry, entry)]
         changes = Changes(*content, tables, self._complete is not None, steps)
         await self._write(name, changes.encode(self.history.format), compress=compress)
@@ -356,7 +356,7 @@ class Writer:
         tip, journal = self.tip, self._journal
         if tip and journal.covers(tip.entry) and not journal.steps(tip.entry, end.entry):
             first = first._replace(entry=min(tip.entry, end.entry))
-        name, origin = self._name(Kind.SNAPSHOT, first, end), self._origin()
+        name, origin = self._name(ObjectKind.SNAPSHOT, first, end), self._origin()
         size = await self._write(name, _blocks(export.open(), export.size))
         if self.feed is None or (self.tip is None and self.feed.held is not None):
             self._advance(end, origin)
@@ -367,7 +367,7 @@ class Writer:
         if self.feed:
             self.feed.hold(tip.revision)
 
-    def _name(self, kind: Kind, first: Tip, end: Tip) -> Name:
+    def _name(self, kind: ObjectKind, first: Tip, end: Tip) -> Name:
         """A name that no other writer uses."""
         revisions, times = (first.revision, end.revision), (first.time_ns, end.time_ns)
         name = Name(

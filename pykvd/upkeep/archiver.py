@@ -11,7 +11,7 @@ from collections.abc import Callable, Coroutine
 from functools import partial
 from typing import TYPE_CHECKING
 
-from pykvd.archive.place import Archive
+from pykvd.archive.objects import Archive
 from pykvd.archive.retention import to_remove
 from pykvd.config.backup import Keep
 from pykvd.logs import get_logger
@@ -19,8 +19,8 @@ from pykvd.mvcc.timeline import TOLERANCE_NS
 from pykvd.node.node import Node
 from pykvd.upkeep import archive_writer
 from pykvd.upkeep.archive_check import Inspector, Verdict
-from pykvd.upkeep.archive_lookout import Lookout
 from pykvd.upkeep.archive_state import ArchiveState, Attempts
+from pykvd.upkeep.archive_tip import TipFinder
 from pykvd.upkeep.archive_writer import Parts, Run, Writer, history_of
 from pykvd.upkeep.change_feed import ChangeFeed
 from pykvd.upkeep.change_journal import Journal
@@ -63,7 +63,7 @@ class Archiver:
         self._check_s = min(max(CHECK_LAGS * lag, CHECK_MIN_S), CHECK_MAX_S)
         self._inspector = Inspector(archive, self._check_s)
         self._parts = Parts(node, archive, self._journal, self.state, run)
-        self._lookout = Lookout(self._parts, self._check_s)
+        self._tip_finder = TipFinder(self._parts, self._check_s)
         self._writer: Writer | None = None
         #: The newest snapshot of this cluster that this member knows of, and since when.
         self._base: Name | None = None
@@ -130,7 +130,7 @@ class Archiver:
         if self._writer:
             self._writer.drop()
         self._writer = None
-        self._lookout.start_over()
+        self._tip_finder.start_over()
         self.state.follows()
 
     def _make_writer(self) -> Writer:
@@ -183,7 +183,7 @@ class Archiver:
                 export.end("the upload is too slow: the store would grow beyond its quota")
 
     async def _join(self, writer: Writer) -> None:
-        catalog = await self._lookout.own_catalog(self._base)
+        catalog = await self._tip_finder.own_catalog(self._base)
         line = await writer.join(catalog)
         self._base, self._snapshot_due = None, 0.0
         if line and line.snapshots:
@@ -331,7 +331,7 @@ class Archiver:
         if not writer.tip:
             await self._wait_for("snapshot")
         if not led:
-            await writer.join(await self._lookout.own_catalog(self._base), leads=False)
+            await writer.join(await self._tip_finder.own_catalog(self._base), leads=False)
         elif not writer.joined or not self._base or (writer.feed and not writer.tip):
             self._rest_until = 0.0
             await self._take_snapshot(writer)
@@ -356,7 +356,7 @@ class Archiver:
 
     async def _look_for_backups(self) -> None:
         try:
-            self._base = await self._lookout.look(self._base)
+            self._base = await self._tip_finder.look(self._base)
         except Exception as error:  # noqa: BLE001 - as above
             self._checks.failed(error)
         else:

@@ -13,8 +13,15 @@ from typing import TYPE_CHECKING
 
 from pykvd.apply.commands import Command
 from pykvd.auth.identity import ITSELF
-from pykvd.autopilot.changes import Kind, Policy, Refused, Seen, Steward, may_remove
-from pykvd.autopilot.founders import Founder
+from pykvd.autopilot.bootstrap import BootstrapMember
+from pykvd.autopilot.changes import (
+    ChangeKind,
+    MemberHealth,
+    MembershipPlanner,
+    Policy,
+    Refused,
+    may_remove,
+)
 from pykvd.cluster.membership import Action, Member, member_id
 from pykvd.errors import Code, Failure, RpcError
 from pykvd.logs import get_logger
@@ -55,7 +62,7 @@ class Autopilot:
             max_learners=node.config.max_learners,
         )
         self._disarms = config.on_damage == "rejoin"
-        self._steward = Steward(self._policy)
+        self._planner = MembershipPlanner(self._policy)
         self._wishes: dict[int, float] = {}
         self._changing = asyncio.Lock()
         self._task: asyncio.Task[None] | None = None
@@ -87,22 +94,22 @@ class Autopilot:
     async def _turn(self) -> None:
         node = self._node
         if not node.is_leader:
-            self._steward = Steward(self._policy)
+            self._planner = MembershipPlanner(self._policy)
             if self._wants_vote and node.is_learner and node.leader:
                 await node.leader_calls.ask(VOTE, node.member_id.to_bytes(8, "big"))
             return
         if self._disarms:
             await self._disarm_removed()
-        steward = self._steward
-        change = steward.next_change(self._seen(), self._now())
+        planner = self._planner
+        change = planner.next_change(self._seen(), self._now())
         if change is None or self._changing.locked():
             return
         action, reason = Action.REMOVE, "it has not answered for too long"
-        if change.kind is Kind.PROMOTE:
+        if change.kind is ChangeKind.PROMOTE:
             action, reason = Action.PROMOTE, "it is healthy and has caught up"
 
         def check() -> None:
-            if steward.next_change(self._seen(), self._now()) != change:
+            if planner.next_change(self._seen(), self._now()) != change:
                 raise _changed(change.member)
 
         async with self._changing:
@@ -138,7 +145,7 @@ class Autopilot:
     def _now() -> float:
         return asyncio.get_running_loop().time()
 
-    def _seen(self) -> list[Seen]:
+    def _seen(self) -> list[MemberHealth]:
         """The state of all members, as this one, the leader, sees it."""
         node, now = self._node, self._now()
         status = node.raft.status()
@@ -148,7 +155,7 @@ class Autopilot:
             progress = status.progress.get(member.id)
             connected = node.network and node.network.connected_since(member.id) is not None
             seen.append(
-                Seen(
+                MemberHealth(
                     id=member.id,
                     name=member.name,
                     urls=member.peer_urls,
@@ -209,7 +216,7 @@ class Autopilot:
     async def _admit(self, payload: bytes) -> bytes:
         try:
             request = json.loads(payload)
-            newcomer = Founder(str(request["name"]), tuple(map(str, request["urls"])))
+            newcomer = BootstrapMember(str(request["name"]), tuple(map(str, request["urls"])))
             nonce = str(request["nonce"])
         except (ValueError, KeyError, TypeError) as error:
             raise RpcError(Code.INVALID_ARGUMENT, f"peer: malformed request: {error}") from None
@@ -218,7 +225,7 @@ class Autopilot:
         async with self._changing:
             return await self._add(newcomer, nonce)
 
-    async def _add(self, newcomer: Founder, nonce: str) -> bytes:
+    async def _add(self, newcomer: BootstrapMember, nonce: str) -> bytes:
         """Add a learner under a new id, after removing the members that it replaces."""
         from pykvd.peer import wire  # noqa: PLC0415 - a lone member starts without it
 
@@ -227,7 +234,7 @@ class Autopilot:
 
         def plan() -> list[int]:
             try:
-                return self._steward.make_room(self._seen(), newcomer, self._now())
+                return self._planner.make_room(self._seen(), newcomer, self._now())
             except Refused as error:
                 raise RpcError(Code.FAILED_PRECONDITION, f"pykvd: {error}") from None
 
@@ -244,7 +251,7 @@ class Autopilot:
         _log.info("added a learner", member_id=f"{identity:x}", name=newcomer.name)
         return wire.encode_admission(identity, wire.encode_members(node.cluster_id, node.members()))
 
-    async def _check_reachable(self, newcomer: Founder, nonce: str) -> None:
+    async def _check_reachable(self, newcomer: BootstrapMember, nonce: str) -> None:
         """Check that a new member answers at its URLs. Raises RpcError."""
         from pykvd.peer import ask, wire  # noqa: PLC0415
 

@@ -123,12 +123,12 @@ class Checksums:
     # Answers
 
     async def _answer_digest(self, payload: bytes) -> bytes:
-        question = json.loads(payload)
-        return _encode(self.digest(question["origin"], question["revisions"]))
+        query = json.loads(payload)
+        return _encode(self.digest(query["origin"], query["revisions"]))
 
     async def _answer_slice(self, payload: bytes) -> bytes:
-        question = json.loads(payload)
-        return _encode(await self.slice_reading(**question))
+        query = json.loads(payload)
+        return _encode(await self.slice_reading(**query))
 
     async def slice_reading(self, index: int, first: int, last: int, compacted: int) -> Reading:
         """The checksum of the records with these ids under a compaction, as `hash` has it."""
@@ -140,12 +140,12 @@ class Checksums:
             return UNREADABLE
 
     async def _answer_hash(self, payload: bytes) -> bytes:
-        question = json.loads(payload)
-        return _encode(await self.hash(**question))
+        query = json.loads(payload)
+        return _encode(await self.hash(**query))
 
     async def _answer_compaction(self, payload: bytes) -> bytes:
-        question = json.loads(payload)
-        return _encode(self.compaction(**question))
+        query = json.loads(payload)
+        return _encode(self.compaction(**query))
 
 
 def _scan(environment: Environment, first: int, last: int) -> Slice:

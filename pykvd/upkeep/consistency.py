@@ -36,7 +36,7 @@ INTERVAL = 1.0
 #: Rounds to wait for a missing answer before raising an alarm that names no member.
 ROUNDS_UNDECIDED = 10
 #: Seconds that others may take to answer; hashing a large store takes long.
-QUESTION_TIMEOUT = 5.0
+CALL_TIMEOUT = 5.0
 HASH_TIMEOUT = 300.0
 #: The member id in an alarm if there is no majority to tell which member is wrong (as in etcd).
 UNKNOWN_MEMBER = 0
@@ -122,8 +122,8 @@ class ConsistencyMonitor:
         digest = self._node.store.backend.digest
         revisions = [mark.revision for mark in digest.marks]
         own = self._own.digest(digest.origin, revisions)
-        question = {"origin": digest.origin, "revisions": revisions}
-        answers = await self._ask(DIGEST, question, QUESTION_TIMEOUT)
+        query = {"origin": digest.origin, "revisions": revisions}
+        answers = await self._ask(DIGEST, query, CALL_TIMEOUT)
         answers[self._node.member_id] = own
         common = Counter(point for answer in answers.values() for point in answer)
         # The newest state covers more than a remembered revision.
@@ -150,7 +150,7 @@ class ConsistencyMonitor:
         for _ in range(2):
             index = self._node.committer.reached
             where = {"index": index, "first": first, "last": found.last, "compacted": compacted}
-            readings = await self._ask(SLICE, where, QUESTION_TIMEOUT)
+            readings = await self._ask(SLICE, where, CALL_TIMEOUT)
             readings[self._node.member_id] = await self._own.slice_reading(**where)
             if not divergent_members(readings, len(self._node.membership.members)):
                 break
@@ -163,7 +163,7 @@ class ConsistencyMonitor:
             if taken.revision <= self._compared:
                 return
             where = {"revision": taken.revision, "compacted": taken.compact_revision}
-            readings = await self._ask(COMPACTION, where, QUESTION_TIMEOUT)
+            readings = await self._ask(COMPACTION, where, CALL_TIMEOUT)
             readings[self._node.member_id] = taken.hash
             self._judge(COMPACTION, readings, where)
             if self._answered(readings):
@@ -185,11 +185,11 @@ class ConsistencyMonitor:
         readings[self._node.member_id] = own
         self._judge(HASH, readings, where)
 
-    async def _ask(self, kind: str, question: object, limit: float) -> dict[int, Any]:
+    async def _ask(self, kind: str, query: object, limit: float) -> dict[int, Any]:
         """The readings of the other members, without those that do not answer."""
         network = self._node.network
         assert network
-        payload = json.dumps(question).encode()
+        payload = json.dumps(query).encode()
         others = [each for each in self._node.membership.members if each != self._node.member_id]
         calls = (network.call(member, kind, payload, limit) for member in others)
         replies = await asyncio.gather(*calls, return_exceptions=True)
@@ -253,7 +253,7 @@ class ConsistencyMonitor:
         revision, compacted = store.revision, store.compact_revision
         where = {"index": index, "revision": revision, "compacted": compacted}
         own = await self._own.hash(**where)
-        readings: dict[int, Reading] = await self._ask(HASH, where, QUESTION_TIMEOUT)
+        readings: dict[int, Reading] = await self._ask(HASH, where, CALL_TIMEOUT)
         for member, reading in readings.items():
             if reading is not None and reading != own:
                 raise StorageMismatchError(

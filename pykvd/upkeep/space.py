@@ -16,7 +16,7 @@ from pykvd.logs.repeats import Repeats
 from pykvd.pb import rpc_pb2 as rpc
 
 if TYPE_CHECKING:
-    from pykvd.api.quota import Quota
+    from pykvd.api.quota import SpaceQuota
     from pykvd.node.node import Node
 
 #: Seconds between two checks of the file.
@@ -41,7 +41,9 @@ class SpaceKeeper:
     `auto_disarm` allows it to lift this member's alarm, `defragments` to defragment.
     """
 
-    def __init__(self, node: Node, quota: Quota, *, auto_disarm: bool, defragments: bool) -> None:
+    def __init__(
+        self, node: Node, quota: SpaceQuota, *, auto_disarm: bool, defragments: bool
+    ) -> None:
         self._node = node
         self._quota = quota
         self._backend = node.store.backend

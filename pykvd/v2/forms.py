@@ -76,7 +76,7 @@ class Form:
         return value
 
 
-class Question(NamedTuple):
+class Query(NamedTuple):
     """A request for keys: a change, or a read with its switches."""
 
     request: KeyRequest
@@ -94,7 +94,7 @@ def path_of(head: Head) -> str:
     return to_text(unquote_to_bytes(split_target(head.target)[0].encode("latin-1")))
 
 
-def read_question(exchange: Exchange, path: str) -> Question:
+def read_query(exchange: Exchange, path: str) -> Query:
     """Read a request for a key. Raises V2Error; the checks and their order are those of etcd."""
     form, method = Form(exchange), exchange.head.method
     previous_index, wait_index = form.number("prevIndex"), form.number("waitIndex")
@@ -129,7 +129,7 @@ def read_question(exchange: Exchange, path: str) -> Question:
     )
     if request.action in {"create", "set"}:
         _check_depth(request)
-    return Question(request, wait, wait_index, stream, quorum, in_order, silent)
+    return Query(request, wait, wait_index, stream, quorum, in_order, silent)
 
 
 def _check_depth(request: KeyRequest) -> None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from time import perf_counter
 from typing import TYPE_CHECKING, Final
 
-from pykvd.api.turns import ReadScheduler
+from pykvd.api.read_scheduler import ReadScheduler
 from pykvd.http import Response
 from pykvd.http.message import JSON
 from pykvd.http.tasks import async_handler
@@ -16,7 +16,7 @@ from pykvd.steps import finish
 from pykvd.v2.answers import cluster_header, encode, encode_listing, json_response, wrong_method
 from pykvd.v2.changes import ENDINGS
 from pykvd.v2.errors import V2Error
-from pykvd.v2.forms import KEYS, path_of, read_question
+from pykvd.v2.forms import KEYS, path_of, read_query
 from pykvd.v2.nodes import to_bytes
 from pykvd.v2.watches import Watcher
 
@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     from pykvd.http import Exchange, Handler
     from pykvd.http.message import Headers
     from pykvd.v2.changes import Event
-    from pykvd.v2.forms import Question
+    from pykvd.v2.forms import Query
     from pykvd.v2.store import V2Store
     from pykvd.v2.users import Users
 
@@ -54,16 +54,16 @@ class Keys:
         started, user, response = perf_counter(), "", None
         try:
             path = self._directory + path_of(exchange.head).removeprefix(KEYS)
-            question = read_question(exchange, path)
-            request = question.request
+            query = read_query(exchange, path)
+            request = query.request
             if self._users:
                 user = await self._users.permit(exchange, request.path, recursive=request.recursive)
             if request.action != "get":
-                response = await self._change(question, exchange.peer, user)
-            elif question.wait and not question.quorum:
-                Watch(exchange, self._store, question, self._headers()).begin()
+                response = await self._change(query, exchange.peer, user)
+            elif query.wait and not query.quorum:
+                Watch(exchange, self._store, query, self._headers()).begin()
             else:
-                response = await self._read(question)
+                response = await self._read(query)
         except V2Error as error:
             headers = (*self._cluster, ("X-Etcd-Index", str(error.index)))
             response = json_response(error.describe(), error.status, headers)
@@ -73,34 +73,34 @@ class Keys:
 
     def _observe(self, exchange: Exchange, user: str, response: Response, seconds: float) -> None:
         """Count a request in samples of the load, and log it if it was slow."""
-        meter, peer = self._store.node.meter, exchange.peer
-        is_slow = seconds > meter.slow_log.limit and meter.slow_log.budget.take(peer)
-        if not (is_slow or meter.usage.samples):
+        timings, peer = self._store.node.timings, exchange.peer
+        is_slow = seconds > timings.slow_log.limit and timings.slow_log.budget.take(peer)
+        if not (is_slow or timings.usage.samples):
             return
         key = to_bytes(exchange.head.path.removeprefix(KEYS))
         sent, received = len(exchange.body), len(response.body)
-        meter.usage.add(peer, user, key, requests=1, size=sent + received)
+        timings.usage.add(peer, user, key, requests=1, size=sent + received)
         if is_slow:
             method, request = f"v2 {exchange.head.method}", describe(None, RangeRequest(key=key))
             took_us, status = round(seconds * 1e6), "OK" if response.status < 400 else "FAILED"
             slow = SlowRequest(peer, user, method, request, sent, received, took_us, status)
-            meter.slow_log.write(slow)
+            timings.slow_log.write(slow)
 
-    async def _change(self, question: Question, peer: str, user: str) -> Response:
+    async def _change(self, query: Query, peer: str, user: str) -> Response:
         counts = self._store.state.counts
         try:
-            event = await self._store.change(question.request, peer, user)
+            event = await self._store.change(query.request, peer, user)
         except V2Error:
-            counts["failed " + question.request.action] += 1
+            counts["failed " + query.request.action] += 1
             raise
         created = event.action == "create" or (event.action == "set" and not event.previous)
-        silent = question.silent and event.action not in ENDINGS
+        silent = query.silent and event.action not in ENDINGS
         fields = {"action": event.action} if silent else event.describe()
         return json_response(fields, 201 if created else 200, self._headers(event.index))
 
-    async def _read(self, question: Question) -> Response:
-        state, request = self._store.state, question.request
-        if question.quorum:
+    async def _read(self, query: Query) -> Response:
+        state, request = self._store.state, query.request
+        if query.quorum:
             await self._store.settle()
         try:
             node = state.tree.find(request.path)
@@ -110,7 +110,7 @@ class Keys:
         state.counts["get"] += 1
         headers = (("Content-Type", JSON), *self._headers())
         work = encode_listing(
-            node, self._store.now, recursive=request.recursive, ordered=question.in_order
+            node, self._store.now, recursive=request.recursive, ordered=query.in_order
         )
         if node.is_dir:
             return Response(200, headers, await self._turns.run(work, lambda _: None, lambda: None))
@@ -130,18 +130,16 @@ class Keys:
 class Watch:
     """An answer that waits for one event, or a stream of all events."""
 
-    def __init__(
-        self, exchange: Exchange, store: V2Store, question: Question, headers: Headers
-    ) -> None:
+    def __init__(self, exchange: Exchange, store: V2Store, query: Query, headers: Headers) -> None:
         self._exchange = exchange
         self._watches = store.state.watches
         self._index = store.state.tree.index
         self._headers = headers
         self._watcher = Watcher(
-            question.request.path,
-            question.request.recursive,
-            question.stream,
-            question.wait_index or self._index + 1,
+            query.request.path,
+            query.request.recursive,
+            query.stream,
+            query.wait_index or self._index + 1,
             self._deliver,
         )
 

@@ -53,15 +53,15 @@ def changed_user(old: Fields, request: Fields, password: str) -> Fields:
 
 def changed_role(old: Fields, request: Fields) -> Fields:
     """Return a role after grants and revocations. Raises PageError."""
-    rights = {}
+    permissions = {}
     for kind in ("read", "write"):
         paths = set(old["permissions"]["kv"][kind] or ())
         for path in paths_of(request, "grant", kind):
             if path in paths:
                 raise PageError(409, f"auth: Granting duplicate {kind} permission {path}")
             paths.add(path)
-        rights[kind] = sorted(paths - set(paths_of(request, "revoke", kind)))
-    new = {"role": old["role"], "permissions": {"kv": rights}}
+        permissions[kind] = sorted(paths - set(paths_of(request, "revoke", kind)))
+    new = {"role": old["role"], "permissions": {"kv": permissions}}
     if new == old:
         text = "auth: Role not updated. Use grant/revoke to update the role."
         raise PageError(400, text)
@@ -91,9 +91,9 @@ def check_shape(request: object) -> Fields:
         for name in ("permissions", "grant", "revoke", "roles"):
             value = request.get(name)
             if isinstance(value, dict):
-                rights = value.get("kv") or {}
-                good = good and isinstance(rights, dict)
-                lists += [rights.get("read"), rights.get("write")] if good else []
+                permissions = value.get("kv") or {}
+                good = good and isinstance(permissions, dict)
+                lists += [permissions.get("read"), permissions.get("write")] if good else []
             else:
                 lists.append(value)
         texts = (request.get(name, "") for name in ("user", "role", "password"))

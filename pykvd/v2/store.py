@@ -28,7 +28,7 @@ from pykvd.watch.watcher import Watcher
 if TYPE_CHECKING:
     from collections.abc import Coroutine
 
-    from pykvd.api.quota import Quota
+    from pykvd.api.quota import SpaceQuota
     from pykvd.node.node import Node
     from pykvd.v2.changes import Event
 
@@ -52,7 +52,7 @@ class V2Store:
 
     congested = False
 
-    def __init__(self, node: Node, quota: Quota) -> None:
+    def __init__(self, node: Node, quota: SpaceQuota) -> None:
         self.node = node
         self._quota = quota
         self._loop = asyncio.get_running_loop()

@@ -17,7 +17,7 @@ from pykvd.wal.errors import (
 )
 from pykvd.wal.lock import DataDirLock
 from pykvd.wal.log import SEGMENT_BYTES, Wal
-from pykvd.wal.record import Entry, HardState, Metadata, Record, Snapshot
+from pykvd.wal.record import EntryRecord, HardState, Metadata, Record, Snapshot
 from pykvd.wal.replay import Replay, ReplayError
 from pykvd.wal.writer import WalWriter
 
@@ -25,7 +25,7 @@ __all__ = [
     "SEGMENT_BYTES",
     "DataDirLock",
     "DataDirLocked",
-    "Entry",
+    "EntryRecord",
     "HardState",
     "Metadata",
     "Record",

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from pykvd.damage import DamagedError
+from pykvd.corruption import DamagedError
 from pykvd.formats import NewerFormatError
 
 if TYPE_CHECKING:

@@ -36,7 +36,7 @@ from pykvd.wal.errors import (
 )
 from pykvd.wal.filesystem import FileSystem, OsFileSystem
 from pykvd.wal.record import (
-    Entry,
+    EntryRecord,
     FrameEncoder,
     FrameError,
     HardState,
@@ -316,7 +316,7 @@ class Wal:
     def _note(self, record: Record | Synced) -> None:
         """Remember the records that the next segment has to repeat."""
         match record:
-            case Entry():
+            case EntryRecord():
                 self._last_index = record.index
                 self._segments[-1].last_index = record.index
             case HardState():

@@ -3,7 +3,7 @@
 A frame is a 20-byte header and a payload, little-endian, without padding:
 
     length  u32   bytes of payload
-    kind    u8    one of `Kind`
+    kind    u8    one of `RecordKind`
     magic   3 B   lets a scan find frames behind a damaged one
     synced  u32   when this was written, all before this offset of the segment was durable
     prev    u32   checksum of the frame before (across segments): the chain
@@ -30,15 +30,15 @@ __all__ = [
     "HEADER_BYTES",
     "MAGIC",
     "MAGIC_OFFSET",
-    "Entry",
+    "EntryRecord",
     "Frame",
     "FrameEncoder",
     "FrameError",
     "HardState",
-    "Kind",
     "Metadata",
     "NewerRecordError",
     "Record",
+    "RecordKind",
     "SegmentHead",
     "Snapshot",
     "Synced",
@@ -61,7 +61,7 @@ _SNAPSHOT = Struct("<QQ")
 HEADER_BYTES = _HEADER.size + _CRC.size
 
 
-class Kind(IntEnum):
+class RecordKind(IntEnum):
     """The kind of a frame; the numbers are part of the format."""
 
     HEAD = 1
@@ -95,7 +95,7 @@ class HardState(NamedTuple):
     commit: int
 
 
-class Entry(NamedTuple):
+class EntryRecord(NamedTuple):
     """One entry of the Raft log; `kind` (0..255) and `data` are the caller's."""
 
     term: int
@@ -115,7 +115,7 @@ class Synced(NamedTuple):
     """Empty record, only for the header's `synced`; written when the log is closed."""
 
 
-Record: TypeAlias = Metadata | HardState | Entry | Snapshot
+Record: TypeAlias = Metadata | HardState | EntryRecord | Snapshot
 
 
 class FrameError(Exception):
@@ -154,7 +154,7 @@ class FrameEncoder:
         """Begin a segment: its head goes to `out`; `chain` is the last checksum before it."""
         encoder = cls(0, chain)
         fields = (head.format, head.salt, head.sequence, head.first_index)
-        encoder._frame(Kind.HEAD, _HEAD.pack(_HEAD_NAME, *fields), b"", 0, out)
+        encoder._frame(RecordKind.HEAD, _HEAD.pack(_HEAD_NAME, *fields), b"", 0, out)
         encoder.seed = encoder.chain
         return encoder
 
@@ -164,18 +164,20 @@ class FrameEncoder:
         Raises `struct.error`, without adding anything, if a number is out of range.
         """
         # Not `match`: its class patterns take longer than the rest of a frame.
-        if isinstance(record, Entry):
+        if isinstance(record, EntryRecord):
             fixed = _ENTRY.pack(record.term, record.index, record.kind)
-            return self._frame(Kind.ENTRY, fixed, record.data, synced, out)
+            return self._frame(RecordKind.ENTRY, fixed, record.data, synced, out)
         if isinstance(record, HardState):
-            return self._frame(Kind.HARD_STATE, _HARD_STATE.pack(*record), b"", synced, out)
+            return self._frame(RecordKind.HARD_STATE, _HARD_STATE.pack(*record), b"", synced, out)
         if isinstance(record, Snapshot):
-            return self._frame(Kind.SNAPSHOT, _SNAPSHOT.pack(*record), b"", synced, out)
+            return self._frame(RecordKind.SNAPSHOT, _SNAPSHOT.pack(*record), b"", synced, out)
         if isinstance(record, Metadata):
-            return self._frame(Kind.METADATA, b"", record.data, synced, out)
-        return self._frame(Kind.SYNCED, b"", b"", synced, out)
+            return self._frame(RecordKind.METADATA, b"", record.data, synced, out)
+        return self._frame(RecordKind.SYNCED, b"", b"", synced, out)
 
-    def _frame(self, kind: Kind, fixed: bytes, data: bytes, synced: int, out: list[bytes]) -> int:
+    def _frame(
+        self, kind: RecordKind, fixed: bytes, data: bytes, synced: int, out: list[bytes]
+    ) -> int:
         length = len(fixed) + len(data)
         header = _HEADER.pack(length, kind, MAGIC, synced, self.chain)
         crc = extend(extend(self.seed, header + fixed), data)
@@ -224,15 +226,15 @@ def decode_head(payload: bytes) -> SegmentHead:
 
 def decode_record(kind: int, payload: bytes) -> Record | Synced:
     """Decode a verified frame; raises `NewerRecordError` for an unknown kind or size."""
-    if kind == Kind.ENTRY and len(payload) >= _ENTRY.size:
+    if kind == RecordKind.ENTRY and len(payload) >= _ENTRY.size:
         term, index, entry_kind = _ENTRY.unpack_from(payload)
-        return Entry(term, index, entry_kind, payload[_ENTRY.size :])
-    if kind == Kind.HARD_STATE and len(payload) == _HARD_STATE.size:
+        return EntryRecord(term, index, entry_kind, payload[_ENTRY.size :])
+    if kind == RecordKind.HARD_STATE and len(payload) == _HARD_STATE.size:
         return HardState(*_HARD_STATE.unpack(payload))
-    if kind == Kind.SNAPSHOT and len(payload) == _SNAPSHOT.size:
+    if kind == RecordKind.SNAPSHOT and len(payload) == _SNAPSHOT.size:
         return Snapshot(*_SNAPSHOT.unpack(payload))
-    if kind == Kind.METADATA:
+    if kind == RecordKind.METADATA:
         return Metadata(payload)
-    if kind == Kind.SYNCED and not payload:
+    if kind == RecordKind.SYNCED and not payload:
         return Synced()
     raise NewerRecordError(formats.LOG + 1, f"record kind {kind} of {len(payload)} bytes")

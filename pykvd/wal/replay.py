@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field
 
-from pykvd.wal.record import Entry, HardState, Metadata, Record, Snapshot
+from pykvd.wal.record import EntryRecord, HardState, Metadata, Record, Snapshot
 
 __all__ = ["NO_SNAPSHOT", "Replay", "ReplayError"]
 
@@ -29,7 +29,7 @@ class Replay:
     metadata: bytes = b""
     hard_state: HardState = NO_HARD_STATE
     snapshot: Snapshot = NO_SNAPSHOT
-    entries: list[Entry] = field(default_factory=list)
+    entries: list[EntryRecord] = field(default_factory=list)
     torn: str | None = None
 
     @property
@@ -40,7 +40,7 @@ class Replay:
     def feed(self, record: Record) -> None:
         """Apply the next record; raises `ReplayError` if an entry leaves a gap."""
         match record:
-            case Entry():
+            case EntryRecord():
                 self._feed_entry(record)
             case HardState():
                 self.hard_state = record
@@ -57,7 +57,7 @@ class Replay:
                 f"but the store holds only those up to {self.snapshot.index}"
             )
 
-    def _feed_entry(self, entry: Entry) -> None:
+    def _feed_entry(self, entry: EntryRecord) -> None:
         """Append; an index written before replaces it and all that followed (Raft, section 5.3)."""
         entries = self.entries
         if entry.index <= self.snapshot.index:

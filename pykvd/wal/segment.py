@@ -24,8 +24,8 @@ from pykvd.wal.record import (
     MAGIC_OFFSET,
     Frame,
     FrameError,
-    Kind,
     Record,
+    RecordKind,
     SegmentHead,
     Synced,
     decode_frame,
@@ -36,7 +36,7 @@ from pykvd.wal.record import (
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-__all__ = ["Damage", "SegmentReader"]
+__all__ = ["Corruption", "SegmentReader"]
 
 _ZEROS = bytes(1 << 16)
 
@@ -50,7 +50,7 @@ def _content_end(data: bytes) -> int:
     return start + len(data[start:end].rstrip(b"\0"))
 
 
-class Damage(NamedTuple):
+class Corruption(NamedTuple):
     """The first bad record; `torn` if a crash during a write explains it."""
 
     offset: int
@@ -75,7 +75,7 @@ class SegmentReader:
         self.chain = 0
         self.end = 0
         self.synced = 0
-        self.damage: Damage | None = None
+        self.damage: Corruption | None = None
 
     def read_head(self) -> SegmentHead:
         """Read the first frame, which is synced before the file gets its name.
@@ -83,7 +83,7 @@ class SegmentReader:
         Raises `FrameError`, `NewerRecordError`.
         """
         frame = decode_frame(self._data, 0, 0)
-        if frame.kind != Kind.HEAD:
+        if frame.kind != RecordKind.HEAD:
             raise FrameError("the segment has no head")
         self.head = decode_head(self._data[frame.start : frame.end])
         self.first_prev = frame.prev
@@ -115,11 +115,11 @@ class SegmentReader:
             raise FrameError("the record does not continue the one before it")
         return frame, decode_record(frame.kind, self._data[frame.start : frame.end])
 
-    def _classify(self, offset: int, reason: str) -> Damage:
+    def _classify(self, offset: int, reason: str) -> Corruption:
         witness = self._find_witness(offset)
         if witness is None:
-            return Damage(offset, reason, torn=True)
-        return Damage(offset, f"{reason}, yet it was synced before byte {witness}", torn=False)
+            return Corruption(offset, reason, torn=True)
+        return Corruption(offset, f"{reason}, yet it was synced before byte {witness}", torn=False)
 
     def _find_witness(self, offset: int) -> int | None:
         """Offset of a good frame which confirms that `offset` was durable, or None."""

@@ -20,7 +20,7 @@ from pykvd.transport.scheduler import Scheduler
 from pykvd.version import VERSION
 from pykvd.workers import channel as kind
 from pykvd.workers.front import Front
-from pykvd.workers.http import Passage
+from pykvd.workers.http_relay import HttpRelay
 
 if TYPE_CHECKING:
     from pykvd.transport.statistics import Counters
@@ -73,7 +73,7 @@ class Worker:
             unary=self._front.unary(setup.unary),
             streams=self._front.streams(setup.streams),
             limits=setup.limits,
-            http=Passage(setup.http) if setup.http else None,
+            http=HttpRelay(setup.http) if setup.http else None,
             timed=setup.timed,
             budget=MemoryBudget(setup.memory),
             overdue=setup.overdue,

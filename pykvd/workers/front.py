@@ -9,8 +9,8 @@ from typing import TYPE_CHECKING, TypeAlias, cast
 
 from pykvd.methods import RANGE
 from pykvd.workers import channel as kind
-from pykvd.workers.copies import Copies, key_to_copy
 from pykvd.workers.link import Head
+from pykvd.workers.read_cache import ReadCache, key_to_copy
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Mapping
@@ -50,7 +50,7 @@ class Front:
         self._calls: dict[int, Call] = {}
         self._streams: dict[int, _Receiver] = {}
         self._message = b""
-        self._copies = Copies()
+        self._copies = ReadCache()
         #: Reads for the next question, and those that wait for the answer to the last one.
         self._reads: list[_Read] = []
         self._asked: list[_Read] = []

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, NamedTuple
 from pykvd.api.calls import LocalCall, LocalStream
 from pykvd.status import RpcError
 from pykvd.workers import channel as kind
-from pykvd.workers.copies import CopiedKeys
+from pykvd.workers.read_cache import CachedKeys
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
@@ -48,7 +48,7 @@ class Link:
         self._heads: dict[int, Head] = {}
         self._calls: dict[int, LocalCall] = {}
         self._streams: dict[int, RelayedStream] = {}
-        self._copied = CopiedKeys()
+        self._copied = CachedKeys()
         #: Of the store when the copies were made: another one has other keys.
         self._index: Index | None = node.store.index
         self._message = b""
@@ -162,9 +162,9 @@ class Link:
         if self._node.is_learner or not self._node.leader:
             self._deny(number)
             return
-        question = _Question(partial(self._allow, number, extra), partial(self._refuse, number))
+        query = _Question(partial(self._allow, number, extra), partial(self._refuse, number))
         try:
-            self._node.read_later(question, lambda: b"")
+            self._node.read_later(query, lambda: b"")
         except RpcError as error:
             self._refuse(number, error.code, error.message)
 

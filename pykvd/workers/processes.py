@@ -17,7 +17,7 @@ from pykvd.logs import get_logger
 from pykvd.transport.statistics import Counters
 from pykvd.version import VERSION
 from pykvd.workers import channel as kind
-from pykvd.workers.http import Entrance
+from pykvd.workers.http_relay import RelayedConnection
 from pykvd.workers.link import Link
 from pykvd.workers.setup import Address, Setup
 
@@ -71,7 +71,7 @@ class Workers:
         self._links: dict[int, Link] = {}
         self._tasks: list[asyncio.Task[None]] = []
         self._directory = ""
-        self._entrance: asyncio.Server | None = None
+        self._relay_listener: asyncio.Server | None = None
         self._stopping = False
 
     # Start
@@ -101,7 +101,7 @@ class Workers:
     async def start(self) -> None:
         """Start the workers; returns when all serve. Raises OSError."""
         if self._parts.http:
-            await self._open_entrance(self._parts.http)
+            await self._listen_for_relays(self._parts.http)
         self._parts.node.applier.listeners.append(self._changed)
         self._parts.node.scheduler.on_hold.append(self._hold)
         serving = [self._loop.create_future() for _ in self._sockets]
@@ -118,11 +118,13 @@ class Workers:
         for link in self._links.values():
             link.channel.send(kind.HOLD, 0, held, peer.encode())
 
-    async def _open_entrance(self, http: Http) -> None:
+    async def _listen_for_relays(self, http: Http) -> None:
         # Only this user may enter the directory, and so reach the socket.
         self._directory = await asyncio.to_thread(tempfile.mkdtemp, prefix="pykvd-workers-")
         path = str(Path(self._directory) / "http")
-        self._entrance = await self._loop.create_unix_server(lambda: Entrance(http), path)
+        self._relay_listener = await self._loop.create_unix_server(
+            lambda: RelayedConnection(http), path
+        )
 
     async def _keep(self, slot: int, ready: asyncio.Future[None]) -> None:
         """Have a worker run in this place until the server stops."""
@@ -207,8 +209,8 @@ class Workers:
         for sockets in self._sockets:
             for one, _ in sockets:
                 one.close()
-        if self._entrance:
-            self._entrance.close()
+        if self._relay_listener:
+            self._relay_listener.close()
         if self._directory:
             await asyncio.to_thread(shutil.rmtree, self._directory, ignore_errors=True)
 

@@ -71,7 +71,7 @@ def lease_before_key(reference: Answer, ours: Answer) -> tuple[Answer, Answer]:
     return reference, ours
 
 
-def rights_before_checks(reference: Answer, ours: Answer) -> tuple[Answer, Answer]:
+def permissions_before_checks(reference: Answer, ours: Answer) -> tuple[Answer, Answer]:
     """A Txn that is both malformed and not permitted: etcd names the first, pykvd the second.
 
     Checking costs more than looking at the rights, and strangers must not have it done.
@@ -301,7 +301,7 @@ def _go_text(failure: Failure) -> str:
 
 #: For every release.
 ANSWER_RULES = (
-    rights_before_checks,
+    permissions_before_checks,
     lease_before_key,
     leases_of_keys_only,
     forgotten_hash,

@@ -42,14 +42,18 @@ class Pair:
             os.replace(temporary, target)
 
 
-class Authority:
+class CertificateAuthority:
     """A certificate authority whose files are in one directory; `signed_by` makes it a lesser one.
 
     Keys are P-256, which are made in no time.
     """
 
     def __init__(
-        self, directory: Path, name: str = "ca", signed_by: Authority | None = None, key=None
+        self,
+        directory: Path,
+        name: str = "ca",
+        signed_by: CertificateAuthority | None = None,
+        key=None,
     ):
         self.directory = directory
         self.name = name

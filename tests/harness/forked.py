@@ -37,7 +37,7 @@ MODULES = {
         "pykvd.cli",
         "pykvd.config.assemble",
         "pykvd.config.environment",
-        "pykvd.discovery.gathering",
+        "pykvd.discovery.join_loop",
         "pykvd.endpoints.servers",
         "pykvd.metrics.server",
         "pykvd.peer",

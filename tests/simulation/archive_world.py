@@ -18,11 +18,11 @@ import pytest
 from pykvd.archive import ArchiveError, StoreError
 from pykvd.archive.catalog import Catalog
 from pykvd.archive.names import History, Name
-from pykvd.archive.place import Archive
+from pykvd.archive.objects import Archive
 from pykvd.backup.moments import Moment, rebuild_moment
 from pykvd.backup.verbs import survey
 from pykvd.config import Config
-from pykvd.upkeep import archive_lookout, archive_writer, archiver
+from pykvd.upkeep import archive_tip, archive_writer, archiver
 from tests.simulation import world as worlds
 from tests.simulation.archive_model import Model, Version, read_store
 from tests.simulation.clocks import COMPARING_NS, right_time
@@ -35,7 +35,7 @@ from tests.unit.archive.cluster import MemoryStore
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator, Sequence
 
-    from pykvd.archive.line import Stretch
+    from pykvd.archive.history import Stretch
     from tests.simulation.loop import ProcessLoop
 
 SECOND = 10**9
@@ -307,7 +307,7 @@ def archiving(*, old_format: bool = False) -> Iterator[None]:
     """Have the members of new worlds archive; in format 1, as below feature level 2."""
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(worlds, "Process", ArchivingProcess)
-        for module in (archiver, archive_lookout, archive_writer) if old_format else ():
+        for module in (archiver, archive_tip, archive_writer) if old_format else ():
             patch.setattr(module, "history_of", lambda node: History(node.cluster_id, 0, 1))
         yield
 

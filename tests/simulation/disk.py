@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     from pathlib import Path
     from random import Random
 
-    from pykvd.datadir.storage import Founding
+    from pykvd.datadir.storage import Bootstrap
     from pykvd.wal import Record, Wal
     from tests.simulation.loop import ProcessLoop
 
@@ -63,7 +63,7 @@ class Disk:
     directory: Path
     rng: Random
     speed: DiskSpeed
-    founding: Founding | None
+    bootstrap: Bootstrap | None
     page: int = 1000
     log_files: LossyFiles = field(default_factory=LossyFiles)
     storage: Storage | None = None
@@ -95,7 +95,7 @@ class Disk:
         storage = self.storage = open_storage(
             self.directory,
             None,
-            founding=self.founding,
+            bootstrap=self.bootstrap,
             sync=True,
             post=lambda work: work(),
             on_failure=_raise,
@@ -110,7 +110,7 @@ class Disk:
                 check=partial(self.check, "store"),
             ),
         )
-        self.founding = None
+        self.bootstrap = None
         storage.store.step = self.page
         return storage
 
@@ -128,7 +128,7 @@ class Disk:
 
     def applied(self) -> tuple[int, int]:
         """Index and term of the last entry that the store's file has, if there is one."""
-        if self.founding is not None:
+        if self.bootstrap is not None:
             return 0, 0
         if self.storage is not None:
             meta = dict(self.storage.backend.table("meta"))

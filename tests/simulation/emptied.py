@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from pykvd.server import founding
+from pykvd.server import bootstrap
 from tests.simulation.loop import ProcessLoop
 from tests.simulation.raft_checks import Violation
 
@@ -23,8 +23,8 @@ def begin_with_nothing(process: Process) -> None:
 
     async def ask() -> None:
         try:
-            silent = await founding.ask_others(own, other.cluster_id, others, None)
-        except founding.ForgottenError:
+            silent = await bootstrap.ask_others(own, other.cluster_id, others, None)
+        except bootstrap.ForgottenError:
             world.count("emptied member refused")
             return
         if len(silent) < len(others):

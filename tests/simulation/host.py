@@ -14,13 +14,13 @@ from pykvd import Config
 from pykvd.config.urls import URL
 from pykvd.errors import Code, RpcError
 from pykvd.peer import wire
-from pykvd.server.founding import found_member
+from pykvd.server.bootstrap import bootstrap_member
 from tests.simulation.loop import ProcessLoop
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Callable, Mapping
 
-    from pykvd.datadir.storage import Founding
+    from pykvd.datadir.storage import Bootstrap
     from pykvd.transport import UnaryHandler
     from tests.simulation.member import Process
     from tests.simulation.world import World
@@ -90,12 +90,12 @@ class Host:
 
     async def _seek(self, loop: ProcessLoop) -> None:
         try:
-            founding = await found_member(self.config, None, self._answering)
+            bootstrap = await bootstrap_member(self.config, None, self._answering)
         except Exception as error:
             loop.fail(error)
             raise
-        assert founding is not None
-        self.world.scheduler.after(0.0, lambda: self._join(loop, founding))
+        assert bootstrap is not None
+        self.world.scheduler.after(0.0, lambda: self._join(loop, bootstrap))
 
     @asynccontextmanager
     async def _answering(
@@ -105,12 +105,12 @@ class Host:
         yield
         self._unary = {}
 
-    def _join(self, loop: ProcessLoop, founding: Founding) -> None:
+    def _join(self, loop: ProcessLoop, bootstrap: Bootstrap) -> None:
         if loop.alive:
             loop.kill()
             self._loop = None
-            self.world.note("host %d is m%d now", self.id, founding.identity.member_id)
-            self.world.make_member(self, founding).start()
+            self.world.note("host %d is m%d now", self.id, bootstrap.identity.member_id)
+            self.world.make_member(self, bootstrap).start()
 
     # Calls of others
 

@@ -10,16 +10,16 @@ from pykvd.auth.tokens import SimpleTokens
 from pykvd.cluster.announcement import Announcement
 from pykvd.errors import RpcError
 from pykvd.node.batches import SLICE_S
-from pykvd.node.disaster import expel_others
 from pykvd.node.feature_level import random_identity
+from pykvd.node.force_new_cluster import expel_others
 from pykvd.node.machine import Machine
 from pykvd.node.node import Node
-from pykvd.server.founding import confirm_new
+from pykvd.server.bootstrap import confirm_new
 from pykvd.upkeep.autopilot import Autopilot
 from pykvd.upkeep.prober import Prober
 from pykvd.wal import WalError
 from tests.simulation.call import InjectedError
-from tests.simulation.damage import Damage
+from tests.simulation.corruption import Damage
 from tests.simulation.disk import Disk, SimulatedWalWriter, Unsynced
 from tests.simulation.loop import ProcessLoop
 from tests.simulation.offered import Offered
@@ -55,7 +55,7 @@ class ObservedNode(Node):
         self.store.step = max(1, self.store.step - process.id % 2)
         self.applier.large_changes = process.world.plan.large_changes
         # The meter measures real time, which must not steer a run.
-        self.meter.charge = lambda *_: None
+        self.timings.charge = lambda *_: None
 
     def announcement(self, to: int) -> Announcement:
         """The old release announces nothing."""

@@ -14,7 +14,7 @@ from pykvd.api.kv import KVService
 from pykvd.api.lease import LeaseService
 from pykvd.api.maintenance import MaintenanceService
 from pykvd.api.prefix_quotas import QuotaService
-from pykvd.api.quota import Quota
+from pykvd.api.quota import SpaceQuota
 from pykvd.api.services import Services
 from pykvd.api.timeline import TimelineService
 from pykvd.api.watch import WatchService
@@ -42,7 +42,7 @@ class Offered:
 
     def __init__(self, process: Process) -> None:
         node, world = process.node, process.world
-        quota, access = Quota(node, world.plan.quota_bytes), Access(node)
+        quota, access = SpaceQuota(node, world.plan.quota_bytes), Access(node)
         self.space = SpaceKeeper(node, quota, auto_disarm=True, defragments=world.plan.compaction)
         lease = LeaseService(node, quota, access)
         self.watch = WatchService(

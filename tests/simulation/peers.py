@@ -21,7 +21,7 @@ ENOUGH_LOG_BYTES = 1 << 20
 """More than a run writes."""
 SNAPSHOT_TIMEOUT_SECONDS = 3.0
 """After which a transfer without an answer has failed."""
-GREETING_SECONDS = 1.0
+HANDSHAKE_SECONDS = 1.0
 """Who has heard nothing for so long connects anew, and is told if it was removed meanwhile."""
 
 
@@ -39,7 +39,7 @@ class SimulatedPeers:
         self._greet()
 
     def _greet(self) -> None:
-        self._process.loop.call_later(GREETING_SECONDS, self._greet)
+        self._process.loop.call_later(HANDSHAKE_SECONDS, self._greet)
         heard, self._heard = self._heard, False
         if not heard:
             for peer in sorted(self._peers & self._world.members.keys()):

@@ -9,7 +9,7 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
-from pykvd.api.turns import TURN_S
+from pykvd.api.read_scheduler import TURN_S
 from pykvd.apply.applier import LARGE_CHANGES
 from tests.simulation.disk import DiskSpeed
 from tests.simulation.network import NetworkConditions

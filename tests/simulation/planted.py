@@ -17,11 +17,11 @@ import pykvd.autopilot.changes
 import pykvd.mvcc.index
 import pykvd.upkeep.autopilot
 from pykvd.api.long_reads import LongReads, _Messages
-from pykvd.api.turns import Assembly
+from pykvd.api.read_scheduler import ResponseBuilder
 from pykvd.api.watch import _WatchStream
 from pykvd.apply.quota_check import QuotaCheck
 from pykvd.apply.quotas import Quotas
-from pykvd.autopilot.changes import Change, Kind, Steward, to_replace
+from pykvd.autopilot.changes import ChangeKind, MembershipPlanner, PlannedChange, to_replace
 from pykvd.autopilot.leadership import Succession
 from pykvd.cluster.announcement import holds_back
 from pykvd.cluster.membership import Member
@@ -50,9 +50,9 @@ from tests.simulation.run import SeedFailed, run_seed
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
-    from pykvd.autopilot.changes import Seen
-    from pykvd.autopilot.founders import Founder
-    from pykvd.node.proposals import Flight, Proposal
+    from pykvd.autopilot.bootstrap import BootstrapMember
+    from pykvd.autopilot.changes import MemberHealth
+    from pykvd.node.proposals import InFlightBatch, Proposal
     from pykvd.raft import Entry
     from pykvd.steps import Work
     from pykvd.transport import Call
@@ -102,7 +102,7 @@ def fault(name: str, breaks: str) -> Callable[[Any], Any]:
 
 @fault("answer ends batch", "an answer that cannot be given skips the commands behind it")
 def _answer_while_applying(patch: pytest.MonkeyPatch) -> None:
-    def apply_own(self: Batches, flight: Flight, outcomes: list[Any]) -> Work[int]:
+    def apply_own(self: Batches, flight: InFlightBatch, outcomes: list[Any]) -> Work[int]:
         outcomes += [b""] * len(flight.proposals)
         try:
             for each in flight.proposals:
@@ -165,7 +165,7 @@ def _trust_any_log(patch: pytest.MonkeyPatch) -> None:
 
 
 @fault("store without log", "a store whose log is missing passes for a new member")
-def _found_on_a_store(patch: pytest.MonkeyPatch) -> None:
+def _bootstrap_on_a_store(patch: pytest.MonkeyPatch) -> None:
     examine = Directory.examine
 
     def examine_log(self: Directory) -> Condition:
@@ -206,16 +206,18 @@ def _ask_only_connected_members(patch: pytest.MonkeyPatch) -> None:
 
 @fault("vote at once", "a learner gets its vote whether or not it has caught up")
 def _promote_at_once(patch: pytest.MonkeyPatch) -> None:
-    def promotion(_self: Steward, members: Sequence[Seen], _now: float) -> Change | None:
+    def promotion(
+        _self: MembershipPlanner, members: Sequence[MemberHealth], _now: float
+    ) -> PlannedChange | None:
         learners = [each.id for each in members if not each.voter]
-        return Change(Kind.PROMOTE, learners[0]) if learners else None
+        return PlannedChange(ChangeKind.PROMOTE, learners[0]) if learners else None
 
-    patch.setattr(Steward, "_promotion", promotion)
+    patch.setattr(MembershipPlanner, "_promotion", promotion)
 
 
 @fault("majority ignored", "members are removed though no majority of the others is healthy")
 def _remove_anybody(patch: pytest.MonkeyPatch) -> None:
-    for module in (pykvd.autopilot.changes, pykvd.upkeep.autopilot):
+    for module in (pykvd.autopilot.changes, pykvd.maintenance.autopilot):
         patch.setattr(module, "may_remove", lambda *_: True)
 
 
@@ -223,7 +225,7 @@ def _remove_anybody(patch: pytest.MonkeyPatch) -> None:
 def _give_old_ids(patch: pytest.MonkeyPatch) -> None:
     add = Autopilot._add
 
-    async def add_or_find(self: Autopilot, newcomer: Founder, nonce: str) -> bytes:
+    async def add_or_find(self: Autopilot, newcomer: BootstrapMember, nonce: str) -> bytes:
         node = self._node
         for member in node.membership.in_order():
             if member.peer_urls == newcomer.urls:
@@ -236,7 +238,9 @@ def _give_old_ids(patch: pytest.MonkeyPatch) -> None:
 
 @fault("dead learner stays", "a dead learner keeps a member with a lost disk from being replaced")
 def _replace_without_a_plan(patch: pytest.MonkeyPatch) -> None:
-    patch.setattr(Steward, "make_room", lambda _, members, new, _now: to_replace(members, new))
+    patch.setattr(
+        MembershipPlanner, "make_room", lambda _, members, new, _now: to_replace(members, new)
+    )
 
 
 # Disks
@@ -339,7 +343,7 @@ def _tell_more_of_today(patch: pytest.MonkeyPatch) -> None:
 @fault("older header", "the header of a long read-only transaction is older than its contents")
 def _write_header_first(patch: pytest.MonkeyPatch) -> None:
     async def txn(self: LongReads, call: Call, request: Any) -> None:
-        answer = Assembly(call)
+        answer = ResponseBuilder(call)
         answer.add([self._node.header(self._store.revision)])
         await self._node.read_barrier()
         self._access.permit(call, "txn", self._permissions.check_txn, request)

@@ -175,9 +175,9 @@ class LogChecks:
 
     def submitted(self, records: Sequence[Record]) -> None:
         """A member writes: what is overwritten need not survive any more."""
-        before: wal.Entry | None = None
+        before: wal.EntryRecord | None = None
         for record in records:
-            if isinstance(record, wal.Entry):
+            if isinstance(record, wal.EntryRecord):
                 self._check(record, before)
                 if record.index in self._submitted:
                     self._submitted = _below(self._submitted, record.index)
@@ -185,7 +185,7 @@ class LogChecks:
                 self._submitted[record.index] = record.term
                 before = record
 
-    def _check(self, entry: wal.Entry, before: wal.Entry | None) -> None:
+    def _check(self, entry: wal.EntryRecord, before: wal.EntryRecord | None) -> None:
         checksum = _sum(entry.kind, entry.data)
         previous = before.term if before is not None else 0
         known = self._known.setdefault((entry.index, entry.term), [previous, checksum])
@@ -196,7 +196,7 @@ class LogChecks:
     def reported(self, records: Sequence[Record]) -> None:
         """The disk promises to keep these."""
         for record in records:
-            if isinstance(record, wal.Entry):
+            if isinstance(record, wal.EntryRecord):
                 # Unless a later batch, which is being written, overwrites it.
                 if self._submitted.get(record.index) == record.term:
                     self._durable[record.index] = record.term

@@ -7,7 +7,7 @@ from collections import Counter
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, NamedTuple
 
-from tests.simulation.questions import simulated_questions
+from tests.simulation.peer_calls import simulated_calls
 from tests.simulation.rare import counted_logs
 from tests.simulation.world import World
 
@@ -36,7 +36,7 @@ def run_world(world: World, *, count_logs: bool = False) -> None:
     With `count_logs` the rare paths that the product logs are counted too, which takes time.
     """
     try:
-        with counted_logs(world.counts) if count_logs else quiet_logs(), simulated_questions():
+        with counted_logs(world.counts) if count_logs else quiet_logs(), simulated_calls():
             world.run()
     except Exception as error:
         lines = "\n".join(world.lines(messages=True)[-TRACE_LINES:])

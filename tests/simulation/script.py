@@ -8,8 +8,8 @@ from typing import TYPE_CHECKING, Any, Self
 from pykvd.pb import rpc_pb2 as rpc
 from tests.simulation.client import Client
 from tests.simulation.operation import Method, Operation, Outcome
+from tests.simulation.peer_calls import simulated_calls
 from tests.simulation.plan import Plan
-from tests.simulation.questions import simulated_questions
 from tests.simulation.run import quiet_logs
 from tests.simulation.watch_client import WatchClient
 from tests.simulation.world import World
@@ -43,7 +43,7 @@ class Script:
         """Start all members."""
         with ExitStack() as exits:
             exits.enter_context(quiet_logs())
-            exits.enter_context(simulated_questions())
+            exits.enter_context(simulated_calls())
             exits.callback(self.world.close)
             for process in self.world.members.values():
                 process.start()

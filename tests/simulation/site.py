@@ -22,18 +22,18 @@ from pykvd import Config
 from pykvd.apply.commands import Command
 from pykvd.cluster.membership import Member
 from pykvd.config.urls import URL
-from pykvd.datadir.sighting import Sighting
-from pykvd.discovery.places import Place
+from pykvd.datadir.known_cluster import KnownCluster
+from pykvd.discovery.join_addresses import JoinAddress
 from pykvd.errors import Code, RpcError
-from pykvd.node.disaster import RemovedMemberError, expel_others
 from pykvd.node.feature_level import random_identity
+from pykvd.node.force_new_cluster import RemovedMemberError, expel_others
 from pykvd.node.machine import Machine as Clocks
 from pykvd.node.node import Node
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.peer import wire
 from pykvd.raft import InvariantError
 from pykvd.server.addresses import Addresses
-from pykvd.server.founding import BootstrapError, confirm_new, found_member
+from pykvd.server.bootstrap import BootstrapError, bootstrap_member, confirm_new
 from pykvd.server.running import node_config
 from pykvd.upkeep.autopilot import Autopilot
 from tests.harness.server import memory_directory
@@ -47,7 +47,7 @@ if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Mapping
     from pathlib import Path
 
-    from pykvd.datadir.storage import Founding
+    from pykvd.datadir.storage import Bootstrap
 
 TROUBLE_SECONDS = 50.0
 #: How long the operator waits for a cluster to serve by itself, and then for all to join it.
@@ -159,9 +159,9 @@ class Machine:
 
     async def _start(self, config: Config, forced: bool) -> None:
         disk, loop, rng = self.disk, self.loop, self.site.rng
-        disk.founding = await found_member(config, None, self._answering)
-        if disk.founding:
-            self.site.founded(self, disk.founding)
+        disk.bootstrap = await bootstrap_member(config, None, self._answering)
+        if disk.bootstrap:
+            self.site.bootstrapped(self, disk.bootstrap)
         storage = disk.open(loop)
         if forced:
             expel_others(storage, random_identity(rng))
@@ -194,7 +194,7 @@ class Machine:
 
     # Calls of others
 
-    def called(self, greeting: wire.Greeting, caller: Node) -> None:
+    def called(self, greeting: wire.Handshake, caller: Node) -> None:
         """A member takes this machine, which has no data, for its peer."""
         if handler := self._streams.get(wire.STREAM):
             if caller.identity:
@@ -290,8 +290,8 @@ class Site:
         return data
 
     def _patches(self) -> dict[str, object]:
-        async def places(*_: object) -> list[Place]:
-            return [Place(each.url, "") for each in self.machines]
+        async def places(*_: object) -> list[JoinAddress]:
+            return [JoinAddress(each.url, "") for each in self.machines]
 
         async def at_once(work: Callable[..., object], *arguments: object) -> object:
             return work(*arguments)
@@ -299,10 +299,12 @@ class Site:
         return {
             "pykvd.peer.ask": self.ask,
             "pykvd.peer.joining.ask": self.ask,
-            "pykvd.discovery.gathering.ask": self.ask,
-            "pykvd.discovery.gathering.find_places": places,
-            "pykvd.discovery.places.find_places": places,
-            "pykvd.discovery.lobby.secrets.token_hex": lambda size: self.rng.randbytes(size).hex(),
+            "pykvd.discovery.join_loop.ask": self.ask,
+            "pykvd.discovery.join_loop.find_places": places,
+            "pykvd.discovery.join_addresses.find_places": places,
+            "pykvd.discovery.acceptor.secrets.token_hex": lambda size: self.rng.randbytes(
+                size
+            ).hex(),
             "pykvd.upkeep.autopilot.member_id": lambda *_: self.rng.getrandbits(63),
             "pykvd.server.addresses.look_up": lambda _: {},
             "asyncio.to_thread": at_once,
@@ -310,10 +312,10 @@ class Site:
 
     # Checks
 
-    def founded(self, machine: Machine, founding: Founding) -> None:
+    def bootstrapped(self, machine: Machine, bootstrap: Bootstrap) -> None:
         """A machine has decided what to start from."""
-        cluster_id = founding.identity.cluster_id
-        is_new = machine.joins and not founding.joining and cluster_id not in self._cluster_ids
+        cluster_id = bootstrap.identity.cluster_id
+        is_new = machine.joins and not bootstrap.joining and cluster_id not in self._cluster_ids
         self._cluster_ids.add(cluster_id)
         if is_new and machine.disk.knows_since < self.scheduler.now - BALLOT_SECONDS:
             raise Violation(f"m{machine.number} bootstraps a cluster though it knows of another")
@@ -474,7 +476,7 @@ class Site:
             self.scheduler.run(TROUBLE_SECONDS + 20.0)
             self.counts["clusters"] += len(self._writes)
             self.counts["bootstrap withheld"] += any(
-                not each.disk.has_data and Sighting(each.disk.directory / "member").refusal()
+                not each.disk.has_data and KnownCluster(each.disk.directory / "member").refusal()
                 for each in self.machines
             )
             self._recover()

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 
 from pykvd.errors import Code, Failure, RpcError
 from pykvd.peer import wire
-from pykvd.peer.inbound import Doorkeeper
+from pykvd.peer.inbound import PeerValidator
 from pykvd.raft import decode_message, encode_message
 
 if TYPE_CHECKING:
@@ -28,7 +28,7 @@ class SiteNetwork:
 
     def __init__(self, machine: Machine, node: Node) -> None:
         self.removed: set[int] = set()
-        self.door = Doorkeeper(node.member_id, node.cluster_id, self.removed, node)
+        self.validator = PeerValidator(node.member_id, node.cluster_id, self.removed, node)
         self.node = node
         self._machine = machine
         self._loop = machine.loop
@@ -68,10 +68,10 @@ class SiteNetwork:
 
     # Connections
 
-    def _greeting(self, to: int) -> wire.Greeting:
+    def _handshake(self, to: int) -> wire.Handshake:
         node = self.node
         urls = (*self._recorded.get(node.member_id, ()), *self._advertised)
-        return wire.Greeting(node.cluster_id, node.member_id, to, urls, node.announcement(to))
+        return wire.Handshake(node.cluster_id, node.member_id, to, urls, node.announcement(to))
 
     def _dial(self) -> None:
         self._loop.call_later(DIAL_SECONDS, self._dial)
@@ -87,20 +87,20 @@ class SiteNetwork:
                 self._connected[peer] = target, self._loop.time()
 
     def _greet(self, peer: int, machine: Machine) -> SiteNetwork | None:
-        greeting = self._greeting(peer)
+        handshake = self._handshake(peer)
         target = machine.network
         if target is None:
-            machine.called(greeting, self.node)
+            machine.called(handshake, self.node)
             return None
         try:
-            target.door.check(dict(greeting.metadata()))
+            target.validator.check(dict(handshake.metadata()))
         except RpcError as error:
             if error.code == Code.PERMISSION_DENIED:
                 self._loop.call_soon(self.node.removed_from_cluster)
             elif "earlier cluster" in error.message or "cluster ID" in error.message:
                 machine.site.counts["old disk refused"] += 1
             return None
-        target._greeted[greeting.sender] = greeting.urls
+        target._greeted[handshake.sender] = handshake.urls
         return target
 
     def connected_since(self, peer_id: int) -> float | None:
@@ -123,11 +123,11 @@ class SiteNetwork:
     def _deliver(self, peer_id: int, arrive: Callable[[SiteNetwork], object]) -> None:
         if peer_id not in self._connected:
             return
-        target, greeting = self._connected[peer_id][0], self._greeting(peer_id)
+        target, handshake = self._connected[peer_id][0], self._handshake(peer_id)
 
         def check() -> None:
             try:
-                target.door._check(greeting)
+                target.validator._check(handshake)
             except RpcError:
                 return
             arrive(target)

@@ -8,7 +8,7 @@ import pytest
 
 from pykvd.archive import retention
 from pykvd.archive.catalog import Catalog
-from pykvd.archive.names import Kind, Name
+from pykvd.archive.names import Name, ObjectKind
 from pykvd.backup.replay import Part, Replay
 from pykvd.upkeep.archive_check import Inspector, Verdict
 from tests.simulation.archive_world import LAG_SECONDS, ArchiveWorld, archiving, run_archive
@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from pykvd.archive.changes import Changes
-    from pykvd.archive.line import Line
+    from pykvd.archive.history import RestorableHistory
 
 
 def _seeds(quick: int, long: int) -> list[object]:
@@ -65,7 +65,7 @@ def _holes_are_not_seen(patch: pytest.MonkeyPatch) -> None:
     span = Name.span.fget
 
     def from_the_start(name: Name) -> tuple[int, int]:
-        return (0, name.end) if name.kind is Kind.LOG else span(name)
+        return (0, name.end) if name.kind is ObjectKind.LOG else span(name)
 
     patch.setattr(Name, "span", property(from_the_start))
 
@@ -80,7 +80,7 @@ def _a_cluster_is_guessed(patch: pytest.MonkeyPatch) -> None:
 
 
 def _all_histories_are_pruned(patch: pytest.MonkeyPatch) -> None:
-    def everything(self: Catalog, line: Line) -> list[Line]:
+    def everything(self: Catalog, line: RestorableHistory) -> list[RestorableHistory]:
         return [*(each for each in self.lines if each is not line), line]
 
     patch.setattr(Catalog, "lineage", everything)

@@ -12,10 +12,10 @@ from typing import TYPE_CHECKING
 import pytest
 
 from pykvd.cluster.membership import Member
-from pykvd.datadir.storage import Founding, Identity
-from pykvd.node import disaster
-from pykvd.node.disaster import expel_others
-from pykvd.wal import Entry, HardState
+from pykvd.datadir.storage import Bootstrap, Identity
+from pykvd.node import force_new_cluster
+from pykvd.node.force_new_cluster import expel_others
+from pykvd.wal import EntryRecord, HardState
 from tests.harness.models import seeds
 from tests.simulation.disaster import lose_all_but
 from tests.simulation.disk import Disk, DiskSpeed, Unsynced
@@ -41,10 +41,14 @@ class Left:
     """The disk of the member that is left of three."""
 
     def __init__(self, directory: Path, rng: Random, padding: int) -> None:
-        founders = [Member(member, "", (f"http://m{member}",)) for member in (1, 2, 3)]
-        founding = Founding(Identity(1, 0xC1), founders, joining=False)
-        self.disk = Disk(directory, rng, DiskSpeed(), founding)
-        self.entries = [Entry(2, 2, 0, b""), Entry(2, 3, 0, bytes(padding)), Entry(2, 4, 0, b"x")]
+        initial_members = [Member(member, "", (f"http://m{member}",)) for member in (1, 2, 3)]
+        bootstrap = Bootstrap(Identity(1, 0xC1), initial_members, joining=False)
+        self.disk = Disk(directory, rng, DiskSpeed(), bootstrap)
+        self.entries = [
+            EntryRecord(2, 2, 0, b""),
+            EntryRecord(2, 3, 0, bytes(padding)),
+            EntryRecord(2, 4, 0, b"x"),
+        ]
         self._with_storage(lambda each: each.wal.commit([*self.entries, HardState(2, 3, 3)]))
 
     def _with_storage(self, work: Callable[[Storage], object]) -> Storage:
@@ -88,8 +92,8 @@ def directory() -> Iterator[Path]:
 
 
 def test_a_member_that_was_never_started_has_applied_nothing(directory: Path) -> None:
-    founding = Founding(Identity(4, 0xC1), [], joining=True)
-    disk = Disk(directory / "m4", Random(0), DiskSpeed(), founding)
+    bootstrap = Bootstrap(Identity(4, 0xC1), [], joining=True)
+    disk = Disk(directory / "m4", Random(0), DiskSpeed(), bootstrap)
     assert disk.applied() == (0, 0)
     assert not disk.directory.exists()
 
@@ -146,7 +150,7 @@ def test_the_member_that_is_left_serves_after_accidents_at_its_start(seed: int) 
 
 def test_without_the_mark_of_the_commit_nobody_leads(monkeypatch: pytest.MonkeyPatch) -> None:
     """The rule that the tests above rest on, broken on purpose."""
-    expel = disaster.expel_others
+    expel = force_new_cluster.expel_others
 
     def forget_mark(storage: Storage, identity: str) -> None:
         wal, state = storage.wal, storage.hard_state

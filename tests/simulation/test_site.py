@@ -6,7 +6,7 @@ from collections import Counter
 import pytest
 
 from pykvd.apply.cluster_state import identity_request
-from pykvd.autopilot.founders import to_propose
+from pykvd.autopilot.bootstrap import to_propose
 from tests.simulation.run import SeedFailed
 from tests.simulation.site import run_site
 
@@ -15,15 +15,17 @@ SEEDS_MAX = 200
 
 def take_any_disk(patch):
     patch.setattr("pykvd.peer.inbound.refusal", lambda *_: "")
-    patch.setattr("pykvd.discovery.gathering.to_propose", lambda *given: to_propose(*given[:2]))
+    patch.setattr("pykvd.discovery.join_loop.to_propose", lambda *given: to_propose(*given[:2]))
 
 
 def forget_clusters(patch):
-    patch.setattr("pykvd.datadir.sighting.Sighting.note", lambda *_: None)
+    patch.setattr("pykvd.datadir.known_cluster.KnownCluster.note", lambda *_: None)
 
 
 def keep_identity_when_forced(patch):
-    patch.setattr("pykvd.node.disaster.identity_request", lambda new, **_: identity_request(new))
+    patch.setattr(
+        "pykvd.node.force_new_cluster.identity_request", lambda new, **_: identity_request(new)
+    )
 
 
 #: Each fault, and how it shows.

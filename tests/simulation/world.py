@@ -14,7 +14,7 @@ from tempfile import gettempdir
 from typing import TYPE_CHECKING, Any
 
 from pykvd.cluster.membership import Member
-from pykvd.datadir.storage import Founding, Identity
+from pykvd.datadir.storage import Bootstrap, Identity
 from pykvd.node.config import NodeConfig
 from pykvd.raft import MessageKind
 from tests.simulation.administrator import Administrator
@@ -79,10 +79,10 @@ class World:
         ids = range(1, self.plan.size + 1)
         self.members: dict[int, Process] = {}
         self.fleet = Fleet(self)
-        founders = [Member(member, "", (peer_url(member),)) for member in ids]
+        initial_members = [Member(member, "", (peer_url(member),)) for member in ids]
         for member in ids:
-            founding = Founding(Identity(member, CLUSTER_ID), founders, joining=False)
-            self.make_member(self.fleet.host(member), founding)
+            bootstrap = Bootstrap(Identity(member, CLUSTER_ID), initial_members, joining=False)
+            self.make_member(self.fleet.host(member), bootstrap)
         self.faults = Faults(self)
         self.operator = Operator(self)
         self.rollout = Rollout(self)
@@ -107,14 +107,14 @@ class World:
         """The same, before there is a world."""
         return Random(f"{seed}/{purpose}")
 
-    def make_member(self, host: Host, founding: Founding) -> Process:
+    def make_member(self, host: Host, bootstrap: Bootstrap) -> Process:
         """A member with an empty disk, on a host that is no other."""
-        plan, member = self.plan, founding.identity.member_id
+        plan, member = self.plan, bootstrap.identity.member_id
         disk = Disk(
             self.directory / f"m{member}",
             self.rng_for(f"disk {member}"),
             plan.disk,
-            founding,
+            bootstrap,
             plan.page,
         )
         config = NodeConfig(
@@ -143,8 +143,8 @@ class World:
     def add_member(self, member: int, members: list[Member]) -> None:
         """Have a member that was added start on an empty disk."""
         self.note("m%d starts for the first time", member)
-        founding = Founding(Identity(member, CLUSTER_ID), members, joining=True)
-        process = self.make_member(self.fleet.host(member), founding)
+        bootstrap = Bootstrap(Identity(member, CLUSTER_ID), members, joining=True)
+        process = self.make_member(self.fleet.host(member), bootstrap)
         self.scheduler.after(0.1, process.start)
 
     # The run

@@ -26,8 +26,8 @@ FLOORS = (
     "datadir watch transport archive",
     "tls cluster auth mvcc autopilot",
     "errors listening",
-    "doctor config lease wal methods pure contest shield pem keyusage interpreter levels",
-    "logs raft pb histogram status oserrors version nesting bolt damage formats gotext keyrange",
+    "doctor config lease wal methods pure lock_txns shield pem keyusage interpreter levels",
+    "logs raft pb histogram status oserrors version nesting bolt corruption formats gotext keyrange",
     "steps system fairqueue protowire hostport",
 )
 PURE = ("doctor", "raft", "lease", "cluster", "apply", "autopilot")

@@ -7,7 +7,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Generic
 
 from pykvd.client import errors
-from pykvd.client.recipes.entry import Entry, new_token
+from pykvd.client.recipes.contender import ContenderKey, new_token
 from pykvd.client.recipes.session import L
 from pykvd.client.recipes.waiting import commit, only, read, until_deleted, until_put
 from pykvd.client.requests import range_request
@@ -83,7 +83,7 @@ class DoubleBarrier(Generic[L]):
         self._waiters = name + b"/waiters"
         self._ready = name + b"/ready"
         self._count = count
-        self._entry: Entry | None = None
+        self._entry: ContenderKey | None = None
         self._opens = False
         """Whether we came last, so that our `ready` lets the others pass."""
 
@@ -124,17 +124,21 @@ class DoubleBarrier(Generic[L]):
         self._entry = None
         yield from self._session.end_quietly(deadline)
 
-    def _come_in(self, lease_id: int, deadline: float | None) -> Plan[Entry]:
+    def _come_in(self, lease_id: int, deadline: float | None) -> Plan[ContenderKey]:
         if len((yield from self._entered(deadline))) >= self._count:
             raise errors.TooManyClients
         while True:
             key = self._waiters + b"/%d" % time.time_ns()
             shared = self._session.given
-            entry = Entry(self._engine, self._name, key, new_token(), lease_id, shared=shared)
+            entry = ContenderKey(
+                self._engine, self._name, key, new_token(), lease_id, shared=shared
+            )
             if (yield from entry.enter(deadline)) is not None:
                 return entry
 
-    def _wait_for_others(self, entry: Entry, lease_id: int, deadline: float | None) -> Plan[None]:
+    def _wait_for_others(
+        self, entry: ContenderKey, lease_id: int, deadline: float | None
+    ) -> Plan[None]:
         entered = yield from self._entered(deadline)
         if len(entered) >= self._count:
             last = entered[self._count - 1].create_revision
@@ -193,7 +197,7 @@ class DoubleBarrier(Generic[L]):
         return (yield from read(self._engine, self._all(), deadline))
 
 
-def _leave_with(entry: Entry, also: list[Operation], timeout: float) -> Plan[None]:
+def _leave_with(entry: ContenderKey, also: list[Operation], timeout: float) -> Plan[None]:
     return entry.leave(timeout, *also)
 
 

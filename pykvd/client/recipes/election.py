@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Generic
 
 from pykvd.client import errors
-from pykvd.client.recipes.entry import Entry
+from pykvd.client.recipes.contender import ContenderKey
 from pykvd.client.recipes.session import L
 from pykvd.client.recipes.waiting import first_created, only, read, turn
 from pykvd.client.requests import watch_request
@@ -29,7 +29,7 @@ class Candidacy(Generic[L]):
         self._name = name
         self._prefix = name + b"/"
         self._session = session
-        self._entry: Entry | None = None
+        self._entry: ContenderKey | None = None
         """The key of this candidate, once there is one."""
         self.elected = False
         """Whether this candidate was elected and has not resigned since."""
@@ -103,7 +103,7 @@ class Candidacy(Generic[L]):
         lease = yield from self._session.begin(deadline)
         key = self._prefix + b"%x" % lease.id
         shared = self._session.given
-        entry = Entry(self._engine, self._name, key, value, lease.id, shared=shared)
+        entry = ContenderKey(self._engine, self._name, key, value, lease.id, shared=shared)
         yield from entry.enter_after_others(deadline)
         self._entry, self.revision = entry, entry.revision
         if (yield from turn(self._engine, self._prefix, entry.revision, deadline)):

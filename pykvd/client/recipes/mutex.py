@@ -10,7 +10,7 @@ import os
 import socket
 from typing import TYPE_CHECKING, Generic
 
-from pykvd.client.recipes.entry import Entry, new_token
+from pykvd.client.recipes.contender import ContenderKey, new_token
 from pykvd.client.recipes.session import L
 from pykvd.client.recipes.waiting import only, turn
 from pykvd.client.txn import get, never
@@ -36,7 +36,7 @@ class Mutex(Generic[L]):
         self._name = name
         self._prefix = name + b"/"
         self._session = session
-        self._entry: Entry | None = None
+        self._entry: ContenderKey | None = None
         """The key of this contender while it has the lock."""
         self.revision = 0
         """The revision at which our key was created: it grows from holder to holder (a fence)."""
@@ -63,7 +63,7 @@ class Mutex(Generic[L]):
         entry = self._entry = None
         try:
             lease = yield from self._session.begin(deadline)
-            entry = Entry(
+            entry = ContenderKey(
                 self._engine,
                 self._name,
                 self._prefix + b"%x" % lease.id,
@@ -100,7 +100,7 @@ class Mutex(Generic[L]):
         """A condition that holds while this contender has the lock."""
         return self._entry.exists() if self._entry and self.acquired else never(self._prefix)
 
-    def _take(self, entry: Entry, deadline: float | None, *, blocking: bool) -> Plan[bool]:
+    def _take(self, entry: ContenderKey, deadline: float | None, *, blocking: bool) -> Plan[bool]:
         owner = get(self._prefix, prefix=True, sort_by="create_revision", limit=1)
         done = yield from entry.enter(deadline, owner)
         if done is None:
@@ -118,7 +118,7 @@ class Mutex(Generic[L]):
         return blocking
 
     def _give_up(
-        self, entry: Entry | None, failure: BaseException | None, deadline: float | None
+        self, entry: ContenderKey | None, failure: BaseException | None, deadline: float | None
     ) -> Plan[None]:
         if not self._session.given:
             yield from self._session.give_up(failure, deadline)

@@ -15,7 +15,7 @@ from pykvd.client.wire.tls import verifying_context
 from pykvd.pb import auth_pb2
 from pykvd.pb import rpc_pb2 as rpc
 from tests.harness import Client, Failure, methods
-from tests.harness.certificates import Authority, Pair
+from tests.harness.certificates import CertificateAuthority, Pair
 from tests.harness.rpc import OPTIONS
 from tests.integration.auth.accounts import ANN, FLAGS, OWN, as_ann, enable_auth, grant_role
 from tests.integration.tls.processes import SecureServer, key_flags, secure
@@ -31,7 +31,7 @@ class Certified:
     """A server that wants certificates, and those of its users."""
 
     server: SecureServer
-    ca: Authority
+    ca: CertificateAuthority
     pairs: dict[str, Pair]
 
     @contextmanager
@@ -50,7 +50,7 @@ class Certified:
 @pytest.fixture(scope="module")
 def certified(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Certified]:
     """`root`, `ann` and a user without password; `stranger` is no user."""
-    ca = Authority(tmp_path_factory.mktemp("papers"))
+    ca = CertificateAuthority(tmp_path_factory.mktemp("papers"))
     names = ("root", ANN, WITHOUT_PASSWORD, "stranger")
     pairs = {name: ca.issue(name, common_name=name) for name in names}
     pairs["nameless"] = ca.issue("nameless", common_name="")

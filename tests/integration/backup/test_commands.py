@@ -9,7 +9,7 @@ import pytest
 
 import pykvd
 from pykvctl.commands import backup_into
-from pykvd.archive.place import Archive
+from pykvd.archive.objects import Archive
 from pykvd.backup.write_back import Change, transaction
 from tests.harness import PYKVD, Server, running, wait_until
 from tests.integration.pykvctl.conftest import environment

@@ -15,7 +15,7 @@ import pytest
 import pykvd.backup
 from pykvd.archive import ArchiveError
 from pykvd.archive.object_store import PART_BYTES, ObjectStore
-from pykvd.archive.place import open_store
+from pykvd.archive.objects import open_store
 from tests.harness import PYKVD, running, wait_until
 from tests.harness.ports import free_port
 from tests.integration.backup.test_commands import Backups

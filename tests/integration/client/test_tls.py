@@ -11,7 +11,7 @@ import pytest
 
 from pykvd.client import TLS, Unavailable
 from tests.harness import Server
-from tests.harness.certificates import Authority
+from tests.harness.certificates import CertificateAuthority
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -30,13 +30,13 @@ class SecureServer(Server):
 
 
 @pytest.fixture(scope="module")
-def authority() -> Iterator[Authority]:
+def authority() -> Iterator[CertificateAuthority]:
     with tempfile.TemporaryDirectory(prefix="pykvd-test-") as home:
-        yield Authority(Path(home))
+        yield CertificateAuthority(Path(home))
 
 
 @pytest.fixture(scope="module")
-def secure(kind: Kind, authority: Authority) -> Iterator[SecureServer]:
+def secure(kind: Kind, authority: CertificateAuthority) -> Iterator[SecureServer]:
     """Knows only clients with a certificate of the authority."""
     pair = authority.issue("server")
     flags = [
@@ -55,7 +55,7 @@ def secure(kind: Kind, authority: Authority) -> Iterator[SecureServer]:
 
 
 @pytest.fixture
-def tls(authority: Authority) -> TLS:
+def tls(authority: CertificateAuthority) -> TLS:
     pair = authority.issue("client")
     return TLS(ca=authority.file, cert=pair.cert, key=pair.key)
 
@@ -79,11 +79,11 @@ def test_everything_works_over_tls(trusted: Client, name: str) -> None:
 
 @pytest.mark.parametrize("trust", ["nobody", "another", "no certificate"])
 def test_no_trust_no_call(
-    make: Making, secure: SecureServer, authority: Authority, tmp_path: Path, trust: str
+    make: Making, secure: SecureServer, authority: CertificateAuthority, tmp_path: Path, trust: str
 ) -> None:
     tls = TLS(ca=authority.file)
     if trust == "another":
-        tls = TLS(ca=Authority(tmp_path).file)
+        tls = TLS(ca=CertificateAuthority(tmp_path).file)
     client = make(secure.url, tls=None if trust == "nobody" else tls)
     with pytest.raises(Unavailable) as refused:
         client.put("k", "v", timeout=1)
@@ -91,7 +91,7 @@ def test_no_trust_no_call(
 
 
 def test_a_refused_certificate_is_told_and_a_renewed_one_is_read(
-    make: Making, secure: SecureServer, authority: Authority, name: str
+    make: Making, secure: SecureServer, authority: CertificateAuthority, name: str
 ) -> None:
     pair = authority.issue("renewing", ends=-timedelta(hours=1))
     client = make(secure.url, tls=TLS(ca=authority.file, cert=pair.cert, key=pair.key))
@@ -102,9 +102,9 @@ def test_a_refused_certificate_is_told_and_a_renewed_one_is_read(
 
 
 def test_an_intermediate_authority_is_enough(
-    make: Making, kind: Kind, authority: Authority, tmp_path: Path
+    make: Making, kind: Kind, authority: CertificateAuthority, tmp_path: Path
 ) -> None:
-    lesser = Authority(authority.directory, "lesser", signed_by=authority)
+    lesser = CertificateAuthority(authority.directory, "lesser", signed_by=authority)
     pair = lesser.issue("by lesser")
     server = SecureServer(kind, tmp_path, [f"--cert-file={pair.cert}", f"--key-file={pair.key}"])
     try:

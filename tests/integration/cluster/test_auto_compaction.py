@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 
 def compactions(node: Any, *, succeeded: bool) -> int:
     """How many this member has applied."""
-    found = node.meter.apply_seconds.get(("Compaction", succeeded))
+    found = node.timings.apply_seconds.get(("Compaction", succeeded))
     return sum(found.counts) if found else 0
 
 

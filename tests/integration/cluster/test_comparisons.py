@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 import pytest
 
 from pykvd.pb import rpc_pb2 as rpc
-from pykvd.server import background
+from pykvd.server import maintenance
 from pykvd.upkeep.consistency import ConsistencyMonitor
 from tests.integration.cluster.together import NAMES, Together, together
 from tests.integration.store.serving import eventually
@@ -26,7 +26,7 @@ def only(monkeypatch: pytest.MonkeyPatch):
 
     def choose(**intervals: float) -> None:
         monkeypatch.setattr(
-            background,
+            maintenance,
             "ConsistencyMonitor",
             lambda node, **_: ConsistencyMonitor(node, **intervals),
         )
@@ -35,7 +35,7 @@ def only(monkeypatch: pytest.MonkeyPatch):
 
 
 def monitors(cluster: Together) -> list[ConsistencyMonitor]:
-    return [server._running.upkeep._monitor for server in cluster.servers.values()]
+    return [server._running.maintenance._monitor for server in cluster.servers.values()]
 
 
 def outcomes(cluster: Together) -> Counter[tuple[str, str]]:

@@ -14,7 +14,7 @@ import grpc
 import pytest
 
 from pykvd.pb import rpc_pb2
-from pykvd.wal import Entry, Record
+from pykvd.wal import EntryRecord, Record
 from pykvd.wal.record import FrameEncoder
 from pykvd.wal.segment import SegmentReader
 from tests.harness import PYKVD, Client
@@ -92,10 +92,10 @@ def test_a_torn_tail_is_cut_and_reported(server: CrashServer) -> None:
     fill(server, 20)
     server.kill()
     path, reader, records = segment(server)
-    last = max(record.index for _, record in records if isinstance(record, Entry))
+    last = max(record.index for _, record in records if isinstance(record, EntryRecord))
     buffers: list[bytes] = []
     encoder = FrameEncoder(reader.seed, reader.chain)
-    encoder.encode(Entry(1, last + 1, 0, bytes(range(200))), reader.end, buffers)
+    encoder.encode(EntryRecord(1, last + 1, 0, bytes(range(200))), reader.end, buffers)
     write_at(path, reader.end, b"".join(buffers)[:100])
 
     server.start()

@@ -15,7 +15,7 @@ import yaml
 
 from pykvd.client import TLS, Client
 from tests.harness import wait_until
-from tests.harness.certificates import Authority
+from tests.harness.certificates import CertificateAuthority
 from tests.integration.deploy import writer
 from tests.integration.deploy.kubernetes import SEARCH, StatefulSet, manifests
 from tests.integration.deploy.machines import Container, wait_voters
@@ -184,7 +184,7 @@ def test_names_that_resolve_late(network: Lan) -> None:
 )
 def test_tls_and_other_ways_to_join(network: Lan, join: str) -> None:
     """By SRV records or a name with several addresses; the fourth joins by client URLs."""
-    authority = Authority(network.home)
+    authority = CertificateAuthority(network.home)
     names = ["localhost", "pykvd", "*.pykvd-peers.default.svc", "pykvd-peers.default.svc"]
     names += ["*.pykvd-peers.default.svc.cluster.local"]
     pair = authority.issue("tls", hosts=names)

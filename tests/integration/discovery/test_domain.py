@@ -9,7 +9,7 @@ import pytest
 
 from pykvd.pb import rpc_pb2
 from tests.harness import wait_until
-from tests.harness.certificates import Authority
+from tests.harness.certificates import CertificateAuthority
 from tests.harness.methods import MEMBER_ADD, PUT, RANGE
 from tests.harness.name_server import NameServer, name_server
 from tests.integration.discovery.processes import asking, seekers
@@ -115,7 +115,7 @@ def test_certificates_name_the_domain(
     names: NameServer, tmp_path: Path, host: str, *, accepted: bool
 ) -> None:
     """Without a CA file of their own: anybody can have the name of the host in a record."""
-    authority = Authority(tmp_path)
+    authority = CertificateAuthority(tmp_path)
     pair = authority.issue("peer", hosts=(host, "127.0.0.1"))
     flags = [f"--peer-cert-file={pair.cert}", f"--peer-key-file={pair.key}"]
     kind = asking(names.port, SSL_CERT_FILE=str(authority.file))

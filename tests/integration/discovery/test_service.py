@@ -17,9 +17,9 @@ from pykvd.config.urls import URL, format_urls
 from pykvd.discovery.errors import DiscoveryError
 from pykvd.discovery.service import join
 from pykvd.pb import rpc_pb2
-from pykvd.server.founding import BootstrapError
+from pykvd.server.bootstrap import BootstrapError
 from tests.harness import ETCD, PYKVD, Client, Kind, running, wait_until
-from tests.harness.certificates import Authority
+from tests.harness.certificates import CertificateAuthority
 from tests.harness.methods import COMPACT, PUT, RANGE
 from tests.integration.discovery.processes import seekers
 
@@ -259,7 +259,7 @@ async def test_an_existing_cluster_is_not_discovered(service: Server, tmp_path: 
 
 
 async def test_a_service_with_tls_and_users(tmp_path: Path) -> None:
-    authority = Authority(tmp_path)
+    authority = CertificateAuthority(tmp_path)
     pair, own = authority.issue("server"), authority.issue("member")
     with socket.create_server(("127.0.0.1", 0)) as probe:
         url = URL.parse(f"https://127.0.0.1:{probe.getsockname()[1]}")

@@ -20,7 +20,7 @@ LATE = (
     "prometheus_client",  # /metrics
     "dns",  # discovery
     "yaml",  # configuration files
-    "pykvd.api.contest",  # locks, elections
+    "pykvd.api.lock_recipe",  # locks, elections
     "pykvd.api.health",
     "pykvd.api.reflection",
     "pykvd.config.commandline",

@@ -14,7 +14,7 @@ import pytest
 
 from pykvd.client.wire.tls import verifying_context
 from tests.harness import PYKVD, running, wait_until
-from tests.harness.certificates import Authority
+from tests.harness.certificates import CertificateAuthority
 from tests.integration.tls.processes import SecureServer, key_flags, secure
 
 PROTOCOL_ERROR = 1
@@ -27,7 +27,7 @@ class Client:
     Answers are gathered by stream.
     """
 
-    def __init__(self, port: int, ca: Authority | None = None) -> None:
+    def __init__(self, port: int, ca: CertificateAuthority | None = None) -> None:
         self._socket = socket.create_connection(("127.0.0.1", port), 15)
         if ca:
             context = verifying_context(ca.file)
@@ -112,18 +112,18 @@ class Client:
 
 
 @pytest.fixture(scope="module")
-def ca(tmp_path_factory: pytest.TempPathFactory) -> Authority:
-    return Authority(tmp_path_factory.mktemp("papers"))
+def ca(tmp_path_factory: pytest.TempPathFactory) -> CertificateAuthority:
+    return CertificateAuthority(tmp_path_factory.mktemp("papers"))
 
 
 @pytest.fixture(scope="module")
-def server(ca: Authority) -> Iterator[SecureServer]:
+def server(ca: CertificateAuthority) -> Iterator[SecureServer]:
     with secure(*key_flags(ca.issue("server"))) as server:
         yield server
 
 
 @pytest.fixture
-def client(server: SecureServer, ca: Authority) -> Iterator[Client]:
+def client(server: SecureServer, ca: CertificateAuthority) -> Iterator[Client]:
     client = Client(server.client_port, ca)
     yield client
     assert not client.resets
@@ -197,7 +197,9 @@ def test_without_tls() -> None:
         client.close()
 
 
-def test_a_body_that_is_not_as_long_as_its_headers_say(server: SecureServer, ca: Authority) -> None:
+def test_a_body_that_is_not_as_long_as_its_headers_say(
+    server: SecureServer, ca: CertificateAuthority
+) -> None:
     client = Client(server.client_port, ca)
     for length in (0, 13, 15):
         stream = client.open("/v3/kv/put", length=length)

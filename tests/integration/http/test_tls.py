@@ -7,24 +7,26 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.harness.certificates import CLIENT, Authority
+from tests.harness.certificates import CLIENT, CertificateAuthority
 from tests.integration.tls.processes import SecureServer, key_flags, secure
 
 VERSIONS = ("--http1.1", "--http2")
 
 
 @pytest.fixture(scope="module")
-def ca(tmp_path_factory: pytest.TempPathFactory) -> Authority:
-    return Authority(tmp_path_factory.mktemp("papers"))
+def ca(tmp_path_factory: pytest.TempPathFactory) -> CertificateAuthority:
+    return CertificateAuthority(tmp_path_factory.mktemp("papers"))
 
 
 @pytest.fixture(scope="module")
-def server(ca: Authority) -> Iterator[SecureServer]:
+def server(ca: CertificateAuthority) -> Iterator[SecureServer]:
     with secure(*key_flags(ca.issue("server")), "--host-whitelist=never.example") as server:
         yield server
 
 
-def curl(server: SecureServer, ca: Authority, path: str, *flags: str, body: bytes = b"") -> str:
+def curl(
+    server: SecureServer, ca: CertificateAuthority, path: str, *flags: str, body: bytes = b""
+) -> str:
     command = ["curl", "-sS", "-m", "20", "--cacert", str(ca.file), *flags]
     run = subprocess.run(
         [*command, f"{server.url}{path}"], input=body, capture_output=True, timeout=30, check=False
@@ -34,7 +36,7 @@ def curl(server: SecureServer, ca: Authority, path: str, *flags: str, body: byte
 
 
 @pytest.mark.parametrize("version", VERSIONS)
-def test_endpoints(server: SecureServer, ca: Authority, version: str) -> None:
+def test_endpoints(server: SecureServer, ca: CertificateAuthority, version: str) -> None:
     answer = curl(server, ca, "/health", version, "-i")
     protocol = "HTTP/2" if version == "--http2" else "HTTP/1.1"
     assert answer.startswith(f"{protocol} 200")
@@ -49,7 +51,7 @@ def test_endpoints(server: SecureServer, ca: Authority, version: str) -> None:
 
 
 @pytest.mark.parametrize("version", VERSIONS)
-def test_gateway(server: SecureServer, ca: Authority, version: str) -> None:
+def test_gateway(server: SecureServer, ca: CertificateAuthority, version: str) -> None:
     value = base64.b64encode(bytes(600_000)).decode()
     put = json.dumps({"key": "dGxz", "value": value}).encode()
     answer = curl(server, ca, "/v3/kv/put", version, "-d", "@-", body=put)
@@ -65,7 +67,7 @@ def test_gateway(server: SecureServer, ca: Authority, version: str) -> None:
 
 
 @pytest.mark.parametrize("version", VERSIONS)
-def test_streams(server: SecureServer, ca: Authority, version: str) -> None:
+def test_streams(server: SecureServer, ca: CertificateAuthority, version: str) -> None:
     lease = json.loads(curl(server, ca, "/v3/lease/grant", version, "-d", '{"TTL":100}'))["ID"]
     kept = curl(server, ca, "/v3/lease/keepalive", version, "-d", json.dumps({"ID": lease}))
     assert json.loads(kept)["result"]["TTL"] == "100"
@@ -78,7 +80,7 @@ def test_streams(server: SecureServer, ca: Authority, version: str) -> None:
 
 
 @pytest.mark.parametrize("version", VERSIONS)
-def test_client_certificates(ca: Authority, version: str) -> None:
+def test_client_certificates(ca: CertificateAuthority, version: str) -> None:
     pair = ca.issue(f"alice{version}", usages=(CLIENT,))
     flags = [*key_flags(ca.issue(f"server{version}")), "--client-cert-auth"]
     with secure(*flags, f"--trusted-ca-file={ca.file}") as server:

@@ -15,7 +15,7 @@ from typing import Any
 import pytest
 
 from tests.harness import free_port, wait_until
-from tests.harness.certificates import Authority
+from tests.harness.certificates import CertificateAuthority
 
 PROGRAM = os.environ.get("PYKVD_TEST_KUBE_APISERVER") or shutil.which("kube-apiserver")
 needs_apiserver = pytest.mark.skipif(
@@ -29,7 +29,7 @@ class ApiServer:
     """The process, and requests to it as an administrator."""
 
     def __init__(self, home: Path, store_flags: list[str], stack: ExitStack) -> None:
-        ca = Authority(home, "kube-ca")
+        ca = CertificateAuthority(home, "kube-ca")
         pair = ca.issue("apiserver")
         self._stack = stack
         self._context = ssl.create_default_context(cafile=ca.file)

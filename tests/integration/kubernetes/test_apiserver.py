@@ -11,7 +11,7 @@ import pytest
 
 from pykvd.client import Client
 from tests.harness import PYKVD, Server, newest_etcd, wait_until
-from tests.harness.certificates import Authority
+from tests.harness.certificates import CertificateAuthority
 from tests.integration.kubernetes.apiserver import ApiServer, apiserver, needs_apiserver
 from tests.integration.migration.moving import Move, moving
 
@@ -36,7 +36,7 @@ def next_event(watch: HTTPResponse) -> tuple[str, Any]:
 
 
 def test_objects_are_created_listed_watched_updated_and_deleted(tmp_path: Path) -> None:
-    ca = Authority(tmp_path)
+    ca = CertificateAuthority(tmp_path)
     own, client = ca.issue("store"), ca.issue("client")
     store = Server(PYKVD, tmp_path)
     url = f"https://{store.endpoint}"

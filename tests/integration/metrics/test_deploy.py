@@ -19,7 +19,7 @@ from pykvd.node.responder import FutureResponder
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.upkeep import archive_state
 from tests.harness import methods
-from tests.harness.certificates import Authority
+from tests.harness.certificates import CertificateAuthority
 from tests.integration.cluster.together import NAMES, Together, together
 from tests.integration.store.serving import eventually
 
@@ -240,7 +240,7 @@ async def test_what_dashboards_and_alerts_name_exists_and_moves(
         "warning_apply_duration": 1e-9,
         "backup_to": str(archive),
         "backup_lag": 0.1,
-        "peer_trusted_ca_file": str(Authority(tmp_path).file),
+        "peer_trusted_ca_file": str(CertificateAuthority(tmp_path).file),
     }
     async with together(tmp_path, **options) as cluster:
         scrapes = Scrapes(cluster)

@@ -54,7 +54,7 @@ async def calls(
     """One Put and one Range for each metadata, on a server that traces."""
     server = Server(config(directory))
     async with server:
-        assert server._running.upkeep
+        assert server._running.maintenance
         assert server._running.listener
         tracer = CallTracer(traces.provider, rate, Random(7))
         dispatcher = server._running.listener._dispatcher

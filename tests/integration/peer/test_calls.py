@@ -57,7 +57,7 @@ async def test_a_cancelled_call_is_cancelled_on_the_other_side(stations: list[St
     one, two, _ = stations
     await one.network.call(2, "echo", b"", 60.0)
     call = asyncio.ensure_future(one.network.call(2, "wait", b"", 60.0))
-    await until(lambda: bool(two.network._desk._tasks), "the call to arrive")
+    await until(lambda: bool(two.network._call_server._tasks), "the call to arrive")
     call.cancel()
     await until(lambda: two.handler.cancelled == ["wait"], "the far side to give up")
     with pytest.raises(asyncio.CancelledError):
@@ -68,7 +68,7 @@ async def test_unreachable_and_unknown_peers_fail_at_once(stations: list[Station
     one, two, _ = stations
     await one.network.call(2, "echo", b"", 60.0)
     call = asyncio.ensure_future(one.network.call(2, "wait", b"", 60.0))
-    await until(lambda: bool(two.network._desk._tasks), "the call to arrive")
+    await until(lambda: bool(two.network._call_server._tasks), "the call to arrive")
     await two.stop()
     with pytest.raises(RpcError) as lost:
         await call
@@ -85,12 +85,12 @@ async def test_calls_being_served_are_bounded(build: Builder) -> None:
     introduce(one, two)
     await connected(one, two)
     waiting = [asyncio.ensure_future(one.network.call(2, "wait", b"", 60.0)) for _ in range(2)]
-    await until(lambda: len(two.network._desk._tasks) == 2, "both calls to arrive")
+    await until(lambda: len(two.network._call_server._tasks) == 2, "both calls to arrive")
     with pytest.raises(RpcError, match="RESOURCE_EXHAUSTED: etcdserver: too many requests"):
         await one.network.call(2, "echo", b"", 60.0)
     for call in waiting:
         call.cancel()
-    await until(lambda: not two.network._desk._tasks, "both to be given up")
+    await until(lambda: not two.network._call_server._tasks, "both to be given up")
     assert await one.network.call(2, "echo", b"", 60.0) == b"echo:"
 
 

@@ -295,7 +295,7 @@ async def test_broken_transfers(
 ) -> None:
     _, two = pair
     channel = await Channel.connect(two.url, QUICK)
-    greeting = wire.Greeting(0xC0FFEE, 1, 2)
+    greeting = wire.Handshake(0xC0FFEE, 1, 2)
     call = channel.open(wire.SNAPSHOT, greeting.metadata())
     for part in parts:
         channel.send(call, part, last=part is parts[-1])

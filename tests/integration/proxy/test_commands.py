@@ -15,7 +15,7 @@ from pykvd.discovery.web import fetch
 from pykvd.proxy.commands import run
 from pykvd.proxy.front import FrontOptions, start_front
 from pykvd.proxy.gateway import start_gateway
-from tests.harness.certificates import Authority, Pair
+from tests.harness.certificates import CertificateAuthority, Pair
 from tests.harness.ports import free_port
 from tests.integration.store.serving import eventually
 
@@ -71,7 +71,7 @@ def secure_config(directory: Path, pair: Pair) -> Config:
 
 
 async def test_a_gateway_passes_tls_through_and_by_dead_members(tmp_path: Path) -> None:
-    authority = Authority(tmp_path)
+    authority = CertificateAuthority(tmp_path)
     pair = authority.issue("server")
     config = secure_config(tmp_path, pair)
     (url,) = config.listen_client_urls

@@ -10,7 +10,7 @@ from pykvd import AsyncClient, Server
 from pykvd.client import TLS
 from pykvd.proxy.front import FrontOptions, start_front
 from pykvd.proxy.gateway import GatewayError, start_gateway
-from tests.harness.certificates import Authority
+from tests.harness.certificates import CertificateAuthority
 from tests.harness.name_server import Records, asked_here
 from tests.harness.ports import free_port
 from tests.integration.proxy.test_commands import secure_config, started
@@ -74,7 +74,7 @@ async def test_members_with_a_certificate_for_the_domain(
     start: Start, records: Records, tmp_path: Path
 ) -> None:
     # As with etcd the file of authorities may hold an intermediate one alone.
-    authority = Authority(tmp_path, signed_by=Authority(tmp_path, "root"))
+    authority = CertificateAuthority(tmp_path, signed_by=CertificateAuthority(tmp_path, "root"))
     pair = authority.issue("server", hosts=["127.0.0.1", "localhost", "cluster.test"])
     config = secure_config(tmp_path, pair)
     (url,) = config.listen_client_urls

@@ -2,7 +2,7 @@
 
 import json
 
-from tests.harness.certificates import Authority
+from tests.harness.certificates import CertificateAuthority
 from tests.harness.ports import free_port
 from tests.integration.cluster.cluster import clustered
 from tests.integration.pykvctl.conftest import environment
@@ -40,7 +40,7 @@ def test_a_timeout_comes_with_its_reason():
 
 def test_plain_text_at_a_tls_port(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
-    Authority(tmp_path).issue("server")
+    CertificateAuthority(tmp_path).issue("server")
     with secured(tmp_path) as server:
         words = [f"--endpoints={server.endpoint}", "--command-timeout=1s", "get", "k"]
         assert b"if this is a TLS port, use https://" in on_pty(words, {}, 1)

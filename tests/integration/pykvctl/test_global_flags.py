@@ -10,7 +10,7 @@ import pytest
 
 from pykvd.pb import rpc_pb2 as rpc
 from tests.harness import PYKVD, Client, Server, free_port, kind_from_environment, running
-from tests.harness.certificates import Authority
+from tests.harness.certificates import CertificateAuthority
 from tests.harness.methods import AUTHENTICATE
 from tests.harness.name_server import Records, asked_here
 from tests.integration.pykvctl.conftest import environment
@@ -156,7 +156,7 @@ def test_the_certificate_of_a_discovered_server_names_the_domain(
     names: Records, tmp_path: Path
 ) -> None:
     """With `--insecure-discovery=false` it is the domain that is verified, not the target."""
-    authority = Authority(tmp_path)
+    authority = CertificateAuthority(tmp_path)
     pair = authority.issue("server", hosts=("cluster.test",))
     port = free_port()
     url = f"https://127.0.0.1:{port}"

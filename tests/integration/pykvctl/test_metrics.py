@@ -6,12 +6,12 @@ import pykvd
 from pykvctl.connection.endpoints import Endpoint
 from pykvctl.connection.metrics import read_metrics
 from pykvctl.options.global_flags import from_flags
-from tests.harness.certificates import Authority
+from tests.harness.certificates import CertificateAuthority
 from tests.harness.ports import free_port
 
 
 def test_an_intermediate_authority_may_be_trusted_alone(tmp_path: Path) -> None:
-    authority = Authority(tmp_path, signed_by=Authority(tmp_path, "root"))
+    authority = CertificateAuthority(tmp_path, signed_by=CertificateAuthority(tmp_path, "root"))
     pair = authority.issue("server")
     url = pykvd.URL.parse(f"https://127.0.0.1:{free_port()}")
     config = pykvd.Config(

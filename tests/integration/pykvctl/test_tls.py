@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from tests.harness import PYKVD, Forked, Server, kind_from_environment, wait_until
-from tests.harness.certificates import CLIENT, DAY, LOCAL, Authority, encrypt, to_der
+from tests.harness.certificates import CLIENT, DAY, LOCAL, CertificateAuthority, encrypt, to_der
 from tests.integration.pykvctl.conftest import GOLDEN_IDS, environment
 from tests.integration.pykvctl.normalise import recorded, replayed
 from tests.integration.pykvctl.runner import Runner, run_cli
@@ -54,8 +54,8 @@ def secured(folder: Path, *flags: str) -> Iterator[SecureServer]:
 def folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     """The current folder, with the files that the transcript names."""
     monkeypatch.chdir(tmp_path)
-    authority = Authority(tmp_path)
-    Authority(tmp_path, "otherca")
+    authority = CertificateAuthority(tmp_path)
+    CertificateAuthority(tmp_path, "otherca")
     authority.issue("server")
     alice = authority.issue("alice", usages=(CLIENT,))
     alice.cert.rename(tmp_path / "client.pem")
@@ -132,7 +132,7 @@ def test_verification_can_be_skipped(server: SecureServer, scheme: str) -> None:
     ids=["of another name", "without a name", "expired"],
 )
 def test_any_certificate_will_do(folder: Path, hosts: tuple[str, ...], ends: timedelta) -> None:
-    authority = Authority(folder, "elsewhere")
+    authority = CertificateAuthority(folder, "elsewhere")
     authority.issue("server", hosts=hosts, begins=-2 * DAY, ends=ends)
     with secured(folder) as server:
         words = [f"--endpoints={server.url}", "put", "k", "v"]
@@ -250,7 +250,7 @@ def test_a_watch_goes_on_with_renewed_certificates(folder: Path) -> None:
         try:
             watch.wait_lines(3)
             server.stop()
-            renewed = Authority(folder, "trusted").issue("renewed", usages=(CLIENT,))
+            renewed = CertificateAuthority(folder, "trusted").issue("renewed", usages=(CLIENT,))
             shutil.copy(renewed.cert, "client.pem")
             shutil.copy(renewed.key, "client-key.pem")
             server.start()

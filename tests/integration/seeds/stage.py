@@ -30,7 +30,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from tests.harness.certificates import Authority
+from tests.harness.certificates import CertificateAuthority
 from tests.harness.ports import free_port
 from tests.harness.wait import wait_until
 
@@ -96,7 +96,7 @@ class Stage:
         script.write_text(f'#!/bin/sh\n{choice}exec /usr/bin/etcdctl "$@"\n')
         script.chmod(0o755)
 
-        pair = Authority(self._ssl).issue("etcd")
+        pair = CertificateAuthority(self._ssl).issue("etcd")
         (self._ssl / "etcd.pem").write_bytes(pair.cert.read_bytes())
         (self._ssl / "etcd-key.pem").write_bytes(pair.key.read_bytes())
 

@@ -8,7 +8,7 @@ from typing import Any
 import grpc
 import pytest
 
-from pykvd.api import turns
+from pykvd.api import read_scheduler
 from pykvd.errors import Failure
 from pykvd.pb import kv_pb2
 from pykvd.pb import rpc_pb2 as rpc
@@ -41,7 +41,7 @@ async def streamed(client: Client, request: rpc.RangeRequest) -> list[rpc.RangeR
 async def test_chunks_merge_to_the_unary_answer(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(turns, "JOINED_BYTES", 100_000)
+    monkeypatch.setattr(read_scheduler, "JOINED_BYTES", 100_000)
     async with serving(tmp_path) as client:
         await fill(client)
         for options in (
@@ -270,7 +270,9 @@ async def test_others_are_answered_while_a_long_range_is_read(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, options: dict[str, Any]
 ) -> None:
     """Server and clients share this loop: what is asked later is answered before."""
-    monkeypatch.setattr(turns, "TURN_S", 0.001)  # so that a fast machine needs several, too
+    monkeypatch.setattr(
+        read_scheduler, "TURN_S", 0.001
+    )  # so that a fast machine needs several, too
     async with serving(tmp_path) as client:
         await fill(client)
         whole = rpc.RequestOp(request_range=rpc.RangeRequest(**ALL, **options))

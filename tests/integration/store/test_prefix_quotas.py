@@ -9,7 +9,7 @@ import pytest
 
 import pykvd
 from pykvd.apply.quotas import COUNT_KEYS
-from pykvd.archive.place import Archive
+from pykvd.archive.objects import Archive
 from pykvd.client import errors, txn
 from tests.harness import PYKVD, Server, running, wait_until
 from tests.harness.ways import Way, entrance

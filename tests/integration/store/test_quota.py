@@ -7,7 +7,7 @@ import grpc
 import grpc.aio
 import pytest
 
-from pykvd.api.quota import Quota
+from pykvd.api.quota import SpaceQuota
 from pykvd.mvcc.backend import Backend
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.server.member import Server
@@ -115,7 +115,7 @@ async def test_an_alarm_that_a_client_raised_stays(tmp_path: Path) -> None:
         node = server._node
         assert node
         await client.alarm(rpc.AlarmRequest.ACTIVATE, rpc.NOSPACE, node.member_id)
-        keeper = SpaceKeeper(node, Quota(node, QUOTA), auto_disarm=True, defragments=True)
+        keeper = SpaceKeeper(node, SpaceQuota(node, QUOTA), auto_disarm=True, defragments=True)
         await keeper.look()
         assert await client.alarm(rpc.AlarmRequest.GET) == [rpc.NOSPACE]
 

@@ -7,7 +7,7 @@ import grpc
 import pytest
 
 from pykvd.config import Config
-from pykvd.damage import DamagedError
+from pykvd.corruption import DamagedError
 from pykvd.logs import open_log
 from pykvd.mvcc.environment import Environment
 from pykvd.pb import rpc_pb2 as rpc

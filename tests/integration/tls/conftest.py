@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 import pytest
 import uvloop
 
-from tests.harness.certificates import CLIENT, DAY, SERVER, Authority
+from tests.harness.certificates import CLIENT, DAY, SERVER, CertificateAuthority
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -27,7 +27,7 @@ class Papers:
     """One authority that everybody trusts, with all kinds of certificates, and a stranger."""
 
     directory: Path
-    ca: Authority
+    ca: CertificateAuthority
     server: Pair
     alice: Pair
     clients: dict[str, Pair]
@@ -36,8 +36,8 @@ class Papers:
 @pytest.fixture(scope="session")
 def papers(tmp_path_factory: pytest.TempPathFactory) -> Papers:
     directory = tmp_path_factory.mktemp("papers")
-    ca, other = Authority(directory), Authority(directory, "other")
-    lesser = Authority(directory, "lesser", signed_by=ca)
+    ca, other = CertificateAuthority(directory), CertificateAuthority(directory, "other")
+    lesser = CertificateAuthority(directory, "lesser", signed_by=ca)
     clients = {
         "alice": ca.issue("alice", usages=(CLIENT,)),
         "bob": ca.issue("bob"),

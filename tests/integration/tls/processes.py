@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from pathlib import Path
 
     from tests.harness import Kind
-    from tests.harness.certificates import Authority, Pair
+    from tests.harness.certificates import CertificateAuthority, Pair
 
 TIMEOUT = 60.0
 
@@ -52,7 +52,7 @@ def key_flags(pair: Pair, prefix: str = "") -> list[str]:
     return [f"--{prefix}cert-file={pair.cert}", f"--{prefix}key-file={pair.key}"]
 
 
-def put_and_get(endpoint: str, ca: Authority, pair: Pair | None = None) -> bytes:
+def put_and_get(endpoint: str, ca: CertificateAuthority, pair: Pair | None = None) -> bytes:
     """By grpcio; raises `grpc.RpcError`."""
     key, cert = (pair.key.read_bytes(), pair.cert.read_bytes()) if pair else (None, None)
     credentials = grpc.ssl_channel_credentials(ca.file.read_bytes(), key, cert)

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 import grpc
 import pytest
 
-from tests.harness.certificates import Authority
+from tests.harness.certificates import CertificateAuthority
 from tests.harness.server import ServerError
 from tests.integration.tls.processes import (
     SecureServer,
@@ -146,7 +146,7 @@ def test_log_lines(papers: Papers, verifying: SecureServer) -> None:
 def test_certificates_made_by_the_server_survive_a_restart(tmp_path: Path) -> None:
     with secure("--auto-tls", "--self-signed-cert-validity=2") as server:
         made = server.data / "fixtures" / "client" / "cert.pem"
-        ca = Authority(tmp_path, "unused")
+        ca = CertificateAuthority(tmp_path, "unused")
         ca.file = made
         assert put_and_get(server.endpoint, ca) == b"b"
         before = made.read_bytes()
@@ -158,7 +158,7 @@ def test_certificates_made_by_the_server_survive_a_restart(tmp_path: Path) -> No
 
 
 def test_a_renewed_certificate_needs_no_restart(tmp_path: Path) -> None:
-    old, new = Authority(tmp_path), Authority(tmp_path, "new")
+    old, new = CertificateAuthority(tmp_path), CertificateAuthority(tmp_path, "new")
     pair = old.issue("server")
     with secure(*key_flags(pair)) as server:
         assert put_and_get(server.endpoint, old) == b"b"

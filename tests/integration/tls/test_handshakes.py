@@ -15,7 +15,7 @@ import pytest
 
 from pykvd.client.wire.tls import verifying_context
 from pykvd.transport import Limits, Server
-from tests.harness.certificates import Authority, Pair
+from tests.harness.certificates import CertificateAuthority, Pair
 from tests.integration.tls.listening import (
     CLOSED,
     PREFACE,
@@ -297,7 +297,7 @@ async def test_draining_says_goodbye(papers: Papers) -> None:
 async def test_certificates_are_read_again_for_new_connections(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
-    old, new = Authority(tmp_path), Authority(tmp_path, "new")
+    old, new = CertificateAuthority(tmp_path), CertificateAuthority(tmp_path, "new")
     pair, other = old.issue("server"), new.issue("other")
     async with serving(settings(pair)) as port:
         reader, writer = await asyncio.open_connection(
@@ -319,7 +319,7 @@ async def test_certificates_are_read_again_for_new_connections(
 
 
 async def test_authorities_are_read_again_for_new_connections(tmp_path: Path) -> None:
-    old, new = Authority(tmp_path), Authority(tmp_path, "new")
+    old, new = CertificateAuthority(tmp_path), CertificateAuthority(tmp_path, "new")
     trusted = tmp_path / "trusted.pem"
     trusted.write_bytes(old.file.read_bytes())
     server, client = old.issue("server"), new.issue("client")

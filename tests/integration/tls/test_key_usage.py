@@ -15,7 +15,7 @@ import pykvd
 from pykvd.client import TLS
 from pykvd.client.wire.tls import verifying_context
 from tests.harness import ServerError
-from tests.harness.certificates import CLIENT, DAY, SERVER, Authority, Pair
+from tests.harness.certificates import CLIENT, DAY, SERVER, CertificateAuthority, Pair
 from tests.integration.tls.processes import SecureServer, key_flags, run, secure, secure_cluster
 
 #: `keyUsage=keyEncipherment,dataEncipherment`, as in the openssl recipe of Kubernetes.
@@ -24,37 +24,37 @@ ANY = (ExtendedKeyUsageOID.ANY_EXTENDED_KEY_USAGE,)
 
 
 @pytest.fixture(scope="module")
-def ca(tmp_path_factory: pytest.TempPathFactory) -> Authority:
-    return Authority(tmp_path_factory.mktemp("usage"))
+def ca(tmp_path_factory: pytest.TempPathFactory) -> CertificateAuthority:
+    return CertificateAuthority(tmp_path_factory.mktemp("usage"))
 
 
 @pytest.fixture(scope="module", params=["enciphering", "any"])
 def odd(request: pytest.FixtureRequest) -> dict:
-    """Arguments of `Authority.issue`."""
+    """Arguments of `CertificateAuthority.issue`."""
     if request.param == "any":
         return {"usages": ANY}
     return {"key_usage": ENCIPHERING, "key": rsa.generate_private_key(65537, 2048)}
 
 
 @pytest.fixture(scope="module")
-def server(ca: Authority, odd: dict) -> Iterator[SecureServer]:
+def server(ca: CertificateAuthority, odd: dict) -> Iterator[SecureServer]:
     flags = f"--trusted-ca-file={ca.file}", f"--client-crl-file={ca.revoke(13)}"
     with secure(*key_flags(ca.issue("server", hosts=["127.0.0.1"], **odd)), *flags) as server:
         yield server
 
 
-def put(server: SecureServer, ca: Authority, pair: Pair, **options: str) -> None:
+def put(server: SecureServer, ca: CertificateAuthority, pair: Pair, **options: str) -> None:
     tls = TLS(ca=ca.file, cert=pair.cert, key=pair.key, **options)
     with pykvd.Client(server.url, tls=tls) as client:
         client.put("a", "b")
 
 
-def pykvctl(url: str, ca: Authority, pair: Pair, *words: str):
+def pykvctl(url: str, ca: CertificateAuthority, pair: Pair, *words: str):
     files = f"--cacert={ca.file}", f"--cert={pair.cert}", f"--key={pair.key}"
     return run("pykvctl", f"--endpoints={url}", *files, *words, check=False)
 
 
-def test_they_are_accepted(server: SecureServer, ca: Authority, odd: dict) -> None:
+def test_they_are_accepted(server: SecureServer, ca: CertificateAuthority, odd: dict) -> None:
     pair = ca.issue("client", **odd)
     put(server, ca, pair)
     done = pykvctl(server.url, ca, pair, "--command-timeout=50s", "get", "a")
@@ -62,9 +62,9 @@ def test_they_are_accepted(server: SecureServer, ca: Authority, odd: dict) -> No
 
 
 def test_everything_else_is_still_checked(
-    server: SecureServer, ca: Authority, odd: dict, tmp_path: Path
+    server: SecureServer, ca: CertificateAuthority, odd: dict, tmp_path: Path
 ) -> None:
-    def refused(pair: Pair, trusted: Authority = ca, name: str = "127.0.0.1") -> bool:
+    def refused(pair: Pair, trusted: CertificateAuthority = ca, name: str = "127.0.0.1") -> bool:
         context = TLS(ca=trusted.file, cert=pair.cert, key=pair.key).context
         context.set_alpn_protocols(["http/1.1"])
         try:
@@ -74,7 +74,7 @@ def test_everything_else_is_still_checked(
             return True
         return False
 
-    good, other = ca.issue("good", **odd), Authority(tmp_path)
+    good, other = ca.issue("good", **odd), CertificateAuthority(tmp_path)
     assert not refused(good)
     assert refused(other.issue("foreign", **odd))
     assert refused(ca.issue("expired", **odd, begins=-2 * DAY, ends=-DAY))
@@ -86,19 +86,19 @@ def test_everything_else_is_still_checked(
 
 @pytest.mark.long
 def test_pykvctl_still_checks_the_server(
-    server: SecureServer, ca: Authority, tmp_path: Path
+    server: SecureServer, ca: CertificateAuthority, tmp_path: Path
 ) -> None:
     pair = ca.issue("plain")
     for url, trusted in (
         (f"https://localhost:{server.client_port}", ca),
-        (server.url, Authority(tmp_path)),
+        (server.url, CertificateAuthority(tmp_path)),
     ):
         done = pykvctl(url, trusted, pair, "--command-timeout=3s", "get", "a")
         assert done.returncode
         assert "failed to verify certificate" in done.stderr
 
 
-def test_a_server_needs_the_usage_of_servers(ca: Authority) -> None:
+def test_a_server_needs_the_usage_of_servers(ca: CertificateAuthority) -> None:
     with secure(*key_flags(ca.issue("for-clients", usages=[CLIENT]))) as server:
         context = verifying_context(ca.file)
         with pytest.raises(OSError, match="certificate purpose"):
@@ -106,25 +106,25 @@ def test_a_server_needs_the_usage_of_servers(ca: Authority) -> None:
 
 
 @pytest.mark.long
-def test_peers_accept_them(ca: Authority, odd: dict) -> None:
+def test_peers_accept_them(ca: CertificateAuthority, odd: dict) -> None:
     flags = *key_flags(ca.issue("peer", **odd), "peer-"), f"--peer-trusted-ca-file={ca.file}"
     with secure_cluster(lambda _: flags, ["n1", "n2"]) as cluster:
         cluster.start()
         assert cluster.leader()
 
 
-def test_short_keys_are_named_at_the_start(ca: Authority, tmp_path: Path) -> None:
+def test_short_keys_are_named_at_the_start(ca: CertificateAuthority, tmp_path: Path) -> None:
     short = rsa.generate_private_key(65537, 1024)
     text = "is refused: its RSA key has 1024 bits; at least 2048 are needed"
     flags = key_flags(ca.issue("short", key=short))
     with pytest.raises(ServerError, match=f"--cert-file: .*CN=short.* {text}"), secure(*flags):
         pass
-    weak = Authority(tmp_path, "weak", key=short)
+    weak = CertificateAuthority(tmp_path, "weak", key=short)
     with secure(*key_flags(ca.issue("long")), f"--trusted-ca-file={weak.file}") as server:
         assert re.search(f"--trusted-ca-file: .*CN=weak.* {text}", server.log_text())
 
 
-def test_the_metric_of_expiry_follows_the_files(ca: Authority) -> None:
+def test_the_metric_of_expiry_follows_the_files(ca: CertificateAuthority) -> None:
     pair, trusted = ca.issue("renewed"), f"--peer-trusted-ca-file={ca.file}"
     with secure(*key_flags(pair), trusted, "--peer-auto-tls") as server:
 

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 
 from pykvd.pb import rpc_pb2
 from tests.harness import Failure, wait_until
-from tests.harness.certificates import CLIENT, DAY, SERVER, Authority, Pair
+from tests.harness.certificates import CLIENT, DAY, SERVER, CertificateAuthority, Pair
 from tests.harness.methods import MEMBER_ADD, PUT, RANGE
 from tests.integration.tls.processes import SecureCluster, key_flags, secure_cluster
 
@@ -15,7 +15,7 @@ if TYPE_CHECKING:
     from pathlib import Path
 
 
-def mutual(ca: Authority, pair: Pair, *more: str) -> list[str]:
+def mutual(ca: CertificateAuthority, pair: Pair, *more: str) -> list[str]:
     """The flags of a member that shows this certificate and wants to see such ones."""
     return [
         *key_flags(pair, "peer-"),
@@ -52,7 +52,7 @@ def unreachable(cluster: SecureCluster, name: str, text: str) -> bool:
 
 
 def test_mutual_tls_between_members(tmp_path: Path) -> None:
-    ca = Authority(tmp_path)
+    ca = CertificateAuthority(tmp_path)
     with secure_cluster(lambda name: mutual(ca, ca.issue(name))) as cluster:
         cluster.start()
         works(cluster, "n1", "n2", "n3")
@@ -65,7 +65,7 @@ def test_mutual_tls_between_members(tmp_path: Path) -> None:
 
 
 def test_a_member_joins_over_tls(tmp_path: Path) -> None:
-    ca = Authority(tmp_path)
+    ca = CertificateAuthority(tmp_path)
     with secure_cluster(lambda name: mutual(ca, ca.issue(name)), ["n1"]) as cluster:
         cluster.start()
         joining = cluster.newcomer("n2")
@@ -76,7 +76,7 @@ def test_a_member_joins_over_tls(tmp_path: Path) -> None:
 
 
 def test_a_member_far_behind_gets_a_snapshot_over_tls(tmp_path: Path) -> None:
-    ca = Authority(tmp_path)
+    ca = CertificateAuthority(tmp_path)
     short = ("--snapshot-count=10", "--snapshot-catchup-entries=5")
     with secure_cluster(lambda name: mutual(ca, ca.issue(name), *short)) as cluster:
         cluster.start()
@@ -92,7 +92,7 @@ def test_a_member_far_behind_gets_a_snapshot_over_tls(tmp_path: Path) -> None:
 
 
 def test_a_member_of_another_authority_is_refused(tmp_path: Path) -> None:
-    ca, other = Authority(tmp_path), Authority(tmp_path, "other")
+    ca, other = CertificateAuthority(tmp_path), CertificateAuthority(tmp_path, "other")
 
     def flags(name: str) -> list[str]:
         return mutual(ca, other.issue(name) if name == "n3" else ca.issue(name))
@@ -110,7 +110,7 @@ def test_a_member_of_another_authority_is_refused(tmp_path: Path) -> None:
 
 
 def test_a_revoked_member_is_refused_when_it_comes_again(tmp_path: Path) -> None:
-    ca = Authority(tmp_path)
+    ca = CertificateAuthority(tmp_path)
     pairs = {name: ca.issue(name) for name in ("n1", "n2", "n3")}
     crl = ca.revoke()
     with secure_cluster(lambda name: mutual(ca, pairs[name], f"--peer-crl-file={crl}")) as cluster:
@@ -128,7 +128,7 @@ def test_a_revoked_member_is_refused_when_it_comes_again(tmp_path: Path) -> None
 
 
 def test_only_allowed_common_names_are_members(tmp_path: Path) -> None:
-    ca = Authority(tmp_path)
+    ca = CertificateAuthority(tmp_path)
 
     def flags(name: str) -> list[str]:
         pair = ca.issue(name, common_name="guest" if name == "n3" else "member")
@@ -148,7 +148,7 @@ def test_only_allowed_common_names_are_members(tmp_path: Path) -> None:
 def test_certificates_name_where_members_are(tmp_path: Path) -> None:
     """One whose certificate is for another address is refused as a server; unless told not to
     look, also as a client."""
-    ca = Authority(tmp_path)
+    ca = CertificateAuthority(tmp_path)
 
     def flags(name: str) -> list[str]:
         pair = ca.issue(name, hosts=("10.1.2.3",) if name == "n3" else ("127.0.0.1",))
@@ -171,7 +171,7 @@ def test_certificates_name_where_members_are(tmp_path: Path) -> None:
 
 def test_certificates_of_their_own_for_dialling(tmp_path: Path) -> None:
     """--peer-client-cert-file: a certificate for each direction."""
-    ca = Authority(tmp_path)
+    ca = CertificateAuthority(tmp_path)
 
     def flags(name: str) -> list[str]:
         server = ca.issue(f"{name}-server", usages=(SERVER,))
@@ -192,8 +192,8 @@ def test_members_with_certificates_of_their_own_making() -> None:
 
 def test_renewed_certificates_and_a_new_authority_need_no_restart(tmp_path: Path) -> None:
     """All certificates run out of trust one by one; the members never stop."""
-    old, new = Authority(tmp_path, "old"), Authority(tmp_path, "new")
-    trusted = Authority(tmp_path, "bundle")
+    old, new = CertificateAuthority(tmp_path, "old"), CertificateAuthority(tmp_path, "new")
+    trusted = CertificateAuthority(tmp_path, "bundle")
     trusted.file.write_bytes(old.file.read_bytes())
     pairs = {name: old.issue(name) for name in ("n1", "n2", "n3")}
     with secure_cluster(lambda name: mutual(trusted, pairs[name])) as cluster:
@@ -209,7 +209,7 @@ def test_renewed_certificates_and_a_new_authority_need_no_restart(tmp_path: Path
 
 
 def test_an_expired_certificate_only_keeps_out_whom_it_belongs_to(tmp_path: Path) -> None:
-    ca = Authority(tmp_path)
+    ca = CertificateAuthority(tmp_path)
     early = ca.issue("early", begins=-2 * DAY, ends=-DAY)
 
     def flags(name: str) -> list[str]:

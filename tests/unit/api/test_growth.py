@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from typing import TYPE_CHECKING, Any
 
-from pykvd.api.quota import Quota
+from pykvd.api.quota import SpaceQuota
 from pykvd.api.services import make_services
 from pykvd.apply.commands import Command
 from pykvd.config import Config
@@ -67,7 +67,7 @@ class Member:
     def __init__(self, node: Node, directory: Path, size: int) -> None:
         self.node, self.size, self.token = node, size, ""
         config = Config(max_txn_ops=10_000, bcrypt_cost=4)
-        self.services = make_services(node, config, directory, Quota(node, 0))
+        self.services = make_services(node, config, directory, SpaceQuota(node, 0))
         apply = node.applier.apply
         for number in range(size):
             lease, name = number + 1, f"{number:06}"

@@ -279,7 +279,7 @@ async def test_times_has_a_limit_and_needs_permission_to_read(member):
 
 
 async def test_the_request_behind_a_long_step_is_logged(member, work, caplog):
-    steps = member.node.meter.loop_steps = LoopSteps(0.1, cpu_time=work)
+    steps = member.node.timings.loop_steps = LoopSteps(0.1, cpu_time=work)
     member.node.applier.listeners.append(lambda *_: setattr(work, "read", work.read + 0.3 / BYTE_S))
     steps.tick = lambda *_: None
     await ask(member, KV + "Put", rpc.PutRequest(key=b"slow", value=b"secret"))

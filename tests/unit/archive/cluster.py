@@ -11,7 +11,7 @@ from google.protobuf.message import Message
 
 from pykvd.archive import MissingError, StoreError
 from pykvd.archive.names import Name
-from pykvd.archive.place import Archive
+from pykvd.archive.objects import Archive
 from pykvd.config import Config
 from pykvd.node.machine import Machine
 from pykvd.upkeep.archiver import Archiver

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from pykvd.archive import ArchiveError, StoreError
-from pykvd.archive.place import Archive
+from pykvd.archive.objects import Archive
 from pykvd.backup.rebuilding import rebuild
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.upkeep import archive_state, archive_writer, archiver, change_feed

@@ -4,8 +4,8 @@ import pytest
 
 from pykvd.archive import ArchiveError
 from pykvd.archive.catalog import Catalog
-from pykvd.archive.line import Plan
-from pykvd.archive.names import History, Kind, Name
+from pykvd.archive.history import Plan
+from pykvd.archive.names import History, Name, ObjectKind
 from pykvd.archive.retention import to_remove
 from pykvd.config.backup import Keep
 
@@ -19,13 +19,13 @@ NOW = 1000 * DAY * S
 
 def snapshot(last: int, at: int, first: int = -1, since: int = -1, line: History = ONE) -> Name:
     first, since = first if first > 0 else last, since if since >= 0 else at
-    return placed(Name(line, Kind.SNAPSHOT, first, last, since * S, at * S, 0, 0), last)
+    return placed(Name(line, ObjectKind.SNAPSHOT, first, last, since * S, at * S, 0, 0), last)
 
 
 def log(
     first: int, last: int, since: int, until: int, line: History = ONE, writer: int = 0
 ) -> Name:
-    return placed(Name(line, Kind.LOG, first, last, since * S, until * S, 0, writer), first)
+    return placed(Name(line, ObjectKind.LOG, first, last, since * S, until * S, 0, writer), first)
 
 
 def placed(name: Name, start: int) -> Name:

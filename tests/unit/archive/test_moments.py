@@ -3,8 +3,8 @@
 from pathlib import Path
 from random import Random
 
-from pykvd.archive.line import Plan
-from pykvd.archive.place import Archive
+from pykvd.archive.history import Plan
+from pykvd.archive.objects import Archive
 from pykvd.backup.rebuilding import rebuild
 from pykvd.mvcc.environment import Environment
 from pykvd.mvcc.tables import LEASE_ID
@@ -82,10 +82,10 @@ class Story:
 async def test_every_moment_comes_back(tmp_path: Path) -> None:
     rng = Random(17)
     async with Member(tmp_path / "member", MemoryStore(), backup_every=30.0) as member:
-        story = Story(member, rng)
+        event_log = Story(member, rng)
         await member.archived()
         for number in range(60):
-            await story.step()
+            await event_log.step()
             if rng.random() < 0.2:
                 await member.archived()
             if number % 20 == 19:
@@ -95,10 +95,10 @@ async def test_every_moment_comes_back(tmp_path: Path) -> None:
     catalog = member.archive.catalog()
     assert [stretch.gap for stretch in catalog.stretches()] == [False]
     assert len(catalog.lines[-1].snapshots) > 2
-    for revision, pairs in story.at.items():
+    for revision, pairs in event_log.at.items():
         plan = catalog.plan(revision)
         assert restored(member.archive, plan, tmp_path / f"r{revision}") == (revision, pairs)
-    for time_ns, revision in story.times[:-1:5]:
+    for time_ns, revision in event_log.times[:-1:5]:
         plan = catalog.plan(time_ns=time_ns)
         found, pairs = restored(member.archive, plan, tmp_path / f"t{time_ns}")
-        assert (found, pairs) == (revision, story.at[revision])
+        assert (found, pairs) == (revision, event_log.at[revision])

@@ -2,10 +2,12 @@
 
 import pytest
 
-from pykvd.archive.names import History, Kind, Name
+from pykvd.archive.names import History, Name, ObjectKind
 
 HISTORY = History(0xCDF818194E3A8C32, 0x5F3A9C1E, 1)
-NAME = Name(HISTORY, Kind.LOG, 12, 345, 1_700_000_000_001_000_000, 1_700_000_010_999_000_000, 7, 9)
+NAME = Name(
+    HISTORY, ObjectKind.LOG, 12, 345, 1_700_000_000_001_000_000, 1_700_000_010_999_000_000, 7, 9
+)
 TEXT = (
     "1-cdf818194e3a8c32-5f3a9c1e/"
     "00000000000000000345-log-12-20231114T221320001Z-20231114T221330999Z-00000007-00000009"

@@ -15,9 +15,9 @@ import pytest
 
 import pykvd.backup
 from pykvd.archive import ArchiveError, MissingError, StoreError, object_store
-from pykvd.archive.place import open_store
+from pykvd.archive.objects import open_store
 from pykvd.archive.stores import UNREADABLE, DirectoryStore
-from tests.harness.certificates import Authority
+from tests.harness.certificates import CertificateAuthority
 
 HISTORY = "2-0000000000000001-0000000a"
 OBJECT = f"{HISTORY}/01"
@@ -217,7 +217,7 @@ def test_an_error_has_its_reason_and_no_token(bucket: Bucket, code: str) -> None
 
 
 def test_a_private_ca(bucket: Bucket, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    authority = Authority(tmp_path)
+    authority = CertificateAuthority(tmp_path)
     pair, context = authority.issue("store"), ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.load_cert_chain(pair.cert, pair.key)
     accept = bucket.get_request

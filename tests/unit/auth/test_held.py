@@ -2,7 +2,7 @@
 
 import asyncio
 
-from pykvd.api.held import MAX_HELD, DeferredStream
+from pykvd.api.deferred import MAX_HELD, DeferredStream
 from pykvd.errors import Failure
 from pykvd.transport import Stream, StreamReceiver
 

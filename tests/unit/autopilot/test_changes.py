@@ -6,30 +6,30 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from pykvd.autopilot.bootstrap import BootstrapMember
 from pykvd.autopilot.changes import (
     CLOSE,
-    Kind,
+    ChangeKind,
+    MemberHealth,
+    MembershipPlanner,
     Policy,
     Refused,
-    Seen,
-    Steward,
     majority,
     may_remove,
     to_replace,
 )
-from pykvd.autopilot.founders import Founder
 from tests.harness.models import model_settings
 
 POLICY = Policy(stabilization_time=10, remove_dead_after=60, min_members=3)
 
 
-def members(text: str) -> list[Seen]:
+def members(text: str) -> list[MemberHealth]:
     """Members as `1 2- 3? 4?~`: `-` is gone, `?` a learner that wants a vote, `~` far behind."""
     seen = []
     for word in text.split():
         number = int(word.rstrip("-?~"))
         seen.append(
-            Seen(
+            MemberHealth(
                 id=number,
                 name=f"n{number}",
                 urls=(f"http://n{number}:1",),
@@ -88,26 +88,26 @@ STORIES = {
 
 @pytest.mark.parametrize("story", STORIES.values(), ids=STORIES.keys())
 def test_stories(story: list[str]) -> None:
-    steward = Steward(POLICY)
+    planner = MembershipPlanner(POLICY)
     for line in story:
         before, _, expected = line.partition(" > ")
         second, _, text = before.partition(" ")
-        change = steward.next_change(members(text), float(second))
+        change = planner.next_change(members(text), float(second))
         told = f"{change.kind.value} {change.member}" if change else ""
         assert told == expected, line
 
 
 def test_the_first_of_two_expected_members_waits_for_the_other() -> None:
     """Two voters are no gain over one; but the wait has an end."""
-    steward = Steward(POLICY._replace(target=3))
-    assert steward.next_change(members("1 2?"), 0.0) is None
-    assert steward.next_change(members("1 2?"), 15.0) is None
-    assert steward.next_change(members("1 2? 3?"), 20.0) is None
-    assert steward.next_change(members("1 2? 3?"), 30.0) == (Kind.PROMOTE, 2)
-    assert steward.next_change(members("1 2 3?"), 31.0) == (Kind.PROMOTE, 3)
-    steward = Steward(POLICY._replace(target=3))
-    assert steward.next_change(members("1 2?"), 0.0) is None
-    assert steward.next_change(members("1 2?"), 60.0) == (Kind.PROMOTE, 2)
+    planner = MembershipPlanner(POLICY._replace(target=3))
+    assert planner.next_change(members("1 2?"), 0.0) is None
+    assert planner.next_change(members("1 2?"), 15.0) is None
+    assert planner.next_change(members("1 2? 3?"), 20.0) is None
+    assert planner.next_change(members("1 2? 3?"), 30.0) == (ChangeKind.PROMOTE, 2)
+    assert planner.next_change(members("1 2 3?"), 31.0) == (ChangeKind.PROMOTE, 3)
+    planner = MembershipPlanner(POLICY._replace(target=3))
+    assert planner.next_change(members("1 2?"), 0.0) is None
+    assert planner.next_change(members("1 2?"), 60.0) == (ChangeKind.PROMOTE, 2)
 
 
 STATES = st.lists(
@@ -119,14 +119,14 @@ STATES = st.lists(
 @given(STATES)
 def test_no_change_costs_the_majority(states: list[list[str]]) -> None:
     """Whatever happens, a change leaves more connected voters than half, before and after it."""
-    steward = Steward(POLICY)
+    planner = MembershipPlanner(POLICY)
     for second, marks in enumerate(states):
         seen = members("0 " + " ".join(f"{i}{mark}" for i, mark in enumerate(marks, 1)))
-        change = steward.next_change(seen, second * 15.0)
+        change = planner.next_change(seen, second * 15.0)
         if change is None:
             continue
         voters = {member.id: member for member in seen if member.voter}
-        if change.kind is Kind.PROMOTE:
+        if change.kind is ChangeKind.PROMOTE:
             voters[change.member] = next(each for each in seen if each.id == change.member)
             assert voters[change.member].connected
         else:
@@ -137,16 +137,16 @@ def test_no_change_costs_the_majority(states: list[list[str]]) -> None:
 
 
 def test_nothing_dead_is_removed_unless_asked_for() -> None:
-    steward = Steward(Policy())
-    assert {steward.next_change(members("1 2 3 4-"), second) for second in (0.0, 1e9)} == {None}
+    planner = MembershipPlanner(Policy())
+    assert {planner.next_change(members("1 2 3 4-"), second) for second in (0.0, 1e9)} == {None}
 
 
 def test_a_member_without_its_data_replaces_itself() -> None:
-    wiped = Founder("n3", ("http://new:1",))
+    wiped = BootstrapMember("n3", ("http://new:1",))
     assert to_replace(members("1 2 3-"), wiped) == [3]
-    assert to_replace(members("1 2 3-"), Founder("other", ("http://n3:1",))) == [3]
-    assert to_replace(members("1 2 3"), Founder("n4", ("http://n4:1",))) == []
-    assert to_replace(members("1 2- 3?-"), Founder("n4", ("http://n4:1",))) == []
+    assert to_replace(members("1 2 3-"), BootstrapMember("other", ("http://n3:1",))) == [3]
+    assert to_replace(members("1 2 3"), BootstrapMember("n4", ("http://n4:1",))) == []
+    assert to_replace(members("1 2- 3?-"), BootstrapMember("n4", ("http://n4:1",))) == []
 
 
 @pytest.mark.parametrize(
@@ -160,7 +160,7 @@ def test_a_member_without_its_data_replaces_itself() -> None:
 )
 def test_a_member_is_not_replaced_at_the_cost_of_others(text: str, reason: str) -> None:
     with pytest.raises(Refused, match=reason):
-        to_replace(members(text), Founder("n3", ("http://n3:1",)))
+        to_replace(members(text), BootstrapMember("n3", ("http://n3:1",)))
 
 
 def test_a_member_with_a_hung_log_does_not_count_for_a_majority() -> None:
@@ -171,9 +171,9 @@ def test_a_member_with_a_hung_log_does_not_count_for_a_majority() -> None:
 
 def room(text: str, seconds: float, learners: int = 1) -> list[int]:
     """What is removed for a new n3 when the members have been like this for `seconds`."""
-    steward = Steward(POLICY._replace(max_learners=learners))
-    steward.next_change(members(text), 0.0)
-    return steward.make_room(members(text), Founder("n3", ("http://n3:1",)), seconds)
+    planner = MembershipPlanner(POLICY._replace(max_learners=learners))
+    planner.next_change(members(text), 0.0)
+    return planner.make_room(members(text), BootstrapMember("n3", ("http://n3:1",)), seconds)
 
 
 def test_a_dead_learner_makes_room_before_the_old_voter_goes() -> None:

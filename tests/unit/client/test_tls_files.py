@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 import pytest
 
 from pykvd.client import TLS
-from tests.harness.certificates import Authority, Pair, encrypt, to_der
+from tests.harness.certificates import CertificateAuthority, Pair, encrypt, to_der
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -17,12 +17,12 @@ PASSPHRASE = "open sesame"
 
 
 @pytest.fixture
-def authority(tmp_path: Path) -> Authority:
-    return Authority(tmp_path)
+def authority(tmp_path: Path) -> CertificateAuthority:
+    return CertificateAuthority(tmp_path)
 
 
 @pytest.fixture
-def pair(authority: Authority) -> Pair:
+def pair(authority: CertificateAuthority) -> Pair:
     return authority.issue("me")
 
 
@@ -37,7 +37,7 @@ def test_an_encrypted_key_asks_for_no_passphrase_at_the_terminal(pair: Pair) -> 
     assert PASSPHRASE not in repr(tls)
 
 
-def test_wrong_files_are_named(authority: Authority, pair: Pair) -> None:
+def test_wrong_files_are_named(authority: CertificateAuthority, pair: Pair) -> None:
     other = authority.issue("other")
     cases = [
         (TLS(cert=pair.key, key=pair.cert), r"cert .*me\.key: it holds a private key, not a cert"),
@@ -55,7 +55,7 @@ def test_wrong_files_are_named(authority: Authority, pair: Pair) -> None:
             _ = tls.context
 
 
-def test_changed_files_are_read_again(authority: Authority, pair: Pair) -> None:
+def test_changed_files_are_read_again(authority: CertificateAuthority, pair: Pair) -> None:
     tls = TLS(ca=authority.file, cert=pair.cert, key=pair.key)
     first = tls.context
     assert tls.context is first
@@ -68,8 +68,8 @@ def test_changed_files_are_read_again(authority: Authority, pair: Pair) -> None:
     assert tls.context not in {first, second}
 
 
-def test_an_intermediate_authority_may_be_trusted_alone(authority: Authority) -> None:
-    lesser = Authority(authority.directory, "lesser", signed_by=authority)
+def test_an_intermediate_authority_may_be_trusted_alone(authority: CertificateAuthority) -> None:
+    lesser = CertificateAuthority(authority.directory, "lesser", signed_by=authority)
     context = TLS(ca=lesser.file).context
     assert context.verify_flags & ssl.VERIFY_X509_PARTIAL_CHAIN
     assert not context.verify_flags & ssl.VERIFY_X509_STRICT

@@ -11,29 +11,29 @@ from pykvd.cluster.membership import Member
 from pykvd.datadir import directory as module
 from pykvd.datadir.directory import Directory, State
 from pykvd.datadir.storage import (
-    Founding,
+    Bootstrap,
     Identity,
     Storage,
     StorageMismatchError,
     fill,
     open_storage,
 )
-from pykvd.wal import Entry, HardState, Snapshot, Wal, WalDamaged
+from pykvd.wal import EntryRecord, HardState, Snapshot, Wal, WalDamaged
 
 if TYPE_CHECKING:
     from pathlib import Path
 
 MEMBER = Member(1, "", ("http://127.0.0.1:2380",))
-FOUNDING = Founding(Identity(1, 2), [MEMBER], joining=False)
+BOOTSTRAP = Bootstrap(Identity(1, 2), [MEMBER], joining=False)
 OTHERS = [MEMBER, Member(3, "", ("http://127.0.0.1:2381",))]
 
 
-def opened(data_dir: Path, founding: Founding | None = FOUNDING) -> Storage:
+def opened(data_dir: Path, bootstrap: Bootstrap | None = BOOTSTRAP) -> Storage:
     def fail(error: BaseException) -> None:
         raise error
 
     return open_storage(
-        data_dir, None, founding=founding, sync=False, post=lambda work: work(), on_failure=fail
+        data_dir, None, bootstrap=bootstrap, sync=False, post=lambda work: work(), on_failure=fail
     )
 
 
@@ -45,7 +45,9 @@ def closed(storage: Storage) -> None:
 
 def committed(storage: Storage, last: int) -> None:
     """Have entries 2 to `last` of term 1 in the log and in the store."""
-    storage.wal.commit([*(Entry(1, i, 0, b"") for i in range(2, last + 1)), HardState(1, 1, last)])
+    storage.wal.commit(
+        [*(EntryRecord(1, i, 0, b"") for i in range(2, last + 1)), HardState(1, 1, last)]
+    )
     storage.backend.set("meta", b"applied", (last).to_bytes(8, "big") + (1).to_bytes(8, "big"))
     storage.backend.commit()
 
@@ -79,9 +81,9 @@ def test_half_a_member_is_refused_and_left_as_it_is(data: Path, lost: str, left:
     condition = Directory.of(data).examine()
     assert condition.state is State.BROKEN
     assert f"holds a {left}, but {data / 'member' / lost}" in condition.reason
-    for founding in (FOUNDING, None):
+    for bootstrap in (BOOTSTRAP, None):
         with pytest.raises(StorageMismatchError, match=f"holds a {left}, but"):
-            opened(data, founding)
+            opened(data, bootstrap)
     assert contents(data) == before
 
 
@@ -99,7 +101,7 @@ def test_an_interrupted_founding_is_finished_by_the_next(
         else:
             patch.setattr(module.Directory, "complete", interrupted)
         with pytest.raises(KeyboardInterrupt):
-            fill(directory, FOUNDING, sync=False)
+            fill(directory, BOOTSTRAP, sync=False)
     assert directory.examine().state is (State.EMPTY if step == "log" else State.WHOLE)
     storage = opened(tmp_path)
     assert (storage.applied, storage.replay.snapshot, storage.fresh) == (
@@ -140,7 +142,7 @@ def test_an_old_store_beside_a_newer_log_is_refused(data: Path, tmp_path: Path) 
 
 def test_the_log_of_another_cluster_is_refused(data: Path, tmp_path: Path) -> None:
     other = tmp_path / "other"
-    closed(opened(other, Founding(Identity(1, 77), [MEMBER], joining=False)))
+    closed(opened(other, Bootstrap(Identity(1, 77), [MEMBER], joining=False)))
     shutil.rmtree(data / "member" / "wal")
     (other / "member" / "wal").rename(data / "member" / "wal")
     with pytest.raises(StorageMismatchError, match="the log is of cluster 4d"):
@@ -162,12 +164,12 @@ def zeroed(data: Path, size: int) -> None:
     segment.write_bytes(content[:-size] + bytes(size))
 
 
-@pytest.mark.parametrize("founding", [FOUNDING, FOUNDING._replace(members=OTHERS)])
+@pytest.mark.parametrize("bootstrap", [BOOTSTRAP, BOOTSTRAP._replace(members=OTHERS)])
 def test_no_tail_is_cut_that_the_store_proves_to_have_existed(
-    tmp_path: Path, founding: Founding
+    tmp_path: Path, bootstrap: Bootstrap
 ) -> None:
     """However much of the log is lost, the member starts with all that it had, or not at all."""
-    storage = opened(tmp_path / "whole", founding)
+    storage = opened(tmp_path / "whole", bootstrap)
     committed(storage, 10)
     closed(storage)
     (segment,) = (tmp_path / "whole").rglob("*.wal")
@@ -179,7 +181,7 @@ def test_no_tail_is_cut_that_the_store_proves_to_have_existed(
         zeroed(data, size)
         before = contents(data)
         try:
-            storage = opened(data, founding)
+            storage = opened(data, bootstrap)
         except WalDamaged:
             changed = contents(data) != before
         else:

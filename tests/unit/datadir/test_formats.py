@@ -17,7 +17,7 @@ from pykvd.offline.directory import stopped_member
 from pykvd.offline.findings import Severity
 from pykvd.offline.restore import RestoreError, Target, restore, snapshot_status
 from pykvd.offline.verify import verify
-from pykvd.wal.record import HEADER_BYTES, FrameEncoder, HardState, Kind, SegmentHead
+from pykvd.wal.record import HEADER_BYTES, FrameEncoder, HardState, RecordKind, SegmentHead
 from pykvd.wal.segment import SegmentReader
 from tests.unit.datadir.test_directory import closed, contents, opened
 
@@ -30,7 +30,7 @@ WORDS = r"was written by a newer pykvd, version 3"
 def written(encoder: FrameEncoder, kind: int, payload: bytes) -> bytes:
     """A frame of any kind."""
     out: list[bytes] = []
-    encoder._frame(int.__new__(Kind, kind), payload, b"", 0, out)  # also one of the future
+    encoder._frame(int.__new__(RecordKind, kind), payload, b"", 0, out)  # also one of the future
     return b"".join(out)
 
 
@@ -52,7 +52,7 @@ def with_head(data: Path) -> None:
     head = b"".join(out)[HEADER_BYTES:]
     changed = head[:8] + struct.pack("<I", 3) + head[12:] + b"more"
     name = f"{1:016x}-{2:016x}.wal"
-    segment.with_name(name).write_bytes(written(FrameEncoder(0, 0), Kind.HEAD, changed))
+    segment.with_name(name).write_bytes(written(FrameEncoder(0, 0), RecordKind.HEAD, changed))
 
 
 def with_number(data: Path) -> None:

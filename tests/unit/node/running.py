@@ -8,7 +8,7 @@ from google.protobuf.message import Message
 
 from pykvd.apply.commands import REQUEST_TYPES
 from pykvd.cluster.membership import Member
-from pykvd.datadir.storage import Founding, Identity, open_storage
+from pykvd.datadir.storage import Bootstrap, Identity, open_storage
 from pykvd.errors import RpcError
 from pykvd.histogram import Histogram
 from pykvd.node.config import NodeConfig
@@ -77,7 +77,7 @@ async def start_node(
     storage = open_storage(
         directory,
         None,
-        founding=Founding(Identity(1, 2), [member], joining=False),
+        bootstrap=Bootstrap(Identity(1, 2), [member], joining=False),
         sync=False,
         post=loop.call_soon_threadsafe,
         on_failure=failures.append,

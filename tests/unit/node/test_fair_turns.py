@@ -9,7 +9,7 @@ import pytest
 from pykvd.apply.commands import Command
 from pykvd.auth.identity import Identity
 from pykvd.errors import Failure
-from pykvd.node import meter, parts
+from pykvd.node import parts, request_timings
 from pykvd.node.backlog import ENTRY_COST_MAX, ENTRY_COST_MIN, HOLD_ABOVE, REFUSE_ABOVE, EntryLimit
 from pykvd.node.machine import THIS_MACHINE
 from pykvd.pb import rpc_pb2 as rpc
@@ -34,7 +34,7 @@ async def held_node(directory, config=CONFIG):
     """A node whose steps do not depend on real time."""
     machine = THIS_MACHINE._replace(apply_stopwatch=lambda: 0.0)
     node, _ = await start_node(directory, HeldLog, machine=machine, config=config)
-    node.meter.charge = lambda *_: None
+    node.timings.charge = lambda *_: None
     node.proposals._limit.observe(-1.0, full=False)  # all entries seem slow, and stay small
     node.log.held = []
     return node
@@ -207,9 +207,9 @@ async def test_a_stop_finishes_the_backlog(node):
 
 async def test_one_long_command_among_many_hardly_raises_their_cost(node, monkeypatch):
     times = chain([0.0], repeat(0.1))  # the first command takes 0.1 s
-    monkeypatch.setattr(meter, "perf_counter", lambda: next(times))
+    monkeypatch.setattr(request_timings, "perf_counter", lambda: next(times))
     charged = []
-    node.meter.charge = lambda proposal, seconds: charged.append((proposal.peer, seconds))
+    node.timings.charge = lambda proposal, seconds: charged.append((proposal.peer, seconds))
     grants = [rpc.LeaseGrantRequest(ID=number, TTL=100) for number in range(1, 101)]
     waiters = [send(node, GREEDY, Command.LEASE_GRANT, each) for each in grants]
     await sync_until(node, waiters[-1])

@@ -11,7 +11,7 @@ from pykvd.node.responder import FutureResponder
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.raft import Entry as RaftEntry
 from pykvd.raft import EntryKind
-from pykvd.wal import Entry
+from pykvd.wal import EntryRecord
 from tests.unit.node.running import HeldLog, put, start_node, turn
 
 
@@ -51,7 +51,7 @@ async def test_an_entry_is_bounded_however_much_is_proposed_at_once(node: Node) 
         node.propose(Command.PUT, request.SerializeToString(), request, FutureResponder())
     await turn()
     assert log.held
-    [entry] = [record for record in log.last if isinstance(record, Entry)]
+    [entry] = [record for record in log.last if isinstance(record, EntryRecord)]
     assert len(entry.data) < ENTRY_COST_MIN + (1 << 20)
     while log.held:
         log.held.pop(0)()

@@ -87,19 +87,19 @@ def test_members(cluster_id: int, members: list[bytes]) -> None:
 @given(numbers, numbers, numbers)
 def test_greetings(cluster_id: int, sender: int, to: int) -> None:
     for urls in ((), ("http://10.0.0.1:2380", "unix:///run/a")):
-        greeting = wire.Greeting(cluster_id, sender, to, urls)
-        assert wire.Greeting.parse(dict(greeting.metadata())) == greeting
+        handshake = wire.Handshake(cluster_id, sender, to, urls)
+        assert wire.Handshake.parse(dict(handshake.metadata())) == handshake
 
 
 @pytest.mark.parametrize("missing", ["pykvd-cluster", "pykvd-from", "pykvd-to"])
 @pytest.mark.parametrize("value", [None, "", "xyz"])
 def test_malformed_greetings(missing: str, value: str | None) -> None:
-    metadata: dict[str, str | bytes] = dict(wire.Greeting(1, 2, 3).metadata())
+    metadata: dict[str, str | bytes] = dict(wire.Handshake(1, 2, 3).metadata())
     del metadata[missing]
     if value is not None:
         metadata[missing] = value
     with pytest.raises(RpcError) as refusal:
-        wire.Greeting.parse(metadata)
+        wire.Handshake.parse(metadata)
     assert refusal.value.code == Code.INVALID_ARGUMENT
 
 

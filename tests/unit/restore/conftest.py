@@ -9,7 +9,7 @@ import pytest
 
 from pykvd.cluster.membership import Member
 from pykvd.datadir.directory import Directory
-from pykvd.datadir.storage import Founding, Identity, fill
+from pykvd.datadir.storage import Bootstrap, Identity, fill
 from pykvd.mvcc.environment import Environment
 from pykvd.mvcc.record import FRESH, LEASED, TOMBSTONE, encode_key_value, encode_tombstones
 
@@ -41,8 +41,8 @@ class Old:
 
 def make_snapshot(folder: Path, records: list[tuple[int, bytes]]) -> Old:
     """The snapshot of a store with these records, a lease, an alarm, two members, one removed."""
-    founding = Founding(Identity(5, 1), OLD_MEMBERS, joining=False)
-    fill(Directory(folder / "member", folder / "wal"), founding, sync=False)
+    bootstrap = Bootstrap(Identity(5, 1), OLD_MEMBERS, joining=False)
+    fill(Directory(folder / "member", folder / "wal"), bootstrap, sync=False)
     environment = Environment.open_latest(folder / "member" / "db", sync=False)
     meta: dict[tuple[str, bytes], bytes | None] = {
         ("lease", LEASE_ENTRY[0]): LEASE_ENTRY[1],

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from pykvd.datadir.storage import FOUNDATION, Founding, Storage, open_storage
+from pykvd.datadir.storage import FOUNDATION, Bootstrap, Storage, open_storage
 from pykvd.mvcc.environment import Environment
 from pykvd.mvcc.errors import CompactedError
 from pykvd.offline.restore import RestoreError, Target, UsageError, restore, snapshot_status
@@ -31,16 +31,16 @@ def target(folder: Path, name: str = "m1", **changes: object) -> Target:
     return Target(**(options | changes))  # type: ignore[arg-type]  # one dict for all types
 
 
-def opened(founded: Target) -> Storage:
+def opened(bootstrapped: Target) -> Storage:
     """The directory as a starting member opens it, which finds nothing to found."""
 
     def fail(error: BaseException) -> None:
         raise error
 
     return open_storage(
-        founded.data_dir,
-        founded.wal_dir,
-        founding=None,
+        bootstrapped.data_dir,
+        bootstrapped.wal_dir,
+        bootstrap=None,
         sync=False,
         post=lambda work: work(),
         on_failure=fail,
@@ -76,16 +76,16 @@ def test_keys_leases_and_alarms_are_kept(old: Old, tmp_path: Path) -> None:
 def test_members_start_alike_from_the_foundation(old: Old, tmp_path: Path) -> None:
     foundings = [restore(old.file, target(tmp_path, name)) for name in ("m1", "m2", "m3")]
     assert foundings[0].members == foundings[1].members == foundings[2].members
-    assert len({founding.identity.cluster_id for founding in foundings}) == 1
-    assert {founding.identity.member_id for founding in foundings} == {
+    assert len({bootstrap.identity.cluster_id for bootstrap in foundings}) == 1
+    assert {bootstrap.identity.member_id for bootstrap in foundings} == {
         member.id for member in foundings[0].members
     }
-    for name, founding in zip(("m1", "m2", "m3"), foundings, strict=True):
+    for name, bootstrap in zip(("m1", "m2", "m3"), foundings, strict=True):
         storage = opened(target(tmp_path, name))
         try:
-            assert storage.identity == founding.identity
+            assert storage.identity == bootstrap.identity
             assert storage.applied == FOUNDATION == (storage.hard_state.commit, 1)
-            voters = tuple(sorted(member.id for member in founding.members))
+            voters = tuple(sorted(member.id for member in bootstrap.members))
             assert storage.conf_state == ConfState(voters=voters)
             assert storage.store.revision == REVISION
             assert not storage.fresh
@@ -94,9 +94,9 @@ def test_members_start_alike_from_the_foundation(old: Old, tmp_path: Path) -> No
 
 
 def test_ids_are_those_that_etcd_computes(old: Old, tmp_path: Path) -> None:
-    founding = restore(old.file, Target(data_dir=tmp_path / "default.etcd"))
-    assert f"{founding.identity.member_id:x}" == "8e9e05c52164694d"
-    assert f"{founding.identity.cluster_id:x}" == "cdf818194e3a8c32"
+    bootstrap = restore(old.file, Target(data_dir=tmp_path / "default.etcd"))
+    assert f"{bootstrap.identity.member_id:x}" == "8e9e05c52164694d"
+    assert f"{bootstrap.identity.cluster_id:x}" == "cdf818194e3a8c32"
 
 
 def test_the_token_keeps_clusters_apart(old: Old, tmp_path: Path) -> None:
@@ -261,7 +261,7 @@ def test_skipping_the_check_skips_it(old: Old, tmp_path: Path) -> None:
     wrong.write_bytes(old.data + bytes(32))
     with pytest.raises(RestoreError, match=r"^expected sha256"):
         restore(wrong, target(tmp_path))
-    assert isinstance(restore(wrong, target(tmp_path), skip_hash_check=True), Founding)
+    assert isinstance(restore(wrong, target(tmp_path), skip_hash_check=True), Bootstrap)
 
 
 @pytest.mark.parametrize("content", [b"", b"garbage"])

@@ -6,7 +6,7 @@ import pytest
 
 from pykvd.cluster.membership import Member
 from pykvd.config.urls import URL, parse_members, parse_urls
-from pykvd.server.founding import BootstrapError, check_named, match_members
+from pykvd.server.bootstrap import BootstrapError, check_named, match_members
 from pykvd.server.peer_urls import resolve, same_places
 
 ADDRESSES = {

@@ -10,9 +10,9 @@ import pytest
 from pykvd.config import Config
 from pykvd.datadir.directory import State
 from pykvd.datadir.storage import fill
-from pykvd.server.founding import directory_of
+from pykvd.server.bootstrap import directory_of
 from pykvd.server.rejoining import set_aside, was_set_aside
-from tests.unit.datadir.test_directory import FOUNDING
+from tests.unit.datadir.test_directory import BOOTSTRAP
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -24,7 +24,7 @@ def test_directories_stay_and_nothing_is_lost(tmp_path: Path, wal: str) -> None:
     config = replace(Config(), data_dir=str(data), wal_dir=str(log) if wal else "")
     for number in (1, 2):
         data.mkdir(exist_ok=True)
-        fill(directory_of(config), FOUNDING, sync=False)
+        fill(directory_of(config), BOOTSTRAP, sync=False)
         kept = [log, data] if wal else [data]
         disks = [path.stat().st_ino for path in kept]
         (segment,) = log.glob("*.wal")

@@ -18,7 +18,7 @@ from pykvd.tls import TlsClient, TlsError, TlsServer, TlsSettings
 from pykvd.tls.ciphers import OPENSSL, TLS13, openssl_names
 from pykvd.tls.reloading import Reloaded, read_bytes
 from pykvd.tls.revocation import RevocationList, revoked_serials, serial_number
-from tests.harness.certificates import Authority, Pair, to_der
+from tests.harness.certificates import CertificateAuthority, Pair, to_der
 from tests.harness.models import model_settings
 
 quick = model_settings(
@@ -27,12 +27,12 @@ quick = model_settings(
 
 
 @pytest.fixture(scope="module")
-def ca(tmp_path_factory: pytest.TempPathFactory) -> Authority:
-    return Authority(tmp_path_factory.mktemp("ca"))
+def ca(tmp_path_factory: pytest.TempPathFactory) -> CertificateAuthority:
+    return CertificateAuthority(tmp_path_factory.mktemp("ca"))
 
 
 @pytest.fixture(scope="module")
-def pair(ca: Authority) -> Pair:
+def pair(ca: CertificateAuthority) -> Pair:
     return ca.issue("server")
 
 
@@ -46,7 +46,7 @@ def serve(cert: Path, key: Path, **options: object) -> TlsServer:
     )
 
 
-def test_missing_files_are_named(ca: Authority, pair: Pair) -> None:
+def test_missing_files_are_named(ca: CertificateAuthority, pair: Pair) -> None:
     for arguments in ((Path("/no/cert"), pair.key), (pair.cert, Path("/no/cert"))):
         with pytest.raises(TlsError, match=MISSING):
             serve(*arguments)
@@ -57,7 +57,7 @@ def test_missing_files_are_named(ca: Authority, pair: Pair) -> None:
         serve(ca.directory, pair.key)
 
 
-def test_wrong_files_are_told_apart(ca: Authority, pair: Pair, tmp_path: Path) -> None:
+def test_wrong_files_are_told_apart(ca: CertificateAuthority, pair: Pair, tmp_path: Path) -> None:
     other = ca.issue("other")
     locked = tmp_path / "locked.key"
     locked.write_bytes(
@@ -79,7 +79,9 @@ def test_wrong_files_are_told_apart(ca: Authority, pair: Pair, tmp_path: Path) -
         serve(pair.cert, pair.key, trusted_ca_file=str(pair.key))
 
 
-def test_swapped_files_and_der_are_named_after_the_text_of_etcd(ca: Authority, pair: Pair) -> None:
+def test_swapped_files_and_der_are_named_after_the_text_of_etcd(
+    ca: CertificateAuthority, pair: Pair
+) -> None:
     der = ca.issue("der").cert
     to_der(der)
     no_pem = "tls: failed to find any PEM data in"
@@ -143,7 +145,7 @@ def test_forbidding_files_fail_until_they_can_be_read(tmp_path: Path) -> None:
     assert value.get() == b"2"
 
 
-def test_revoked_serials_are_found_in_the_whole_chain(ca: Authority, pair: Pair) -> None:
+def test_revoked_serials_are_found_in_the_whole_chain(ca: CertificateAuthority, pair: Pair) -> None:
     chain = [
         each.public_bytes(serialization.Encoding.DER)
         for each in x509.load_pem_x509_certificates(pair.cert.read_bytes() + ca.file.read_bytes())
@@ -170,7 +172,7 @@ def _damaged(original: bytes) -> st.SearchStrategy[bytes]:
 
 
 @pytest.fixture(scope="module")
-def originals(ca: Authority, pair: Pair) -> dict[str, bytes]:
+def originals(ca: CertificateAuthority, pair: Pair) -> dict[str, bytes]:
     """What is damaged: made once, for its length differs each time."""
     certificate = x509.load_pem_x509_certificate(pair.cert.read_bytes())
     return {

@@ -14,7 +14,7 @@ from hypothesis import strategies as st
 from pykvd.client.wire.tls import verifying_context
 from pykvd.tls import TlsServer, TlsSettings
 from pykvd.tls.layer import TlsLayer
-from tests.harness.certificates import Authority
+from tests.harness.certificates import CertificateAuthority
 from tests.harness.models import model_settings
 
 if TYPE_CHECKING:
@@ -118,7 +118,7 @@ class Pipe:
 
 @pytest.fixture(scope="module")
 def contexts(tmp_path_factory: pytest.TempPathFactory) -> tuple[ssl.SSLContext, ssl.SSLContext]:
-    ca = Authority(tmp_path_factory.mktemp("layer"))
+    ca = CertificateAuthority(tmp_path_factory.mktemp("layer"))
     pair = ca.issue("server")
     server = TlsServer(TlsSettings(cert_file=str(pair.cert), key_file=str(pair.key)), "client")
     return server.context(), verifying_context(ca.file)

@@ -16,7 +16,7 @@ from pykvd.config.urls import parse_urls
 from pykvd.tls import TlsError
 from pykvd.tls.configured import member_tls
 from pykvd.tls.self_signed import self_signed
-from tests.harness.certificates import Authority
+from tests.harness.certificates import CertificateAuthority
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -105,7 +105,7 @@ def test_options(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
 def test_rules_that_do_not_apply_are_told(
     tmp_path: Path, caplog: pytest.LogCaptureFixture, verifies: bool
 ) -> None:
-    ca = Authority(tmp_path)
+    ca = CertificateAuthority(tmp_path)
     pair = ca.issue("server")
     member_tls(
         Config(

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 
 from hypothesis import strategies as st
 
-from pykvd.wal import Entry, HardState, Metadata, Record, Snapshot, Wal
+from pykvd.wal import EntryRecord, HardState, Metadata, Record, Snapshot, Wal
 
 if TYPE_CHECKING:
     from tests.harness.memory_filesystem import MemoryFileSystem
@@ -19,14 +19,16 @@ uint64 = st.integers(0, 2**64 - 1)
 records = st.one_of(
     st.builds(Metadata, st.binary(max_size=40)),
     st.builds(HardState, uint64, uint64, uint64),
-    st.builds(Entry, uint64, uint64, st.integers(0, 255), st.binary(max_size=300)),
+    st.builds(EntryRecord, uint64, uint64, st.integers(0, 255), st.binary(max_size=300)),
     st.builds(Snapshot, uint64, uint64),
 )
 
 
 def entries(first: int, last: int, *, term: int = 1, size: int = 40) -> list[Record]:
     """Entries whose data tells their index."""
-    return [Entry(term, index, 0, b"%0*d" % (size, index)) for index in range(first, last + 1)]
+    return [
+        EntryRecord(term, index, 0, b"%0*d" % (size, index)) for index in range(first, last + 1)
+    ]
 
 
 def create(files: MemoryFileSystem, *, segment_bytes: int = 1 << 16) -> Wal:

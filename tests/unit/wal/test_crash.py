@@ -7,7 +7,7 @@ from random import Random
 
 import pytest
 
-from pykvd.wal import Entry, HardState, Record, Snapshot, Wal, WalFailed, WalNotFound
+from pykvd.wal import EntryRecord, HardState, Record, Snapshot, Wal, WalFailed, WalNotFound
 from tests.harness.memory_filesystem import MemoryFileSystem
 from tests.unit.wal.support import DIRECTORY, SALT
 
@@ -21,7 +21,7 @@ class Model:
         self.rng = rng
         self.files = files
         self.term = 1
-        self.written: list[Entry] = []
+        self.written: list[EntryRecord] = []
         self.synced = 0
         self.mark = 0
         self.hard_state = HardState(0, 0, 0)
@@ -36,7 +36,7 @@ class Model:
         del self.written[first - 1 :]
         for index in range(first, first + self.rng.randint(1, 8)):
             data = self.rng.randbytes(self.rng.choice((0, 10, 100, 700)))
-            self.written.append(Entry(self.term, index, 0, data))
+            self.written.append(EntryRecord(self.term, index, 0, data))
         self.hard_state = HardState(self.term, 1, self.synced)
         return [*self.written[first - 1 :], self.hard_state]
 
@@ -142,10 +142,10 @@ def test_what_a_failed_sync_left_in_the_cache_is_written_anew_at_opening() -> No
     """
     files = MemoryFileSystem()
     wal = Wal.create(DIRECTORY, b"meta", salt=SALT, filesystem=files)
-    wal.commit([Entry(1, 1, 0, b"first")])
+    wal.commit([EntryRecord(1, 1, 0, b"first")])
     files.fail_next("fdatasync")
     with pytest.raises(WalFailed):
-        wal.commit([Entry(1, 2, 0, b"second")])
+        wal.commit([EntryRecord(1, 2, 0, b"second")])
     state = Wal.open(DIRECTORY, filesystem=files)[1]
     assert state.last_index == 2
     files.crash(Random(1))

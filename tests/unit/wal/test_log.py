@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 import pytest
 
 from pykvd.wal import (
-    Entry,
+    EntryRecord,
     HardState,
     Snapshot,
     Wal,
@@ -269,7 +269,7 @@ def test_without_sync_the_disk_is_not_waited_for() -> None:
     files = MemoryFileSystem()
     files.fail_next("fdatasync")
     wal = Wal.create(DIRECTORY, b"", sync=False, filesystem=files)
-    wal.commit([Entry(1, 1, 0, b"")])
+    wal.commit([EntryRecord(1, 1, 0, b"")])
     wal.close()
 
 

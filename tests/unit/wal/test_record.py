@@ -9,13 +9,13 @@ from google_crc32c import extend
 from hypothesis import given
 from hypothesis import strategies as st
 
-from pykvd.wal import Entry, HardState, Record
+from pykvd.wal import EntryRecord, HardState, Record
 from pykvd.wal.record import (
     HEADER_BYTES,
     FrameEncoder,
     FrameError,
-    Kind,
     NewerRecordError,
+    RecordKind,
     SegmentHead,
     Synced,
     decode_frame,
@@ -51,9 +51,11 @@ def test_records_round_trip_in_order(items: list[Record | Synced], synced: int) 
 
 def test_the_layout_is_the_documented_one() -> None:
     buffers: list[bytes] = []
-    size = FrameEncoder(seed=5, chain=0x01020304).encode(Entry(2, 3, 4, b"value"), 16, buffers)
+    size = FrameEncoder(seed=5, chain=0x01020304).encode(
+        EntryRecord(2, 3, 4, b"value"), 16, buffers
+    )
     payload = struct.pack("<QQB", 2, 3, 4) + b"value"
-    header = struct.pack("<IB3sII", len(payload), Kind.ENTRY, b"\xd7WL", 16, 0x01020304)
+    header = struct.pack("<IB3sII", len(payload), RecordKind.ENTRY, b"\xd7WL", 16, 0x01020304)
     frame = header + struct.pack("<I", extend(5, header + payload)) + payload
     assert b"".join(buffers) == frame
     assert size == len(frame) == HEADER_BYTES + len(payload)
@@ -62,7 +64,7 @@ def test_the_layout_is_the_documented_one() -> None:
 def test_entry_data_is_not_copied() -> None:
     data = bytes(1000)
     buffers: list[bytes] = []
-    FrameEncoder(0, 0).encode(Entry(1, 1, 0, data), 0, buffers)
+    FrameEncoder(0, 0).encode(EntryRecord(1, 1, 0, data), 0, buffers)
     assert any(buffer is data for buffer in buffers)
 
 
@@ -89,9 +91,9 @@ def test_a_frame_of_another_segment_is_not_one_of_this() -> None:
     [
         (0, b""),
         (7, b""),
-        (Kind.HARD_STATE, bytes(23)),
-        (Kind.ENTRY, bytes(16)),
-        (Kind.SYNCED, b"x"),
+        (RecordKind.HARD_STATE, bytes(23)),
+        (RecordKind.ENTRY, bytes(16)),
+        (RecordKind.SYNCED, b"x"),
     ],
 )
 def test_unknown_records_are_refused(kind: int, payload: bytes) -> None:
@@ -115,5 +117,5 @@ def test_numbers_out_of_range_add_nothing() -> None:
     buffers: list[bytes] = []
     encoder = FrameEncoder(0, 0)
     with pytest.raises(struct.error):
-        encoder.encode(Entry(1, 2**64, 0, b""), 0, buffers)
+        encoder.encode(EntryRecord(1, 2**64, 0, b""), 0, buffers)
     assert (buffers, encoder.chain) == ([], 0)

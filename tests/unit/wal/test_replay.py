@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from pykvd.wal import Entry, HardState, Metadata, Record, Replay, Snapshot
+from pykvd.wal import EntryRecord, HardState, Metadata, Record, Replay, Snapshot
 from pykvd.wal.replay import ReplayError
 
 
@@ -17,9 +17,9 @@ def replay(*records: Record) -> Replay:
     return state
 
 
-def entry(index: int, term: int = 1) -> Entry:
+def entry(index: int, term: int = 1) -> EntryRecord:
     """An entry that tells its index and term."""
-    return Entry(term, index, 0, b"%d/%d" % (index, term))
+    return EntryRecord(term, index, 0, b"%d/%d" % (index, term))
 
 
 def test_an_empty_log_is_at_index_zero() -> None:

@@ -14,7 +14,7 @@ if TYPE_CHECKING:
     from collections.abc import Mapping
 
 
-class Founder(NamedTuple):
+class BootstrapMember(NamedTuple):
     """A member without data, and how to reach it."""
 
     name: str
@@ -32,7 +32,7 @@ class Vote(NamedTuple):
     """The founders that an acceptor accepted last; empty if it has accepted none."""
 
     ballot: Ballot = Ballot()
-    founders: tuple[Founder, ...] = ()
+    initial_members: tuple[BootstrapMember, ...] = ()
 
 
 class Acceptor(NamedTuple):
@@ -45,11 +45,13 @@ class Acceptor(NamedTuple):
         """The state after promising to refuse lower ballots; None if a higher one was promised."""
         return self._replace(promised=ballot) if ballot > self.promised else None
 
-    def accept(self, ballot: Ballot, founders: tuple[Founder, ...]) -> Acceptor | None:
+    def accept(
+        self, ballot: Ballot, initial_members: tuple[BootstrapMember, ...]
+    ) -> Acceptor | None:
         """The state after accepting these founders; None if a higher ballot was promised."""
         if ballot < self.promised:
             return None
-        return Acceptor(ballot, Vote(ballot, founders))
+        return Acceptor(ballot, Vote(ballot, initial_members))
 
     def encode(self) -> bytes:
         """Encode for the file."""
@@ -59,15 +61,17 @@ class Acceptor(NamedTuple):
     def decode(cls, data: bytes) -> Acceptor:
         """Read back what `encode` wrote. Raises ValueError."""
         try:
-            promised, (ballot, founders) = json.loads(data)
-            return cls(Ballot(*promised), Vote(Ballot(*ballot), as_founders(founders)))
+            promised, (ballot, initial_members) = json.loads(data)
+            return cls(
+                Ballot(*promised), Vote(Ballot(*ballot), as_bootstrap_members(initial_members))
+            )
         except TypeError as error:
             raise ValueError(str(error)) from None
 
 
-def as_founders(items: list[tuple[str, list[str]]]) -> tuple[Founder, ...]:
+def as_bootstrap_members(items: list[tuple[str, list[str]]]) -> tuple[BootstrapMember, ...]:
     """Founders out of JSON's lists."""
-    return tuple(Founder(str(name), tuple(map(str, urls))) for name, urls in items)
+    return tuple(BootstrapMember(str(name), tuple(map(str, urls))) for name, urls in items)
 
 
 def electorate(expected: int) -> int:
@@ -76,8 +80,8 @@ def electorate(expected: int) -> int:
 
 
 def to_propose(
-    expected: int, promises: Mapping[Founder, Vote], cluster_id: int = 0
-) -> tuple[Founder, ...]:
+    expected: int, promises: Mapping[BootstrapMember, Vote], cluster_id: int = 0
+) -> tuple[BootstrapMember, ...]:
     """The value to propose after these promises; empty if they are not a quorum.
 
     A value that a lower ballot may have chosen has to be proposed again. A new one has the founders
@@ -86,11 +90,11 @@ def to_propose(
     if len(promises) < expected:
         return ()
     newest = max(promises.values(), key=lambda vote: vote.ballot)
-    identified = (Founder(f"{cluster_id:x}", ()),) if cluster_id else ()
-    return newest.founders or (*sorted(promises)[:expected], *identified)
+    identified = (BootstrapMember(f"{cluster_id:x}", ()),) if cluster_id else ()
+    return newest.initial_members or (*sorted(promises)[:expected], *identified)
 
 
-def split_value(value: tuple[Founder, ...]) -> tuple[tuple[Founder, ...], int]:
+def split_value(value: tuple[BootstrapMember, ...]) -> tuple[tuple[BootstrapMember, ...], int]:
     """The founders in what `to_propose` returned, and the cluster's id or 0."""
     if value and not value[-1].urls:
         return value[:-1], int(value[-1].name, 16)

@@ -11,7 +11,7 @@ from itertools import dropwhile, groupby
 from typing import NamedTuple
 
 from pykvd.archive import labels
-from pykvd.archive.names import History, Kind, Name
+from pykvd.archive.names import History, Name, ObjectKind
 
 
 class Archived(NamedTuple):
@@ -70,13 +70,13 @@ class Point(NamedTuple):
     dated: bool
 
 
-class Line:
+class RestorableHistory:
     """The objects of one history, in order; there is at least one. `bad` ones cannot be read."""
 
     def __init__(self, objects: Iterable[Archived], now_ns: int, bad: Container[Name] = ()):
         self.objects = sorted(objects, key=lambda each: each.name.order)
-        self.snapshots = [each for each in self.objects if each.name.kind is Kind.SNAPSHOT]
-        self.logs = [each for each in self.objects if each.name.kind is Kind.LOG]
+        self.snapshots = [each for each in self.objects if each.name.kind is ObjectKind.SNAPSHOT]
+        self.logs = [each for each in self.objects if each.name.kind is ObjectKind.LOG]
         #: The object that ends last, whether it can be restored or not.
         self.newest = self.objects[-1].name
         self.history = self.newest.history
@@ -106,11 +106,11 @@ class Line:
         return self.objects[0].name.parent
 
     def _is_base(self, name: Name) -> bool:
-        return name.kind is Kind.SNAPSHOT and name not in self._bad
+        return name.kind is ObjectKind.SNAPSHOT and name not in self._bad
 
     def _leads_on(self, name: Name) -> bool:
         # The name of a snapshot is enough to know that nothing changed in its span.
-        return name.kind is Kind.SNAPSHOT or name not in self._bad
+        return name.kind is ObjectKind.SNAPSHOT or name not in self._bad
 
     @cached_property
     def runs(self) -> list[list[Point]]:
@@ -131,7 +131,7 @@ class Line:
     def _points(self, run: Sequence[Archived]) -> list[Point]:
         times = self.times
         disputed = self._disputed
-        undated = [name.span for name, _ in run if name.kind is Kind.LOG and not name.since]
+        undated = [name.span for name, _ in run if name.kind is ObjectKind.LOG and not name.since]
         points = []
         for (before, _), (name, size) in zip([run[0], *run], run, strict=False):
             since, until = times[before], times[name]
@@ -154,7 +154,7 @@ class Line:
         found: list[Name] = []
         reach = -1
         for name, _ in self.objects:
-            if name.kind is Kind.LOG and name.span[0] > reach and name not in restorable:
+            if name.kind is ObjectKind.LOG and name.span[0] > reach and name not in restorable:
                 found.append(name)
             reach = max(reach, name.span[1])
         # The retention of 0.2.0 leaves the logs that end at a snapshot's revision.
@@ -225,7 +225,7 @@ class Line:
             logs = [each for each in logs if each.start < point.name.end]
             return Plan(base, logs, time_ns=time_ns)
         # Format 1 does not say whether users changed between the last log and a snapshot.
-        unknown = not reached and all(each.name.kind is Kind.SNAPSHOT for each in run[place:])
+        unknown = not reached and all(each.name.kind is ObjectKind.SNAPSHOT for each in run[place:])
         logs = [each for each in logs if each.since <= time_ns]
         return Plan(base, logs, time_ns=time_ns, keys_only=unknown)
 
@@ -246,6 +246,6 @@ class Line:
             # In format 1 a log without a new revision may have later changes of leases or users.
             if start <= at and (end > at or self.history.format == 1):
                 at = end
-                if name.kind is Kind.LOG:
+                if name.kind is ObjectKind.LOG:
                     logs.append(name)
         return run[place].name, logs

@@ -8,10 +8,10 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from pykvd.autopilot.founders import (
+from pykvd.autopilot.bootstrap import (
     Acceptor,
     Ballot,
-    Founder,
+    BootstrapMember,
     Vote,
     electorate,
     to_propose,
@@ -25,42 +25,44 @@ if TYPE_CHECKING:
 Attempt = tuple[int, set[int], set[int]]
 
 
-def people(count: int) -> list[Founder]:
-    return [Founder(f"n{number}", (f"http://n{number}:2380",)) for number in range(count)]
+def people(count: int) -> list[BootstrapMember]:
+    return [BootstrapMember(f"n{number}", (f"http://n{number}:2380",)) for number in range(count)]
 
 
-def chosen_in(expected: int, attempts: Sequence[Attempt], count: int) -> set[tuple[Founder, ...]]:
+def chosen_in(
+    expected: int, attempts: Sequence[Attempt], count: int
+) -> set[tuple[BootstrapMember, ...]]:
     """All founders that any attempt saw accepted by a quorum; each is run in two halves.
 
     The second half of an attempt comes after the first half of the next one: ballots overlap.
     """
     members = people(count)
     memory = dict.fromkeys(members, Acceptor())
-    chosen: set[tuple[Founder, ...]] = set()
-    open_attempt: tuple[Ballot, tuple[Founder, ...], set[int]] | None = None
+    chosen: set[tuple[BootstrapMember, ...]] = set()
+    open_attempt: tuple[Ballot, tuple[BootstrapMember, ...], set[int]] | None = None
 
     def finish() -> None:
         if open_attempt is None:
             return
-        ballot, founders, reached = open_attempt
+        ballot, initial_members, reached = open_attempt
         accepted = 0
         for index in reached:
-            if after := memory[members[index]].accept(ballot, founders):
+            if after := memory[members[index]].accept(ballot, initial_members):
                 memory[members[index]] = Acceptor.decode(after.encode())
                 accepted += 1
         if accepted >= expected:
-            chosen.add(founders)
+            chosen.add(initial_members)
 
     for number, (proposer, asked, reached) in enumerate(attempts, 1):
         ballot = Ballot((number + 1) // 2, members[proposer].name)
-        promises: dict[Founder, Vote] = {}
+        promises: dict[BootstrapMember, Vote] = {}
         for index in asked:
             if after := memory[members[index]].promise(ballot):
                 memory[members[index]] = after
                 promises[members[index]] = after.vote
-        founders = to_propose(expected, promises)
+        initial_members = to_propose(expected, promises)
         finish()
-        open_attempt = (ballot, founders, reached) if founders else None
+        open_attempt = (ballot, initial_members, reached) if initial_members else None
     finish()
     return chosen
 
@@ -74,7 +76,7 @@ def test_founders_are_chosen_once(data: st.DataObject) -> None:
     attempts = data.draw(st.lists(st.tuples(st.integers(0, count - 1), some, some), max_size=12))
     chosen = chosen_in(expected, attempts, count)
     assert len(chosen) <= 1
-    assert all(len(founders) == expected for founders in chosen)
+    assert all(len(initial_members) == expected for initial_members in chosen)
 
 
 def test_more_members_could_found_two_clusters() -> None:

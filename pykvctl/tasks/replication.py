@@ -42,7 +42,7 @@ Tell = Callable[[str], object]
 _AGAIN = "start again from a new snapshot, with an empty data directory"
 
 
-class Follower:
+class Replicator:
     """Keeps `copy` at the revision of `source`; `destination` writes to it.
 
     Its methods raise CommandError where the revisions cannot be kept, and EtcdError.

@@ -7,7 +7,7 @@ from collections import deque
 from typing import TYPE_CHECKING, NamedTuple
 
 from pykvd.cluster.membership import Action
-from pykvd.damage import NO_DATA
+from pykvd.corruption import NO_DATA
 from pykvd.logs import get_logger
 
 if TYPE_CHECKING:
@@ -41,14 +41,14 @@ _DONE = {
 _log = get_logger("node")
 
 
-class Line(NamedTuple):
+class EventLine(NamedTuple):
     """A line of the log and its time."""
 
     time_ns: int
     text: str
 
 
-class Story:
+class EventLog:
     """Logs changes at once, and lasting states again at growing intervals.
 
     `lines` has the last ones. `names` has names by peer URL, for members that have not published
@@ -73,12 +73,12 @@ class Story:
         self._missing: dict[int, float] = {}
         self._waiting, self._lost = _Lasting(), _Lasting()
         self._catching_up = _Lasting()
-        self.lines: deque[Line] = deque(maxlen=LINES)
+        self.lines: deque[EventLine] = deque(maxlen=LINES)
         #: The highest commit index received from another member.
         self.heard = 0
 
     def _kept(self, text: str) -> str:
-        self.lines.append(Line(self._time_ns(), text))
+        self.lines.append(EventLine(self._time_ns(), text))
         return text
 
     def name(self, member_id: int) -> str:

@@ -12,18 +12,18 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, NamedTuple, TypeVar
 
 from pykvd import methods
-from pykvd.autopilot.founders import (
+from pykvd.autopilot.bootstrap import (
     Ballot,
-    Founder,
+    BootstrapMember,
     Vote,
-    as_founders,
+    as_bootstrap_members,
     electorate,
     split_value,
     to_propose,
 )
 from pykvd.cluster.membership import Member, cluster_id, member_id
-from pykvd.discovery.lobby import HAS_SEEN, Lobby
-from pykvd.discovery.places import Place, find_places
+from pykvd.discovery.acceptor import HAS_SEEN, BootstrapAcceptor
+from pykvd.discovery.join_addresses import JoinAddress, find_places
 from pykvd.errors import Code, RpcError
 from pykvd.logs import get_logger
 from pykvd.oserrors import reason as system_reason
@@ -67,19 +67,19 @@ class Joined(NamedTuple):
     members: list[bytes]
 
 
-class Founded(NamedTuple):
+class Bootstrapped(NamedTuple):
     """A new cluster that this member founds with others."""
 
-    founders: tuple[Founder, ...]
+    initial_members: tuple[BootstrapMember, ...]
     cluster_id: int
 
 
 class _Newcomer(NamedTuple):
     """Another member without data, or this one."""
 
-    founder: Founder
+    initial_member: BootstrapMember
     nonce: str
-    place: Place
+    address: JoinAddress
     is_old: bool
     """Whether it is of 0.2.0, which derives the cluster's id from the founders' URLs."""
     has_seen_cluster: bool
@@ -88,25 +88,25 @@ class _Newcomer(NamedTuple):
 class _Running(NamedTuple):
     """A running member."""
 
-    place: Place
+    address: JoinAddress
     cluster_id: int
     members: list[bytes]
 
 
-class Gathering:
+class JoinLoop:
     """Looks for the cluster until it is found; `lobby` answers the other members."""
 
     def __init__(
         self,
         config: Config,
-        lobby: Lobby,
+        acceptor_service: BootstrapAcceptor,
         tls: TlsClient | None,
         on_wait: Callable[[str], None] = lambda _: None,
     ) -> None:
         """`on_wait` gets what it is waiting for, after every round."""
         self._on_wait = on_wait
         self._config = config
-        self._lobby = lobby
+        self._acceptor_service = acceptor_service
         self._tls = tls
         self._token = config.initial_cluster_token
         self._rounds_ready = 0
@@ -116,37 +116,41 @@ class Gathering:
         self._silence = 0.0
         self._begun = self._logged = asyncio.get_running_loop().time()
 
-    async def run(self) -> Joined | Founded:
+    async def run(self) -> Joined | Bootstrapped:
         """Wait, without a time limit, until there is a cluster to start in, and return it."""
         own = self._config.initial_advertise_peer_urls[0]
         while True:
-            if chosen := self._as_founder(self._lobby.chosen):
+            if chosen := self._as_bootstrap_member(self._acceptor_service.chosen):
                 return chosen
             self._reasons.clear()
-            places = await find_places(self._config.join, own, self._reasons)
-            outcome = await self._round(places)
+            addresses = await find_places(self._config.join, own, self._reasons)
+            outcome = await self._round(addresses)
             if outcome:
                 return outcome
             self._tell()
-            self._lobby.woken.clear()
+            self._acceptor_service.woken.clear()
             try:
                 async with asyncio.timeout(PAUSE):
-                    await self._lobby.woken.wait()
+                    await self._acceptor_service.woken.wait()
             except TimeoutError:
                 pass
 
-    async def _round(self, places: list[Place]) -> Joined | Founded | None:
-        found = await asyncio.gather(*map(self._look, places))
-        self._here = sorted(each.founder.name for each in found if isinstance(each, _Newcomer))
-        accepted = self._as_founder(self._lobby.chosen or self._lobby.acceptor.vote.founders)
+    async def _round(self, addresses: list[JoinAddress]) -> Joined | Bootstrapped | None:
+        found = await asyncio.gather(*map(self._look, addresses))
+        self._here = sorted(
+            each.initial_member.name for each in found if isinstance(each, _Newcomer)
+        )
+        accepted = self._as_bootstrap_member(
+            self._acceptor_service.chosen or self._acceptor_service.acceptor.vote.initial_members
+        )
         running = [each for each in found if isinstance(each, _Running)]
         for each in running:
             if accepted and each.cluster_id == accepted.cluster_id:
                 return accepted  # the message about it was lost
-            if joined := await self._join(each.place):
+            if joined := await self._join(each.address):
                 return joined
-            if founders := self._awaited_by(each):
-                return Founded(founders, each.cluster_id)
+            if initial_members := self._awaited_by(each):
+                return Bootstrapped(initial_members, each.cluster_id)
         if running or not self._config.bootstrap_expect:
             return None
         if self._knows_of_a_cluster([each for each in found if isinstance(each, _Newcomer)]):
@@ -156,63 +160,70 @@ class Gathering:
 
     def _knows_of_a_cluster(self, newcomers: list[_Newcomer]) -> bool:
         """Whether this member, or another without data, has met a cluster; notes the reasons."""
-        reasons = {each.place.url: HAS_SEEN for each in newcomers if each.has_seen_cluster}
-        if refusal := self._lobby.sighting.refusal():
+        reasons = {each.address.url: HAS_SEEN for each in newcomers if each.has_seen_cluster}
+        if refusal := self._acceptor_service.known_cluster.refusal():
             reasons["--bootstrap-expect"] = refusal
         self._reasons |= reasons
         return bool(reasons)
 
-    def _as_founder(self, value: tuple[Founder, ...]) -> Founded | None:
+    def _as_bootstrap_member(self, value: tuple[BootstrapMember, ...]) -> Bootstrapped | None:
         """The cluster that a value of Paxos stands for, if this member is one of its founders."""
-        founders, number = split_value(value)
-        if self._lobby.founder not in founders:
+        initial_members, number = split_value(value)
+        if self._acceptor_service.initial_member not in initial_members:
             return None
-        ids = (member_id(founder.urls, self._token) for founder in founders)
-        return Founded(founders, number or cluster_id(ids))
+        ids = (member_id(initial_member.urls, self._token) for initial_member in initial_members)
+        return Bootstrapped(initial_members, number or cluster_id(ids))
 
-    def _awaited_by(self, running: _Running) -> tuple[Founder, ...]:
+    def _awaited_by(self, running: _Running) -> tuple[BootstrapMember, ...]:
         """The founders of a new cluster that waits for this member; empty if it does not.
 
         A founder that has missed both the vote and the news learns of it in this way only: without
         it there may be no majority, so it could not be added either.
         """
-        own, members = self._lobby.founder, [Member.decode(data) for data in running.members]
+        own, members = (
+            self._acceptor_service.initial_member,
+            [Member.decode(data) for data in running.members],
+        )
         if any(
             each.started or each.id != member_id(each.peer_urls, self._token) for each in members
         ):
             return ()
-        founders = (Founder(member.peer_urls[0], member.peer_urls) for member in members)
-        named = tuple(own if each.urls == own.urls else each for each in founders)
+        initial_members = (
+            BootstrapMember(member.peer_urls[0], member.peer_urls) for member in members
+        )
+        named = tuple(own if each.urls == own.urls else each for each in initial_members)
         return named if own in named else ()
 
     # The state of an address
 
-    async def _look(self, place: Place) -> _Newcomer | _Running | None:
+    async def _look(self, address: JoinAddress) -> _Newcomer | _Running | None:
         """Find out whether an address has a member without data or a running one."""
-        hello = self._lobby.request("hello")
+        hello = self._acceptor_service.request("hello")
         with suppress(_NotServedError):
-            return await self._get(place, wire.MEET, hello, lambda data: _newcomer(place, data))
+            return await self._get(address, wire.MEET, hello, lambda data: _newcomer(address, data))
         with suppress(_NotServedError):
-            return await self._running_at(place)
+            return await self._running_at(address)
         with suppress(_NotServedError):
-            listed = await self._get(place, methods.MEMBER_LIST.path, b"", _peer_urls)
+            listed = await self._get(address, methods.MEMBER_LIST.path, b"", _peer_urls)
             for url in listed or ():
-                if running := await self._running_at(Place(url, "")):
+                if running := await self._running_at(JoinAddress(url, "")):
                     return running
         return None
 
-    async def _running_at(self, place: Place) -> _Running | None:
+    async def _running_at(self, address: JoinAddress) -> _Running | None:
         def read(data: bytes) -> _Running:
-            running = _Running(place, *wire.decode_members(data))
+            running = _Running(address, *wire.decode_members(data))
             if any(Member.decode(each).started for each in running.members):
-                self._lobby.sighting.note(f"a member of it answered at {place.url}")
+                self._acceptor_service.known_cluster.note(
+                    f"a member of it answered at {address.url}"
+                )
             return running
 
-        return await self._get(place, wire.MEMBERS, b"", read)
+        return await self._get(address, wire.MEMBERS, b"", read)
 
     async def _get(
         self,
-        place: Place,
+        address: JoinAddress,
         path: str,
         payload: bytes,
         read: Callable[[bytes], T],
@@ -224,7 +235,7 @@ class Gathering:
         """
         try:
             answer = await ask(
-                place.url, path, payload, limit, tls=self._tls, server_name=place.server_name
+                address.url, path, payload, limit, tls=self._tls, server_name=address.server_name
             )
             return read(answer)
         except RpcError as error:
@@ -235,27 +246,30 @@ class Gathering:
             reason = system_reason(error) or "no answer"
         except (ValueError, KeyError, TypeError) as error:
             reason = str(error) or "no answer"
-        self._reasons[place.url] = reason
+        self._reasons[address.url] = reason
         return None
 
     # A cluster that runs
 
-    async def _join(self, place: Place) -> Joined | None:
-        founder = self._lobby.founder
-        request = self._lobby.request(
-            "join", name=founder.name, urls=founder.urls, nonce=self._lobby.nonce
+    async def _join(self, address: JoinAddress) -> Joined | None:
+        initial_member = self._acceptor_service.initial_member
+        request = self._acceptor_service.request(
+            "join",
+            name=initial_member.name,
+            urls=initial_member.urls,
+            nonce=self._acceptor_service.nonce,
         )
         with suppress(_NotServedError):
-            return await self._get(place, wire.JOIN, request, _joined, JOIN_TIMEOUT)
-        self._reasons[place.url] = "its version does not support --join"
+            return await self._get(address, wire.JOIN, request, _joined, JOIN_TIMEOUT)
+        self._reasons[address.url] = "its version does not support --join"
         return None
 
     # A new cluster
 
-    async def _found(self, newcomers: list[_Newcomer]) -> Founded | None:
+    async def _found(self, newcomers: list[_Newcomer]) -> Bootstrapped | None:
         """Propose founders to the other members without data, if it is this one's turn."""
-        voters = {each.founder.name: each for each in newcomers}
-        own = self._lobby.founder
+        voters = {each.initial_member.name: each for each in newcomers}
+        own = self._acceptor_service.initial_member
         there = voters.get(own.name)
         if len(voters) < self._config.bootstrap_expect:
             self._rounds_ready = 0
@@ -263,7 +277,7 @@ class Gathering:
         if len({each.nonce for each in newcomers}) > len(voters):
             self._reasons["--name"] = "several members without data have the same name"
             return None
-        if there is None or there.nonce != self._lobby.nonce:
+        if there is None or there.nonce != self._acceptor_service.nonce:
             self._reasons["--join"] = (
                 "none of its addresses is this member, so others must found the cluster"
             )
@@ -271,51 +285,55 @@ class Gathering:
         self._rounds_ready += 1
         if self._rounds_ready <= TURN * sorted(voters).index(own.name):
             return None
-        return self._as_founder(await self._propose(list(voters.values())))
+        return self._as_bootstrap_member(await self._propose(list(voters.values())))
 
-    async def _propose(self, voters: list[_Newcomer]) -> tuple[Founder, ...]:
+    async def _propose(self, voters: list[_Newcomer]) -> tuple[BootstrapMember, ...]:
         """Run one ballot; returns its value if a quorum accepts it."""
         expected = self._config.bootstrap_expect
-        seen = max(self._highest_round, self._lobby.acceptor.promised.round)
-        ballot = Ballot(seen + 1, self._lobby.founder.name)
+        seen = max(self._highest_round, self._acceptor_service.acceptor.promised.round)
+        ballot = Ballot(seen + 1, self._acceptor_service.initial_member.name)
         promises = await self._poll(voters, "prepare", ballot=ballot)
-        random_id = 0 if any(each.is_old for each in voters) else int(self._lobby.nonce, 16)
-        founders = to_propose(expected, promises, random_id)
-        if not founders:
+        random_id = (
+            0 if any(each.is_old for each in voters) else int(self._acceptor_service.nonce, 16)
+        )
+        initial_members = to_propose(expected, promises, random_id)
+        if not initial_members:
             return ()
-        accepted = await self._poll(voters, "accept", ballot=ballot, founders=founders)
+        accepted = await self._poll(voters, "accept", ballot=ballot, founders=initial_members)
         if len(accepted) < expected:
             return ()
-        _log.info("founding a cluster", founders=[each.name for each in split_value(founders)[0]])
-        news = self._lobby.request("chosen", founders=founders)
+        _log.info(
+            "founding a cluster", founders=[each.name for each in split_value(initial_members)[0]]
+        )
+        news = self._acceptor_service.request("chosen", founders=initial_members)
         await asyncio.gather(
-            *(self._get(voter.place, wire.MEET, news, bool) for voter in voters),
+            *(self._get(voter.address, wire.MEET, news, bool) for voter in voters),
             return_exceptions=True,
         )
-        return founders
+        return initial_members
 
     async def _poll(
         self, voters: list[_Newcomer], kind: str, **fields: object
-    ) -> dict[Founder, Vote]:
+    ) -> dict[BootstrapMember, Vote]:
         """The positive answers."""
-        request = self._lobby.request(kind, **fields)
+        request = self._acceptor_service.request(kind, **fields)
 
         def read(data: bytes) -> tuple[str, Vote] | None:
             answer = json.loads(data)
             self._highest_round = max(self._highest_round, answer["promised"][0])
             if not answer["ok"]:
                 return None
-            ballot, founders = answer["vote"]
-            return answer["nonce"], Vote(Ballot(*ballot), as_founders(founders))
+            ballot, initial_members = answer["vote"]
+            return answer["nonce"], Vote(Ballot(*ballot), as_bootstrap_members(initial_members))
 
         async def one(voter: _Newcomer) -> tuple[str, Vote] | None:
             with suppress(_NotServedError):
-                return await self._get(voter.place, wire.MEET, request, read)
+                return await self._get(voter.address, wire.MEET, request, read)
             return None
 
         votes = await asyncio.gather(*map(one, voters))
         return {
-            voter.founder: vote[1]
+            voter.initial_member: vote[1]
             for voter, vote in zip(voters, votes, strict=True)
             if vote and vote[0] == voter.nonce
         }
@@ -338,12 +356,12 @@ class Gathering:
         _log.info(text, here=self._here, no_answer=dict(self._reasons), waited=f"{waited:.0f}s")
 
 
-def _newcomer(place: Place, data: bytes) -> _Newcomer:
+def _newcomer(address: JoinAddress, data: bytes) -> _Newcomer:
     answer = json.loads(data)
     return _Newcomer(
-        Founder(answer["name"], tuple(answer["urls"])),
+        BootstrapMember(answer["name"], tuple(answer["urls"])),
         answer["nonce"],
-        place,
+        address,
         is_old="level" not in answer,
         has_seen_cluster=answer.get("has_seen_cluster", False),
     )

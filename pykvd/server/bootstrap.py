@@ -7,14 +7,14 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import TYPE_CHECKING, NamedTuple
 
-from pykvd.autopilot.founders import Founder
+from pykvd.autopilot.bootstrap import BootstrapMember
 from pykvd.cluster.membership import Member, cluster_id, member_id
 from pykvd.config.urls import URL
 from pykvd.config.values import quote
-from pykvd.damage import DamagedError
+from pykvd.corruption import DamagedError
 from pykvd.datadir.directory import Directory, State
-from pykvd.datadir.sighting import Sighting
-from pykvd.datadir.storage import Founding, Identity
+from pykvd.datadir.known_cluster import KnownCluster
+from pykvd.datadir.storage import Bootstrap, Identity
 from pykvd.errors import RpcError
 from pykvd.logs import get_logger
 from pykvd.mvcc.tables import MEMBER_TABLE
@@ -90,12 +90,12 @@ def has_data(config: Config) -> bool:
     return directory_of(config).examine().state is not State.EMPTY
 
 
-async def found_member(
+async def bootstrap_member(
     config: Config,
     tls: TlsClient | None = None,
     answering: Answering | None = None,
     on_wait: Callable[[str], None] = lambda _: None,
-) -> Founding | None:
+) -> Bootstrap | None:
     """Decide what a member without data starts from; returns None if there is data.
 
     `answering` is a context that serves calls on the peer port, which --join needs; `on_wait` gets
@@ -126,52 +126,58 @@ async def found_member(
     check_named(config.name, named, initial.advertised, addresses)
     if config.initial_cluster_state == "existing":
         return await _join(config, named, tls)
-    founding = new_cluster(config.name, named, initial.token)
-    with _never_seen(Sighting(directory_of(config).member)):
-        await _ask_about(founding, tls)
-    return founding
+    bootstrap = new_cluster(config.name, named, initial.token)
+    with _never_seen(KnownCluster(directory_of(config).member)):
+        await _ask_about(bootstrap, tls)
+    return bootstrap
 
 
 async def _gather(
     config: Config, tls: TlsClient | None, answering: Answering, on_wait: Callable[[str], None]
-) -> Founding:
+) -> Bootstrap:
     """Join the cluster that --join leads to, or found one with others."""
-    from pykvd.discovery.gathering import Founded, Gathering  # noqa: PLC0415 - as below
-    from pykvd.discovery.lobby import Lobby  # noqa: PLC0415
+    from pykvd.discovery.acceptor import BootstrapAcceptor  # noqa: PLC0415
+    from pykvd.discovery.join_loop import Bootstrapped, JoinLoop  # noqa: PLC0415 - as below
     from pykvd.peer import wire  # noqa: PLC0415
 
-    own = Founder(config.name, _texts(config.initial_advertise_peer_urls))
-    lobby = Lobby(own, config.initial_cluster_token, directory_of(config).member / PROMISES)
+    own = BootstrapMember(config.name, _texts(config.initial_advertise_peer_urls))
+    acceptor_service = BootstrapAcceptor(
+        own, config.initial_cluster_token, directory_of(config).member / PROMISES
+    )
     if was_set_aside(config):
-        lobby.sighting.note("it was a member, and has set its data aside")
-    async with answering({wire.MEET: lobby.serve}, {wire.STREAM: lobby.refuse_stream}):
-        outcome = await Gathering(config, lobby, tls, on_wait).run()
-    if isinstance(outcome, Founded):
-        named = {each.name: [URL.parse(url) for url in each.urls] for each in outcome.founders}
-        founding = new_cluster(config.name, named, config.initial_cluster_token)
-        lobby.sighting.forget()  # if it saw a cluster since its vote, that was this one
-        identity = founding.identity._replace(cluster_id=outcome.cluster_id)
-        return founding._replace(identity=identity)
+        acceptor_service.known_cluster.note("it was a member, and has set its data aside")
+    async with answering(
+        {wire.MEET: acceptor_service.serve}, {wire.STREAM: acceptor_service.refuse_stream}
+    ):
+        outcome = await JoinLoop(config, acceptor_service, tls, on_wait).run()
+    if isinstance(outcome, Bootstrapped):
+        named = {
+            each.name: [URL.parse(url) for url in each.urls] for each in outcome.initial_members
+        }
+        bootstrap = new_cluster(config.name, named, config.initial_cluster_token)
+        acceptor_service.known_cluster.forget()  # if it saw a cluster since its vote, that was this one
+        identity = bootstrap.identity._replace(cluster_id=outcome.cluster_id)
+        return bootstrap._replace(identity=identity)
     members = [Member.decode(data) for data in outcome.members]
-    return Founding(Identity(outcome.member_id, outcome.cluster_id), members, joining=True)
+    return Bootstrap(Identity(outcome.member_id, outcome.cluster_id), members, joining=True)
 
 
-async def _ask_about(founding: Founding, tls: TlsClient | None) -> None:
-    number, identity = founding.identity
-    own = next(each for each in founding.members if each.id == number)
-    others = [each for each in founding.members if each.id != number]
-    await ask_others(own, identity, others, tls, is_listed=not founding.joining)
+async def _ask_about(bootstrap: Bootstrap, tls: TlsClient | None) -> None:
+    number, identity = bootstrap.identity
+    own = next(each for each in bootstrap.members if each.id == number)
+    others = [each for each in bootstrap.members if each.id != number]
+    await ask_others(own, identity, others, tls, is_listed=not bootstrap.joining)
 
 
 @contextmanager
-def _never_seen(sighting: Sighting) -> Iterator[None]:
+def _never_seen(known_cluster: KnownCluster) -> Iterator[None]:
     """Remember a cluster that knows this member; raise BootstrapError if one ever did."""
     try:
         yield
     except BootstrapError:
-        sighting.note("one that this member was in")
+        known_cluster.note("one that this member was in")
         raise
-    if refusal := sighting.refusal():
+    if refusal := known_cluster.refusal():
         raise BootstrapError(refusal)
 
 
@@ -217,13 +223,13 @@ async def _initial(config: Config) -> _Initial:
     return _Initial({}, own, token)  # a service name without a domain to look it up in
 
 
-def new_cluster(name: str, named: Mapping[str, Sequence[URL]], token: str) -> Founding:
+def new_cluster(name: str, named: Mapping[str, Sequence[URL]], token: str) -> Bootstrap:
     """Make the founding state of member `name`; the cluster is the same on all members."""
     members = [Member(member_id(_texts(urls), token), "", _texts(urls)) for urls in named.values()]
     own = member_id(_texts(named[name]), token)
     identity = Identity(own, cluster_id(member.id for member in members))
     names = {str(url): each for each, urls in named.items() for url in urls}
-    return Founding(identity, members, joining=False, names=names)
+    return Bootstrap(identity, members, joining=False, names=names)
 
 
 async def ask_others(
@@ -281,7 +287,7 @@ async def confirm_new(storage: Storage, tls: TlsClient | None) -> None:
     if own is None or not storage.never_took_part:
         return
     others = [each for each in members if each.id != number]
-    with _never_seen(Sighting(storage.scratch)):
+    with _never_seen(KnownCluster(storage.scratch)):
         await _ask_majority(own, storage.identity.cluster_id, others, tls)
 
 
@@ -359,7 +365,7 @@ def _difference(left: Sequence[str], right: Sequence[str]) -> str:
 
 async def _join(
     config: Config, named: Mapping[str, Sequence[URL]], tls: TlsClient | None
-) -> Founding:
+) -> Bootstrap:
     """Ask the others for the cluster's members and find this one among them."""
     others = [str(url) for name, urls in named.items() if name != config.name for url in urls]
     if not others:
@@ -374,11 +380,11 @@ async def _join(
         urls = [url for each in named.values() for url in each]
         urls += [url for member in existing for url in map(URL.parse, member.peer_urls)]
         members = match_members(named, existing, await resolve(urls))
-    founding = Founding(
+    bootstrap = Bootstrap(
         Identity(members[config.name].id, identity), list(members.values()), joining=True
     )
-    await _ask_about(founding, tls)
-    return founding
+    await _ask_about(bootstrap, tls)
+    return bootstrap
 
 
 def match_members(

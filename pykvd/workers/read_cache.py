@@ -43,7 +43,7 @@ def key_to_copy(payload: bytes) -> bytes | None:
     return request.key or None
 
 
-class CopiedKeys:
+class CachedKeys:
     """At the main process: the keys of which one worker has copies."""
 
     def __init__(self) -> None:
@@ -74,7 +74,7 @@ class CopiedKeys:
         self._keys.clear()
 
 
-class Copies:
+class ReadCache:
     """At a worker: RangeResponses without their headers, by key.
 
     None stands for one that is too large: the main process has to be asked.

@@ -11,14 +11,14 @@ from pykvd.histogram import DISK_BOUNDS
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
-    from pykvd.node.meter import Meter
+    from pykvd.node.request_timings import RequestTimings
 
 #: Seconds between two samples, and how many are kept: an hour.
 STEP_S: Final = 10.0
 SAMPLES: Final = 360
 #: Changes of the leader that are kept.
 ELECTIONS: Final = 100
-#: Operations of `Meter.request_seconds` that change nothing.
+#: Operations of `RequestTimings.request_seconds` that change nothing.
 READS: Final = frozenset({"Range", "ReadonlyTxn"})
 _NOTHING: Final = [0] * (len(DISK_BOUNDS) + 1)
 
@@ -50,13 +50,15 @@ class Election(NamedTuple):
     term: int
 
 
-class Recent:
+class StatisticsHistory:
     """Samples of the last hour, and the last changes of the leader."""
 
-    def __init__(self, meter: Meter, size: Callable[[], int], time_ns: Callable[[], int]) -> None:
+    def __init__(
+        self, timings: RequestTimings, size: Callable[[], int], time_ns: Callable[[], int]
+    ) -> None:
         self.samples: deque[Sample] = deque(maxlen=SAMPLES)
         self.elections: deque[Election] = deque(maxlen=ELECTIONS)
-        self._meter = meter
+        self._timings = timings
         self._size = size
         self._time_ns = time_ns
         self._next = 0.0
@@ -75,7 +77,7 @@ class Recent:
     def _counts(self, *, reads: bool) -> list[int]:
         found = [
             seconds.counts
-            for (name, _), seconds in self._meter.request_seconds.items()
+            for (name, _), seconds in self._timings.request_seconds.items()
             if (name in READS) is reads
         ]
         return [sum(bucket) for bucket in zip(_NOTHING, *found, strict=True)]

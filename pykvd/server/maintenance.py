@@ -5,7 +5,7 @@ import random
 from dataclasses import replace
 from typing import TYPE_CHECKING
 
-from pykvd.api.quota import Quota
+from pykvd.api.quota import SpaceQuota
 from pykvd.api.services import Services
 from pykvd.config import Config, ConfigError
 from pykvd.logs import get_logger
@@ -20,7 +20,7 @@ from pykvd.upkeep.space import SpaceKeeper
 
 if TYPE_CHECKING:
     from pykvd.api.tracing import CallTracer
-    from pykvd.archive.place import Archive
+    from pykvd.archive.objects import Archive
     from pykvd.tls import TlsClient
     from pykvd.upkeep.archiver import Archiver
 
@@ -28,7 +28,7 @@ _MEBIBYTE = 1 << 20
 _log = get_logger("server")
 
 
-class Upkeep:
+class MaintenanceTasks:
     """The background work of one member; made before the member answers others' calls."""
 
     def __init__(
@@ -42,7 +42,7 @@ class Upkeep:
         self._node = node
         self._config = config
         gates = config.feature_gates
-        self.quota = Quota(node, config.quota_backend_bytes)
+        self.quota = SpaceQuota(node, config.quota_backend_bytes)
         self._space = SpaceKeeper(
             node,
             self.quota,
@@ -139,7 +139,7 @@ def open_archive(config: Config) -> "Archive | None":
     if not config.backup_to:
         return None
     from pykvd.archive import ArchiveError  # noqa: PLC0415 - others start sooner
-    from pykvd.archive.place import Archive  # noqa: PLC0415
+    from pykvd.archive.objects import Archive  # noqa: PLC0415
 
     try:
         return Archive.open(config.backup_to, config.backup_key_file)

@@ -13,24 +13,28 @@ if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
 
 
-class Place(NamedTuple):
+class JoinAddress(NamedTuple):
     """A URL with an IP address, and the name that a certificate there must have."""
 
     url: str
     server_name: str
 
 
-async def find_places(addresses: Sequence[str], own: URL, failures: dict[str, str]) -> list[Place]:
+async def find_places(
+    addresses: Sequence[str], own: URL, failures: dict[str, str]
+) -> list[JoinAddress]:
     """The distinct places behind `addresses`; missing parts are taken from the peer URL `own`.
 
     A name that does not resolve yet keeps its position. Why there are no SRV records is added to
     `failures`, by address.
     """
-    found = await asyncio.to_thread(lambda: [*_places(addresses, own, failures)])
+    found = await asyncio.to_thread(lambda: [*_addresses(addresses, own, failures)])
     return list(dict.fromkeys(found))
 
 
-def _places(addresses: Sequence[str], own: URL, failures: dict[str, str]) -> Iterator[Place]:
+def _addresses(
+    addresses: Sequence[str], own: URL, failures: dict[str, str]
+) -> Iterator[JoinAddress]:
     for address in addresses:
         try:
             urls = _urls(address, own)
@@ -39,11 +43,11 @@ def _places(addresses: Sequence[str], own: URL, failures: dict[str, str]) -> Ite
             continue
         for url in urls:
             if url.is_unix:
-                yield Place(str(url), "")
+                yield JoinAddress(str(url), "")
                 continue
             for host in _resolved(url):
                 bracketed = f"[{host}]" if ":" in host else host
-                yield Place(f"{url.scheme}://{bracketed}:{url.port}", url.host)
+                yield JoinAddress(f"{url.scheme}://{bracketed}:{url.port}", url.host)
 
 
 def _urls(address: str, own: URL) -> list[URL]:

@@ -8,7 +8,7 @@ from urllib.parse import unquote
 from pykvd.archive import ArchiveError, NewerArchiveError, StoreError
 from pykvd.archive.catalog import Catalog
 from pykvd.archive.container import pack, read_keys, unpack
-from pykvd.archive.line import Archived
+from pykvd.archive.history import Archived
 from pykvd.archive.names import Name
 from pykvd.archive.object_store import ObjectStore
 from pykvd.archive.stores import DirectoryStore, Store

@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 _BUFFER_BYTES = 256 << 10
 
 
-class Passage:
+class HttpRelay:
     """The HTTP of a worker's listener (`transport.Http`)."""
 
     def __init__(self, path: str) -> None:
@@ -76,7 +76,7 @@ class _Elsewhere(Http2Stream):
         connection.reset_stream(self, ErrorCode.HTTP_1_1_REQUIRED)
 
 
-class Entrance(asyncio.Protocol):
+class RelayedConnection(asyncio.Protocol):
     """At the main process: one connection from a worker, which becomes the HTTP server's."""
 
     def __init__(self, http: Http) -> None:

@@ -15,7 +15,7 @@ from pykvd.proxy.grpc import GrpcProxy
 from pykvd.proxy.upstream import Upstream
 from pykvd.status import Code, RpcError
 from pykvd.transport import Server as Listener
-from tests.harness.certificates import Authority
+from tests.harness.certificates import CertificateAuthority
 from tests.integration.proxy.test_commands import secure_config
 
 
@@ -43,7 +43,7 @@ async def enable_auth(client: AsyncClient) -> None:
 
 
 async def test_clients_are_not_the_user_of_the_certificate(tmp_path: Path) -> None:
-    ca = Authority(tmp_path)
+    ca = CertificateAuthority(tmp_path)
     root = ca.issue("root")
     config = secure_config(tmp_path, root)
     config = replace(config, client_cert_auth=True, trusted_ca_file=str(ca.file), bcrypt_cost=4)

@@ -16,7 +16,7 @@ _UNSEEN = "see"
 _log = get_logger("backup")
 
 
-class Lookout:
+class TipFinder:
     """Lists as little as it can: from `base`, the newest snapshot that the caller knows."""
 
     def __init__(self, parts: Parts, interval_s: float) -> None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from functools import cache
 from typing import TYPE_CHECKING
 
-from pykvd.api.late import ELECTION, LOCK, OBSERVE, lazy_handlers
+from pykvd.api.lazy import ELECTION, LOCK, OBSERVE, lazy_handlers
 
 if TYPE_CHECKING:
     from collections.abc import Mapping

@@ -5,7 +5,7 @@ from __future__ import annotations
 from pykvd.mvcc.record import encode_key_value
 from pykvd.mvcc.store import Event
 from pykvd.pb.rpc_pb2 import RangeRequest, RangeResponse
-from pykvd.workers.copies import RECORD_BYTES, CopiedKeys, Copies, key_to_copy
+from pykvd.workers.read_cache import RECORD_BYTES, CachedKeys, ReadCache, key_to_copy
 
 KEY = b"k"
 
@@ -33,7 +33,7 @@ def test_which_ranges_a_copy_answers() -> None:
 
 
 def test_a_copy_follows_its_key() -> None:
-    keys = CopiedKeys()
+    keys = CachedKeys()
     assert value(keys.add(b"k", None)) == []
     events = [put(b"k", b"1"), put(b"other", b"2"), Event(b"k", 3 << 32 | 1, b"")]
     told = list(keys.changes(events))
@@ -42,7 +42,7 @@ def test_a_copy_follows_its_key() -> None:
 
 
 def test_large_records_are_not_copied() -> None:
-    keys = CopiedKeys()
+    keys = CachedKeys()
     large = put(b"k", bytes(RECORD_BYTES))
     assert keys.add(b"k", large.framed) is None
     assert list(keys.changes([put(b"k", b"small")])) == []
@@ -51,7 +51,7 @@ def test_large_records_are_not_copied() -> None:
 
 
 def test_copies_of_an_earlier_epoch_do_not_count() -> None:
-    copies = Copies()
+    copies = ReadCache()
     before = copies.epoch
     copies.put(KEY, b"old", before)
     assert copies.clear() != before
@@ -63,7 +63,7 @@ def test_copies_of_an_earlier_epoch_do_not_count() -> None:
 
 
 def test_copies_are_bounded() -> None:
-    copies = Copies(total_bytes=2000)
+    copies = ReadCache(total_bytes=2000)
     copies.put(b"a", bytes(1000), copies.epoch)
     copies.put(b"a", bytes(1100), copies.epoch)
     assert not copies.full

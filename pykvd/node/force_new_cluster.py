@@ -11,7 +11,7 @@ from pykvd.cluster.membership import Action, Member, MemberChange
 from pykvd.datadir.storage import Storage
 from pykvd.node.reconfigurer import as_conf_change
 from pykvd.raft import ConfChange, ConfChangeKind, EntryKind, HardState
-from pykvd.wal import Entry
+from pykvd.wal import EntryRecord
 from pykvd.wal import HardState as HardStateRecord
 
 
@@ -47,11 +47,11 @@ def expel_others(storage: Storage, identity: str) -> None:
         (EntryKind.NORMAL, encode_batch(BatchId(0, 0), 0, [(Command.PUBLISH, request)]))
     )
     entries = [
-        Entry(term, index, *content)
+        EntryRecord(term, index, *content)
         for index, content in enumerate(contents, replay.last_index + 1)
     ]
     mark = HardStateRecord(term, 0 if term > state.term else state.vote, entries[-1].index)
-    records: list[Entry | HardStateRecord] = [*entries, mark]
+    records: list[EntryRecord | HardStateRecord] = [*entries, mark]
     storage.wal.commit(records)
     for record in records:
         replay.feed(record)

@@ -32,7 +32,7 @@ def new_token() -> bytes:
     return os.urandom(8).hex().encode()
 
 
-class Entry:
+class ContenderKey:
     """One key under a lease, made once. `name` is that of the recipe."""
 
     def __init__(

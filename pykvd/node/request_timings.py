@@ -15,7 +15,7 @@ from pykvd.logs import get_logger
 from pykvd.mvcc.operations import TxnOp
 from pykvd.node.describe import describe, first_key
 from pykvd.node.loop_steps import NOTED_S, LoopSteps
-from pykvd.node.proposals import Flight, Proposal
+from pykvd.node.proposals import InFlightBatch, Proposal
 from pykvd.node.slow import LineBudget, SlowLog
 from pykvd.node.usage import Usage
 from pykvd.steps import Work
@@ -37,7 +37,7 @@ def operation(command: Command) -> str:
     return _OPERATIONS.get(command) or "".join(word.capitalize() for word in words)
 
 
-class Meter:
+class RequestTimings:
     """Durations of one member's applies and reads, in seconds.
 
     `apply_limit` is for applying one command (or the Puts of a batch), `request_limit` for a
@@ -138,7 +138,9 @@ class Meter:
             found = self.apply_seconds[name, succeeded] = Histogram(REQUEST_BOUNDS)
         return found
 
-    def batch_applied(self, count: int, failed: int, seconds: float, flight: Flight | None) -> None:
+    def batch_applied(
+        self, count: int, failed: int, seconds: float, flight: InFlightBatch | None
+    ) -> None:
         """Record an applied batch of `count` commands, of which `failed` Puts were refused.
 
         `flight` is given where this member made the batch.

@@ -28,20 +28,20 @@ class Link:
 async def test_raft_asks_again_as_soon_as_it_is_told_of_the_end(tmp_path: Path) -> None:
     """The member may already be behind the log once more."""
     node, _ = await start_node(tmp_path)
-    shipper, done = node.shipper, asyncio.Event()
+    snapshot_transfer, done = node.snapshot_transfer, asyncio.Event()
 
     def end(number: int) -> None:
-        shipper.ended(2, ok=True)
+        snapshot_transfer.ended(2, ok=True)
         if number < 3:
-            shipper.send(SNAPSHOT, network)
+            snapshot_transfer.send(SNAPSHOT, network)
         else:
             done.set()
 
     link = Link(end)
     network = cast(Network, link)
-    shipper.send(SNAPSHOT, network)
+    snapshot_transfer.send(SNAPSHOT, network)
     # Answered by the end of the first.
-    shipper.send(SNAPSHOT, network)
+    snapshot_transfer.send(SNAPSHOT, network)
     async with asyncio.timeout(10):
         await done.wait()
     assert link.sent == 3

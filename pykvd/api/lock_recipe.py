@@ -14,8 +14,8 @@ from contextlib import aclosing
 from dataclasses import dataclass
 
 from pykvd.api.local import LEASE_GRANT, LEASE_TIME_TO_LIVE, RANGE, TXN, LocalClient
-from pykvd.contest import created, entered, entering, leaving
 from pykvd.errors import RpcError
+from pykvd.lock_txns import created, entered, entering, leaving
 from pykvd.pb import kv_pb2 as kvpb
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.shield import shield
@@ -41,7 +41,7 @@ class Contender:
     """Whether it held the name at that moment."""
 
 
-class Contest:
+class LockRecipe:
     """The contest for one name, as seen by one caller. All methods raise RpcError."""
 
     def __init__(self, client: LocalClient, name: bytes) -> None:

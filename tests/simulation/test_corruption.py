@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.simulation.damage import KINDS
+from tests.simulation.corruption import KINDS
 from tests.simulation.script import Script
 
 

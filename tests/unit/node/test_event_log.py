@@ -6,7 +6,7 @@ import pytest
 
 from pykvd.cluster.membership import Action, Member, MemberChange, Membership
 from pykvd.logs.repeats import Repeats
-from pykvd.node.story import Story
+from pykvd.node.event_log import EventLog
 
 MEMBERS = [Member(each, f"n{each}", (f"http://n{each}:2380",)) for each in (0xA, 0xB)]
 
@@ -21,53 +21,53 @@ def messages(told: pytest.LogCaptureFixture) -> list[str]:
     return [record.msg.text for record in told.records]
 
 
-def story_at(now: list[float]) -> tuple[Story, Membership]:
+def event_log_at(now: list[float]) -> tuple[EventLog, Membership]:
     membership = Membership(max_learners=1)
     for member in MEMBERS:
         membership.members[member.id] = member
-    return Story(0xA, membership, {}, lambda: now[0], lambda: 0), membership
+    return EventLog(0xA, membership, {}, lambda: now[0], lambda: 0), membership
 
 
 def test_members_that_come_and_go_are_named(told: pytest.LogCaptureFixture) -> None:
-    story, membership = story_at([0.0])
+    event_log, membership = event_log_at([0.0])
     learner = Member(0xC, "", ("http://n12:2380",), is_learner=True)
     for action, member in (
         (Action.ADD, learner),
         (Action.PROMOTE, learner),
         (Action.REMOVE, MEMBERS[1]),
     ):
-        story.look(0, 0, 0, None)
+        event_log.look(0, 0, 0, None)
         change = MemberChange(action, member, 0, 0)
         membership.apply(change)
-        story.membership_changed(change)
+        event_log.membership_changed(change)
     assert messages(told) == [
         "added member http://n12:2380 (c)",
         "promoted member http://n12:2380 (c)",
         "removed member n11 (b)",
     ]
-    assert [line.text for line in story.lines] == messages(told)
+    assert [line.text for line in event_log.lines] == messages(told)
 
 
 def test_a_member_that_takes_the_place_of_another_has_its_name(
     told: pytest.LogCaptureFixture,
 ) -> None:
-    story, membership = story_at([0.0])
-    story.look(0, 0, 0, None)
+    event_log, membership = event_log_at([0.0])
+    event_log.look(0, 0, 0, None)
     again = Member(0xD, "", MEMBERS[1].peer_urls, is_learner=True)
     for action, member in ((Action.REMOVE, MEMBERS[1]), (Action.ADD, again)):
         change = MemberChange(action, member, 0, 0)
         membership.apply(change)
-        story.membership_changed(change)
+        event_log.membership_changed(change)
     assert messages(told) == ["removed member n11 (b)", "added member n11 (d)"]
 
 
 def test_catching_up_is_told_at_growing_intervals(told: pytest.LogCaptureFixture) -> None:
     now = [0.0]
-    story, _ = story_at(now)
-    story.heard = 100_000
+    event_log, _ = event_log_at(now)
+    event_log.heard = 100_000
     for second in range(3600):
         now[0] = float(second)
-        story.look(0xA, second, 50_000, None)
+        event_log.look(0xA, second, 50_000, None)
     lines = messages(told)
     assert lines[:2] == [
         "catching up: 0 of 100000 entries applied",
@@ -75,8 +75,8 @@ def test_catching_up_is_told_at_growing_intervals(told: pytest.LogCaptureFixture
     ]
     # Doubled up to ten minutes.
     assert len(lines) == 14
-    story.look(0xA, 100_000, 100_000, None)
-    story.look(0xA, 100_000, 100_000, None)
+    event_log.look(0xA, 100_000, 100_000, None)
+    event_log.look(0xA, 100_000, 100_000, None)
     assert messages(told)[14:] == ["caught up: 100000 entries applied"]
 
 

@@ -20,7 +20,7 @@ def write_durably(path: Path, content: bytes) -> None:
     fsync_directory(path.parent)
 
 
-class Sighting:
+class KnownCluster:
     """A file in the directory `member`. An operator who deletes it allows a bootstrap."""
 
     def __init__(self, member: Path) -> None:

@@ -21,7 +21,7 @@ RETRY_MAX = 10.0
 _log = get_logger("snapshot")
 
 
-class SnapshotShipper:
+class SnapshotTransfer:
     """Sends this member's state to others and installs theirs here."""
 
     def __init__(

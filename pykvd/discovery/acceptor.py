@@ -1,7 +1,7 @@
 """Answers other members without data, and stores what was promised to them.
 
 Requests and answers are JSON objects. Every answer has the member's name and URLs; `ballot` and
-`founders` belong to `autopilot.founders`.
+`founders` belong to `autopilot.bootstrap`.
 """
 
 from __future__ import annotations
@@ -11,8 +11,8 @@ import json
 import secrets
 from typing import TYPE_CHECKING, Any, NoReturn
 
-from pykvd.autopilot.founders import Acceptor, Ballot, Founder, as_founders
-from pykvd.datadir.sighting import Sighting, write_durably
+from pykvd.autopilot.bootstrap import Acceptor, Ballot, BootstrapMember, as_bootstrap_members
+from pykvd.datadir.known_cluster import KnownCluster, write_durably
 from pykvd.errors import Code, RpcError
 from pykvd.levels import HIGHEST
 from pykvd.peer import wire
@@ -25,17 +25,17 @@ if TYPE_CHECKING:
 HAS_SEEN = "it has seen a cluster with data, and bootstraps no other"
 
 
-class Lobby:
+class BootstrapAcceptor:
     """One member without data. `chosen` are the founders once they are known."""
 
-    def __init__(self, founder: Founder, token: str, file: Path) -> None:
+    def __init__(self, initial_member: BootstrapMember, token: str, file: Path) -> None:
         """`file` has the promises."""
-        self.founder = founder
+        self.initial_member = initial_member
         #: Distinguishes this process from another one with the same name.
         self.nonce = secrets.token_hex(8)
-        self.chosen: tuple[Founder, ...] = ()
+        self.chosen: tuple[BootstrapMember, ...] = ()
         self.woken = asyncio.Event()
-        self.sighting = Sighting(file.parent)
+        self.known_cluster = KnownCluster(file.parent)
         self._token = token
         self._path = file
         self.acceptor = self._read()
@@ -63,36 +63,40 @@ class Lobby:
             answer = self._answer(request)
         except (ValueError, TypeError, KeyError) as error:
             raise RpcError(Code.INVALID_ARGUMENT, f"peer: malformed request: {error}") from None
-        answer |= {"name": self.founder.name, "urls": self.founder.urls, "nonce": self.nonce}
+        answer |= {
+            "name": self.initial_member.name,
+            "urls": self.initial_member.urls,
+            "nonce": self.nonce,
+        }
         return json.dumps(answer).encode()
 
     def refuse_stream(self, stream: Stream) -> NoReturn:
         """Refuse a member that takes this one for its peer (`StreamHandler` of `Stream`)."""
-        self.called_by(wire.Greeting.parse(stream.metadata))
+        self.called_by(wire.Handshake.parse(stream.metadata))
         raise RpcError(Code.UNIMPLEMENTED, "this member has no data")
 
-    def called_by(self, greeting: wire.Greeting) -> None:
+    def called_by(self, greeting: wire.Handshake) -> None:
         """Remember the cluster of a caller, if it has data."""
         if greeting.announcement.has_data:
-            self.sighting.note(f"member {greeting.sender:x} of it has called")
+            self.known_cluster.note(f"member {greeting.sender:x} of it has called")
 
     def _answer(self, request: dict[str, Any]) -> dict[str, Any]:
         kind = request["kind"]
         if kind == "hello":
-            return {"level": HIGHEST, "has_seen_cluster": bool(self.sighting.refusal())}
+            return {"level": HIGHEST, "has_seen_cluster": bool(self.known_cluster.refusal())}
         if request["token"] != self._token:
             raise RpcError(Code.FAILED_PRECONDITION, "the --initial-cluster-token differs")
         if kind == "chosen":
-            self.chosen = as_founders(request["founders"])
+            self.chosen = as_bootstrap_members(request["founders"])
             self.woken.set()
             return {}
-        if self.sighting.refusal():
+        if self.known_cluster.refusal():
             raise RpcError(Code.FAILED_PRECONDITION, HAS_SEEN)
         ballot = Ballot(*request["ballot"])
         if kind == "prepare":
             acceptor = self.acceptor.promise(ballot)
         elif kind == "accept":
-            acceptor = self.acceptor.accept(ballot, as_founders(request["founders"]))
+            acceptor = self.acceptor.accept(ballot, as_bootstrap_members(request["founders"]))
         else:
             raise ValueError(f"unknown kind {kind}")
         if acceptor:

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any, cast
 from unittest.mock import patch
 
 from pykvd.config.urls import URL
-from pykvd.discovery.places import Place
+from pykvd.discovery.join_addresses import JoinAddress
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
@@ -22,13 +22,13 @@ if TYPE_CHECKING:
 
 
 @contextmanager
-def simulated_questions() -> Iterator[None]:
+def simulated_calls() -> Iterator[None]:
     """Have questions between servers go through the simulated network."""
     replaced = {
         "pykvd.peer.ask": _ask,
         "pykvd.peer.joining.ask": _ask,
-        "pykvd.discovery.gathering.ask": _ask,
-        "pykvd.discovery.gathering.find_places": _find_places,
+        "pykvd.discovery.join_loop.ask": _ask,
+        "pykvd.discovery.join_loop.find_places": _find_places,
         "pykvd.upkeep.autopilot.member_id": _next_id,
     }
     with ExitStack() as exits:
@@ -66,9 +66,9 @@ async def _ask(url: str, path: str, payload: bytes, limit: float, **_: object) -
         return await answer
 
 
-async def _find_places(*_: Any) -> list[Place]:
-    """As `pykvd.discovery.places.find_places`: all hosts that there are."""
-    return [Place(host.url, "") for host in _asker().world.fleet.hosts.values()]
+async def _find_places(*_: Any) -> list[JoinAddress]:
+    """As `pykvd.discovery.join_addresses.find_places`: all hosts that there are."""
+    return [JoinAddress(host.url, "") for host in _asker().world.fleet.hosts.values()]
 
 
 def _next_id(urls: Sequence[str], _text: str) -> int:

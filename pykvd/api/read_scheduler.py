@@ -76,7 +76,7 @@ class ReadScheduler:
             await between()
 
 
-class Assembly:
+class ResponseBuilder:
     """The answer of a call, built piece by piece; a long one is never copied as a whole.
 
     A call from the network is given the pieces, any other one buffer.

@@ -1,6 +1,6 @@
 """Members without data found a cluster once, whatever the network and the name server do.
 
-The product's own search for a cluster (`Gathering`, `Lobby`) runs in processes of virtual time. For
+The product's own search for a cluster (`JoinLoop`, `BootstrapAcceptor`) runs in processes of virtual time. For
 a while messages are lost, processes die, and names lead to some of the members or elsewhere.
 """
 
@@ -14,13 +14,13 @@ from typing import TYPE_CHECKING, Any, cast
 import pytest
 
 from pykvd import Config
-from pykvd.autopilot.founders import Founder, electorate
+from pykvd.autopilot.bootstrap import BootstrapMember, electorate
 from pykvd.cluster.membership import Member, member_id
 from pykvd.config.urls import URL
-from pykvd.discovery import gathering
-from pykvd.discovery.gathering import Founded, Gathering
-from pykvd.discovery.lobby import Lobby
-from pykvd.discovery.places import Place
+from pykvd.discovery import join_loop
+from pykvd.discovery.acceptor import BootstrapAcceptor
+from pykvd.discovery.join_addresses import JoinAddress
+from pykvd.discovery.join_loop import Bootstrapped, JoinLoop
 from pykvd.errors import Code, RpcError
 from pykvd.peer import wire
 from tests.harness.server import memory_directory
@@ -57,12 +57,14 @@ class Town:
         if self.rng.random() >= self.loss:
             self.scheduler.after(self.rng.uniform(0.0, 0.2), arrive)
 
-    async def places(self, _names: Sequence[str], _own: URL, _why: dict[str, str]) -> list[Place]:
+    async def places(
+        self, _names: Sequence[str], _own: URL, _why: dict[str, str]
+    ) -> list[JoinAddress]:
         """What the name server tells."""
         urls = [seeker.url for seeker in self.seekers]
         if self.lies:
             urls = [url for url in urls if self.rng.random() < 0.7] + ["http://10.9.9.9:2380"]
-        return [Place(url, "") for url in urls]
+        return [JoinAddress(url, "") for url in urls]
 
     async def ask(self, url: str, path: str, payload: bytes, limit: float, **_: object) -> bytes:
         """A call through the network."""
@@ -111,44 +113,44 @@ class Seeker:
     def __init__(self, town: Town, number: int, home: Path) -> None:
         self.town = town
         self.url = f"http://10.0.0.{number}:2380"
-        self.founder = Founder(f"n{number}", (self.url,))
+        self.initial_member = BootstrapMember(f"n{number}", (self.url,))
         self.file = home / str(number) / "founders.json"
         self.cluster = 0
         self.members: list[bytes] = []
-        self.lobby: Lobby | None = None
+        self.acceptor_service: BootstrapAcceptor | None = None
         self.loop = _Loop(town.scheduler, rate=1.0, offset=0.0, stepped=lambda: None)
         self.loop.alive = False
 
     def start(self) -> None:
         """Begin a new life."""
-        self.lobby = None
+        self.acceptor_service = None
         self.loop = _Loop(self.town.scheduler, rate=1.0, offset=0.0, stepped=lambda: None)
         self.loop.seeker = self
         if not self.cluster:
             self.loop.run(lambda: self.loop.create_task(self._seek()))
 
     async def _seek(self) -> None:
-        self.lobby = Lobby(self.founder, TOKEN, self.file)
+        self.acceptor_service = BootstrapAcceptor(self.initial_member, TOKEN, self.file)
         config = Config(
-            name=self.founder.name,
+            name=self.initial_member.name,
             join=("members.test",),
             bootstrap_expect=self.town.expected,
             initial_cluster_token=TOKEN,
             initial_advertise_peer_urls=(URL.parse(self.url),),
         )
-        outcome = await Gathering(config, self.lobby, None).run()
-        self.lobby = None
+        outcome = await JoinLoop(config, self.acceptor_service, None).run()
+        self.acceptor_service = None
         await asyncio.sleep(self.town.rng.uniform(0.0, 0.5))  # it writes its first data
-        if isinstance(outcome, Founded):
-            urls = [founder.urls for founder in outcome.founders]
+        if isinstance(outcome, Bootstrapped):
+            urls = [initial_member.urls for initial_member in outcome.initial_members]
             found = [Member(member_id(each, TOKEN), "", each) for each in urls]
             self.members = [member.encode() for member in found]
         self.cluster = outcome.cluster_id
 
     def answer(self, path: str, payload: bytes) -> object:
         """What it says to another member: bytes, or an error."""
-        if self.lobby and path == wire.MEET:
-            return self.lobby.serve(cast("Any", None), payload)
+        if self.acceptor_service and path == wire.MEET:
+            return self.acceptor_service.serve(cast("Any", None), payload)
         if self.cluster and path == wire.MEMBERS:
             return wire.encode_members(self.cluster, self.members)
         if self.cluster and path == wire.JOIN:
@@ -156,7 +158,7 @@ class Seeker:
             if len(running) <= self.town.expected // 2:
                 return RpcError(Code.UNAVAILABLE, "etcdserver: no leader")
             return wire.encode_admission(1, wire.encode_members(self.cluster, self.members))
-        if self.lobby or self.cluster:
+        if self.acceptor_service or self.cluster:
             return RpcError(Code.UNIMPLEMENTED, "unknown method")
         return ConnectionRefusedError(111, "Connection refused")
 
@@ -165,8 +167,8 @@ def play(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     """Found a cluster in trouble, then let all find it in peace."""
     with memory_directory() as home:
         town = Town(seed, home)
-        monkeypatch.setattr(gathering, "ask", town.ask)
-        monkeypatch.setattr(gathering, "find_places", town.places)
+        monkeypatch.setattr(join_loop, "ask", town.ask)
+        monkeypatch.setattr(join_loop, "find_places", town.places)
         for seeker in town.seekers:
             town.scheduler.after(town.rng.uniform(0.0, 3.0), seeker.start)
         town.scheduler.after(3.0, town.trouble)
