@@ -143,7 +143,7 @@ build/compiled: $(SOURCES) | $(VENV)/.run
 compiled: build/compiled $(VENV)/.dev
 	$(ON_COMPILED) $(BIN)/pytest -o pythonpath= $(WORKERS) -m "not long" \
 	  --ignore-glob '*/test_broken_*' --ignore-glob '*/test_planted*' --ignore-glob '*/test_growth.py' \
-	  --deselect tests/unit/mvcc/test_backend.py::test_commits_without_records_leave_nothing_in_memory \
+	  --deselect tests/unit/store/mvcc/test_backend.py::test_commits_without_records_leave_nothing_in_memory \
 	  $(TESTS)
 	$(ON_COMPILED) $(BIN)/python -m tests.integration.crash --rounds $(ROUNDS)
 

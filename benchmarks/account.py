@@ -27,23 +27,38 @@ _EVENT_LOOP = "event loop: polling, reading sockets, wake-ups"
 #: A sample belongs to the part of its innermost function that begins with one of these texts, after
 #: `pykvd.`; the first match counts.
 _PARTS = {
-    "writing to sockets": ("transport.driver:flush", "tls.layer:write"),
-    "TLS: decrypting": ("tls.",),
-    "HTTP/2 and gRPC: replies": ("transport.calls:reply", "transport.sender:"),
-    "HTTP/2 and gRPC: requests": ("transport.", "fairqueue:"),
-    "the workers' channel": ("workers.", "api.calls:"),
-    "decoding requests": ("mvcc.decoding:", "apply.commands:decode"),
-    "watches": ("watch.", "api.watch:"),
+    "writing to sockets": ("net.transport.driver:flush", "net.tls.layer:write"),
+    "TLS: decrypting": ("net.tls.",),
+    "HTTP/2 and gRPC: replies": ("net.transport.calls:reply", "net.transport.sender:"),
+    "HTTP/2 and gRPC: requests": ("net.transport.", "common.fairqueue:"),
+    "the workers' channel": ("server.workers.", "api.v3.calls:"),
+    "decoding requests": ("store.mvcc.decoding:", "store.apply.commands:decode"),
+    "watches": ("store.watch.", "api.v3.watch:"),
     "checks: fields, quota, auth": (
-        *("api.", "auth.", "node.admission:", "node.backlog:"),
-        *("apply.validate:", "apply.overlaps:", "apply.permissions:"),
+        *("api.", "store.auth.", "cluster.node.admission:", "cluster.node.backlog:"),
+        *("store.apply.validate:", "store.apply.overlaps:", "store.apply.permissions:"),
     ),
-    "metrics": ("node.meter:",),
-    "batching proposals and reads": ("node.proposals:", "node.reads:", "apply.commands:"),
-    "applying: index": ("mvcc.index:", "mvcc.sorted_keys:"),
-    "applying: records and responses": ("apply.", "mvcc.", "lease.", "node.batches:", "node.apply"),
-    "peers": ("peer.",),
-    "Raft and handing entries to the log": ("raft.", "wal.", "node.", "datadir."),
+    "metrics": ("cluster.node.request_timings:",),
+    "batching proposals and reads": (
+        "cluster.node.proposals:",
+        "cluster.node.reads:",
+        "store.apply.commands:",
+    ),
+    "applying: index": ("store.mvcc.index:", "store.mvcc.sorted_keys:"),
+    "applying: records and responses": (
+        "store.apply.",
+        "store.mvcc.",
+        "store.lessor:",
+        "cluster.node.batches:",
+        "cluster.node.apply",
+    ),
+    "peers": ("cluster.peer.",),
+    "Raft and handing entries to the log": (
+        "raft.",
+        "store.wal.",
+        "cluster.node.",
+        "store.datadir.",
+    ),
 }
 
 

@@ -8,7 +8,7 @@ from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 
-from pykvd.tls.self_signed import KeyPair
+from pykvd.net.tls.self_signed import KeyPair
 
 
 def make_certificate(directory: Path) -> KeyPair:

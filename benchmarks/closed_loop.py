@@ -11,7 +11,7 @@ from benchmarks.connection import Connection, PingBudget, connect
 from benchmarks.errors import BenchmarkError, CallError
 from benchmarks.headers import Method
 from benchmarks.histogram import Histogram
-from pykvd.tls.self_signed import KeyPair
+from pykvd.net.tls.self_signed import KeyPair
 
 _DRAIN_SECONDS = 15.0
 

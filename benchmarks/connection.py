@@ -24,7 +24,7 @@ from benchmarks.headers import HeaderEncoder, Method, ResponseHeaders
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from pykvd.tls.self_signed import KeyPair
+    from pykvd.net.tls.self_signed import KeyPair
 
 _RECEIVE_WINDOW = 1 << 30
 _CONNECT_SECONDS = 20.0

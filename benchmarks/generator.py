@@ -15,7 +15,7 @@ from benchmarks.closed_loop import Outcome, Share
 from benchmarks.errors import BenchmarkError
 from benchmarks.workload import Figures, Workload
 from benchmarks.workloads import BY_NAME
-from pykvd.tls.self_signed import KeyPair
+from pykvd.net.tls.self_signed import KeyPair
 
 _PATIENCE_SECONDS = 60.0
 

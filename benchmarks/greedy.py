@@ -13,8 +13,8 @@ from google.protobuf.message import Message
 from benchmarks.connection import call, connect
 from benchmarks.headers import Method as Headers
 from benchmarks.messages import framed
-from pykvd import methods
-from pykvd.methods import Method
+from pykvd.common import methods
+from pykvd.common.methods import Method
 from pykvd.pb import rpc_pb2 as rpc
 
 T = TypeVar("T")

@@ -20,13 +20,13 @@ import grpc
 import uvloop
 from google.protobuf.message import Message
 
-from pykvd.apply.commands import Command
 from pykvd.cli import GC_THRESHOLDS
-from pykvd.mvcc.operations import PutOp
-from pykvd.node.node import Node
+from pykvd.cluster.node.node import Node
 from pykvd.pb import pykvd_pb2 as pb
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.server.member import Server
+from pykvd.store.apply.commands import Command
+from pykvd.store.mvcc.operations import PutOp
 
 KV, LEASE, MAINTENANCE = "/etcdserverpb.KV/", "/etcdserverpb.Lease/", "/etcdserverpb.Maintenance/"
 WATCH = "/etcdserverpb.Watch/Watch"

@@ -27,7 +27,7 @@ from benchmarks.errors import BenchmarkError
 from benchmarks.greedy import LOADS, Link
 from benchmarks.servers import server_names, version
 from benchmarks.throttle import throttled
-from pykvd import methods
+from pykvd.common import methods
 from pykvd.pb import rpc_pb2 as rpc
 
 _INTERVAL_SECONDS = 0.1

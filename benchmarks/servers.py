@@ -22,8 +22,8 @@ from benchmarks.connection import Connection, call, connect
 from benchmarks.errors import BenchmarkError, CallError
 from benchmarks.headers import Method
 from benchmarks.messages import framed
+from pykvd.net.tls.self_signed import self_signed
 from pykvd.pb import rpc_pb2
-from pykvd.tls.self_signed import self_signed
 
 _READY_SECONDS = 120.0
 _STOP_SECONDS = 30.0

@@ -6,7 +6,7 @@ returns the code. Nothing below it writes an error line or exits the process by 
 
 from enum import IntEnum
 
-from pykvd.gotext.quoting import visible
+from pykvd.common.gotext.quoting import visible
 
 
 class ExitCode(IntEnum):

@@ -30,8 +30,8 @@ from pykvctl.terminal.hints import hint, hint_tls
 from pykvctl.terminal.logline import log_line
 from pykvctl.terminal.prompt import read_password
 from pykvctl.terminal.streams import Streams
-from pykvd.gotext.durations import SECOND
-from pykvd.gotext.quoting import visible
+from pykvd.common.gotext.durations import SECOND
+from pykvd.common.gotext.quoting import visible
 
 if TYPE_CHECKING:
     from pykvctl.connection.client import Client

@@ -61,7 +61,7 @@ def _load(name: str) -> object:
     from importlib import import_module  # noqa: PLC0415 - as cheap as can be
 
     if name == "__version__":
-        value: object = import_module("pykvd.version").VERSION
+        value: object = import_module("pykvd.common.version").VERSION
     elif name in _HOMES:
         if not _is_installed(name):
             raise ModuleNotFoundError(
@@ -91,7 +91,7 @@ def _refuse_both_distributions() -> None:
 _refuse_both_distributions()
 
 if os.environ.get("PYKVD_PURE") == "1":
-    import pykvd.pure as _pure  # noqa: F401 - it does its work when it is loaded
+    import pykvd.common.pure as _pure  # noqa: F401 - it does its work when it is loaded
 
 if not TYPE_CHECKING:  # type checkers that see it accept any name
     __getattr__ = _load

@@ -9,6 +9,9 @@ import sys
 from dataclasses import replace
 from typing import TYPE_CHECKING, NoReturn
 
+from pykvd.common.logs import STREAMS, get_logger, open_log
+from pykvd.common.oserrors import opening, reason
+from pykvd.common.version import API_VERSION, VERSION, build
 from pykvd.config import (
     Config,
     ConfigError,
@@ -17,9 +20,6 @@ from pykvd.config import (
     UsageError,
 )
 from pykvd.config.commandline import parse_arguments
-from pykvd.logs import STREAMS, get_logger, open_log
-from pykvd.oserrors import opening, reason
-from pykvd.version import API_VERSION, VERSION, build
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -89,7 +89,7 @@ def _print(text: str) -> int:
 def _run(config: Config) -> int:
     rotation = None
     if config.enable_log_rotation:
-        from pykvd.logs.rotation import RotationConfig  # noqa: PLC0415 - few ask for it
+        from pykvd.common.logs.rotation import RotationConfig  # noqa: PLC0415 - few ask for it
 
         rotation = RotationConfig.parse(config.log_rotation_config_json)
     try:

@@ -6,7 +6,7 @@
 import sys
 from pathlib import Path
 
-from pykvd.gateway.openapi import document
+from pykvd.api.gateway.openapi import document
 
 KEPT = Path(__file__).resolve().parent.parent / "docs" / "openapi.json"
 

@@ -4,15 +4,14 @@ from __future__ import annotations
 
 import gc
 import signal
-from typing import TYPE_CHECKING
+from pathlib import Path
 
 import pytest
 from hypothesis import HealthCheck, settings
 
 from tests.harness import ETCD
 
-if TYPE_CHECKING:
-    from pathlib import Path
+_UNIT = Path(__file__).parent / "unit"
 
 # A busy machine makes an example slow, not wrong; pytest's timeout ends what does not end.
 settings.register_profile(
@@ -70,7 +69,7 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
         for number, path in enumerate(files)
     }
     # End with the short files of unit tests, so that all workers finish at about the same time.
-    place |= {path: at * 0.85 for path, at in place.items() if "unit" not in path.parts[-3:]}
+    place |= {path: at * 0.85 for path, at in place.items() if not path.is_relative_to(_UNIT)}
     # The longest file would otherwise run alone at the end.
     place |= {path: 0 for path in place if path.name == "test_simulation.py"}
     items.sort(key=lambda item: (place[item.path], item.path))

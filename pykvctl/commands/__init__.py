@@ -1,7 +1,7 @@
 """The commands, one subject a file; `ROOT` names them and imports them when they are called."""
 
 from pykvctl.options.command import Group
-from pykvd.version import API_VERSION as _LEVEL
+from pykvd.common.version import API_VERSION as _LEVEL
 
 API_VERSION = ".".join(_LEVEL.split(".")[:2])
 

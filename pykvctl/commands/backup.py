@@ -10,12 +10,12 @@ from pykvctl.options.values import BOOL, STRING
 from pykvctl.session import Session
 from pykvctl.tasks.timeline import format_time
 from pykvctl.terminal.fancy import present
-from pykvd.gotext.numbers import human_bytes
+from pykvd.common.gotext.numbers import human_bytes
 
 if TYPE_CHECKING:
     from rich.console import Console
 
-    from pykvd.archive.history import Stretch
+    from pykvd.store.archive.history import Stretch
 
 backup = Group(
     "backup",
@@ -31,8 +31,8 @@ _HEADS = ("FROM", "TO", "REVISIONS", "SIZE", "WHAT")
 def explained() -> Iterator[None]:
     """End the command with the reason where an archive cannot be used."""
     # The server's parts take a while to import.
-    from pykvd.archive import ArchiveError  # noqa: PLC0415
-    from pykvd.offline.snapshot_file import RestoreError  # noqa: PLC0415
+    from pykvd.server.offline.snapshot_file import RestoreError  # noqa: PLC0415
+    from pykvd.store.archive import ArchiveError  # noqa: PLC0415
 
     try:
         yield

@@ -13,8 +13,8 @@ from pykvd.backup.moments import Moment
 from pykvd.backup.selection import Selection
 from pykvd.backup.verbs import reading
 from pykvd.backup.write_back import Change, batches, changes, transaction
-from pykvd.gotext.quoting import quote
-from pykvd.methods import RANGE, TXN
+from pykvd.common.gotext.quoting import quote
+from pykvd.common.methods import RANGE, TXN
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.pb.kv_pb2 import KeyValue
 

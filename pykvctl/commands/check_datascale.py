@@ -9,7 +9,7 @@ from pykvctl.session import Session
 from pykvctl.tasks.checking import delete_keys, load_name, reclaim, refuse_keys, show_errors
 from pykvctl.tasks.checking import wait_until as wait_with_bar
 from pykvctl.terminal.interrupts import interruptible, uninterrupted
-from pykvd.gotext.durations import SECOND
+from pykvd.common.gotext.durations import SECOND
 
 if TYPE_CHECKING:
     from pykvctl.tasks.checking import Done

@@ -10,7 +10,7 @@ from pykvctl.errors import ExitCode, ReportedError, RequestError
 from pykvctl.options.command import command, flag
 from pykvctl.options.values import BOOL
 from pykvctl.session import Session
-from pykvd.methods import ALARM, MEMBER_LIST, RANGE
+from pykvd.common.methods import ALARM, MEMBER_LIST, RANGE
 from pykvd.pb import rpc_pb2 as rpc
 
 #: Seconds between the checks of `--forever`.

@@ -3,7 +3,7 @@
 from pykvctl.errors import CommandError
 from pykvctl.options.command import command
 from pykvctl.session import Session
-from pykvd.gotext.quoting import quote
+from pykvd.common.gotext.quoting import quote
 
 # Each script asks the program itself (options/completing.py), so that it never lags behind.
 _BASH = """\

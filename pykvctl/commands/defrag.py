@@ -8,8 +8,8 @@ from pykvctl.errors import ReportedError, RequestError
 from pykvctl.options.command import command, flag
 from pykvctl.options.values import STRING
 from pykvctl.session import Session
-from pykvd.gotext.durations import format_duration
-from pykvd.methods import DEFRAGMENT
+from pykvd.common.gotext.durations import format_duration
+from pykvd.common.methods import DEFRAGMENT
 from pykvd.pb import rpc_pb2 as rpc
 
 

@@ -9,8 +9,8 @@ from pykvctl.errors import BadArgumentsError
 from pykvctl.options.command import command, flag
 from pykvctl.options.values import BOOL
 from pykvctl.session import Session
-from pykvd.gotext.quoting import quote
-from pykvd.methods import DELETE_RANGE
+from pykvd.common.gotext.quoting import quote
+from pykvd.common.methods import DELETE_RANGE
 from pykvd.pb import rpc_pb2 as rpc
 
 # A range that was not asked for by a flag may be a mistake: two keys meant, a whole range deleted.

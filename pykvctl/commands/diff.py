@@ -10,7 +10,7 @@ from pykvctl.options.command import command, flag
 from pykvctl.options.values import BOOL
 from pykvctl.output.differences import Difference, show_differences
 from pykvctl.session import Session
-from pykvd.gotext.numbers import parse_int
+from pykvd.common.gotext.numbers import parse_int
 from pykvd.pb import kv_pb2 as kvpb
 
 

@@ -9,9 +9,9 @@ from pykvctl.session import Session
 from pykvctl.tasks.examination import Examination
 from pykvctl.terminal.fancy import present
 from pykvctl.terminal.hints import hint_tls
-from pykvd.doctor.checks import Severity
-from pykvd.doctor.verdict import Verdict, judge
-from pykvd.gotext.quoting import visible
+from pykvd.common.doctor.checks import Severity
+from pykvd.common.doctor.verdict import Verdict, judge
+from pykvd.common.gotext.quoting import visible
 
 if TYPE_CHECKING:
     from rich.console import Console

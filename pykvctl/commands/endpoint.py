@@ -13,7 +13,7 @@ from pykvctl.output.printer import EndpointHash, EndpointHealth, EndpointStatus
 from pykvctl.output.rows import alarm_name
 from pykvctl.session import Session
 from pykvctl.terminal.hints import hint_alarms
-from pykvd.methods import ALARM, HASH_KV, RANGE, STATUS
+from pykvd.common.methods import ALARM, HASH_KV, RANGE, STATUS
 from pykvd.pb import rpc_pb2 as rpc
 
 endpoint = Group("endpoint", short_help="Endpoint related commands", persistent=[CLUSTER])

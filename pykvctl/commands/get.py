@@ -8,8 +8,8 @@ from pykvctl.errors import BadArgumentsError, CommandError, ExitCode
 from pykvctl.options.command import command, flag
 from pykvctl.options.values import BOOL, INT, STRING
 from pykvctl.session import Session
-from pykvd.gotext.quoting import quote
-from pykvd.methods import RANGE, RANGE_STREAM
+from pykvd.common.gotext.quoting import quote
+from pykvd.common.methods import RANGE, RANGE_STREAM
 from pykvd.pb import rpc_pb2 as rpc
 
 _ORDERS = {"": "NONE", "ASCEND": "ASCEND", "DESCEND": "DESCEND"}

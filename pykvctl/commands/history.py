@@ -15,7 +15,7 @@ from pykvctl.session import Session
 from pykvctl.tasks.history import Change, History, history_of
 from pykvctl.tasks.timeline import format_time, times_of
 from pykvctl.terminal.fancy import present
-from pykvd.gotext.quoting import quote
+from pykvd.common.gotext.quoting import quote
 from pykvd.pb import kv_pb2 as kvpb
 
 if TYPE_CHECKING:

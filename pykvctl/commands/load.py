@@ -13,11 +13,11 @@ from pykvctl.session import Session
 from pykvctl.tasks.timeline import format_time
 from pykvctl.terminal.fancy import console_on, is_fancy
 from pykvctl.terminal.interrupts import interruptible
-from pykvd import methods
-from pykvd.gotext.durations import MILLISECOND, SECOND
-from pykvd.gotext.numbers import human_bytes
-from pykvd.gotext.quoting import visible
-from pykvd.methods import Method, Req, Resp
+from pykvd.common import methods
+from pykvd.common.gotext.durations import MILLISECOND, SECOND
+from pykvd.common.gotext.numbers import human_bytes
+from pykvd.common.gotext.quoting import visible
+from pykvd.common.methods import Method, Req, Resp
 from pykvd.pb import pykvd_pb2 as pb
 
 TOP = Method(methods.OVERVIEW_TOP, pb.TopRequest, pb.TopResponse, repeatable=True)

@@ -5,8 +5,8 @@ from pykvctl.errors import CommandError, ExitCode, ReportedError, RequestError
 from pykvctl.options.command import Group, flag
 from pykvctl.options.values import STRING
 from pykvctl.session import Session
-from pykvd.gotext.quoting import quote
-from pykvd.methods import MEMBER_LIST
+from pykvd.common.gotext.quoting import quote
+from pykvd.common.methods import MEMBER_LIST
 from pykvd.pb import rpc_pb2 as rpc
 
 _CHANGES = "pykvctl.commands.member_change"

@@ -5,7 +5,7 @@ from pykvctl.errors import BadArgumentsError, CommandError
 from pykvctl.options.command import command, flag
 from pykvctl.options.values import BOOL, STRING
 from pykvctl.session import Session
-from pykvd.methods import (
+from pykvd.common.methods import (
     MEMBER_ADD,
     MEMBER_LIST,
     MEMBER_PROMOTE,

@@ -7,8 +7,8 @@ from pykvctl.errors import BadArgumentsError
 from pykvctl.options.command import command, flag
 from pykvctl.options.values import BOOL, STRING
 from pykvctl.session import Session
-from pykvd.gotext.numbers import parse_int
-from pykvd.methods import PUT
+from pykvd.common.gotext.numbers import parse_int
+from pykvd.common.methods import PUT
 from pykvd.pb import rpc_pb2 as rpc
 
 

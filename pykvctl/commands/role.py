@@ -7,7 +7,7 @@ from pykvctl.errors import BadArgumentsError
 from pykvctl.options.command import Group, flag
 from pykvctl.options.values import BOOL
 from pykvctl.session import Session
-from pykvd.methods import (
+from pykvd.common.methods import (
     ROLE_ADD,
     ROLE_DELETE,
     ROLE_GET,

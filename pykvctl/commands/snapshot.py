@@ -17,12 +17,12 @@ from pykvctl.options.values import STRING
 from pykvctl.session import Session
 from pykvctl.terminal.fancy import progress_of_bytes
 from pykvctl.terminal.interrupts import interruptible
-from pykvd.gotext.durations import format_duration
-from pykvd.gotext.numbers import human_bytes
-from pykvd.gotext.quoting import quote
-from pykvd.methods import SNAPSHOT
+from pykvd.common.gotext.durations import format_duration
+from pykvd.common.gotext.numbers import human_bytes
+from pykvd.common.gotext.quoting import quote
+from pykvd.common.methods import SNAPSHOT
+from pykvd.common.system import sync_file
 from pykvd.pb import rpc_pb2 as rpc
-from pykvd.system import sync_file
 
 if TYPE_CHECKING:
     from pykvctl.connection.client import Client
@@ -174,8 +174,8 @@ def _worded(text: Callable[[str], str]) -> Iterator[None]:
 def _convert(session: Session, part: str, wanted: str) -> None:
     """Convert the received snapshot to the other format, if requested."""
     # The server's parts take a while to import.
-    from pykvd.offline.convert import convert_snapshot, format_of  # noqa: PLC0415
-    from pykvd.offline.snapshot_file import RestoreError  # noqa: PLC0415
+    from pykvd.server.offline.convert import convert_snapshot, format_of  # noqa: PLC0415
+    from pykvd.server.offline.snapshot_file import RestoreError  # noqa: PLC0415
 
     if format_of(Path(part)) == wanted:
         return

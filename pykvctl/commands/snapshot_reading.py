@@ -53,7 +53,7 @@ def get(
     printer = session.printer
     if print_value_only and printer.name != "simple":
         raise BadArgumentsError("print-value-only is only for `--write-out=simple`")
-    from pykvd.offline.snapshot_range import snapshot_range  # noqa: PLC0415
+    from pykvd.server.offline.snapshot_range import snapshot_range  # noqa: PLC0415
 
     request = rpc.RangeRequest(
         key=key, range_end=end, revision=rev, limit=limit, keys_only=keys_only
@@ -76,7 +76,7 @@ def verify(session: Session, args: list[str], max_unpacked_bytes: int) -> None:
     if len(args) != 1:
         raise BadArgumentsError("snapshot verify requires exactly one argument")
     printer = session.printer
-    from pykvd.offline.verify import verify_snapshot  # noqa: PLC0415
+    from pykvd.server.offline.verify import verify_snapshot  # noqa: PLC0415
 
     with snapshot_input(session, args[0], max_unpacked_bytes) as file:
         found = verify_snapshot(file)

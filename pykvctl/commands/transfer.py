@@ -23,9 +23,9 @@ from pykvctl.tasks.importing import Import, Wanted
 from pykvctl.tasks.keyfiles import FORMATS, KeyFileError, Pair, read_pairs, write_pairs
 from pykvctl.terminal.fancy import progress_of_keys
 from pykvctl.terminal.interrupts import interruptible
-from pykvd.gotext.quoting import quote
-from pykvd.oserrors import reason
-from pykvd.system import sync_file
+from pykvd.common.gotext.quoting import quote
+from pykvd.common.oserrors import reason
+from pykvd.common.system import sync_file
 
 #: What servers accept by default.
 MAX_REQUEST_BYTES = 1536 << 10

@@ -13,8 +13,8 @@ from pykvctl.options.values import INT
 from pykvctl.output.json import base64
 from pykvctl.session import Session
 from pykvctl.terminal.fancy import present
-from pykvd.gotext.numbers import human_bytes
-from pykvd.gotext.quoting import quote
+from pykvd.common.gotext.numbers import human_bytes
+from pykvd.common.gotext.quoting import quote
 from pykvd.pb import kv_pb2 as kvpb
 
 if TYPE_CHECKING:

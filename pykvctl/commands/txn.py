@@ -10,8 +10,8 @@ from pykvctl.options.values import BOOL
 from pykvctl.session import Session
 from pykvctl.tasks.txntext import parse_compare, parse_operation
 from pykvctl.terminal.hints import hint
-from pykvd.gotext.quoting import quote
-from pykvd.methods import TXN
+from pykvd.common.gotext.quoting import quote
+from pykvd.common.methods import TXN
 from pykvd.pb import rpc_pb2 as rpc
 
 T = TypeVar("T")

@@ -8,7 +8,7 @@ from pykvctl.options.command import command, flag
 from pykvctl.options.values import BOOL, INT
 from pykvctl.session import Session
 from pykvctl.tasks.examination import Examination
-from pykvd.oserrors import reason
+from pykvd.common.oserrors import reason
 
 
 @command(

@@ -13,8 +13,8 @@ from pykvctl.output.values import described, readable
 from pykvctl.session import Session
 from pykvctl.tasks.history import Change, history_of
 from pykvctl.terminal.fancy import is_fancy
-from pykvd.gotext.quoting import quote
-from pykvd.methods import RANGE, TXN
+from pykvd.common.gotext.quoting import quote
+from pykvd.common.methods import RANGE, TXN
 from pykvd.pb import kv_pb2 as kvpb
 from pykvd.pb import rpc_pb2 as rpc
 

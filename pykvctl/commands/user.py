@@ -5,7 +5,7 @@ from pykvctl.options.command import Group, flag
 from pykvctl.options.values import BOOL, STRING
 from pykvctl.session import Session
 from pykvctl.terminal.prompt import read_line, read_password
-from pykvd.methods import (
+from pykvd.common.methods import (
     ROLE_GET,
     USER_ADD,
     USER_CHANGE_PASSWORD,

@@ -16,7 +16,7 @@ from pykvctl.errors import ExitCode, ReportedError, RequestError
 from pykvctl.options.command import command, flag
 from pykvctl.options.values import BOOL, INT, LIST, STRING, Option
 from pykvctl.session import Session
-from pykvd.methods import LEASE_GRANT, LEASE_REVOKE, TXN
+from pykvd.common.methods import LEASE_GRANT, LEASE_REVOKE, TXN
 from pykvd.pb import kv_pb2 as kvpb
 from pykvd.pb import rpc_pb2 as rpc
 

@@ -3,7 +3,7 @@
 from pykvctl.commands import API_VERSION, ROOT
 from pykvctl.options.command import command
 from pykvctl.session import Session
-from pykvd.version import VERSION
+from pykvd.common.version import VERSION
 
 
 @command("version", usage="version", short_help="Prints the version")

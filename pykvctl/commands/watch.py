@@ -23,7 +23,7 @@ from pykvctl.options.values import BOOL, INT
 from pykvctl.session import Session
 from pykvctl.terminal.programs import run_program
 from pykvctl.terminal.words import split_words
-from pykvd.gotext.quoting import quote
+from pykvd.common.gotext.quoting import quote
 from pykvd.pb import kv_pb2 as kvpb
 from pykvd.pb import rpc_pb2 as rpc
 

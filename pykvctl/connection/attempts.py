@@ -14,7 +14,7 @@ from pykvctl.errors import RequestError
 from pykvd.client.errors import EtcdError
 from pykvd.client.steps import Open, Plan, Receive, Send, Step
 from pykvd.client.transport import CallError
-from pykvd.status import Code
+from pykvd.common.status import Code
 
 T = TypeVar("T")
 

@@ -25,8 +25,8 @@ from pykvd.client.pool import Pool
 from pykvd.client.steps import Plan, Send
 from pykvd.client.sync.runner import Runner
 from pykvd.client.transport import CallError, Metadata, decode
-from pykvd.gotext.durations import SECOND
-from pykvd.methods import AUTHENTICATE, Method, Req, Resp
+from pykvd.common.gotext.durations import SECOND
+from pykvd.common.methods import AUTHENTICATE, Method, Req, Resp
 from pykvd.pb import rpc_pb2 as rpc
 
 if TYPE_CHECKING:

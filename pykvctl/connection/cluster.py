@@ -6,7 +6,7 @@ from pykvctl.connection.endpoints import Endpoint, parse_endpoints
 from pykvctl.errors import CommandError, ReportedError, RequestError
 from pykvctl.options.values import BOOL, Option
 from pykvctl.session import Session
-from pykvd.methods import MEMBER_LIST
+from pykvd.common.methods import MEMBER_LIST
 from pykvd.pb import rpc_pb2 as rpc
 
 if TYPE_CHECKING:

@@ -9,8 +9,8 @@ from pykvctl.connection.dialing import reason_of
 from pykvctl.connection.endpoints import parse_endpoint
 from pykvctl.connection.metrics import read_health
 from pykvctl.errors import RequestError
-from pykvd.gotext.quoting import visible
-from pykvd.methods import MEMBER_LIST, STATUS
+from pykvd.common.gotext.quoting import visible
+from pykvd.common.methods import MEMBER_LIST, STATUS
 from pykvd.pb import rpc_pb2 as rpc
 
 #: How long a member is given to answer; the command has waited already.

@@ -4,7 +4,7 @@ import re
 
 from pykvctl.connection.endpoints import Endpoint
 from pykvd.client.transport import CallError
-from pykvd.status import Code
+from pykvd.common.status import Code
 
 #: What a TLS port does with plain text.
 HUNG_UP = "error reading server preface: EOF"

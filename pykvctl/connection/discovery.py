@@ -2,8 +2,8 @@
 
 from pykvctl.errors import CommandError
 from pykvctl.terminal.streams import Streams
-from pykvd.discovery.srv import LookupFailed, lookup_clients
-from pykvd.gotext.quoting import quote
+from pykvd.cluster.discovery.srv import LookupFailed, lookup_clients
+from pykvd.common.gotext.quoting import quote
 
 
 def discover(domain: str, suffix: str, streams: Streams, *, insecure: bool) -> list[str]:

@@ -3,7 +3,7 @@
 from typing import NamedTuple
 
 from pykvd.client.wire.endpoint import Endpoint as Place
-from pykvd.hostport import InvalidPortError, MissingPortError, split_host_port
+from pykvd.common.hostport import InvalidPortError, MissingPortError, split_host_port
 
 
 class Endpoint(NamedTuple):

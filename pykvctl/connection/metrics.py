@@ -12,7 +12,7 @@ from pykvctl.connection.proxy import proxy_for
 from pykvctl.connection.tls import tls_settings
 from pykvctl.connection.transport import uses_tls
 from pykvctl.options.global_flags import GlobalFlags
-from pykvd.doctor.samples import Samples
+from pykvd.common.doctor.samples import Samples
 
 
 def parse_metrics(text: str) -> dict[str, float]:

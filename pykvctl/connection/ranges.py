@@ -1,6 +1,6 @@
 """Key ranges of the API: everything with a prefix, everything from a key on."""
 
-from pykvd.keyrange import FROM_KEY, prefix_end
+from pykvd.common.keyrange import FROM_KEY, prefix_end
 
 __all__ = ["ZERO", "key_range", "prefix_end"]
 

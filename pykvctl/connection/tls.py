@@ -5,7 +5,7 @@ import ssl
 from pykvctl.errors import BadArgumentsError
 from pykvctl.options.global_flags import GlobalFlags
 from pykvd.client.wire.tls import TLS, load_identity
-from pykvd.pem import is_der
+from pykvd.common.pem import is_der
 
 
 def check_files(flags: GlobalFlags) -> None:

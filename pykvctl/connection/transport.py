@@ -12,8 +12,8 @@ from pykvd.client.errors import NoSpace
 from pykvd.client.transport import CallError
 from pykvd.client.wire.blocking import BlockingTransport
 from pykvd.client.wire.limits import Times
-from pykvd.gotext.durations import SECOND
-from pykvd.status import Code
+from pykvd.common.gotext.durations import SECOND
+from pykvd.common.status import Code
 
 if TYPE_CHECKING:
     from pykvctl.connection.endpoints import Endpoint

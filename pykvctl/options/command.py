@@ -13,7 +13,7 @@ from pykvctl.errors import UnknownCommandError
 from pykvctl.options.global_flags import GLOBAL_OPTIONS
 from pykvctl.options.parser import FlagSet, ParsedLine, parse_flags
 from pykvctl.options.values import BOOL, Option
-from pykvd.gotext.quoting import quote
+from pykvd.common.gotext.quoting import quote
 
 HELP = Option(["-h", "--help"], type=BOOL, default=False, help="show this text")
 _GLOBAL_NAMES = frozenset(option.name for option in GLOBAL_OPTIONS)

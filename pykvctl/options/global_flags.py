@@ -4,7 +4,7 @@ from collections.abc import Mapping
 from typing import Any, NamedTuple
 
 from pykvctl.options.values import BOOL, DURATION, INT, LIST, STRING, FlagType, Option
-from pykvd.gotext.durations import SECOND
+from pykvd.common.gotext.durations import SECOND
 
 PREFIX = "ETCDCTL_"
 

@@ -10,7 +10,7 @@ from typing import Any
 
 from pykvctl.errors import FlagError
 from pykvctl.options.values import BoolType, ListType, Option
-from pykvd.gotext.quoting import quote
+from pykvd.common.gotext.quoting import quote
 
 
 class FlagSet:

@@ -7,9 +7,9 @@ texts (`show`) and without quotes (`text`).
 from collections.abc import Sequence
 from typing import Any
 
-from pykvd.gotext.durations import format_duration, parse_duration
-from pykvd.gotext.numbers import parse_bool, parse_int, parse_uint
-from pykvd.gotext.quoting import quote
+from pykvd.common.gotext.durations import format_duration, parse_duration
+from pykvd.common.gotext.numbers import parse_bool, parse_int, parse_uint
+from pykvd.common.gotext.quoting import quote
 
 
 class FlagType:

@@ -9,7 +9,7 @@ from pykvctl.output.values import described
 from pykvctl.session import Session
 from pykvctl.terminal.fancy import present
 from pykvctl.terminal.streams import encode
-from pykvd.gotext.quoting import quote
+from pykvd.common.gotext.quoting import quote
 from pykvd.pb import kv_pb2 as kvpb
 
 if TYPE_CHECKING:

@@ -5,15 +5,15 @@ from typing import TYPE_CHECKING
 
 from pykvctl.output.printer import EndpointHash, EndpointHealth, EndpointStatus, Printer
 from pykvctl.output.rows import alarm_name, yes_no
-from pykvd.gotext.durations import format_duration
-from pykvd.gotext.quoting import quote
+from pykvd.common.gotext.durations import format_duration
+from pykvd.common.gotext.quoting import quote
 
 if TYPE_CHECKING:
     from pykvctl.connection.watcher import WatchUpdate
     from pykvctl.output.printer import AuthChange
-    from pykvd.offline.snapshot_file import SnapshotHash, SnapshotStatus
     from pykvd.pb import kv_pb2 as kvpb
     from pykvd.pb import rpc_pb2 as rpc
+    from pykvd.server.offline.snapshot_file import SnapshotHash, SnapshotStatus
 
 Lines = list[str]
 

@@ -10,7 +10,7 @@ from collections.abc import Iterable, Sequence
 from typing import TYPE_CHECKING, Any
 
 from pykvctl.output.printer import EndpointHash, EndpointHealth, EndpointStatus, Printer
-from pykvd.gotext.durations import format_duration
+from pykvd.common.gotext.durations import format_duration
 from pykvd.pb.fields import is_repeated
 
 if TYPE_CHECKING:
@@ -18,8 +18,8 @@ if TYPE_CHECKING:
 
     from pykvctl.connection.watcher import WatchUpdate
     from pykvctl.output.printer import MemberChange
-    from pykvd.offline.snapshot_file import SnapshotHash, SnapshotStatus
     from pykvd.pb import rpc_pb2 as rpc
+    from pykvd.server.offline.snapshot_file import SnapshotHash, SnapshotStatus
 
 Json = dict[str, Any]
 

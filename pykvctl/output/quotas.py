@@ -2,8 +2,8 @@
 
 from collections.abc import Callable
 
-from pykvd.gotext.numbers import human_bytes
-from pykvd.gotext.quoting import quote
+from pykvd.common.gotext.numbers import human_bytes
+from pykvd.common.gotext.quoting import quote
 from pykvd.pb.quota_pb2 import Quota
 
 COLUMNS = ("prefix", "bytes", "max bytes", "keys", "max keys", "state")

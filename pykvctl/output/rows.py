@@ -4,12 +4,12 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
 from pykvctl.output.printer import EndpointHash, EndpointHealth, EndpointStatus
-from pykvd.gotext.durations import format_duration
-from pykvd.gotext.numbers import human_bytes
+from pykvd.common.gotext.durations import format_duration
+from pykvd.common.gotext.numbers import human_bytes
 
 if TYPE_CHECKING:
-    from pykvd.offline.snapshot_file import SnapshotHash, SnapshotStatus
     from pykvd.pb import rpc_pb2 as rpc
+    from pykvd.server.offline.snapshot_file import SnapshotHash, SnapshotStatus
 
 Rows = list[list[str]]
 

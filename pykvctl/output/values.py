@@ -8,8 +8,8 @@ from difflib import unified_diff
 from typing import NamedTuple
 from zlib import crc32
 
-from pykvd.gotext.numbers import human_bytes
-from pykvd.gotext.quoting import quote, visible
+from pykvd.common.gotext.numbers import human_bytes
+from pykvd.common.gotext.quoting import quote, visible
 
 #: Values up to this length are shown in quotes, unless they have several lines.
 SHORT_BYTES = 60

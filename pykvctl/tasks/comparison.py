@@ -7,7 +7,7 @@ from pykvctl.tasks.clusters import LONG_S
 from pykvd.client import AsyncClient
 from pykvd.client.errors import Compacted, RoleNotFound, Unimplemented, UserNotFound
 from pykvd.client.values import HashResult
-from pykvd.keyrange import FROM_KEY
+from pykvd.common.keyrange import FROM_KEY
 
 _PAGE = 200
 _NAMED = 5

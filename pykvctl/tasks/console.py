@@ -15,28 +15,28 @@ from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
+from pykvd.api.console import ROOT, Hosts, console_routes
+from pykvd.api.console.hosts import LOCALHOST
+from pykvd.api.gateway import Gateway
+from pykvd.api.gateway.errors import error_response
+from pykvd.api.gateway.routes import ROUTES, find_method
 from pykvd.client.transport import CallError
+from pykvd.common.doctor.verdict import judge
+from pykvd.common.status import Code
 from pykvd.config.sizes import json_bytes
-from pykvd.console import ROOT, Hosts, console_routes
-from pykvd.console.hosts import LOCALHOST
-from pykvd.doctor.verdict import judge
-from pykvd.gateway import Gateway
-from pykvd.gateway.errors import error_response
-from pykvd.gateway.routes import ROUTES, find_method
-from pykvd.http import Application, Exchange, Handler, Head, HttpLimits, HttpServer, Response
-from pykvd.http.message import JSON, method_not_allowed
-from pykvd.http.tasks import async_handler
-from pykvd.status import Code
-from pykvd.transport import AsyncStream, Call, StreamHandler, UnaryHandler, async_stream
-from pykvd.transport import Server as Listener
-from pykvd.transport.statistics import Counters
+from pykvd.net.http import Application, Exchange, Handler, Head, HttpLimits, HttpServer, Response
+from pykvd.net.http.message import JSON, method_not_allowed
+from pykvd.net.http.tasks import async_handler
+from pykvd.net.transport import AsyncStream, Call, StreamHandler, UnaryHandler, async_stream
+from pykvd.net.transport import Server as Listener
+from pykvd.net.transport.statistics import Counters
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping, Sequence
 
     from pykvd.client.transport import AsyncStream as FarStream
     from pykvd.client.transport import AsyncTransport, Metadata
-    from pykvd.doctor.facts import Facts
+    from pykvd.common.doctor.facts import Facts
 
 HOST: Final = "127.0.0.1"
 #: Longest time that a unary call may take, in seconds; a defragmentation may take as long.

@@ -11,10 +11,19 @@ from pykvctl.connection.endpoints import Endpoint, parse_endpoint
 from pykvctl.connection.metrics import fetch_metrics, http_get, read_health
 from pykvctl.errors import RequestError
 from pykvctl.options.global_flags import GlobalFlags
-from pykvd.doctor.facts import Facts, MemberFacts, member_id, with_peers
-from pykvd.doctor.samples import Samples
-from pykvd.gotext.durations import SECOND
-from pykvd.methods import AUTH_STATUS, AUTHENTICATE, MEMBER_LIST, RANGE, STATUS, Method, Req, Resp
+from pykvd.common.doctor.facts import Facts, MemberFacts, member_id, with_peers
+from pykvd.common.doctor.samples import Samples
+from pykvd.common.gotext.durations import SECOND
+from pykvd.common.methods import (
+    AUTH_STATUS,
+    AUTHENTICATE,
+    MEMBER_LIST,
+    RANGE,
+    STATUS,
+    Method,
+    Req,
+    Resp,
+)
 from pykvd.pb import rpc_pb2 as rpc
 
 PARALLEL = 16

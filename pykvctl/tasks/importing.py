@@ -10,8 +10,8 @@ from pykvctl.connection.ranges import key_range
 from pykvctl.errors import CommandError, RequestError
 from pykvctl.output.differences import Difference
 from pykvctl.tasks.keyfiles import KeyFileError, Pair
-from pykvd.gotext.quoting import quote
-from pykvd.methods import TXN
+from pykvd.common.gotext.quoting import quote
+from pykvd.common.methods import TXN
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.pb.kv_pb2 import KeyValue
 

@@ -13,7 +13,7 @@ from collections.abc import Iterable, Iterator
 from itertools import chain
 from typing import BinaryIO, NamedTuple
 
-from pykvd.gotext.quoting import quote
+from pykvd.common.gotext.quoting import quote
 
 FORMATS = ("json", "jsonl", "yaml")
 CHUNK_BYTES = 1 << 16

@@ -13,7 +13,7 @@ import uvloop
 from pykvctl.connection.client import Client
 from pykvctl.errors import RequestError
 from pykvd.client import AsyncClient, EtcdError
-from pykvd.status import Code
+from pykvd.common.status import Code
 
 REQUEST_TIMEOUT_S = 30.0
 # Clients that share a connection.

@@ -19,7 +19,7 @@ from pykvd.client.recipes.session import Session
 from pykvd.client.recipes.waiting import first_created, until_deleted
 from pykvd.client.steps import Plan
 from pykvd.client.sync.lease import Lease, LeaseThread
-from pykvd.methods import LEASE_GRANT, RANGE, TXN
+from pykvd.common.methods import LEASE_GRANT, RANGE, TXN
 from pykvd.pb import kv_pb2 as kvpb
 from pykvd.pb import rpc_pb2 as rpc
 

@@ -12,8 +12,8 @@ from pykvctl.tasks.clusters import call, revision_of
 from pykvctl.tasks.destinations import FILL, FilledDestination, PlainDestination
 from pykvctl.tasks.replication import Destination, Replicator, Tell
 from pykvd.client import AsyncClient, errors
+from pykvd.common.status import Code
 from pykvd.pb.migration_pb2 import FillRequest
-from pykvd.status import Code
 
 #: Seconds before following is tried again.
 PAUSE_S = 1.0

@@ -18,8 +18,8 @@ from pykvctl.connection.paging import Pages
 from pykvctl.connection.ranges import key_range
 from pykvctl.connection.watcher import COMPACTED, Watch
 from pykvctl.errors import CommandError, RequestError
-from pykvd.gotext.quoting import quote
-from pykvd.methods import RANGE, TXN
+from pykvd.common.gotext.quoting import quote
+from pykvd.common.methods import RANGE, TXN
 from pykvd.pb import kv_pb2 as kvpb
 from pykvd.pb import rpc_pb2 as rpc
 

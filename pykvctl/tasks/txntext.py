@@ -13,8 +13,8 @@ from pykvctl.errors import CommandError, ExitCode, FlagError
 from pykvctl.options.command import Command
 from pykvctl.options.parser import FlagSet, parse_flags
 from pykvctl.terminal.words import split_words
-from pykvd.gotext.numbers import parse_int
-from pykvd.gotext.quoting import quote, unquote
+from pykvd.common.gotext.numbers import parse_int
+from pykvd.common.gotext.quoting import quote, unquote
 from pykvd.pb import rpc_pb2 as rpc
 
 _QUOTED = r'"((?:[^"\\]|\\.)*)"'

@@ -9,7 +9,7 @@ from collections.abc import Mapping
 from contextlib import suppress
 from pathlib import Path
 
-from pykvd.gotext.quoting import quote
+from pykvd.common.gotext.quoting import quote
 
 #: Go names the signals up to SIGTERM as the C library does, in lower case, and numbers the others.
 LAST_NAMED = signal.SIGTERM

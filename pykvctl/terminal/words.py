@@ -6,7 +6,7 @@ Blanks separate words; `'single quotes'` keep everything, `"double quotes"` know
 import re
 
 from pykvctl.errors import CommandError, ExitCode
-from pykvd.gotext.quoting import unquote
+from pykvd.common.gotext.quoting import unquote
 
 _WORD = re.compile(
     r""" " (?P<double> (?: [^"\\] | \\. )* ) "

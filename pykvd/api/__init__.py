@@ -1,1 +1,1 @@
-"""The services of the etcd v3 API: one file a service, requests in, commands or replies out."""
+"""What clients call: the gRPC services, their JSON gateway, the v2 API, and the HTTP pages."""

@@ -10,9 +10,6 @@ A place is a directory or a URL; `key_file` is what `--backup-key-file` was give
 ArchiveError, and RestoreError for a target that cannot be made.
 """
 
-from pykvd.archive import ArchiveError, StoreError
-from pykvd.archive.catalog import BUMP_REVISION
-from pykvd.archive.history import Stretch
 from pykvd.backup.moments import Restored
 from pykvd.backup.verbs import (
     Verified,
@@ -22,7 +19,10 @@ from pykvd.backup.verbs import (
     restore,
     verify,
 )
-from pykvd.offline.restore import RestoreError, Target
+from pykvd.server.offline.restore import RestoreError, Target
+from pykvd.store.archive import ArchiveError, StoreError
+from pykvd.store.archive.catalog import BUMP_REVISION
+from pykvd.store.archive.history import Stretch
 
 __all__ = [
     "BUMP_REVISION",

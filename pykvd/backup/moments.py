@@ -4,12 +4,12 @@ from dataclasses import dataclass
 from datetime import datetime
 from pathlib import Path
 
-from pykvd.archive import ArchiveError
-from pykvd.archive.catalog import Catalog
-from pykvd.archive.history import Plan
-from pykvd.archive.names import History, Name, show_time
-from pykvd.archive.objects import Archive, BadObjectError
 from pykvd.backup.rebuilding import SHORT_TTL, Progress, Rebuilt, rebuild
+from pykvd.store.archive import ArchiveError
+from pykvd.store.archive.catalog import Catalog
+from pykvd.store.archive.history import Plan
+from pykvd.store.archive.names import History, Name, show_time
+from pykvd.store.archive.objects import Archive, BadObjectError
 
 _NS = 10**9
 INEXACT = (

@@ -8,17 +8,21 @@ from typing import NamedTuple
 
 import google_crc32c
 
-from pykvd.archive.changes import Changes, sampled_revision
-from pykvd.archive.container import damaged
-from pykvd.archive.history import Plan
-from pykvd.archive.names import Name
-from pykvd.archive.objects import Archive, BadObjectError
 from pykvd.backup.replay import Entries, Replay, ReplayOfFormat1
-from pykvd.mvcc.backend import DIGEST_KEY
-from pykvd.mvcc.digest import Digest
-from pykvd.mvcc.environment import Environment
-from pykvd.mvcc.record import LEASED, MAIN_SHIFT, key_of, parse
-from pykvd.mvcc.tables import (
+from pykvd.common.system import sync_file
+from pykvd.pb.rpc_pb2 import NOSPACE
+from pykvd.server.offline.snapshot_file import opened
+from pykvd.server.offline.snapshot_file import revision_of as store_revision
+from pykvd.store.archive.changes import Changes, sampled_revision
+from pykvd.store.archive.container import damaged
+from pykvd.store.archive.history import Plan
+from pykvd.store.archive.names import Name
+from pykvd.store.archive.objects import Archive, BadObjectError
+from pykvd.store.mvcc.backend import DIGEST_KEY
+from pykvd.store.mvcc.digest import Digest
+from pykvd.store.mvcc.environment import Environment
+from pykvd.store.mvcc.record import LEASED, MAIN_SHIFT, key_of, parse
+from pykvd.store.mvcc.tables import (
     ALARM,
     ALARM_TABLE,
     LEASE,
@@ -27,11 +31,7 @@ from pykvd.mvcc.tables import (
     META_TABLE,
     QUOTA_USE_KEY,
 )
-from pykvd.mvcc.timeline import TABLE as TIME_TABLE
-from pykvd.offline.snapshot_file import opened
-from pykvd.offline.snapshot_file import revision_of as store_revision
-from pykvd.pb.rpc_pb2 import NOSPACE
-from pykvd.system import sync_file
+from pykvd.store.mvcc.timeline import TABLE as TIME_TABLE
 
 #: Records that are removed from a store in one transaction.
 REMOVED_AT_ONCE = 10_000

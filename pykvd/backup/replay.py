@@ -3,16 +3,16 @@
 from collections.abc import Iterable
 from typing import NamedTuple
 
-from pykvd.archive import ArchiveError
-from pykvd.archive.changes import STEP, TABLES, Changes, TableChange, sampled_revision
-from pykvd.archive.history import Plan
-from pykvd.archive.names import Name, show_time
-from pykvd.auth.store import REVISION
-from pykvd.mvcc.environment import Environment
-from pykvd.mvcc.errors import UncertainTimeError
-from pykvd.mvcc.tables import AUTH_TABLE, LEASE, LEASE_TABLE, ROLE_TABLE, USER_TABLE
-from pykvd.mvcc.timeline import TABLE as TIME_TABLE
-from pykvd.mvcc.timeline import Timeline
+from pykvd.store.archive import ArchiveError
+from pykvd.store.archive.changes import STEP, TABLES, Changes, TableChange, sampled_revision
+from pykvd.store.archive.history import Plan
+from pykvd.store.archive.names import Name, show_time
+from pykvd.store.auth.store import REVISION
+from pykvd.store.mvcc.environment import Environment
+from pykvd.store.mvcc.errors import UncertainTimeError
+from pykvd.store.mvcc.tables import AUTH_TABLE, LEASE, LEASE_TABLE, ROLE_TABLE, USER_TABLE
+from pykvd.store.mvcc.timeline import TABLE as TIME_TABLE
+from pykvd.store.mvcc.timeline import Timeline
 
 Entries = dict[tuple[str, bytes], bytes | None]
 """Entries of the small tables by table and key; None deletes."""

@@ -7,10 +7,10 @@ from collections.abc import Iterator, Sequence
 from contextlib import closing, contextmanager
 from pathlib import Path
 
-from pykvd.archive import ArchiveError
-from pykvd.mvcc.pages import read_records
-from pykvd.mvcc.record import TOMBSTONE, keys_of, parse
 from pykvd.pb.kv_pb2 import KeyValue
+from pykvd.store.archive import ArchiveError
+from pykvd.store.mvcc.pages import read_records
+from pykvd.store.mvcc.record import TOMBSTONE, keys_of, parse
 
 
 class Selection:

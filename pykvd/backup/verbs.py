@@ -10,24 +10,24 @@ from datetime import datetime
 from pathlib import Path
 from typing import Any
 
-from pykvd.archive import FORMAT, PARENT_KEY, ArchiveError, NewerArchiveError
-from pykvd.archive.catalog import BUMP_REVISION, Catalog
-from pykvd.archive.history import Plan, RestorableHistory, Stretch
-from pykvd.archive.names import History, Name, ObjectKind
-from pykvd.archive.objects import Archive, BadObjectError
-from pykvd.archive.retention import to_remove
 from pykvd.backup.moments import INEXACT, Moment, Restored, no_progress, rebuild_moment
 from pykvd.backup.rebuilding import Progress, read_log, rebuild
 from pykvd.backup.selection import Selection, selected
 from pykvd.client.requests import span
 from pykvd.config.backup import Keep
 from pykvd.config.urls import parse_members
-from pykvd.mvcc.environment import Environment
-from pykvd.mvcc.tables import META_TABLE
-from pykvd.offline.restore import Target, make_member
-from pykvd.offline.store_check import check_store
 from pykvd.pb.kv_pb2 import KeyValue
 from pykvd.server.bootstrap import new_cluster
+from pykvd.server.offline.restore import Target, make_member
+from pykvd.server.offline.store_check import check_store
+from pykvd.store.archive import FORMAT, PARENT_KEY, ArchiveError, NewerArchiveError
+from pykvd.store.archive.catalog import BUMP_REVISION, Catalog
+from pykvd.store.archive.history import Plan, RestorableHistory, Stretch
+from pykvd.store.archive.names import History, Name, ObjectKind
+from pykvd.store.archive.objects import Archive, BadObjectError
+from pykvd.store.archive.retention import to_remove
+from pykvd.store.mvcc.environment import Environment
+from pykvd.store.mvcc.tables import META_TABLE
 
 
 def _silent(_message: str, **_fields: object) -> None:

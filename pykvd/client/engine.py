@@ -19,8 +19,8 @@ from pykvd.client.retry import Verdict
 from pykvd.client.sharing import Watches
 from pykvd.client.steps import Open, Pause, Receive, Send, mapped
 from pykvd.client.transport import CallError, decode
+from pykvd.common.status import Code
 from pykvd.pb import rpc_pb2 as rpc
-from pykvd.status import Code
 
 if TYPE_CHECKING:
     from collections.abc import Callable

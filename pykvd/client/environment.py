@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from pykvd.client.wire.limits import Times
 from pykvd.client.wire.tls import TLS
-from pykvd.gotext.durations import SECOND, parse_duration
+from pykvd.common.gotext.durations import SECOND, parse_duration
 
 if TYPE_CHECKING:
     from collections.abc import Mapping

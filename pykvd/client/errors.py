@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from typing import ClassVar
 
-from pykvd.status import Code
+from pykvd.common.status import Code
 
 
 class EtcdError(Exception):

@@ -14,8 +14,8 @@ from pykvd.client.steps import REQUIRE_LEADER, Detach, Open, Pause, Receive, map
 from pykvd.client.transport import CallError, decode
 from pykvd.client.undoing import UNDO_TIMEOUT, finished, undo
 from pykvd.client.values import LeaseInfo, PutResult
+from pykvd.common.status import Code
 from pykvd.pb import rpc_pb2 as rpc
-from pykvd.status import Code
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable

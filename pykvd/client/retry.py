@@ -11,7 +11,7 @@ from enum import Enum, auto
 from typing import TYPE_CHECKING, Final
 
 from pykvd.client import errors
-from pykvd.status import Code
+from pykvd.common.status import Code
 
 if TYPE_CHECKING:
     from pykvd.client.transport import CallError

@@ -23,8 +23,8 @@ from pykvd.client import errors, methods
 from pykvd.client.retry import NO_LOGIN, translate
 from pykvd.client.steps import REQUIRE_LEADER, Await, Open, Receive
 from pykvd.client.transport import CallError, decode
+from pykvd.common.status import Code
 from pykvd.pb import rpc_pb2 as rpc
-from pykvd.status import Code
 
 if TYPE_CHECKING:
     from collections.abc import Callable

@@ -34,7 +34,7 @@ from typing import Protocol, TypeVar
 
 from google.protobuf.message import DecodeError, Message
 
-from pykvd.status import Code, RpcError
+from pykvd.common.status import Code, RpcError
 
 M = TypeVar("M", bound=Message)
 

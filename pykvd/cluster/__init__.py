@@ -1,1 +1,1 @@
-"""Who belongs to the cluster."""
+"""A running member: its node, its peers, and how it joins and maintains the cluster."""

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from typing import Any
 
+from pykvd.common.logs import get_logger
 from pykvd.config.catalog import FLAGS, START_OPTIONS, Flag, Settings
 from pykvd.config.errors import ConfigError
 from pykvd.config.gates import FeatureGates
-from pykvd.logs import get_logger
 
 _log = get_logger("config")
 

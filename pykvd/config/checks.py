@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from pykvd.common.logs import FORMATS, LEVELS, STREAMS
 from pykvd.config.backup import Keep, check_place
 from pykvd.config.errors import ConfigError
 from pykvd.config.retention import parse_retention
@@ -17,7 +18,6 @@ from pykvd.config.urls import (
     parse_members,
 )
 from pykvd.config.values import quote
-from pykvd.logs import FORMATS, LEVELS, STREAMS
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -72,7 +72,7 @@ def _log_rotation(config: AllOptions) -> None:
         raise ConfigError(
             "--log-outputs requires a single file path when --log-rotate-config-json is defined"
         )
-    from pykvd.logs.rotation import RotationConfig  # noqa: PLC0415 - few ask for it
+    from pykvd.common.logs.rotation import RotationConfig  # noqa: PLC0415 - few ask for it
 
     try:
         RotationConfig.parse(config.log_rotation_config_json)

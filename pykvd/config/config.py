@@ -6,11 +6,11 @@ import os
 from dataclasses import fields
 from typing import TYPE_CHECKING
 
+from pykvd.common.logs import get_logger
 from pykvd.config.catalog import OPTIONS
 from pykvd.config.checks import check
 from pykvd.config.combined import AllOptions
 from pykvd.config.support import check_support, without_effect
-from pykvd.logs import get_logger
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from pykvd.common.logs import get_logger
 from pykvd.config.catalog import FLAGS, IGNORED_FLAGS, Settings
 from pykvd.config.errors import ConfigError, ShadowedVariableError
 from pykvd.config.options import variable_of
 from pykvd.config.values import quote
-from pykvd.logs import get_logger
 
 if TYPE_CHECKING:
     from collections.abc import Mapping

@@ -9,11 +9,11 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 import yaml
 
+from pykvd.common.logs import get_logger
+from pykvd.common.oserrors import reason
 from pykvd.config.catalog import FLAGS, Flag, Settings
 from pykvd.config.errors import ConfigError
 from pykvd.config.yaml_values import GoLoader, convert, is_unset
-from pykvd.logs import get_logger
-from pykvd.oserrors import reason
 
 if TYPE_CHECKING:
     from collections.abc import Iterator

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
+from pykvd.common.gotext.numbers import parse_bool
 from pykvd.config.options import Kind
-from pykvd.gotext.numbers import parse_bool
 
 
 class Gate(NamedTuple):

@@ -7,8 +7,8 @@ import re
 from dataclasses import dataclass
 from functools import total_ordering
 
+from pykvd.common.hostport import InvalidPortError, MissingPortError, split_host_port
 from pykvd.config.values import quote
-from pykvd.hostport import InvalidPortError, MissingPortError, split_host_port
 
 _SCHEME = re.compile(r"([a-zA-Z][a-zA-Z0-9+.-]*):")
 _SECURE = frozenset({"https", "unixs"})

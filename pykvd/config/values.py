@@ -6,8 +6,8 @@ the reason.
 
 from __future__ import annotations
 
-from pykvd.gotext import durations, numbers
-from pykvd.gotext.quoting import quote
+from pykvd.common.gotext import durations, numbers
+from pykvd.common.gotext.quoting import quote
 
 __all__ = ["format_duration", "parse_bool", "parse_duration", "parse_integer", "quote"]
 

@@ -14,10 +14,10 @@ from typing import TYPE_CHECKING
 
 import yaml
 
+from pykvd.common.gotext.durations import SECOND
+from pykvd.common.gotext.numbers import parse_int, parse_uint
 from pykvd.config.options import DURATION, URLS
 from pykvd.config.values import quote
-from pykvd.gotext.durations import SECOND
-from pykvd.gotext.numbers import parse_int, parse_uint
 
 if TYPE_CHECKING:
     from pykvd.config.catalog import Flag

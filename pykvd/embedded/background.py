@@ -12,14 +12,14 @@ from typing import TYPE_CHECKING, Self, TypeAlias
 
 import uvloop
 
-from pykvd.api.in_process import ForkedError
+from pykvd.api.v3.in_process import ForkedError
 from pykvd.server.member import Server
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Coroutine
     from types import EllipsisType
 
-    from pykvd.api.in_process import InProcessServices
+    from pykvd.api.v3.in_process import InProcessServices
     from pykvd.client import Client
     from pykvd.config import Config
     from pykvd.embedded.thread_transport import ThreadTransport

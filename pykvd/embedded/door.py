@@ -1,5 +1,5 @@
 """The documented import path of `ForkedError`."""
 
-from pykvd.api.in_process import ForkedError
+from pykvd.api.v3.in_process import ForkedError
 
 __all__ = ["ForkedError"]

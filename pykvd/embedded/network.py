@@ -4,15 +4,15 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
-from pykvd.errors import Code, RpcError
-from pykvd.peer import PeerNetwork
+from pykvd.cluster.peer import PeerNetwork
+from pykvd.common.errors import Code, RpcError
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
     from collections.abc import Set as AbstractSet
     from pathlib import Path
 
-    from pykvd.peer.content import Content
+    from pykvd.cluster.peer.content import Content
     from pykvd.raft import Message
 
 

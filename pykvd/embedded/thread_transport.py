@@ -14,17 +14,17 @@ from functools import partial
 from queue import Empty, SimpleQueue
 from typing import TYPE_CHECKING
 
-from pykvd.api.calls import LOW_WATER
-from pykvd.api.in_process import new_peer
+from pykvd.api.v3.calls import LOW_WATER
+from pykvd.api.v3.in_process import new_peer
 from pykvd.client.transport import CallError
+from pykvd.common.status import Code, RpcError
 from pykvd.server.loop_transport import CLOSED, DEADLINE, NOT_RUNNING, services_of
-from pykvd.status import Code, RpcError
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from pykvd.api.calls import ClientEvent, LocalCall, LocalStream
-    from pykvd.api.in_process import Host, InProcessServices
+    from pykvd.api.v3.calls import ClientEvent, LocalCall, LocalStream
+    from pykvd.api.v3.in_process import Host, InProcessServices
     from pykvd.client.transport import Metadata
 
 _NEVER_RAN = RpcError(Code.UNAVAILABLE, NOT_RUNNING)

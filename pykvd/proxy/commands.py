@@ -10,8 +10,8 @@ from typing import TYPE_CHECKING, Any
 import click
 import uvloop
 
+from pykvd.common.logs import get_logger, open_log
 from pykvd.config.values import format_duration, parse_duration
-from pykvd.logs import get_logger, open_log
 from pykvd.proxy.front import FrontOptions, start_front
 from pykvd.proxy.gateway import GatewayError, start_gateway
 

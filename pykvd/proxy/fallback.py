@@ -7,10 +7,10 @@ import json
 from typing import TYPE_CHECKING
 
 from pykvd.client.wire.tls import verifying_context
+from pykvd.common.logs import get_logger
 from pykvd.config.urls import URL
-from pykvd.discovery.web import WebError, fetch
-from pykvd.listening import listen_error
-from pykvd.logs import get_logger
+from pykvd.net.http.client import WebError, fetch
+from pykvd.net.listening import listen_error
 from pykvd.proxy.forwarding import Forwarder
 
 if TYPE_CHECKING:

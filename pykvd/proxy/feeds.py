@@ -11,11 +11,11 @@ from __future__ import annotations
 import asyncio
 from typing import TYPE_CHECKING, Final, Protocol
 
-from pykvd.api.guard import REQUIRE_LEADER
-from pykvd.errors import Code, Failure, RpcError
-from pykvd.methods import RANGE, WATCH
+from pykvd.api.v3.guard import REQUIRE_LEADER
+from pykvd.common.errors import Code, Failure, RpcError
+from pykvd.common.methods import RANGE, WATCH
+from pykvd.net.transport.grpc import frame_message
 from pykvd.pb import rpc_pb2 as rpc
-from pykvd.transport.grpc import frame_message
 
 if TYPE_CHECKING:
     from collections.abc import Coroutine, Iterable

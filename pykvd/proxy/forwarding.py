@@ -6,11 +6,11 @@ import asyncio
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
+from pykvd.common.hostport import join_host_port
+from pykvd.common.logs import get_logger
 from pykvd.config.values import format_duration
-from pykvd.hostport import join_host_port
-from pykvd.listening import if_available, other_wildcard
-from pykvd.logs import get_logger
-from pykvd.transport.splice import SplicedSocket
+from pykvd.net.listening import if_available, other_wildcard
+from pykvd.net.transport.splice import SplicedSocket
 
 if TYPE_CHECKING:
     from collections.abc import Coroutine, Iterable

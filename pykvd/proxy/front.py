@@ -9,29 +9,29 @@ import time
 from dataclasses import dataclass, replace
 from pathlib import Path
 
-from pykvd import methods
 from pykvd.client import TLS
 from pykvd.client.aio.client import AsyncClient
 from pykvd.client.errors import EtcdError
 from pykvd.client.wire.endpoint import Endpoint
 from pykvd.client.wire.limits import Times
+from pykvd.common import methods
+from pykvd.common.logs import get_logger
+from pykvd.common.oserrors import reason
+from pykvd.common.status import RpcError
 from pykvd.config.checks import check_tls_versions
 from pykvd.config.errors import ConfigError
-from pykvd.logs import get_logger
-from pykvd.oserrors import reason
+from pykvd.net.tls import TlsServer
+from pykvd.net.tls.errors import TlsError
+from pykvd.net.tls.inventory import check_strength
+from pykvd.net.tls.self_signed import self_signed
+from pykvd.net.tls.settings import TlsSettings
+from pykvd.net.transport import Server as Listener
+from pykvd.net.transport.limits import UNLIMITED_STREAMS, ClientLimits, Limits
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.proxy.gateway import GatewayError, discover, parse_listen_address
 from pykvd.proxy.grpc import GrpcProxy
 from pykvd.proxy.pages import Pages
 from pykvd.proxy.upstream import Upstream
-from pykvd.status import RpcError
-from pykvd.tls import TlsServer
-from pykvd.tls.errors import TlsError
-from pykvd.tls.inventory import check_strength
-from pykvd.tls.self_signed import self_signed
-from pykvd.tls.settings import TlsSettings
-from pykvd.transport import Server as Listener
-from pykvd.transport.limits import UNLIMITED_STREAMS, ClientLimits, Limits
 
 _log = get_logger("proxy")
 

@@ -8,10 +8,10 @@ import socket
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
-from pykvd.discovery.srv import Host, LookupFailed, lookup_clients
-from pykvd.hostport import split_host_port
-from pykvd.logs import get_logger
-from pykvd.oserrors import reason
+from pykvd.cluster.discovery.srv import Host, LookupFailed, lookup_clients
+from pykvd.common.hostport import split_host_port
+from pykvd.common.logs import get_logger
+from pykvd.common.oserrors import reason
 from pykvd.proxy.forwarding import DIAL_TIMEOUT, Forwarder
 
 if TYPE_CHECKING:

@@ -8,14 +8,17 @@ import socket
 import time
 from typing import TYPE_CHECKING, Final, Self
 
-from pykvd import methods
-from pykvd.api.concurrency import add_layers
-from pykvd.api.decode import decode
-from pykvd.api.lazy import HEALTH, HEALTH_WATCH
-from pykvd.api.reflection import ReflectionService
-from pykvd.api.tasks import CallTasks
+from pykvd.api.v3.concurrency import add_layers
+from pykvd.api.v3.decode import decode
+from pykvd.api.v3.lazy import HEALTH, HEALTH_WATCH
+from pykvd.api.v3.reflection import ReflectionService
+from pykvd.api.v3.tasks import CallTasks
 from pykvd.client.namespace import Namespace
-from pykvd.errors import Code, Failure, RpcError
+from pykvd.common import methods
+from pykvd.common.errors import Code, Failure, RpcError
+from pykvd.net.transport import Server as Listener
+from pykvd.net.transport import async_stream
+from pykvd.net.transport.budget import MemoryBudget
 from pykvd.pb import migration_pb2, pykvd_pb2, quota_pb2
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.proxy.cache import Cache
@@ -24,19 +27,16 @@ from pykvd.proxy.leases import Leases
 from pykvd.proxy.namespace import WITHOUT_KEYS, outside
 from pykvd.proxy.upstream import metadata_of
 from pykvd.proxy.watches import Watches
-from pykvd.transport import Server as Listener
-from pykvd.transport import async_stream
-from pykvd.transport.budget import MemoryBudget
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
 
     from pykvd.client.transport import Metadata
+    from pykvd.net.tls import TlsServer
+    from pykvd.net.transport import AsyncStream, Call, StreamHandler, UnaryHandler
+    from pykvd.net.transport.limits import Limits
+    from pykvd.net.transport.service import Http
     from pykvd.proxy.upstream import Answer, Upstream
-    from pykvd.tls import TlsServer
-    from pykvd.transport import AsyncStream, Call, StreamHandler, UnaryHandler
-    from pykvd.transport.limits import Limits
-    from pykvd.transport.service import Http
 
 #: The methods of etcd and of pykvd by path, and whether they answer with a stream.
 _METHODS: Final = {

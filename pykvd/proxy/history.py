@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from pykvd import methods
-from pykvd.api.decode import decode
-from pykvd.methods import QUOTA_LIST
+from pykvd.api.v3.decode import decode
+from pykvd.common import methods
+from pykvd.common.methods import QUOTA_LIST
 from pykvd.pb import pykvd_pb2 as pb
 
 if TYPE_CHECKING:

@@ -10,20 +10,20 @@ from collections import Counter
 from itertools import compress
 from typing import TYPE_CHECKING, Final
 
-from pykvd.api.decode import decode
-from pykvd.errors import Code, RpcError
-from pykvd.methods import LEASE_KEEP_ALIVE, LEASE_LEASES, LEASE_REVOKE, LEASE_TIME_TO_LIVE
+from pykvd.api.v3.decode import decode
+from pykvd.common.errors import Code, RpcError
+from pykvd.common.methods import LEASE_KEEP_ALIVE, LEASE_LEASES, LEASE_REVOKE, LEASE_TIME_TO_LIVE
+from pykvd.common.shield import shield
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.proxy.namespace import outside
 from pykvd.proxy.upstream import metadata_of, unreachable
-from pykvd.shield import shield
 
 if TYPE_CHECKING:
     from pykvd.client.namespace import Namespace
     from pykvd.client.transport import AsyncStream as Sending
     from pykvd.client.transport import Metadata
+    from pykvd.net.transport import AsyncStream
     from pykvd.proxy.upstream import Upstream
-    from pykvd.transport import AsyncStream
 
 #: Leases whose keys are looked up at a time for a list inside a namespace.
 LOOKUPS_AT_ONCE: Final = 64

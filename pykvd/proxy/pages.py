@@ -6,19 +6,19 @@ import asyncio
 import json
 from typing import TYPE_CHECKING
 
+from pykvd.api.metrics import certificates
+from pykvd.api.metrics.exposition import CONTENT_TYPE, counter, gauge, render
 from pykvd.client.wire.tls import verifying_context
-from pykvd.discovery.web import WebError, fetch
-from pykvd.http import Application, Exchange, Handler, HttpServer, Response
-from pykvd.http.message import TEXT, text_response
-from pykvd.http.tasks import async_handler
-from pykvd.metrics import certificates
-from pykvd.metrics.exposition import CONTENT_TYPE, counter, gauge, render
+from pykvd.net.http import Application, Exchange, Handler, HttpServer, Response
+from pykvd.net.http.client import WebError, fetch
+from pykvd.net.http.message import TEXT, text_response
+from pykvd.net.http.tasks import async_handler
 
 if TYPE_CHECKING:
     import ssl
     from collections.abc import Sequence
 
-    from pykvd.http import Head
+    from pykvd.net.http import Head
     from pykvd.proxy.grpc import GrpcProxy
 
 #: Time for the read behind a health check, seconds (etcd's figure).
@@ -47,7 +47,7 @@ class Pages:
             "/proxy/metrics": own,
         }
         if profiles:
-            from pykvd.endpoints.pprof import pprof_routes  # noqa: PLC0415 - few ask for it
+            from pykvd.api.pages.pprof import pprof_routes  # noqa: PLC0415 - few ask for it
 
             routes |= pprof_routes()
         return HttpServer(Application(routes), _refusal)

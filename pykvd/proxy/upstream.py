@@ -6,15 +6,15 @@ import time
 from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING, Final
 
-from pykvd.api.access import GATEWAY
+from pykvd.api.v3.access import GATEWAY
 from pykvd.client.pool import Pool
 from pykvd.client.settings import locate
 from pykvd.client.transport import CallError, Metadata
 from pykvd.client.wire.asynchronous import AsyncioTransport
-from pykvd.logs import get_logger
-from pykvd.methods import REPEATABLE
-from pykvd.status import Code, RpcError
-from pykvd.transport.client_connection import DEFAULT_LIMITS
+from pykvd.common.logs import get_logger
+from pykvd.common.methods import REPEATABLE
+from pykvd.common.status import Code, RpcError
+from pykvd.net.transport.client_connection import DEFAULT_LIMITS
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping
@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from pykvd.client.transport import AsyncStream
     from pykvd.client.wire.limits import Times
     from pykvd.client.wire.tls import TLS
-    from pykvd.transport.limits import ClientLimits
+    from pykvd.net.transport.limits import ClientLimits
 
 #: The time limit, in seconds, of calls without a deadline.
 LONGEST_CALL: Final = 3600.0

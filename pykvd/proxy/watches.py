@@ -6,18 +6,18 @@ import asyncio
 from collections import deque
 from typing import TYPE_CHECKING, Final
 
-from pykvd.api.decode import decode
-from pykvd.api.watch import DUPLICATE_ID
-from pykvd.keyrange import FROM_KEY
+from pykvd.api.v3.decode import decode
+from pykvd.api.v3.watch import DUPLICATE_ID
+from pykvd.common.keyrange import FROM_KEY
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.proxy.feeds import Batch, Feed, Feeds, not_resumed
 from pykvd.proxy.upstream import metadata_of
 
 if TYPE_CHECKING:
     from pykvd.client.namespace import Namespace
-    from pykvd.errors import RpcError
+    from pykvd.common.errors import RpcError
+    from pykvd.net.transport import Stream, StreamReceiver
     from pykvd.proxy.upstream import Upstream
-    from pykvd.transport import Stream, StreamReceiver
 
 #: Requests that wait behind a create request before the stream's reading pauses.
 WAITING_REQUESTS: Final = 100

@@ -10,21 +10,21 @@ import asyncio
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
-from pykvd.cluster.membership import Action, Member
+from pykvd.common.errors import Failure, RpcError
+from pykvd.common.logs import get_logger
+from pykvd.common.logs.repeats import Repeats
 from pykvd.config.member import DEFAULT_PEER_URLS
 from pykvd.config.urls import URL
-from pykvd.errors import Failure, RpcError
-from pykvd.logs import get_logger
-from pykvd.logs.repeats import Repeats
 from pykvd.server.peer_urls import look_up, same_places
+from pykvd.store.membership import Action, Member
 
 if TYPE_CHECKING:
     from collections.abc import Coroutine
 
+    from pykvd.cluster.discovery.join_addresses import JoinAddress
+    from pykvd.cluster.node.node import Node
     from pykvd.config import Config
-    from pykvd.discovery.join_addresses import JoinAddress
-    from pykvd.node.node import Node
-    from pykvd.tls import TlsClient
+    from pykvd.net.tls import TlsClient
 
 #: Seconds between two searches, and between two attempts to have the URLs recorded.
 INTERVAL = 1.0
@@ -107,7 +107,7 @@ class Addresses:
         raise Failure.PEER_URL_EXISTS.error()
 
     async def _search(self) -> None:
-        from pykvd.discovery.join_addresses import find_places  # noqa: PLC0415 - only for --join
+        from pykvd.cluster.discovery.join_addresses import find_places  # noqa: PLC0415 - only for --join
 
         node, config = self._node, self._config
         while True:
@@ -124,7 +124,7 @@ class Addresses:
 
     async def _members_at(self, place: JoinAddress) -> list[Member]:
         """The members as one of this cluster at `place` reaches them; none if there is no such."""
-        from pykvd.peer import ask, wire  # noqa: PLC0415 - a lone member starts without it
+        from pykvd.cluster.peer import ask, wire  # noqa: PLC0415 - a lone member starts without it
 
         try:
             answer = await ask(

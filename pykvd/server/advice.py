@@ -11,26 +11,26 @@ from typing import TYPE_CHECKING
 
 import lmdb
 
-from pykvd.cluster.membership import Member
-from pykvd.datadir.storage import Identity
-from pykvd.formats import NewerFormatError
-from pykvd.mvcc.environment import Environment, latest
-from pykvd.mvcc.errors import StoreDamagedError
-from pykvd.mvcc.pages import check_pages
-from pykvd.mvcc.tables import MEMBER_TABLE
+from pykvd.common.formats import NewerFormatError
 from pykvd.server.bootstrap import ForgottenError, directory_of
-from pykvd.wal import Wal
-from pykvd.wal.log import SUFFIX
-from pykvd.wal.record import FrameError, Metadata, NewerRecordError
-from pykvd.wal.segment import SegmentReader
+from pykvd.store.datadir.storage import Identity
+from pykvd.store.membership import Member
+from pykvd.store.mvcc.environment import Environment, latest
+from pykvd.store.mvcc.errors import StoreDamagedError
+from pykvd.store.mvcc.pages import check_pages
+from pykvd.store.mvcc.tables import MEMBER_TABLE
+from pykvd.store.wal import Wal
+from pykvd.store.wal.log import SUFFIX
+from pykvd.store.wal.record import FrameError, Metadata, NewerRecordError
+from pykvd.store.wal.segment import SegmentReader
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
     from pathlib import Path
 
+    from pykvd.common.corruption import DamagedError
     from pykvd.config import Config
-    from pykvd.corruption import DamagedError
-    from pykvd.datadir.directory import Directory
+    from pykvd.store.datadir.directory import Directory
 
 
 def advise(config: Config, error: DamagedError, members: Sequence[Member] = ()) -> None:

@@ -7,29 +7,29 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import TYPE_CHECKING, NamedTuple
 
-from pykvd.autopilot.bootstrap import BootstrapMember
-from pykvd.cluster.membership import Member, cluster_id, member_id
+from pykvd.cluster.autopilot.bootstrap import BootstrapMember
+from pykvd.common.corruption import DamagedError
+from pykvd.common.errors import RpcError
+from pykvd.common.logs import get_logger
 from pykvd.config.urls import URL
 from pykvd.config.values import quote
-from pykvd.corruption import DamagedError
-from pykvd.datadir.directory import Directory, State
-from pykvd.datadir.known_cluster import KnownCluster
-from pykvd.datadir.storage import Bootstrap, Identity
-from pykvd.errors import RpcError
-from pykvd.logs import get_logger
-from pykvd.mvcc.tables import MEMBER_TABLE
 from pykvd.server.etcd_directory import conversion_advice
 from pykvd.server.peer_urls import missing_from, resolve, same_places, spelled
 from pykvd.server.rejoining import was_set_aside
+from pykvd.store.datadir.directory import Directory, State
+from pykvd.store.datadir.known_cluster import KnownCluster
+from pykvd.store.datadir.storage import Bootstrap, Identity
+from pykvd.store.membership import Member, cluster_id, member_id
+from pykvd.store.mvcc.tables import MEMBER_TABLE
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Mapping, Sequence
     from contextlib import AbstractAsyncContextManager
 
     from pykvd.config import Config
-    from pykvd.datadir.storage import Storage
-    from pykvd.tls import TlsClient
-    from pykvd.transport import StreamHandler, UnaryHandler
+    from pykvd.net.tls import TlsClient
+    from pykvd.net.transport import StreamHandler, UnaryHandler
+    from pykvd.store.datadir.storage import Storage
 
     Answering = Callable[
         [Mapping[str, UnaryHandler], Mapping[str, StreamHandler]], AbstractAsyncContextManager[None]
@@ -136,9 +136,9 @@ async def _gather(
     config: Config, tls: TlsClient | None, answering: Answering, on_wait: Callable[[str], None]
 ) -> Bootstrap:
     """Join the cluster that --join leads to, or found one with others."""
-    from pykvd.discovery.acceptor import BootstrapAcceptor  # noqa: PLC0415
-    from pykvd.discovery.join_loop import Bootstrapped, JoinLoop  # noqa: PLC0415 - as below
-    from pykvd.peer import wire  # noqa: PLC0415
+    from pykvd.cluster.discovery.acceptor import BootstrapAcceptor  # noqa: PLC0415
+    from pykvd.cluster.discovery.join_loop import Bootstrapped, JoinLoop  # noqa: PLC0415 - as below
+    from pykvd.cluster.peer import wire  # noqa: PLC0415
 
     own = BootstrapMember(config.name, _texts(config.initial_advertise_peer_urls))
     acceptor_service = BootstrapAcceptor(
@@ -155,7 +155,7 @@ async def _gather(
             each.name: [URL.parse(url) for url in each.urls] for each in outcome.initial_members
         }
         bootstrap = new_cluster(config.name, named, config.initial_cluster_token)
-        acceptor_service.known_cluster.forget()  # if it saw a cluster since its vote, that was this one
+        acceptor_service.known_cluster.forget()  # a cluster seen since its vote was this one
         identity = bootstrap.identity._replace(cluster_id=outcome.cluster_id)
         return bootstrap._replace(identity=identity)
     members = [Member.decode(data) for data in outcome.members]
@@ -194,11 +194,11 @@ async def _initial(config: Config) -> _Initial:
     own, token = config.initial_advertise_peer_urls, config.initial_cluster_token
     if not config.discovers:
         return _Initial(config.initial_members or {config.name: own}, own, token)
-    from pykvd.discovery.errors import DiscoveryError, FullError  # noqa: PLC0415 - few ask for it
+    from pykvd.cluster.discovery.errors import DiscoveryError, FullError  # noqa: PLC0415 - few ask for it
 
     try:
         if config.discovery_srv:
-            from pykvd.discovery.domain import find_members  # noqa: PLC0415
+            from pykvd.cluster.discovery.domain import find_members  # noqa: PLC0415
 
             found = await find_members(config)
             listed = [found.advertised.get(url, url) for url in own]
@@ -209,11 +209,11 @@ async def _initial(config: Config) -> _Initial:
                 "discovery URL should not be set when joining existing initial cluster"
             )
         if config.discovery:
-            from pykvd.discovery import tokens  # noqa: PLC0415
+            from pykvd.cluster.discovery import tokens  # noqa: PLC0415
 
             return _Initial(await tokens.join(config), own, config.discovery)
         if config.discovery_endpoints:
-            from pykvd.discovery.service import join  # noqa: PLC0415
+            from pykvd.cluster.discovery.service import join  # noqa: PLC0415
 
             return _Initial(await join(config), own, config.discovery_token)
     except FullError as error:
@@ -250,7 +250,7 @@ async def ask_others(
     failures: list[str] = []
     if not others:
         return failures
-    from pykvd.peer import fetch_members  # noqa: PLC0415 - one without others starts sooner
+    from pykvd.cluster.peer import fetch_members  # noqa: PLC0415 - one without others starts sooner
 
     asked = (fetch_members(each.peer_urls, ASKING_TIMEOUT, tls=tls) for each in others)
     for answer in await asyncio.gather(*asked, return_exceptions=True):
@@ -370,7 +370,7 @@ async def _join(
     others = [str(url) for name, urls in named.items() if name != config.name for url in urls]
     if not others:
         raise BootstrapError("--initial-cluster lists no other member to join")
-    from pykvd.peer import fetch_members  # noqa: PLC0415
+    from pykvd.cluster.peer import fetch_members  # noqa: PLC0415
 
     identity, encoded = await fetch_members(others, JOIN_TIMEOUT, tls=tls)
     existing = [Member.decode(data) for data in encoded]

@@ -35,8 +35,8 @@ def conversion_advice(config: Config) -> str:
 
 
 def _content(database: Path) -> str:
-    from pykvd.bolt.pages import BoltError  # noqa: PLC0415  # for this message only
-    from pykvd.etcdfiles.database import EtcdDatabase  # noqa: PLC0415
+    from pykvd.store.etcdfiles.bolt.pages import BoltError  # noqa: PLC0415  # for this message only
+    from pykvd.store.etcdfiles.database import EtcdDatabase  # noqa: PLC0415
 
     try:
         found = EtcdDatabase(database)

@@ -5,15 +5,15 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from pykvd.config.sizes import json_bytes, message_bytes
-from pykvd.listening import listen_error
+from pykvd.net.listening import listen_error
+from pykvd.net.transport import Limits
 from pykvd.server.descriptors import connections
-from pykvd.transport import Limits
 
 if TYPE_CHECKING:
     from pykvd.config import Config
     from pykvd.config.urls import URL
-    from pykvd.tls import TlsServer
-    from pykvd.transport import Server as Listener
+    from pykvd.net.tls import TlsServer
+    from pykvd.net.transport import Server as Listener
 
 
 def client_limits(config: Config) -> Limits:

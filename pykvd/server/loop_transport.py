@@ -8,13 +8,13 @@ import time
 from collections import deque
 from typing import TYPE_CHECKING
 
-from pykvd.api.in_process import ForkedError, new_peer
+from pykvd.api.v3.in_process import ForkedError, new_peer
 from pykvd.client.transport import CallError
-from pykvd.status import Code, RpcError
+from pykvd.common.status import Code, RpcError
 
 if TYPE_CHECKING:
-    from pykvd.api.calls import ClientEvent, LocalCall, LocalStream
-    from pykvd.api.in_process import Host, InProcessServices
+    from pykvd.api.v3.calls import ClientEvent, LocalCall, LocalStream
+    from pykvd.api.v3.in_process import Host, InProcessServices
     from pykvd.client.transport import Metadata
 
 DEADLINE = "context deadline exceeded"

@@ -5,24 +5,24 @@ import random
 from dataclasses import replace
 from typing import TYPE_CHECKING
 
-from pykvd.api.quota import SpaceQuota
-from pykvd.api.services import Services
+from pykvd.api.metrics import Metrics
+from pykvd.api.v3.services import Services
+from pykvd.cluster.maintenance.autocompaction import AutoCompactor
+from pykvd.cluster.maintenance.autopilot import Autopilot
+from pykvd.cluster.maintenance.consistency import ConsistencyMonitor
+from pykvd.cluster.maintenance.prober import Prober
+from pykvd.cluster.maintenance.space import SpaceKeeper
+from pykvd.cluster.node.node import Node
+from pykvd.cluster.node.space_quota import SpaceQuota
+from pykvd.common.logs import get_logger
 from pykvd.config import Config, ConfigError
-from pykvd.logs import get_logger
-from pykvd.metrics import Metrics
-from pykvd.node.node import Node
 from pykvd.server.addresses import Addresses
-from pykvd.upkeep.autocompaction import AutoCompactor
-from pykvd.upkeep.autopilot import Autopilot
-from pykvd.upkeep.consistency import ConsistencyMonitor
-from pykvd.upkeep.prober import Prober
-from pykvd.upkeep.space import SpaceKeeper
 
 if TYPE_CHECKING:
-    from pykvd.api.tracing import CallTracer
-    from pykvd.archive.objects import Archive
-    from pykvd.tls import TlsClient
-    from pykvd.upkeep.archiver import Archiver
+    from pykvd.api.v3.tracing import CallTracer
+    from pykvd.cluster.maintenance.archiver import Archiver
+    from pykvd.net.tls import TlsClient
+    from pykvd.store.archive.objects import Archive
 
 _MEBIBYTE = 1 << 20
 _log = get_logger("server")
@@ -138,8 +138,8 @@ def open_archive(config: Config) -> "Archive | None":
     """Open the place of `--backup-to`, if it is set. Raises ConfigError if it cannot be used."""
     if not config.backup_to:
         return None
-    from pykvd.archive import ArchiveError  # noqa: PLC0415 - others start sooner
-    from pykvd.archive.objects import Archive  # noqa: PLC0415
+    from pykvd.store.archive import ArchiveError  # noqa: PLC0415 - others start sooner
+    from pykvd.store.archive.objects import Archive  # noqa: PLC0415
 
     try:
         return Archive.open(config.backup_to, config.backup_key_file)
@@ -148,14 +148,14 @@ def open_archive(config: Config) -> "Archive | None":
 
 
 def _make_archiver(node: Node, config: Config, archive: "Archive") -> "Archiver":
-    from pykvd.upkeep.archiver import Archiver  # noqa: PLC0415
+    from pykvd.cluster.maintenance.archiver import Archiver  # noqa: PLC0415
 
     return Archiver(node, config, archive)
 
 
 def _make_tracer(config: Config) -> "CallTracer":
     """Make the tracer, if tracing is on. Raises ConfigError if its packages are missing."""
-    from pykvd.api.tracing import CallTracer, make_provider  # noqa: PLC0415 - heavy, and rarely used
+    from pykvd.api.v3.tracing import CallTracer, make_provider  # noqa: PLC0415 - heavy, and rarely used
 
     rate = config.distributed_tracing_sampling_rate
     return CallTracer(make_provider(config), rate, random.Random())

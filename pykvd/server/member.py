@@ -7,25 +7,25 @@ import contextlib
 import warnings
 from typing import TYPE_CHECKING, Self
 
-from pykvd.corruption import DamagedError
-from pykvd.hostport import join_host_port
+from pykvd.common.corruption import DamagedError
+from pykvd.common.hostport import join_host_port
+from pykvd.common.shield import shield
 from pykvd.raft import InvariantError
 from pykvd.server.running import RunningMember
 from pykvd.server.settings import EmbeddedSettings, PathLike
-from pykvd.shield import shield
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
     from types import EllipsisType
 
-    from pykvd.api.in_process import InProcessServices
+    from pykvd.api.metrics import Metrics
+    from pykvd.api.v3.in_process import InProcessServices
     from pykvd.client import AsyncClient
-    from pykvd.cluster.membership import Member
+    from pykvd.cluster.node.node import Node
+    from pykvd.cluster.peer import PeerNetwork
     from pykvd.config import Config
-    from pykvd.metrics import Metrics
-    from pykvd.node.node import Node
-    from pykvd.peer import PeerNetwork
-    from pykvd.workers.processes import Workers
+    from pykvd.server.workers.processes import Workers
+    from pykvd.store.membership import Member
 
 
 class Server:

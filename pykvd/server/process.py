@@ -13,23 +13,23 @@ from pathlib import Path
 
 import uvloop
 
+from pykvd.common.corruption import DamagedError
+from pykvd.common.errors import RpcError
+from pykvd.common.formats import NewerFormatError
+from pykvd.common.levels import HIGHEST
+from pykvd.common.logs import get_logger
+from pykvd.common.logs.repeats import Repeats
+from pykvd.common.oserrors import opening
+from pykvd.common.version import API_VERSION, VERSION, build
 from pykvd.config import Config, ConfigError
-from pykvd.corruption import DamagedError
-from pykvd.errors import RpcError
-from pykvd.formats import NewerFormatError
-from pykvd.levels import HIGHEST
-from pykvd.logs import get_logger
-from pykvd.logs.repeats import Repeats
-from pykvd.mvcc.environment import fsync_directory
-from pykvd.oserrors import opening
 from pykvd.server.bootstrap import BootstrapError, FullClusterError
 from pykvd.server.descriptors import raise_limit
 from pykvd.server.member import Server
 from pykvd.server.rejoining import left_file, may_rejoin, set_aside, stay_out
 from pykvd.server.running import RemovedError
 from pykvd.server.systemd import READY, STOPPING, notify
-from pykvd.version import API_VERSION, VERSION, build
-from pykvd.wal import WalError
+from pykvd.store.mvcc.environment import fsync_directory
+from pykvd.store.wal import WalError
 
 #: The switch interval: threads that return from the disk should not wait 5 ms for a busy loop
 #: (docs/adr/0002-wal-format.md has the measurement).
@@ -115,7 +115,7 @@ def _make_server(config: Config) -> Server:
         config = replace(config, force_new_cluster=True)
     server = Server(config)
     if config.workers:
-        from pykvd.workers.processes import Workers  # noqa: PLC0415 - few ask for them
+        from pykvd.server.workers.processes import Workers  # noqa: PLC0415 - few ask for them
 
         server.workers_type = Workers
     return server

@@ -10,11 +10,11 @@ import asyncio
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from pykvd.corruption import DamagedError
-from pykvd.datadir.directory import ASIDE, LEFT, Directory
-from pykvd.logs import get_logger
-from pykvd.wal import DataDirLock
-from pykvd.wal.log import SUFFIX
+from pykvd.common.corruption import DamagedError
+from pykvd.common.logs import get_logger
+from pykvd.store.datadir.directory import ASIDE, LEFT, Directory
+from pykvd.store.wal import DataDirLock
+from pykvd.store.wal.log import SUFFIX
 
 if TYPE_CHECKING:
     from pykvd.config import Config

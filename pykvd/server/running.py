@@ -7,20 +7,21 @@ import contextlib
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from pykvd.api.in_process import InProcessServices
-from pykvd.api.services import make_services
-from pykvd.auth.options import InvalidAuthOptionsError, make_tokens
+from pykvd.api.v3.in_process import InProcessServices
+from pykvd.api.v3.services import make_services
+from pykvd.cluster.node.config import NodeConfig
+from pykvd.cluster.node.feature_level import random_identity
+from pykvd.cluster.node.force_new_cluster import RemovedMemberError, expel_others
+from pykvd.cluster.node.machine import THIS_MACHINE
+from pykvd.cluster.node.node import Node
+from pykvd.common.corruption import DamagedError
+from pykvd.common.logs import get_logger
+from pykvd.common.version import API_VERSION
 from pykvd.config import Config, ConfigError
 from pykvd.config.sizes import RECOMMENDED_REQUEST_BYTES, message_bytes
-from pykvd.corruption import DamagedError
-from pykvd.datadir.storage import Storage, open_storage, reading
-from pykvd.listening import by_address, check_free
-from pykvd.logs import get_logger
-from pykvd.node.config import NodeConfig
-from pykvd.node.feature_level import random_identity
-from pykvd.node.force_new_cluster import RemovedMemberError, expel_others
-from pykvd.node.machine import THIS_MACHINE
-from pykvd.node.node import Node
+from pykvd.net.listening import by_address, check_free
+from pykvd.net.transport import Server as Listener
+from pykvd.net.transport.budget import MemoryBudget
 from pykvd.raft import InvariantError
 from pykvd.server.bootstrap import (
     BootstrapError,
@@ -34,23 +35,22 @@ from pykvd.server.listeners import client_limits, listen
 from pykvd.server.machine_memory import usable_memory
 from pykvd.server.maintenance import MaintenanceTasks, open_archive
 from pykvd.server.storage_report import report_opened
-from pykvd.transport import Server as Listener
-from pykvd.transport.budget import MemoryBudget
-from pykvd.version import API_VERSION
+from pykvd.store.auth.options import InvalidAuthOptionsError, make_tokens
+from pykvd.store.datadir.storage import Storage, open_storage, reading
 
 # HTTP, TLS and the peer network are imported where they are used: a server without them starts
 # sooner.
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 
-    from pykvd.api.services import Services
-    from pykvd.auth.tokens import Tokens
+    from pykvd.api.pages import Endpoints
+    from pykvd.api.v3.services import Services
+    from pykvd.cluster.peer import PeerNetwork
     from pykvd.config.urls import URL
-    from pykvd.endpoints import Endpoints
-    from pykvd.peer import PeerNetwork
-    from pykvd.tls.configured import MemberTls
-    from pykvd.transport import Http, StreamHandler, UnaryHandler
-    from pykvd.workers.processes import Workers
+    from pykvd.net.tls.configured import MemberTls
+    from pykvd.net.transport import Http, StreamHandler, UnaryHandler
+    from pykvd.server.workers.processes import Workers
+    from pykvd.store.auth.tokens import Tokens
 
 #: The default of --connection-memory-bytes is the memory divided by this.
 MEMORY_SHARE = 4
@@ -207,7 +207,7 @@ class RunningMember:
         )
         self._refusing.callback(services.stop)
         if _listens(config):
-            from pykvd.endpoints import Endpoints  # noqa: PLC0415
+            from pykvd.api.pages import Endpoints  # noqa: PLC0415
 
             self.endpoints = Endpoints(node, services, config, maintenance.metrics, self._budget)
             self._add(self.endpoints)
@@ -291,7 +291,7 @@ class RunningMember:
         self, unary: Mapping[str, UnaryHandler], streams: Mapping[str, StreamHandler]
     ) -> AsyncIterator[None]:
         """Answer other members on the peer port before this one has data."""
-        from pykvd.peer import PeerLimits  # noqa: PLC0415
+        from pykvd.cluster.peer import PeerLimits  # noqa: PLC0415
 
         limits = PeerLimits().listener()
         listener = Listener(unary=unary, streams=streams, limits=limits, budget=self._budget)
@@ -304,7 +304,7 @@ class RunningMember:
             await listener.close()
 
     def _make_network(self, node: Node) -> PeerNetwork:
-        from pykvd.peer import PeerLimits, PeerNetwork  # noqa: PLC0415
+        from pykvd.cluster.peer import PeerLimits, PeerNetwork  # noqa: PLC0415
 
         self._network = (self._network_type or PeerNetwork)(
             member_id=node.member_id,
@@ -320,7 +320,7 @@ class RunningMember:
     def _make_workers(self, node: Node, maintenance: MaintenanceTasks) -> Workers | None:
         if not self._workers_type:
             return None
-        from pykvd.workers.processes import Parts  # noqa: PLC0415
+        from pykvd.server.workers.processes import Parts  # noqa: PLC0415
 
         parts = Parts(
             node=node,
@@ -380,7 +380,7 @@ def _tokens(config: Config) -> Tokens:
 
 
 def _member_tls(config: Config) -> MemberTls:
-    from pykvd.tls.configured import member_tls  # noqa: PLC0415
+    from pykvd.net.tls.configured import member_tls  # noqa: PLC0415
 
     return member_tls(config)
 

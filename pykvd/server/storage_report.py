@@ -2,14 +2,14 @@
 
 from typing import TYPE_CHECKING
 
-from pykvd.cluster.membership import Member
-from pykvd.logs import get_logger
-from pykvd.mvcc.errors import StoreDamagedError
-from pykvd.mvcc.tables import MEMBER_TABLE, REMOVED_TABLE
+from pykvd.common.logs import get_logger
+from pykvd.store.membership import Member
+from pykvd.store.mvcc.errors import StoreDamagedError
+from pykvd.store.mvcc.tables import MEMBER_TABLE, REMOVED_TABLE
 
 if TYPE_CHECKING:
     from pykvd.config import Config
-    from pykvd.datadir.storage import Storage
+    from pykvd.store.datadir.storage import Storage
 
 _log = get_logger("server")
 

@@ -3,7 +3,7 @@
 import os
 import socket
 
-from pykvd.logs import get_logger
+from pykvd.common.logs import get_logger
 
 READY = "READY=1"
 STOPPING = "STOPPING=1"

@@ -13,7 +13,7 @@ import grpc
 from google.protobuf import json_format
 from google.protobuf.message_factory import GetMessageClass
 
-from pykvd.gateway.routes import ROUTES, find_method
+from pykvd.api.gateway.routes import ROUTES, find_method
 from pykvd.pb import rpc_pb2
 
 #: The first route of each method.

@@ -68,7 +68,7 @@ class _File:
 
 
 class MemoryFileSystem:
-    """See `pykvd.wal.filesystem.FileSystem`; `capacity_bytes` makes a small disk."""
+    """See `pykvd.store.wal.filesystem.FileSystem`; `capacity_bytes` makes a small disk."""
 
     def __init__(self, capacity_bytes: int | None = None) -> None:
         self.capacity_bytes = capacity_bytes

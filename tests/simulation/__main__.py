@@ -11,9 +11,9 @@ import time
 from collections import Counter
 from multiprocessing import get_context
 
-from tests.simulation.rare import never_reached
-from tests.simulation.run import SeedFailed, attempt, run_world
-from tests.simulation.world import World
+from tests.simulation.simulator.rare import never_reached
+from tests.simulation.simulator.run import SeedFailed, attempt, run_world
+from tests.simulation.simulator.world import World
 
 SHOWN_FAILURES = 5
 
@@ -53,7 +53,7 @@ def run_many(first: int, count: int, processes: int | None) -> int:
 
 def show_planted(first: int) -> int:
     """Print the table of planted faults, as Markdown; returns the exit status."""
-    from tests.simulation.planted import FAULTS, SEEDS_MAX, find
+    from tests.simulation.simulator.planted import FAULTS, SEEDS_MAX, find
 
     missed = 0
     print("| what is broken | seeds until it is found |\n| --- | ---: |")

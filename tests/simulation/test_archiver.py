@@ -6,19 +6,24 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from pykvd.archive import retention
-from pykvd.archive.catalog import Catalog
-from pykvd.archive.names import Name, ObjectKind
 from pykvd.backup.replay import Part, Replay
-from pykvd.upkeep.archive_check import Inspector, Verdict
-from tests.simulation.archive_world import LAG_SECONDS, ArchiveWorld, archiving, run_archive
-from tests.simulation.run import SeedFailed, run_world
+from pykvd.cluster.maintenance.archive_check import Inspector, Verdict
+from pykvd.store.archive import retention
+from pykvd.store.archive.catalog import Catalog
+from pykvd.store.archive.names import Name, ObjectKind
+from tests.simulation.simulator.archive_world import (
+    LAG_SECONDS,
+    ArchiveWorld,
+    archiving,
+    run_archive,
+)
+from tests.simulation.simulator.run import SeedFailed, run_world
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from pykvd.archive.changes import Changes
-    from pykvd.archive.history import RestorableHistory
+    from pykvd.store.archive.changes import Changes
+    from pykvd.store.archive.history import RestorableHistory
 
 
 def _seeds(quick: int, long: int) -> list[object]:

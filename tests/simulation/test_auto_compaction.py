@@ -4,10 +4,10 @@ from types import SimpleNamespace
 
 import pytest
 
-from pykvd.apply.commands import Command
+from pykvd.cluster.maintenance.autocompaction import AutoCompactor
 from pykvd.pb import rpc_pb2 as rpc
-from pykvd.upkeep.autocompaction import AutoCompactor
-from tests.simulation.loop import ProcessLoop, Scheduler
+from pykvd.store.apply.commands import Command
+from tests.simulation.simulator.loop import ProcessLoop, Scheduler
 
 
 class WrittenEverySecond:

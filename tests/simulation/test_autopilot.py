@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from tests.simulation.fleet import is_changing
-from tests.simulation.script import Script
+from tests.simulation.simulator.fleet import is_changing
+from tests.simulation.simulator.script import Script
 
 
 def test_a_removal_is_decided_anew_after_a_change_of_leader() -> None:

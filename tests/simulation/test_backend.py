@@ -9,11 +9,11 @@ from typing import TYPE_CHECKING, Protocol
 
 import pytest
 
-from pykvd.mvcc.backend import Backend
-from pykvd.mvcc.environment import Environment
-from tests.simulation.backend import simulated_backend
-from tests.simulation.loop import ProcessLoop, Scheduler
-from tests.unit.mvcc.disk import since
+from pykvd.store.mvcc.backend import Backend
+from pykvd.store.mvcc.environment import Environment
+from tests.simulation.simulator.backend import simulated_backend
+from tests.simulation.simulator.loop import ProcessLoop, Scheduler
+from tests.unit.store.mvcc.disk import since
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Coroutine

@@ -1,7 +1,8 @@
 """Members without data found a cluster once, whatever the network and the name server do.
 
-The product's own search for a cluster (`JoinLoop`, `BootstrapAcceptor`) runs in processes of virtual time. For
-a while messages are lost, processes die, and names lead to some of the members or elsewhere.
+The product's own search for a cluster (`JoinLoop`, `BootstrapAcceptor`) runs in processes of
+virtual time. For a while messages are lost, processes die, and names lead to some of the members or
+elsewhere.
 """
 
 from __future__ import annotations
@@ -14,17 +15,17 @@ from typing import TYPE_CHECKING, Any, cast
 import pytest
 
 from pykvd import Config
-from pykvd.autopilot.bootstrap import BootstrapMember, electorate
-from pykvd.cluster.membership import Member, member_id
+from pykvd.cluster.autopilot.bootstrap import BootstrapMember, electorate
+from pykvd.cluster.discovery import join_loop
+from pykvd.cluster.discovery.acceptor import BootstrapAcceptor
+from pykvd.cluster.discovery.join_addresses import JoinAddress
+from pykvd.cluster.discovery.join_loop import Bootstrapped, JoinLoop
+from pykvd.cluster.peer import wire
+from pykvd.common.errors import Code, RpcError
 from pykvd.config.urls import URL
-from pykvd.discovery import join_loop
-from pykvd.discovery.acceptor import BootstrapAcceptor
-from pykvd.discovery.join_addresses import JoinAddress
-from pykvd.discovery.join_loop import Bootstrapped, JoinLoop
-from pykvd.errors import Code, RpcError
-from pykvd.peer import wire
+from pykvd.store.membership import Member, member_id
 from tests.harness.server import memory_directory
-from tests.simulation.loop import ProcessLoop, Scheduler
+from tests.simulation.simulator.loop import ProcessLoop, Scheduler
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence

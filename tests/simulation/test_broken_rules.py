@@ -10,27 +10,27 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from pykvd.datadir.committer import Committer
-from pykvd.node.reads import ReadQueue
+from pykvd.cluster.node.reads import ReadQueue
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.raft.core import Raft
 from pykvd.raft.leader import Leader
 from pykvd.raft.log import RaftLog
-from pykvd.watch.hub import Hub
-from tests.simulation.disk import DiskSpeed, SimulatedWalWriter
-from tests.simulation.network import NetworkConditions
-from tests.simulation.operation import Method, Outcome
-from tests.simulation.plan import Plan, draw_plan
-from tests.simulation.raft_checks import Violation
-from tests.simulation.run import SeedFailed, run_world
-from tests.simulation.script import Script
-from tests.simulation.world import World
+from pykvd.store.datadir.committer import Committer
+from pykvd.store.watch.hub import Hub
+from tests.simulation.simulator.disk import DiskSpeed, SimulatedWalWriter
+from tests.simulation.simulator.network import NetworkConditions
+from tests.simulation.simulator.operation import Method, Outcome
+from tests.simulation.simulator.plan import Plan, draw_plan
+from tests.simulation.simulator.raft_checks import Violation
+from tests.simulation.simulator.run import SeedFailed, run_world
+from tests.simulation.simulator.script import Script
+from tests.simulation.simulator.world import World
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
     from pykvd.raft import Entry, Message
-    from tests.simulation.member import Process
+    from tests.simulation.simulator.member import Process
 
 SEEDS = 200
 PLAIN = {"users": (), "quota_bytes": 0, "weights": {"put": 3.0, "get": 3.0}, "think_seconds": 0.1}
@@ -95,7 +95,7 @@ def lose_power_after_a_write() -> None:
 
 def test_acknowledging_before_the_sync_loses_writes(monkeypatch: pytest.MonkeyPatch) -> None:
     """The same without the check of each disk: those of the cluster tell."""
-    monkeypatch.setattr("tests.simulation.raft_checks.LogChecks.opened", lambda *_: None)
+    monkeypatch.setattr("tests.simulation.simulator.raft_checks.LogChecks.opened", lambda *_: None)
     lose_power_after_a_write()
     monkeypatch.setattr(SimulatedWalWriter, "honest", False)
     with pytest.raises(Violation, match="lacks committed entry"):
@@ -238,7 +238,7 @@ def test_an_applied_index_outside_of_its_transaction_is_wrong_after_a_crash(
 def test_applying_a_command_twice_is_noticed(monkeypatch: pytest.MonkeyPatch) -> None:
     """Proposals that the network doubles become entries of their own."""
     monkeypatch.setattr(
-        "tests.simulation.network.Network.send",
+        "tests.simulation.simulator.network.Network.send",
         _without_once(monkeypatch),
     )
     failure = first_failure(("bad network",))
@@ -246,7 +246,7 @@ def test_applying_a_command_twice_is_noticed(monkeypatch: pytest.MonkeyPatch) ->
 
 
 def _without_once(monkeypatch: pytest.MonkeyPatch) -> Callable[..., None]:
-    from tests.simulation.network import Network
+    from tests.simulation.simulator.network import Network
 
     send = Network.send
 

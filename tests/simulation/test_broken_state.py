@@ -9,20 +9,20 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from pykvd.apply.applier import Applier
-from pykvd.apply.permissions import Permissions
-from pykvd.auth.store import AuthStore
-from pykvd.errors import Failure
-from pykvd.node.node import Node
+from pykvd.cluster.maintenance.space import SpaceKeeper
+from pykvd.cluster.node.node import Node
+from pykvd.common.errors import Failure
 from pykvd.pb import pykvd_pb2 as pb
 from pykvd.pb import rpc_pb2 as rpc
-from pykvd.upkeep.space import SpaceKeeper
-from tests.simulation.auth_check import check_auth
-from tests.simulation.auth_model import AuthState, Interval, Roles, Users
-from tests.simulation.operation import Method, Operation, Outcome
-from tests.simulation.raft_checks import Violation
+from pykvd.store.apply.applier import Applier
+from pykvd.store.apply.permissions import Permissions
+from pykvd.store.auth.store import AuthStore
+from tests.simulation.simulator.auth_check import check_auth
+from tests.simulation.simulator.auth_model import AuthState, Interval, Roles, Users
+from tests.simulation.simulator.operation import Method, Operation, Outcome
+from tests.simulation.simulator.raft_checks import Violation
+from tests.simulation.simulator.time_check import Times, check_times
 from tests.simulation.test_broken_rules import first_failure
-from tests.simulation.time_check import Times, check_times
 
 if TYPE_CHECKING:
     from collections.abc import Callable

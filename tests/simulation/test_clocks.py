@@ -2,8 +2,8 @@
 
 import pytest
 
-from tests.simulation.clocks import right_time
-from tests.simulation.script import Script
+from tests.simulation.simulator.clocks import right_time
+from tests.simulation.simulator.script import Script
 
 
 @pytest.mark.parametrize("error", [-86400.0, 86400.0])

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from tests.simulation.corruption import KINDS
-from tests.simulation.script import Script
+from tests.simulation.simulator.corruption import KINDS
+from tests.simulation.simulator.script import Script
 
 
 @pytest.mark.parametrize("kind", ["log lost", "store lost", "directory emptied"])

@@ -5,8 +5,8 @@ from __future__ import annotations
 from itertools import pairwise
 from typing import TYPE_CHECKING
 
-from tests.simulation.peers import SimulatedPeers
-from tests.simulation.script import Script
+from tests.simulation.simulator.peers import SimulatedPeers
+from tests.simulation.simulator.script import Script
 
 if TYPE_CHECKING:
     import pytest

@@ -5,10 +5,10 @@ from __future__ import annotations
 import pytest
 
 from pykvd.pb import rpc_pb2 as rpc
-from tests.simulation.disk import DiskSpeed
-from tests.simulation.operation import Method
-from tests.simulation.script import Script
-from tests.simulation.world import ELECTION_SECONDS, HEARTBEAT_SECONDS
+from tests.simulation.simulator.disk import DiskSpeed
+from tests.simulation.simulator.operation import Method
+from tests.simulation.simulator.script import Script
+from tests.simulation.simulator.world import ELECTION_SECONDS, HEARTBEAT_SECONDS
 
 #: A vote takes longer to be stored than a tick lasts.
 SLOW = (1.5 * HEARTBEAT_SECONDS, 1.5 * HEARTBEAT_SECONDS)

@@ -11,22 +11,22 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from pykvd.cluster.membership import Member
-from pykvd.datadir.storage import Bootstrap, Identity
-from pykvd.node import force_new_cluster
-from pykvd.node.force_new_cluster import expel_others
-from pykvd.wal import EntryRecord, HardState
+from pykvd.cluster.node import force_new_cluster
+from pykvd.cluster.node.force_new_cluster import expel_others
+from pykvd.store.datadir.storage import Bootstrap, Identity
+from pykvd.store.membership import Member
+from pykvd.store.wal import EntryRecord, HardState
 from tests.harness.models import seeds
-from tests.simulation.disaster import lose_all_but
-from tests.simulation.disk import Disk, DiskSpeed, Unsynced
-from tests.simulation.loop import ProcessLoop, Scheduler
-from tests.simulation.script import Script
-from tests.simulation.world import MEMORY, World
+from tests.simulation.simulator.disaster import lose_all_but
+from tests.simulation.simulator.disk import Disk, DiskSpeed, Unsynced
+from tests.simulation.simulator.loop import ProcessLoop, Scheduler
+from tests.simulation.simulator.script import Script
+from tests.simulation.simulator.world import MEMORY, World
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
 
-    from pykvd.datadir.storage import Storage
+    from pykvd.store.datadir.storage import Storage
 
 #: What is not synced is lost by sectors: after an entry of such a size each record may be the last.
 PADDINGS = range(0, 512, 16)
@@ -158,7 +158,7 @@ def test_without_the_mark_of_the_commit_nobody_leads(monkeypatch: pytest.MonkeyP
         expel(storage, identity)
         storage.wal, storage.hard_state = wal, state
 
-    monkeypatch.setattr("tests.simulation.member.expel_others", forget_mark)
+    monkeypatch.setattr("tests.simulation.simulator.member.expel_others", forget_mark)
     with suppress(_Seen), Script() as script:
         script.put(script.leader, b"k1")
         left = script.followers[0]

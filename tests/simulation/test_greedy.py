@@ -5,10 +5,10 @@ from __future__ import annotations
 import pytest
 
 from tests.harness.models import seeds
-from tests.simulation.network import NetworkConditions
-from tests.simulation.operation import Method, Outcome
-from tests.simulation.plan import FAULTS, Plan
-from tests.simulation.run import run_seed
+from tests.simulation.simulator.network import NetworkConditions
+from tests.simulation.simulator.operation import Method, Outcome
+from tests.simulation.simulator.plan import FAULTS, Plan
+from tests.simulation.simulator.run import run_seed
 
 #: An entry of the least size takes a quarter of a second, all Puts of a greedy client 3 s.
 #: Without jitter a link keeps the order, as TCP does.

@@ -8,18 +8,18 @@ from typing import TYPE_CHECKING
 import pytest
 
 from pykvd.pb.kv_pb2 import KeyValue
-from tests.simulation.history import check_history, is_serializable
-from tests.simulation.lease_check import check_leases
-from tests.simulation.operation import Method, Operation, Outcome
-from tests.simulation.plan import Plan
-from tests.simulation.raft_checks import Violation
-from tests.simulation.run import run_seed
-from tests.simulation.truth import LeaseEnd
+from tests.simulation.simulator.history import check_history, is_serializable
+from tests.simulation.simulator.lease_check import check_leases
+from tests.simulation.simulator.operation import Method, Operation, Outcome
+from tests.simulation.simulator.plan import Plan
+from tests.simulation.simulator.raft_checks import Violation
+from tests.simulation.simulator.run import run_seed
+from tests.simulation.simulator.truth import LeaseEnd
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from tests.simulation.world import World
+    from tests.simulation.simulator.world import World
 
 
 @pytest.fixture(scope="module")

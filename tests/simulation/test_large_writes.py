@@ -6,18 +6,18 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from pykvd.node.large_writes import LargeWrites
+from pykvd.cluster.node.large_writes import LargeWrites
+from pykvd.common.version import build
 from pykvd.pb import rpc_pb2 as rpc
-from pykvd.version import build
-from tests.simulation.disaster import lose_all_but
-from tests.simulation.operation import Method, Outcome
-from tests.simulation.planted import FAULTS
-from tests.simulation.raft_checks import Violation
-from tests.simulation.script import Script
+from tests.simulation.simulator.disaster import lose_all_but
+from tests.simulation.simulator.operation import Method, Outcome
+from tests.simulation.simulator.planted import FAULTS
+from tests.simulation.simulator.raft_checks import Violation
+from tests.simulation.simulator.script import Script
 
 if TYPE_CHECKING:
-    from tests.simulation.member import Process
-    from tests.simulation.operation import Operation
+    from tests.simulation.simulator.member import Process
+    from tests.simulation.simulator.operation import Operation
 
 KEYS = 40
 ALL = {"key": b"k", "range_end": b"l"}

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import pytest
 
-from pykvd.autopilot.leadership import PAUSE
+from pykvd.cluster.autopilot.leadership import PAUSE
 from pykvd.pb import rpc_pb2 as rpc
-from tests.simulation.disk import DiskSpeed
-from tests.simulation.member import Process
-from tests.simulation.operation import Method, Outcome
-from tests.simulation.script import Script
-from tests.simulation.world import ELECTION_SECONDS
+from tests.simulation.simulator.disk import DiskSpeed
+from tests.simulation.simulator.member import Process
+from tests.simulation.simulator.operation import Method, Outcome
+from tests.simulation.simulator.script import Script
+from tests.simulation.simulator.world import ELECTION_SECONDS
 
 PAUSE_SECONDS = PAUSE * ELECTION_SECONDS
 SLOW = DiskSpeed(sync=(0.1, 0.2))

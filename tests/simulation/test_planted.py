@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.simulation.planted import FAULTS, find
+from tests.simulation.simulator.planted import FAULTS, find
 
 FOUND_SOON = (
     "empty page ends stream",

@@ -9,8 +9,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.simulation.run import SeedFailed, run_seed, run_world
-from tests.simulation.world import World
+from tests.simulation.simulator.run import SeedFailed, run_seed, run_world
+from tests.simulation.simulator.world import World
 
 ROOT = Path(__file__).parents[2]
 SEEDS = (1, 17, *(pytest.param(seed, marks=pytest.mark.long) for seed in (14, 35)))

@@ -6,11 +6,11 @@ from dataclasses import replace
 
 import pytest
 
-from tests.simulation.archive_world import ArchiveWorld, archiving
-from tests.simulation.planted import FAULTS
-from tests.simulation.rot import KEY, RIGHT
-from tests.simulation.run import SeedFailed, run_world
-from tests.simulation.script import Script
+from tests.simulation.simulator.archive_world import ArchiveWorld, archiving
+from tests.simulation.simulator.planted import FAULTS
+from tests.simulation.simulator.rot import KEY, RIGHT
+from tests.simulation.simulator.run import SeedFailed, run_world
+from tests.simulation.simulator.script import Script
 
 
 def test_a_corrupt_leader_hands_over_instead_of_sending_its_store() -> None:

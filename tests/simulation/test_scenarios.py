@@ -10,16 +10,16 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from pykvd.cluster.membership import Action, Member
 from pykvd.pb import rpc_pb2 as rpc
+from pykvd.store.membership import Action, Member
 from tests.harness.models import seeds
-from tests.simulation.operation import Method, Outcome
-from tests.simulation.plan import Plan
-from tests.simulation.run import run_seed
-from tests.simulation.script import Script
+from tests.simulation.simulator.operation import Method, Outcome
+from tests.simulation.simulator.plan import Plan
+from tests.simulation.simulator.run import run_seed
+from tests.simulation.simulator.script import Script
 
 if TYPE_CHECKING:
-    from tests.simulation.member import Process
+    from tests.simulation.simulator.member import Process
 
 
 def loaded(seed: int, faults: tuple[str, ...], **settings: object) -> None:

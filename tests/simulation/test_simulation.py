@@ -7,8 +7,8 @@ from collections import Counter
 
 import pytest
 
-from tests.simulation.rare import never_reached
-from tests.simulation.run import attempt, run_seed
+from tests.simulation.simulator.rare import never_reached
+from tests.simulation.simulator.run import attempt, run_seed
 
 SEEDS = 40
 CHUNK = 5

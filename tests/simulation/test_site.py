@@ -5,26 +5,29 @@ from collections import Counter
 
 import pytest
 
-from pykvd.apply.cluster_state import identity_request
-from pykvd.autopilot.bootstrap import to_propose
-from tests.simulation.run import SeedFailed
-from tests.simulation.site import run_site
+from pykvd.cluster.autopilot.bootstrap import to_propose
+from pykvd.store.apply.cluster_state import identity_request
+from tests.simulation.simulator.run import SeedFailed
+from tests.simulation.simulator.site import run_site
 
 SEEDS_MAX = 200
 
 
 def take_any_disk(patch):
-    patch.setattr("pykvd.peer.inbound.refusal", lambda *_: "")
-    patch.setattr("pykvd.discovery.join_loop.to_propose", lambda *given: to_propose(*given[:2]))
+    patch.setattr("pykvd.cluster.peer.inbound.refusal", lambda *_: "")
+    patch.setattr(
+        "pykvd.cluster.discovery.join_loop.to_propose", lambda *given: to_propose(*given[:2])
+    )
 
 
 def forget_clusters(patch):
-    patch.setattr("pykvd.datadir.known_cluster.KnownCluster.note", lambda *_: None)
+    patch.setattr("pykvd.store.datadir.known_cluster.KnownCluster.note", lambda *_: None)
 
 
 def keep_identity_when_forced(patch):
     patch.setattr(
-        "pykvd.node.force_new_cluster.identity_request", lambda new, **_: identity_request(new)
+        "pykvd.cluster.node.force_new_cluster.identity_request",
+        lambda new, **_: identity_request(new),
     )
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import errno
 
-from tests.simulation.script import Script
+from tests.simulation.simulator.script import Script
 
 
 def test_a_leader_without_a_majority_stops_within_a_second() -> None:

@@ -52,7 +52,7 @@ def test_classes_that_derive_from_compiled_ones_are_compiled() -> None:
         for child in base.__subclasses__()
         if child.__module__.startswith("pykvd.")
     }
-    assert "pykvd.transport.calls" in derived
+    assert "pykvd.net.transport.calls" in derived
     assert derived - set(map(module_of, FILES)) == set()
 
 

@@ -4,9 +4,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from pykvd.gotext.durations import format_duration, parse_duration
-from pykvd.gotext.numbers import human_bytes, parse_bool, parse_int, parse_uint
-from pykvd.gotext.quoting import quote, unquote
+from pykvd.common.gotext.durations import format_duration, parse_duration
+from pykvd.common.gotext.numbers import human_bytes, parse_bool, parse_int, parse_uint
+from pykvd.common.gotext.quoting import quote, unquote
 
 
 @pytest.mark.parametrize(

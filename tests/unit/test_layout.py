@@ -10,27 +10,39 @@ import pytest
 import pykvd
 
 ROOT = Path(pykvd.__file__).parent
-#: From the top down; a folder or file imports only what stands on a lower line.
-FLOORS = (
-    "__main__ testing",
-    "backup",
-    "cli embed embedded offline",
-    "server",
-    "proxy workers",
-    "endpoints",
-    "metrics v2",
-    "upkeep",
-    "api discovery",
-    "node gateway client console etcdfiles",
-    "apply peer http",
-    "datadir watch transport archive",
-    "tls cluster auth mvcc autopilot",
-    "errors listening",
-    "doctor config lease wal methods pure lock_txns shield pem keyusage interpreter levels",
-    "logs raft pb histogram status oserrors version nesting bolt corruption formats gotext keyrange",
-    "steps system fairqueue protowire hostport",
+#: For `pykvd` and each folder with layers of its own: its parts from the top down. A part imports
+#: only those on lower lines. `*` stands for the folder's other files, which may import each other.
+LAYERS = {
+    "": (
+        "__main__ testing logs",
+        "backup",
+        "cli embed embedded",
+        "server",
+        "proxy",
+        "api",
+        "cluster",
+        "client store",
+        "net",
+        "config raft",
+        "common",
+        "pb",
+    ),
+    "server": ("offline", "*", "workers"),
+    "api": ("pages", "metrics v2", "v3", "gateway console"),
+    "cluster": ("maintenance", "discovery", "node", "peer", "autopilot"),
+    "store": ("etcdfiles", "apply", "datadir watch archive auth", "mvcc wal *"),
+    "net": ("http", "transport", "tls", "*"),
+}
+PURE = (
+    "common/doctor",
+    "common/fairqueue",
+    "raft",
+    "store/apply",
+    "store/lessor",
+    "store/membership",
+    "store/announcement",
+    "cluster/autopilot",
 )
-PURE = ("doctor", "raft", "lease", "cluster", "apply", "autopilot")
 IMPURE_MODULES = {"asyncio", "os", "pathlib", "random", "secrets", "socket", "threading", "time"}
 
 
@@ -47,22 +59,28 @@ def imports(node: ast.AST) -> set[str]:
     return found
 
 
-def imports_of(room: str) -> set[str]:
-    files = (ROOT / room).rglob("*.py") if (ROOT / room).is_dir() else [ROOT / f"{room}.py"]
+def imports_of(part: Path) -> set[str]:
+    files = part.rglob("*.py") if part.is_dir() else [part.with_suffix(".py")]
     return {name for file in files for name in imports(ast.parse(file.read_text()))}
 
 
-def test_imports_run_downward() -> None:
-    floor = {room: depth for depth, line in enumerate(FLOORS) for room in line.split()}
-    there = {path.stem for path in ROOT.iterdir() if path.suffix == ".py" or path.is_dir()}
-    assert there - {"__init__", "__pycache__", "py"} == floor.keys()
+@pytest.mark.parametrize("folder", LAYERS)
+def test_imports_run_downward(folder: str) -> None:
+    depth = {name: depth for depth, line in enumerate(LAYERS[folder]) for name in line.split()}
+    parts = {
+        path.stem: "*" if "*" in depth and not path.is_dir() else path.stem
+        for path in (ROOT / folder).iterdir()
+        if (path.suffix == ".py" and path.stem != "__init__") or (path / "__init__.py").exists()
+    }
+    assert set(parts.values()) == depth.keys()
+    package = f"pykvd.{folder}." if folder else "pykvd."
     upward = [
-        f"{room} -> {name}"
-        for room in floor
-        for name in imports_of(room)
-        if name.startswith("pykvd.")
-        and (target := name.split(".")[1]) != room
-        and floor.get(target, len(FLOORS)) <= floor[room]
+        f"{name} -> {imported}"
+        for name, layer in parts.items()
+        for imported in imports_of(ROOT / folder / name)
+        if imported.startswith(package)
+        and (target := parts.get(imported.removeprefix(package).split(".")[0], layer)) != layer
+        and depth[target] <= depth[layer]
     ]
     assert upward == []
 
@@ -82,6 +100,6 @@ def test_type_checkers_find_misspelt_imports() -> None:
     assert visible == []
 
 
-@pytest.mark.parametrize("room", PURE)
-def test_pure_packages_have_no_clock_files_or_threads(room: str) -> None:
-    assert {name.split(".")[0] for name in imports_of(room)} & IMPURE_MODULES == set()
+@pytest.mark.parametrize("part", PURE)
+def test_pure_packages_have_no_clock_files_or_threads(part: str) -> None:
+    assert {name.split(".")[0] for name in imports_of(ROOT / part)} & IMPURE_MODULES == set()

@@ -22,7 +22,7 @@ from pykvd.client.steps import (
 )
 from pykvd.client.transport import AsyncStream, CallError
 from pykvd.client.undoing import CLOSE_TIMEOUT
-from pykvd.shield import shield
+from pykvd.common.shield import shield
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Coroutine

@@ -22,17 +22,17 @@ from pykvd.client.wire.limits import (
     Times,
 )
 from pykvd.client.wire.reasons import dial_reason, reason
-from pykvd.shield import shield
-from pykvd.status import Code
-from pykvd.transport.client_call import Call, no_listener, timeout_text
-from pykvd.transport.client_connection import DEFAULT_LIMITS, ClientConnection
-from pykvd.transport.keepalive import Action
+from pykvd.common.shield import shield
+from pykvd.common.status import Code
+from pykvd.net.transport.client_call import Call, no_listener, timeout_text
+from pykvd.net.transport.client_connection import DEFAULT_LIMITS, ClientConnection
+from pykvd.net.transport.keepalive import Action
 
 if TYPE_CHECKING:
     from pykvd.client.transport import Metadata
     from pykvd.client.wire.endpoint import Endpoint
     from pykvd.client.wire.tls import TLS
-    from pykvd.transport.limits import ClientLimits
+    from pykvd.net.transport.limits import ClientLimits
 
 
 class AsyncioTransport:

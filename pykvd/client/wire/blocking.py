@@ -12,13 +12,13 @@ from pykvd.client.wire.endpoint import nothing_listens
 from pykvd.client.wire.limits import CLOSED, DEADLINE, READ_BYTES, Times
 from pykvd.client.wire.reasons import dial_reason
 from pykvd.client.wire.shared import Connection, opened, over
-from pykvd.status import Code
+from pykvd.common.status import Code
 
 if TYPE_CHECKING:
     from pykvd.client.transport import Metadata
     from pykvd.client.wire.endpoint import Endpoint
     from pykvd.client.wire.tls import TLS, TlsSession
-    from pykvd.transport.client_call import Call
+    from pykvd.net.transport.client_call import Call
 
 
 class BlockingTransport:

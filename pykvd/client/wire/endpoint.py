@@ -5,7 +5,7 @@ from __future__ import annotations
 from errno import ECONNREFUSED
 from typing import NamedTuple
 
-from pykvd.hostport import join_host_port, split_host_port
+from pykvd.common.hostport import join_host_port, split_host_port
 
 DEFAULT_PORT = 2379
 _UNIX = ("unix", "unixs")

@@ -14,7 +14,7 @@ from pykvd.client.transport import CallError, Metadata
 from pykvd.client.wire.endpoint import Endpoint
 from pykvd.client.wire.limits import CLOSED, DEADLINE, Times
 from pykvd.client.wire.tls import TLS
-from pykvd.status import Code
+from pykvd.common.status import Code
 
 #: Messages that a stream reads before they are asked for.
 AHEAD = 8

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import Final, NamedTuple
 
-from pykvd.transport.keepalive import KeepAlive
-from pykvd.transport.limits import Limits
+from pykvd.net.transport.keepalive import KeepAlive
+from pykvd.net.transport.limits import Limits
 
 DEADLINE: Final = "context deadline exceeded"
 CLOSED: Final = "the client is closed"

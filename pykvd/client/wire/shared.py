@@ -25,9 +25,9 @@ from pykvd.client.wire.limits import (
     READ_BYTES,
     SILENT,
 )
-from pykvd.transport.client_call import Call, no_listener, timeout_text
-from pykvd.transport.client_connection import ClientConnection
-from pykvd.transport.keepalive import Action, KeepAlive
+from pykvd.net.transport.client_call import Call, no_listener, timeout_text
+from pykvd.net.transport.client_connection import ClientConnection
+from pykvd.net.transport.keepalive import Action, KeepAlive
 
 if TYPE_CHECKING:
     from collections.abc import Callable

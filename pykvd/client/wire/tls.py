@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, NamedTuple
 
 from pykvd.client.wire.reasons import reason
-from pykvd.pem import CERTIFICATE, PRIVATE_KEY, pem_fault
+from pykvd.common.pem import CERTIFICATE, PRIVATE_KEY, pem_fault
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -25,7 +25,7 @@ def verifying_context(ca: str | Path | None = None) -> ssl.SSLContext:
     context = ssl.create_default_context(cafile=ca)
     context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
     context.verify_flags &= ~ssl.VERIFY_X509_STRICT
-    from pykvd.keyusage import accept_usage_like_go  # noqa: PLC0415 - only with TLS
+    from pykvd.common.keyusage import accept_usage_like_go  # noqa: PLC0415 - only with TLS
 
     accept_usage_like_go(context)
     return context

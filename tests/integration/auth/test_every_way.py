@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 import pykvd
-from pykvd.gateway.routes import OLD_PREFIXES, PREFIX, ROUTES
+from pykvd.api.gateway.routes import OLD_PREFIXES, PREFIX, ROUTES
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.proxy.pages import Pages
 from tests.harness import PYKVD, Client, Failure, WatchStream, methods

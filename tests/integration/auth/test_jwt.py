@@ -17,7 +17,7 @@ from tests.integration.auth.accounts import (
     as_root,
     enable_auth,
 )
-from tests.unit.auth.keys import pair
+from tests.unit.store.auth.keys import pair
 
 OLD = Failure("INVALID_ARGUMENT", "etcdserver: revision of auth store is old")
 INVALID = Failure("UNAUTHENTICATED", "etcdserver: invalid auth token")

@@ -8,7 +8,7 @@ import pytest
 
 import pykvd
 import pykvd.backup
-from pykvd.upkeep.archive_tip import UNSHARED
+from pykvd.cluster.maintenance.archive_tip import UNSHARED
 from tests.harness import wait_until
 from tests.integration.cluster.cluster import QUICK, clustered
 

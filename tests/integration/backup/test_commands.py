@@ -9,8 +9,8 @@ import pytest
 
 import pykvd
 from pykvctl.commands import backup_into
-from pykvd.archive.objects import Archive
 from pykvd.backup.write_back import Change, transaction
+from pykvd.store.archive.objects import Archive
 from tests.harness import PYKVD, Server, running, wait_until
 from tests.integration.pykvctl.conftest import environment
 from tests.integration.pykvctl.runner import run_cli

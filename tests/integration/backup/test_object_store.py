@@ -13,9 +13,9 @@ from pathlib import Path
 import pytest
 
 import pykvd.backup
-from pykvd.archive import ArchiveError
-from pykvd.archive.object_store import PART_BYTES, ObjectStore
-from pykvd.archive.objects import open_store
+from pykvd.store.archive import ArchiveError
+from pykvd.store.archive.object_store import PART_BYTES, ObjectStore
+from pykvd.store.archive.objects import open_store
 from tests.harness import PYKVD, running, wait_until
 from tests.harness.ports import free_port
 from tests.integration.backup.test_commands import Backups

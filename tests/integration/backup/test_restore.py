@@ -10,11 +10,11 @@ import pytest
 
 import pykvd
 import pykvd.backup
-from pykvd.archive.objects import Archive
 from pykvd.backup import BUMP_REVISION, ArchiveError, Restored, Target
 from pykvd.config.urls import parse_members
-from pykvd.offline.restore import restore as restore_snapshot
 from pykvd.server.bootstrap import new_cluster
+from pykvd.server.offline.restore import restore as restore_snapshot
+from pykvd.store.archive.objects import Archive
 from tests.harness import wait_until
 from tests.integration.pykvctl.runner import run_cli
 

@@ -14,7 +14,7 @@ from botocore.exceptions import BotoCoreError, ClientError
 
 import pykvd
 import pykvd.backup
-from pykvd.archive.object_store import PART_BYTES
+from pykvd.store.archive.object_store import PART_BYTES
 from tests.harness import wait_until
 from tests.harness.ports import free_port
 

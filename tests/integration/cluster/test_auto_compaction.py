@@ -7,8 +7,8 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from pykvd.upkeep import autocompaction
-from pykvd.upkeep.autocompaction import AutoCompactor
+from pykvd.cluster.maintenance import autocompaction
+from pykvd.cluster.maintenance.autocompaction import AutoCompactor
 from tests.integration.cluster.together import NAMES, Together, together
 from tests.integration.store.serving import eventually
 

@@ -8,9 +8,9 @@ from typing import TYPE_CHECKING
 
 import pytest
 
+from pykvd.cluster.maintenance.consistency import ConsistencyMonitor
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.server import maintenance
-from pykvd.upkeep.consistency import ConsistencyMonitor
 from tests.integration.cluster.together import NAMES, Together, together
 from tests.integration.store.serving import eventually
 

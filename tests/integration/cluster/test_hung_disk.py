@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from typing import TYPE_CHECKING
 
-from pykvd.node import disks
+from pykvd.cluster.node import disks
 from tests.integration.cluster.together import NAMES, together
 from tests.integration.http.serving import get
 from tests.integration.store.serving import eventually

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from pykvd.version import VERSION, build
+from pykvd.common.version import VERSION, build
 from tests.integration.console.browser import console
 from tests.integration.http.serving import get
 

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING
 import pytest
 
 from pykvd.pb import rpc_pb2
-from pykvd.wal import HardState, Wal, filesystem
+from pykvd.store.wal import HardState, Wal, filesystem
 from tests.harness import PYKVD, Client, Failure, Server
 from tests.harness.methods import HASH_KV, PUT, RANGE
 from tests.harness.server import memory_directory

@@ -14,9 +14,9 @@ import grpc
 import pytest
 
 from pykvd.pb import rpc_pb2
-from pykvd.wal import EntryRecord, Record
-from pykvd.wal.record import FrameEncoder
-from pykvd.wal.segment import SegmentReader
+from pykvd.store.wal import EntryRecord, Record
+from pykvd.store.wal.record import FrameEncoder
+from pykvd.store.wal.segment import SegmentReader
 from tests.harness import PYKVD, Client
 from tests.harness.methods import DEFRAGMENT, PUT, RANGE
 from tests.harness.server import memory_directory

@@ -13,9 +13,9 @@ from typing import TYPE_CHECKING, Any
 import pytest
 
 from pykvd import Config, Server
+from pykvd.cluster.discovery.errors import DiscoveryError
+from pykvd.cluster.discovery.service import join
 from pykvd.config.urls import URL, format_urls
-from pykvd.discovery.errors import DiscoveryError
-from pykvd.discovery.service import join
 from pykvd.pb import rpc_pb2
 from pykvd.server.bootstrap import BootstrapError
 from tests.harness import ETCD, PYKVD, Client, Kind, running, wait_until

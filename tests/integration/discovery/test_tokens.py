@@ -9,9 +9,9 @@ from typing import Any
 import pytest
 
 from pykvd import Config
+from pykvd.cluster.discovery.errors import DiscoveryError, FullError
+from pykvd.cluster.discovery.tokens import join
 from pykvd.config.urls import URL, format_urls
-from pykvd.discovery.errors import DiscoveryError, FullError
-from pykvd.discovery.tokens import join
 from tests.harness import ETCD, PYKVD, Client, Kind, Server, WatchStream, running, wait_until
 from tests.integration.auth.test_every_rpc import ROWS
 from tests.integration.discovery.processes import seekers

@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 import pykvd
-from pykvd.wal import DataDirLocked
+from pykvd.store.wal import DataDirLocked
 from tests.integration.embedding.held import held
 from tests.integration.embedding.requests import PUT, put, revision, soon
 
@@ -67,7 +67,7 @@ def test_the_process_is_left_as_it_was() -> None:
             os.getcwd(),
         ]
 
-    import pykvd.logs
+    import pykvd.common.logs
 
     before = state()
     with pykvd.serve() as server:

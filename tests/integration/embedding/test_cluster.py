@@ -7,9 +7,9 @@ import pytest
 
 import pykvd
 from pykvd.client.transport import CallError
+from pykvd.common.status import Code
 from pykvd.embedded.cluster import ClusterMember
 from pykvd.pb import rpc_pb2 as rpc
-from pykvd.status import Code
 from tests.harness import wait_until
 from tests.integration.embedding.held import held
 from tests.integration.embedding.requests import PUT, RANGE, TIMEOUT_S, put, revision, soon

@@ -20,28 +20,28 @@ LATE = (
     "prometheus_client",  # /metrics
     "dns",  # discovery
     "yaml",  # configuration files
-    "pykvd.api.lock_recipe",  # locks, elections
-    "pykvd.api.health",
-    "pykvd.api.reflection",
+    "pykvd.api.v3.lock_recipe",  # locks, elections
+    "pykvd.api.v3.health",
+    "pykvd.api.v3.reflection",
     "pykvd.config.commandline",
     "pykvd.config.file",
     "encodings.idna",  # host names
-    "pykvd.metrics.calls",
-    "pykvd.metrics.server",
-    "pykvd.discovery",
-    "pykvd.endpoints.servers",
-    "pykvd.gateway",
-    "pykvd.http",
-    "pykvd.offline",
+    "pykvd.api.metrics.calls",
+    "pykvd.api.metrics.server",
+    "pykvd.cluster.discovery",
+    "pykvd.api.pages.servers",
+    "pykvd.api.gateway",
+    "pykvd.net.http",
+    "pykvd.server.offline",
     "pykvd.pb.health_pb2",
     "pykvd.pb.reflection_pb2",
     "pykvd.pb.v3election_pb2",
     "pykvd.pb.v3lock_pb2",
-    "pykvd.peer",  # other members
-    "pykvd.offline.restore",
+    "pykvd.cluster.peer",  # other members
+    "pykvd.server.offline.restore",
     "pykvd.client.wire.blocking",  # servers elsewhere
-    "pykvd.tls",
-    "pykvd.api.tracing",
+    "pykvd.net.tls",
+    "pykvd.api.v3.tracing",
     "rich",
 )
 PROGRAM = """
@@ -77,5 +77,5 @@ def test_nothing_heavy_is_loaded_before_it_is_used(arguments: str) -> None:
 
 
 def test_without_a_port_there_is_no_endpoint_at_all() -> None:
-    assert "pykvd.endpoints" in loaded("")
-    assert "pykvd.endpoints" not in loaded("port=None")
+    assert "pykvd.api.pages" in loaded("")
+    assert "pykvd.api.pages" not in loaded("port=None")

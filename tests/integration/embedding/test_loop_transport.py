@@ -9,9 +9,9 @@ import pytest
 
 import pykvd
 from pykvd.client.transport import CallError
+from pykvd.common.status import Code
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.server.loop_transport import LoopTransport
-from pykvd.status import Code
 from tests.integration.embedding.requests import PUT, WATCH, put, revision, soon, watch
 
 

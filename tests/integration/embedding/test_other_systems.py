@@ -6,7 +6,7 @@ import sys
 import pytest
 
 import pykvd
-from pykvd.offline.restore import snapshot_status
+from pykvd.server.offline.restore import snapshot_status
 
 AS_ON_MACOS = """
 import fcntl, os, socket, sys
@@ -26,7 +26,7 @@ def full_fsync(descriptor, command):
 fcntl.fcntl = full_fsync
 
 import pykvd
-from pykvd.datadir.disk_errors import _room
+from pykvd.store.datadir.disk_errors import _room
 from pykvd.server.systemd import READY, notify
 
 with pykvd.serve(data_dir="data") as server, server.client() as client:
@@ -52,7 +52,7 @@ def test_a_durable_server_without_the_names_of_linux(tmp_path):
 def test_a_big_endian_machine_is_refused_by_name(tmp_path, monkeypatch):
     with pykvd.serve(data_dir=tmp_path / "data") as server, server.client() as client:
         (tmp_path / "snapshot").write_bytes(b"".join(client.maintenance.snapshot()))
-    monkeypatch.setattr("pykvd.system.sys", type("sys", (), {"byteorder": "big"}))
+    monkeypatch.setattr("pykvd.common.system.sys", type("sys", (), {"byteorder": "big"}))
     with pytest.raises(Exception, match="64-bit big-endian machine"):
         snapshot_status(tmp_path / "snapshot")
     for name in ("data", "new"):

@@ -10,12 +10,12 @@ import grpc
 import pytest
 
 import pykvd
-from pykvd.api.in_process import ForkedError, InProcessServices
+from pykvd.api.v3.in_process import ForkedError, InProcessServices
 from pykvd.client.transport import CallError
+from pykvd.common.status import Code
 from pykvd.embedded.thread_transport import ThreadTransport
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.pb import v3lock_pb2 as lock_pb
-from pykvd.status import Code
 from tests.harness import wait_until
 from tests.integration.embedding.requests import PUT, RANGE, WATCH, put, revision, soon, watch
 

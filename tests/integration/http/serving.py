@@ -10,11 +10,11 @@ from dataclasses import dataclass
 from http.client import HTTPResponse
 from typing import Any, Self
 
-from pykvd.gateway.errors import error_response
-from pykvd.http import Application, Exchange, Handler, Head, HttpLimits, HttpServer, Response
-from pykvd.transport import Limits
-from pykvd.transport import Server as Listener
-from pykvd.transport.budget import MemoryBudget
+from pykvd.api.gateway.errors import error_response
+from pykvd.net.http import Application, Exchange, Handler, Head, HttpLimits, HttpServer, Response
+from pykvd.net.transport import Limits
+from pykvd.net.transport import Server as Listener
+from pykvd.net.transport.budget import MemoryBudget
 
 TIMEOUT = 60.0
 

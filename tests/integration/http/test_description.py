@@ -10,12 +10,12 @@ import pytest
 from hypothesis import HealthCheck, given
 from hypothesis import strategies as st
 
-from pykvd.gateway.openapi import describe
-from pykvd.gateway.routes import ROUTES, find_method
+from pykvd.api.gateway.openapi import describe
+from pykvd.api.gateway.routes import ROUTES, find_method
 from tests.harness import Server
 from tests.harness.models import model_settings
 from tests.integration.http.serving import Connection
-from tests.unit.gateway.messages import json_near
+from tests.unit.api.gateway.messages import json_near
 
 DESCRIPTION = describe()
 #: Held back: it hands out a stream without end, or the server does not go on as it was.

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
-from pykvd.version import API_VERSION, VERSION
+from pykvd.common.version import API_VERSION, VERSION
 from tests.harness import PYKVD, Server, free_port, running
 from tests.integration.http.serving import Connection, call, get
 

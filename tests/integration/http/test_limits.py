@@ -7,8 +7,8 @@ from dataclasses import replace
 
 import pytest
 
-from pykvd.http import Exchange, HttpLimits, Response
-from pykvd.transport.budget import MemoryBudget
+from pykvd.net.http import Exchange, HttpLimits, Response
+from pykvd.net.transport.budget import MemoryBudget
 from tests.integration.http.serving import Connection, echo, eventually, serving
 
 SHORT = HttpLimits(

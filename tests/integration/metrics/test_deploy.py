@@ -13,11 +13,11 @@ import grpc.aio
 import pytest
 import yaml
 
-from pykvd.apply.commands import Command
-from pykvd.node.reads import SLOW_S
-from pykvd.node.responder import FutureResponder
+from pykvd.cluster.maintenance import archive_state
+from pykvd.cluster.node.reads import SLOW_S
+from pykvd.cluster.node.responder import FutureResponder
 from pykvd.pb import rpc_pb2 as rpc
-from pykvd.upkeep import archive_state
+from pykvd.store.apply.commands import Command
 from tests.harness import methods
 from tests.harness.certificates import CertificateAuthority
 from tests.integration.cluster.together import NAMES, Together, together

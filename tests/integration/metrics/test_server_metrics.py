@@ -11,8 +11,8 @@ import grpc.aio
 import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
-from pykvd.logs import open_log
-from pykvd.metrics import Metrics
+from pykvd.api.metrics import Metrics
+from pykvd.common.logs import open_log
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.server.member import Server
 from tests.harness.methods import TXN

@@ -21,9 +21,9 @@ from opentelemetry.sdk.trace.export import SimpleSpanProcessor
 from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanExporter
 from opentelemetry.trace import SpanKind, StatusCode
 
-from pykvd.api.tracing import CallTracer
+from pykvd.api.v3.tracing import CallTracer
+from pykvd.common.errors import Code, RpcError
 from pykvd.config import ConfigError
-from pykvd.errors import Code, RpcError
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.server.member import Server
 from tests.integration.store.serving import config, connected
@@ -124,7 +124,7 @@ def code_of(span: ReadableSpan) -> object:
 
 async def test_streams_leave_one_span_each(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     traces = Traces()
-    monkeypatch.setattr("pykvd.api.tracing.make_provider", lambda _: traces.provider)
+    monkeypatch.setattr("pykvd.api.v3.tracing.make_provider", lambda _: traces.provider)
     server = Server(config(tmp_path, enable_distributed_tracing=True))
     sampled = (("traceparent", SAMPLED),)
     async with server, connected(server) as client:
@@ -154,7 +154,7 @@ async def test_streams_of_the_gateway_are_traced_too(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     traces = Traces()
-    monkeypatch.setattr("pykvd.api.tracing.make_provider", lambda _: traces.provider)
+    monkeypatch.setattr("pykvd.api.v3.tracing.make_provider", lambda _: traces.provider)
     server = Server(config(tmp_path, enable_distributed_tracing=True))
     async with server:
         headers = {"Grpc-Metadata-Traceparent": SAMPLED, "Grpc-Timeout": "20m"}

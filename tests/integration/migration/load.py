@@ -3,9 +3,9 @@
 from contextlib import suppress
 from random import Random
 
+from pykvd.api.v2.records import PREFIX
 from pykvd.client import Client, EtcdError, txn
 from pykvd.client.errors import Compacted
-from pykvd.v2.records import PREFIX
 
 
 class Load:

@@ -11,13 +11,13 @@ from pathlib import Path
 
 import pytest
 
-from pykvd.etcdfiles.database import EtcdDatabase
-from pykvd.etcdfiles.log import read_tail
-from pykvd.etcdfiles.replay import replay
-from pykvd.mvcc.environment import Environment
-from pykvd.mvcc.hash import hash_kv
-from pykvd.offline.filling import index_of
 from pykvd.pb.etcd_files_pb2 import HardState, Snapshot
+from pykvd.server.offline.filling import index_of
+from pykvd.store.etcdfiles.database import EtcdDatabase
+from pykvd.store.etcdfiles.log import read_tail
+from pykvd.store.etcdfiles.replay import replay
+from pykvd.store.mvcc.environment import Environment
+from pykvd.store.mvcc.hash import hash_kv
 from tests.harness import ETCD, PYKVD, Server
 from tests.integration.migration.answers import answers, ctl
 from tests.integration.migration.filled import COMPACTED, ROOT, fill

@@ -10,7 +10,7 @@ from pykvd.client import Client, txn
 from tests.harness import PYKVD, Server, newest_etcd, running
 from tests.integration.migration.load import Load, revision_of, visible
 from tests.integration.migration.restoring import etcdctl, etcdutl, restore_etcd
-from tests.unit.bolt.invariants import check
+from tests.unit.store.etcdfiles.bolt.invariants import check
 
 pytestmark = pytest.mark.etcd
 

@@ -4,8 +4,8 @@ from pathlib import Path
 
 import pytest
 
-from pykvd.etcdfiles.log import LogError, read_tail
 from pykvd.pb.etcd_files_pb2 import HardState, Metadata, Record, Snapshot
+from pykvd.store.etcdfiles.log import LogError, read_tail
 from tests.integration.migration.logs import encoded, entries, framed, write_log
 
 

@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from pykvd.bolt.reader import open_map, open_root
 from pykvd.client import Client
+from pykvd.store.etcdfiles.bolt.reader import open_map, open_root
 from tests.harness import ETCD, PYKVD, Server
 from tests.integration.migration.answers import answers, ctl
 from tests.integration.migration.filled import COMPACTED, ROOT, fill

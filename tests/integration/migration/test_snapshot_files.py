@@ -16,12 +16,12 @@ from pathlib import Path
 import pytest
 
 from pykvd.client import Client
-from pykvd.etcdfiles.database import is_etcd
+from pykvd.store.etcdfiles.database import is_etcd
 from tests.harness import PYKVD, Server, running
 from tests.integration.migration.answers import ctl
 from tests.integration.pykvctl.conftest import environment
 from tests.integration.pykvctl.runner import run_cli
-from tests.unit.bolt.invariants import check
+from tests.unit.store.etcdfiles.bolt.invariants import check
 
 
 def zipped(**files: bytes) -> bytes:

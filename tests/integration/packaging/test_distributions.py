@@ -17,7 +17,7 @@ import google.protobuf
 import pytest
 
 import pykvd
-from pykvd.version import VERSION
+from pykvd.common.version import VERSION
 from tests.integration.packaging.conftest import build
 
 pytestmark = pytest.mark.long

@@ -16,7 +16,7 @@ if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Callable
     from pathlib import Path
 
-    from pykvd.peer import PeerLimits
+    from pykvd.cluster.peer import PeerLimits
     from tests.integration.peer.harness import Builder
 
 

@@ -6,10 +6,10 @@ import asyncio
 import random
 from typing import TYPE_CHECKING, Protocol
 
-from pykvd.cluster.announcement import Announcement
-from pykvd.peer import PeerLimits, PeerNetwork
+from pykvd.cluster.peer import PeerLimits, PeerNetwork
+from pykvd.net.transport import RpcError, Server
 from pykvd.raft import ConfState, Entry, EntryKind, Message, MessageKind, Snapshot
-from pykvd.transport import RpcError, Server
+from pykvd.store.announcement import Announcement
 from tests.harness import free_port
 
 if TYPE_CHECKING:

@@ -10,9 +10,9 @@ from typing import TYPE_CHECKING
 import pytest
 import uvloop
 
-from pykvd.peer import fetch_members
-from pykvd.peer.channel import Channel
-from pykvd.transport import Code, RpcError
+from pykvd.cluster.peer import fetch_members
+from pykvd.cluster.peer.channel import Channel
+from pykvd.net.transport import Code, RpcError
 from tests.integration.peer.harness import (
     CLUSTER,
     QUICK,

@@ -12,8 +12,8 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from pykvd.peer import snapshot_receiver, wire
-from pykvd.peer.channel import Channel
+from pykvd.cluster.peer import snapshot_receiver, wire
+from pykvd.cluster.peer.channel import Channel
 from tests.integration.peer.harness import (
     QUICK,
     Builder,

@@ -11,7 +11,7 @@ from pykvd import AsyncClient, Config, Server
 from pykvd.client import TLS
 from pykvd.client.wire.tls import verifying_context
 from pykvd.config.urls import URL
-from pykvd.discovery.web import fetch
+from pykvd.net.http.client import fetch
 from pykvd.proxy.commands import run
 from pykvd.proxy.front import FrontOptions, start_front
 from pykvd.proxy.gateway import start_gateway

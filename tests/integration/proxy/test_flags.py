@@ -22,7 +22,7 @@ from pykvd import AsyncClient, Config, Server
 from pykvd.client.errors import EtcdError
 from pykvd.client.wire.tls import verifying_context
 from pykvd.config.urls import URL
-from pykvd.discovery.web import fetch
+from pykvd.net.http.client import fetch
 from pykvd.proxy import commands
 from pykvd.proxy.forwarding import Forwarder
 from pykvd.proxy.front import FrontOptions

@@ -6,15 +6,16 @@ from pathlib import Path
 
 import pytest
 
-from pykvd import AsyncClient, Config, Server, methods
+from pykvd import AsyncClient, Config, Server
 from pykvd.client import TLS
-from pykvd.errors import Failure
+from pykvd.common import methods
+from pykvd.common.errors import Failure
+from pykvd.common.status import Code, RpcError
+from pykvd.net.transport import Server as Listener
 from pykvd.pb import pykvd_pb2 as pb
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.proxy.grpc import GrpcProxy
 from pykvd.proxy.upstream import Upstream
-from pykvd.status import Code, RpcError
-from pykvd.transport import Server as Listener
 from tests.harness.certificates import CertificateAuthority
 from tests.integration.proxy.test_commands import secure_config
 

@@ -8,11 +8,11 @@ from pathlib import Path
 
 import pytest
 
-from pykvd.datadir.storage import APPLIED
-from pykvd.mvcc.environment import Environment, latest
-from pykvd.mvcc.record import FRESH, MAIN_SHIFT, encode_key_value
-from pykvd.mvcc.tables import APPLIED_KEY
-from pykvd.wal.record import HEADER_BYTES, MAGIC, MAGIC_OFFSET
+from pykvd.store.datadir.storage import APPLIED
+from pykvd.store.mvcc.environment import Environment, latest
+from pykvd.store.mvcc.record import FRESH, MAIN_SHIFT, encode_key_value
+from pykvd.store.mvcc.tables import APPLIED_KEY
+from pykvd.store.wal.record import HEADER_BYTES, MAGIC, MAGIC_OFFSET
 from tests.harness import PYKVD, Server, running
 from tests.integration.pykvctl.conftest import environment
 from tests.integration.pykvctl.runner import run_cli

@@ -15,7 +15,7 @@ from pykvctl.commands.undo import last_change, write_back
 from pykvctl.errors import CommandError
 from pykvctl.session import Session
 from pykvctl.terminal.streams import Streams
-from pykvd.version import VERSION, build
+from pykvd.common.version import VERSION, build
 from tests.harness import ETCD, PYKVD, Kind, Server, running, wait_until
 from tests.integration.pykvctl.conftest import environment, installed_kinds
 from tests.integration.pykvctl.runner import run_cli

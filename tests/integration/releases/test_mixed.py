@@ -10,9 +10,9 @@ import pykvd
 import pykvd.backup
 from pykvctl.connection.metrics import parse_metrics
 from pykvd.client import EtcdError, txn
-from pykvd.methods import STORE_REVISION
+from pykvd.common.methods import STORE_REVISION
+from pykvd.common.version import VERSION, build
 from pykvd.pb import rpc_pb2
-from pykvd.version import VERSION, build
 from tests.harness import PYKVD, wait_until
 from tests.harness.models import seeds
 from tests.integration.cluster.cluster import QUICK, clustered

@@ -9,8 +9,8 @@ import grpc
 import pytest
 
 import pykvd.client
-from pykvd.offline.store_check import check_store
 from pykvd.pb import rpc_pb2
+from pykvd.server.offline.store_check import check_store
 from tests.harness import PYKVD, Client, wait_until
 from tests.harness.methods import COMPACT, HASH_KV, PUT
 from tests.harness.server import running

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from pykvd.server.member import Server
-from pykvd.wal import WalDamaged
+from pykvd.store.wal import WalDamaged
 from tests.integration.store.descriptors import open_files
 from tests.integration.store.serving import config
 

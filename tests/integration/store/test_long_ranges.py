@@ -8,8 +8,8 @@ from typing import Any
 import grpc
 import pytest
 
-from pykvd.api import read_scheduler
-from pykvd.errors import Failure
+from pykvd.api.v3 import read_scheduler
+from pykvd.common.errors import Failure
 from pykvd.pb import kv_pb2
 from pykvd.pb import rpc_pb2 as rpc
 from tests.harness import methods
@@ -75,7 +75,7 @@ async def test_a_stream_equals_the_range_at_every_revision(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Also where a page has no key of the revision, and while a compaction is swept up."""
-    monkeypatch.setattr("pykvd.mvcc.store.STEP", 4)
+    monkeypatch.setattr("pykvd.store.mvcc.store.STEP", 4)
     options = {"compaction_batch_limit": 1, "compaction_sleep_interval": 0.05}
     async with serving(tmp_path, **options) as client:
         dice = random.Random(11)

@@ -7,9 +7,9 @@ from contextlib import asynccontextmanager
 from hashlib import sha256
 from pathlib import Path
 
-from pykvd.mvcc.environment import Environment
-from pykvd.mvcc.hash import hash_kv
-from pykvd.mvcc.record import MAIN_SHIFT, key_of
+from pykvd.store.mvcc.environment import Environment
+from pykvd.store.mvcc.hash import hash_kv
+from pykvd.store.mvcc.record import MAIN_SHIFT, key_of
 from tests.harness import methods
 from tests.integration.store.serving import Client, eventually, serving
 

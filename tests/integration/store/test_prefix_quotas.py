@@ -8,9 +8,9 @@ from contextlib import contextmanager
 import pytest
 
 import pykvd
-from pykvd.apply.quotas import COUNT_KEYS
-from pykvd.archive.objects import Archive
 from pykvd.client import errors, txn
+from pykvd.store.apply.quotas import COUNT_KEYS
+from pykvd.store.archive.objects import Archive
 from tests.harness import PYKVD, Server, running, wait_until
 from tests.harness.ways import Way, entrance
 from tests.integration.pykvctl.conftest import environment

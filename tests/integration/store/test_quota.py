@@ -7,12 +7,12 @@ import grpc
 import grpc.aio
 import pytest
 
-from pykvd.api.quota import SpaceQuota
-from pykvd.mvcc.backend import Backend
+from pykvd.cluster.maintenance import space
+from pykvd.cluster.maintenance.space import SpaceKeeper
+from pykvd.cluster.node.space_quota import SpaceQuota
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.server.member import Server
-from pykvd.upkeep import space
-from pykvd.upkeep.space import SpaceKeeper
+from pykvd.store.mvcc.backend import Backend
 from tests.harness import methods
 from tests.integration.store.serving import (
     Client,

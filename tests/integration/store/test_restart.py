@@ -6,13 +6,13 @@ from pathlib import Path
 import grpc
 import pytest
 
+from pykvd.common.corruption import DamagedError
+from pykvd.common.logs import open_log
 from pykvd.config import Config
-from pykvd.corruption import DamagedError
-from pykvd.logs import open_log
-from pykvd.mvcc.environment import Environment
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.server.member import Server
-from pykvd.wal import DataDirLocked, WalDamaged
+from pykvd.store.mvcc.environment import Environment
+from pykvd.store.wal import DataDirLocked, WalDamaged
 from tests.harness import methods
 from tests.integration.store.serving import (
     Client,

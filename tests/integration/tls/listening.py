@@ -10,10 +10,10 @@ import ssl
 from typing import TYPE_CHECKING
 
 from pykvd.client.wire.tls import verifying_context
-from pykvd.logs import Event
-from pykvd.tls import TlsServer, TlsSettings
-from pykvd.tls.errors import reason
-from pykvd.transport import Call, Limits, Server
+from pykvd.common.logs import Event
+from pykvd.net.tls import TlsServer, TlsSettings
+from pykvd.net.tls.errors import reason
+from pykvd.net.transport import Call, Limits, Server
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator

@@ -14,7 +14,7 @@ import grpc
 import pytest
 
 from pykvd.client.wire.tls import verifying_context
-from pykvd.transport import Limits, Server
+from pykvd.net.transport import Limits, Server
 from tests.harness.certificates import CertificateAuthority, Pair
 from tests.integration.tls.listening import (
     CLOSED,
@@ -266,7 +266,7 @@ async def test_closing_drops_handshakes_under_way(papers: Papers) -> None:
 
 async def test_draining_says_goodbye(papers: Papers) -> None:
     """GOAWAY, then close_notify, then the end of the socket: no client sees a truncation."""
-    from pykvd.tls import TlsServer
+    from pykvd.net.tls import TlsServer
 
     server = Server(unary={}, streams={}, limits=Limits(drain_ping_timeout=0.05))
     tls = TlsServer(settings(papers.server), "client")

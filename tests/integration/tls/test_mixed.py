@@ -9,10 +9,10 @@ import tempfile
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from pykvd.net.tls import TlsServer
+from pykvd.net.transport import Limits
+from pykvd.net.transport import Server as Listener
 from pykvd.pb import rpc_pb2 as rpc
-from pykvd.tls import TlsServer
-from pykvd.transport import Limits
-from pykvd.transport import Server as Listener
 from tests.harness import PYKVD, Client, Server
 from tests.harness.methods import PUT
 from tests.harness.server import SHARED_MEMORY

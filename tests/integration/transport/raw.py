@@ -4,7 +4,7 @@ import asyncio
 
 from hpack import Encoder
 
-from pykvd.transport import frame_message, frames
+from pykvd.net.transport import frame_message, frames
 
 
 class Raw:

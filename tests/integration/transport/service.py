@@ -4,8 +4,17 @@ import asyncio
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 
-from pykvd.transport import AsyncStream, Call, Code, Limits, RpcError, Server, Stream, async_stream
-from pykvd.transport.budget import MemoryBudget
+from pykvd.net.transport import (
+    AsyncStream,
+    Call,
+    Code,
+    Limits,
+    RpcError,
+    Server,
+    Stream,
+    async_stream,
+)
+from pykvd.net.transport.budget import MemoryBudget
 
 ECHO = "/test.Test/Echo"
 SIZED = "/test.Test/Sized"

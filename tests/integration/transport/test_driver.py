@@ -8,9 +8,9 @@ from typing import cast
 
 import pytest
 
-from pykvd.transport import Call, Limits, Server, frame_message, frames
-from pykvd.transport.request import RequestHead
-from pykvd.transport.scheduler import SLICE_S
+from pykvd.net.transport import Call, Limits, Server, frame_message, frames
+from pykvd.net.transport.request import RequestHead
+from pykvd.net.transport.scheduler import SLICE_S
 from tests.integration.transport.raw import Raw
 from tests.integration.transport.service import (
     ECHO,

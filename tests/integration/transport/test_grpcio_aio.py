@@ -9,7 +9,7 @@ import grpc
 import grpc.aio
 import pytest
 
-from pykvd.transport import Call, Limits, Server
+from pykvd.net.transport import Call, Limits, Server
 from tests.integration.transport.service import (
     CHAT,
     COUNT,

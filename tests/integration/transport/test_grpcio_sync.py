@@ -16,7 +16,7 @@ from tests.integration.transport.service import CHAT, COUNT, ECHO, NEVER, SUM, S
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-    from pykvd.transport import Server
+    from pykvd.net.transport import Server
 
 
 class Background:

@@ -2,8 +2,8 @@
 
 import asyncio
 
-from pykvd.transport import Server, frame_message, frames
-from pykvd.transport.budget import MemoryBudget
+from pykvd.net.transport import Server, frame_message, frames
+from pykvd.net.transport.budget import MemoryBudget
 from tests.integration.transport.raw import Raw
 from tests.integration.transport.service import ECHO, SIZED, eventually, running, started
 

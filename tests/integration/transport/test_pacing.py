@@ -5,7 +5,7 @@ import asyncio
 from h2.connection import H2Connection
 from h2.events import DataReceived, StreamEnded
 
-from pykvd.transport import Limits, Server, frame_message
+from pykvd.net.transport import Limits, Server, frame_message
 from tests.integration.transport.service import ECHO, started
 
 CALLS, SIZE, FRAME = 100, 100_000, 16_000

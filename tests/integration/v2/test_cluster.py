@@ -15,7 +15,7 @@ from tests.harness.server import memory_directory
 from tests.integration.cluster.cluster import QUICK, Cluster, Member, ending
 from tests.integration.v2.exchanges import Watch, ask
 
-pytestmark = pytest.mark.long  # tests/unit/v2/test_state.py is the short form
+pytestmark = pytest.mark.long  # tests/unit/api/v2/test_state.py is the short form
 
 LAUNCHER = str(Path(__file__).with_name("with_clock.py"))
 #: How wrong the clock of each member is, in seconds.

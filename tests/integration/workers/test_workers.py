@@ -45,7 +45,7 @@ def workers(server: Server) -> list[int]:
     return [
         int(child)
         for child in children
-        if b"pykvd.workers" in Path(f"/proc/{child}/cmdline").read_bytes()
+        if b"pykvd.server.workers" in Path(f"/proc/{child}/cmdline").read_bytes()
     ]
 
 
@@ -190,7 +190,7 @@ def test_its_port_is_taken(server: Server) -> None:
 
 def test_a_worker_of_another_version() -> None:
     """After an upgrade a server that still runs cannot start new workers, and hears why."""
-    command = [sys.executable, "-m", "pykvd.workers", "0", "0.0.1"]
+    command = [sys.executable, "-m", "pykvd.server.workers", "0", "0.0.1"]
     done = subprocess.run(command, capture_output=True, text=True, check=False)
     assert done.returncode == 1
     assert "restart the server" in done.stderr

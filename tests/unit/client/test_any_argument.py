@@ -10,7 +10,7 @@ import pytest
 from pykvd.client import Client, EtcdError
 from pykvd.client.options import RangeOptions
 from pykvd.client.transport import CallError
-from pykvd.status import Code
+from pykvd.common.status import Code
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator

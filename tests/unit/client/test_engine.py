@@ -11,8 +11,8 @@ from pykvd.client.engine import Engine
 from pykvd.client.pool import Pool
 from pykvd.client.steps import Open, Pause, Receive, Send, Step
 from pykvd.client.transport import CallError
+from pykvd.common.status import Code
 from pykvd.pb import rpc_pb2 as rpc
-from pykvd.status import Code
 from tests.unit.client.plans import Clock, play, play_on
 
 if TYPE_CHECKING:

@@ -6,8 +6,8 @@ from pykvd.client import errors
 from pykvd.client.errors import BY_TEXT, EtcdError, from_status
 from pykvd.client.retry import translate
 from pykvd.client.transport import CallError
-from pykvd.errors import Failure
-from pykvd.status import Code
+from pykvd.common.errors import Failure
+from pykvd.common.status import Code
 
 #: What our server words for itself, and no client has to tell apart.
 _GENERIC = {Failure.UNKNOWN_METHOD}

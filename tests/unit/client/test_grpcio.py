@@ -10,7 +10,7 @@ import pytest
 from pykvd.client.transport import CallError
 from pykvd.client.wire.endpoint import Endpoint
 from pykvd.client.wire.grpcio import AHEAD, GrpcioStream, GrpcioTransport
-from pykvd.status import Code
+from pykvd.common.status import Code
 
 
 class Echo(grpc.GenericRpcHandler):

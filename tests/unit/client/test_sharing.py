@@ -17,9 +17,9 @@ from pykvd.client.requests import watch_request
 from pykvd.client.steps import Await, Open, Receive, Step
 from pykvd.client.transport import CallError
 from pykvd.client.watching import Watcher
+from pykvd.common.status import Code
 from pykvd.pb import kv_pb2
 from pykvd.pb import rpc_pb2 as rpc
-from pykvd.status import Code
 from tests.harness.models import model_settings
 from tests.unit.client.plans import Clock
 

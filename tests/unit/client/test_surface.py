@@ -23,19 +23,19 @@ if TYPE_CHECKING:
     from pathlib import Path
 
 SHARED = {
-    "pykvd.keyrange",
-    "pykvd.methods",
-    "pykvd.status",
-    "pykvd.transport",
-    "pykvd.transport.client_call",
-    "pykvd.transport.client_connection",
-    "pykvd.transport.frames",
-    "pykvd.transport.grpc",
-    "pykvd.transport.hpack",
-    "pykvd.transport.huffman",
-    "pykvd.transport.keepalive",
-    "pykvd.transport.limits",
-    "pykvd.version",
+    "pykvd.common.keyrange",
+    "pykvd.common.methods",
+    "pykvd.common.status",
+    "pykvd.net.transport",
+    "pykvd.net.transport.client_call",
+    "pykvd.net.transport.client_connection",
+    "pykvd.net.transport.frames",
+    "pykvd.net.transport.grpc",
+    "pykvd.net.transport.hpack",
+    "pykvd.net.transport.huffman",
+    "pykvd.net.transport.keepalive",
+    "pykvd.net.transport.limits",
+    "pykvd.common.version",
 }
 """What the client has in common with the server, its peers and the command line."""
 PAIRS = [
@@ -102,7 +102,7 @@ def test_type_checkers_know_the_names(tmp_path: Path) -> None:
     program.write_text(
         "from pykvd import Clint\n"
         "from pykvd.client import Unavailble\n"
-        "from pykvd.transport import Lmits\n"
+        "from pykvd.net.transport import Lmits\n"
         "from pykvd.client import Lease, Lock, Watch, Election, RangeResult, AsyncLock\n"
     )
     command = [sys.executable, "-m", "mypy", "--cache-dir", str(tmp_path), "--follow-imports"]

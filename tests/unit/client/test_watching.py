@@ -13,9 +13,9 @@ from pykvd.client.requests import watch_request
 from pykvd.client.steps import Open, Receive, Send, Step
 from pykvd.client.transport import CallError
 from pykvd.client.watching import Progress, Watcher
+from pykvd.common.status import Code
 from pykvd.pb import kv_pb2
 from pykvd.pb import rpc_pb2 as rpc
-from pykvd.status import Code
 from tests.unit.client.plans import Clock, play
 
 BROKEN = CallError(Code.UNAVAILABLE, "connection lost")

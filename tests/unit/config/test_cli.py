@@ -9,8 +9,8 @@ from pathlib import Path
 
 import pytest
 
-from pykvd import histogram
-from pykvd.version import API_VERSION, VERSION
+from pykvd.common import histogram
+from pykvd.common.version import API_VERSION, VERSION
 
 
 def pykvd(*argv: str, **environ: str) -> subprocess.CompletedProcess[str]:

@@ -4,10 +4,10 @@ import socket
 
 import pytest
 
-from pykvd.cluster.membership import Member
 from pykvd.config.urls import URL, parse_members, parse_urls
 from pykvd.server.bootstrap import BootstrapError, check_named, match_members
 from pykvd.server.peer_urls import resolve, same_places
+from pykvd.store.membership import Member
 
 ADDRESSES = {
     "a.example": frozenset({"10.0.0.1", "fd00::1"}),

@@ -8,11 +8,11 @@ from typing import TYPE_CHECKING
 import pytest
 
 from pykvd.config import Config
-from pykvd.datadir.directory import State
-from pykvd.datadir.storage import fill
 from pykvd.server.bootstrap import directory_of
 from pykvd.server.rejoining import set_aside, was_set_aside
-from tests.unit.datadir.test_directory import BOOTSTRAP
+from pykvd.store.datadir.directory import State
+from pykvd.store.datadir.storage import fill
+from tests.unit.store.datadir.test_directory import BOOTSTRAP
 
 if TYPE_CHECKING:
     from pathlib import Path

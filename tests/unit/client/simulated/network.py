@@ -6,17 +6,17 @@ import asyncio
 from collections import deque
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from pykvd import methods
 from pykvd.client.transport import CallError
+from pykvd.common import methods
+from pykvd.common.status import Code
 from pykvd.pb import rpc_pb2 as rpc
-from pykvd.status import Code
 from tests.unit.client.simulated.store import Store, within
 
 if TYPE_CHECKING:
     import random
     from collections.abc import Callable
 
-    from tests.simulation.loop import Scheduler
+    from tests.simulation.simulator.loop import Scheduler
 
 REQUESTS = {
     method.path: method.request

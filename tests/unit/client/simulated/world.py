@@ -13,7 +13,7 @@ import pytest
 
 from pykvd.client import AsyncClient
 from pykvd.client.aio import client as client_module
-from tests.simulation.loop import ProcessLoop, Scheduler
+from tests.simulation.simulator.loop import ProcessLoop, Scheduler
 from tests.unit.client.simulated.network import Network, SimulatedTransport
 
 if TYPE_CHECKING:

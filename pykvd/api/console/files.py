@@ -1,0 +1,108 @@
+"""The files of the console, as HTTP answers."""
+
+from __future__ import annotations
+
+import gzip
+from functools import cache, partial
+from hashlib import sha256
+from pathlib import Path
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from pykvd.net.http import Exchange, Handler, Response
+from pykvd.net.http.application import host_of, misdirected
+from pykvd.net.http.message import Headers, method_not_allowed, not_found, takes_gzip, text_response
+
+if TYPE_CHECKING:
+    from pykvd.api.console.hosts import Hosts
+
+ROOT: Final = "/ui/"
+_FILES: Final = Path(__file__).parent / "static"
+_TYPES: Final = {
+    ".css": "text/css; charset=utf-8",
+    ".html": "text/html; charset=utf-8",
+    ".js": "text/javascript; charset=utf-8",
+    ".svg": "image/svg+xml",
+}
+#: Scripts and styles come from files of this server alone, and text never becomes markup.
+_POLICY: Final = (
+    "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; "
+    "base-uri 'none'; form-action 'none'; frame-ancestors 'none'; "
+    "require-trusted-types-for 'script'; trusted-types 'none'"
+)
+_HEADERS: Final[Headers] = (
+    ("Content-Security-Policy", _POLICY),
+    ("X-Content-Type-Options", "nosniff"),
+    ("Referrer-Policy", "no-referrer"),
+    ("Cross-Origin-Opener-Policy", "same-origin"),
+    ("Cross-Origin-Resource-Policy", "same-origin"),
+    # A browser asks each time whether its copy is still the newest.
+    ("Cache-Control", "no-cache"),
+    ("Vary", "Accept-Encoding"),
+)
+
+_LOCAL: Final = """\
+The console is for browsers on the server's own machine, at a loopback address. With --enable-ui the
+server has it here too; pykvctl ui shows it from another machine.
+"""
+_DISABLED: Final = """\
+The console is turned off on this server. Start the server with {flag} to serve it here,
+or run pykvctl ui, which serves it on your own machine.
+"""
+
+
+class _File(NamedTuple):
+    headers: Headers
+    tag: str
+    body: bytes
+    zipped: bytes
+
+
+def console_routes(hosts: Hosts) -> dict[str, Handler]:
+    """The console below `/ui/`, for browsers that call the server by one of `hosts`."""
+    return {ROOT: partial(_serve, hosts)}
+
+
+def disabled_routes(flag: str) -> dict[str, Handler]:
+    """A 404 in place of the console, which names the `flag` that turns it on."""
+    answer = text_response(404, _DISABLED.format(flag=flag))
+    return {ROOT: lambda exchange: exchange.respond(answer)}
+
+
+def _serve(hosts: Hosts, exchange: Exchange) -> None:
+    head = exchange.head
+    if hosts.local and host_of(head) not in hosts:
+        exchange.respond(text_response(404, _LOCAL))
+    elif not exchange.secure and host_of(head) not in hosts:
+        exchange.respond(misdirected(head))
+    elif head.method not in {"GET", "HEAD"}:
+        exchange.respond(method_not_allowed("GET", "HEAD"))
+    elif file := _files().get(head.path.removeprefix(ROOT) or "index.html"):
+        exchange.respond(_answer(file, exchange))
+    else:
+        exchange.respond(not_found())
+
+
+def _answer(file: _File, exchange: Exchange) -> Response:
+    asked = exchange.head.headers
+    if asked.get("if-none-match") == file.tag:
+        return Response(304, file.headers)
+    if takes_gzip(asked.get("accept-encoding", "")):
+        return Response(200, (*file.headers, ("Content-Encoding", "gzip")), file.zipped)
+    return Response(200, file.headers, file.body)
+
+
+@cache
+def _files() -> dict[str, _File]:
+    """All files by their path below the root; they are few and small."""
+    return {
+        path.relative_to(_FILES).as_posix(): _load(path)
+        for path in _FILES.rglob("*")
+        if path.suffix in _TYPES
+    }
+
+
+def _load(path: Path) -> _File:
+    body = path.read_bytes()
+    tag = f'"{sha256(body).hexdigest()[:16]}"'
+    headers = (("Content-Type", _TYPES[path.suffix]), ("ETag", tag), *_HEADERS)
+    return _File(headers, tag, body, gzip.compress(body, mtime=0))

@@ -1,0 +1,15 @@
+"""The metrics of one server, in Prometheus' text format, under etcd's names.
+
+Every module counts in its own plain attributes, and requests do not run any code of this package.
+`Metrics.render` reads all counts; a scrape takes about a millisecond. There is no global registry:
+each server in a process has its own metrics.
+
+Names, labels and buckets are etcd's if etcd has the metric, so that its dashboard and alert rules
+work; the others are called `pykvd_...`. docs/monitoring.md lists them.
+"""
+
+from pykvd.api.metrics.exposition import CONTENT_TYPE
+from pykvd.api.metrics.health import HealthCounts
+from pykvd.api.metrics.metrics import Metrics
+
+__all__ = ["CONTENT_TYPE", "HealthCounts", "Metrics"]

@@ -1,0 +1,31 @@
+"""Metrics of the archiver."""
+
+from collections.abc import Iterator
+
+from pykvd.api.metrics.exposition import Family, counter, gauge
+from pykvd.cluster.maintenance.archive_state import ArchiveState
+
+
+def families(state: ArchiveState, interval: float) -> Iterator[Family]:
+    """The samples of one member; only the member that archives has the ages."""
+    if state.archives:
+        yield gauge(
+            "pykvd_backup_restorable_age_seconds",
+            "Age of the newest moment that can be restored.",
+            state.restorable_age,
+        )
+        yield gauge(
+            "pykvd_backup_snapshot_age_seconds",
+            "Time since the last snapshot was archived.",
+            state.snapshot_age,
+        )
+        yield gauge("pykvd_backup_lag_seconds", "Time since every change was archived.", state.lag)
+    yield gauge("pykvd_backup_interval_seconds", "What --backup-every asks for.", interval)
+    yield gauge(
+        "pykvd_backup_allowed_age_seconds",
+        "What --backup-lag asks for, or --backup-every if only snapshots are archived.",
+        state.allowed_age,
+    )
+    yield counter("pykvd_backup_bytes_total", "Bytes that were archived.", state.bytes)
+    yield counter("pykvd_backup_objects_total", "Objects that were archived.", state.objects)
+    yield counter("pykvd_backup_failures_total", "Attempts that failed.", state.failures)

@@ -1,0 +1,109 @@
+"""Metrics of the process, and the delay of its event loop."""
+
+import asyncio
+import os
+import resource
+from collections.abc import Iterator
+from functools import cache
+from pathlib import Path
+
+from pykvd.api.metrics.exposition import Family, counter, gauge, histogram
+from pykvd.common.histogram import REQUEST_BOUNDS, Histogram
+
+#: Seconds between two measurements of the loop.
+LOOK_INTERVAL = 0.25
+
+_PROC = Path("/proc/self")
+_NO_LIMIT = 2**64 - 1
+
+
+class LoopLag:
+    """Measures how late a timer fires, which is the delay that any request may have."""
+
+    def __init__(self) -> None:
+        self.seconds = Histogram(REQUEST_BOUNDS)
+        self._loop = asyncio.get_running_loop()
+        self._timer: asyncio.TimerHandle | None = None
+
+    def start(self) -> None:
+        """Begin to measure."""
+        due = self._loop.time() + LOOK_INTERVAL
+        self._timer = self._loop.call_at(due, self._look, due)
+
+    def _look(self, due: float) -> None:
+        self.seconds.observe(max(0.0, self._loop.time() - due))
+        self.start()
+
+    def stop(self) -> None:
+        """Stop measuring."""
+        if self._timer:
+            self._timer.cancel()
+
+    def families(self) -> Iterator[Family]:
+        """The samples."""
+        yield histogram(
+            "pykvd_loop_lag_seconds", "How late a timer of the event loop fired.", self.seconds
+        )
+
+
+def families() -> Iterator[Family]:
+    """Memory, time and descriptors; nothing without /proc."""
+    try:
+        fields = (_PROC / "stat").read_text().rpartition(")")[2].split()
+        descriptors = len(os.listdir(_PROC / "fd"))
+        booted = _boot_time()
+    except OSError:
+        return
+    # proc(5): utime is field 14, and `fields` begins with field 3.
+    user, system, threads = int(fields[11]), int(fields[12]), int(fields[17])
+    started, virtual, resident = int(fields[19]), int(fields[20]), int(fields[21])
+    tick = os.sysconf("SC_CLK_TCK")
+    limit = resource.getrlimit(resource.RLIMIT_NOFILE)[0]
+    yield counter("process_cpu_seconds_total", "CPU time in seconds.", (user + system) / tick)
+    yield gauge("process_open_fds", "Open file descriptors.", descriptors)
+    yield gauge("process_max_fds", "Limit on open file descriptors.", limit)
+    yield gauge("os_fd_used", "Open file descriptors.", descriptors)
+    yield gauge("os_fd_limit", "Limit on open file descriptors.", limit)
+    yield gauge("process_virtual_memory_bytes", "Virtual memory, mapped files too.", virtual)
+    yield gauge("process_virtual_memory_max_bytes", "Limit on virtual memory.", _virtual_limit())
+    yield from _traffic()
+    yield gauge(
+        "process_resident_memory_bytes",
+        "Memory in use, mapped pages of the store too.",
+        resident * os.sysconf("SC_PAGE_SIZE"),
+    )
+    yield gauge("process_threads", "Threads.", threads)
+    yield gauge(
+        "process_start_time_seconds", "Start, in seconds since the epoch.", booted + started / tick
+    )
+
+
+def _virtual_limit() -> int:
+    """The limit on address space; the largest number without one, as Go's client has it."""
+    limit = resource.getrlimit(resource.RLIMIT_AS)[0]
+    return _NO_LIMIT if limit == resource.RLIM_INFINITY else limit
+
+
+def _traffic() -> Iterator[Family]:
+    """Bytes of all IP packets of the process's network namespace, if /proc has them."""
+    try:
+        lines = (_PROC / "net/netstat").read_text().splitlines()
+    except OSError:
+        return
+    rows = [line.split()[1:] for line in lines if line.startswith("IpExt:")]
+    octets = dict(zip(*rows, strict=True)) if len(rows) == 2 else {}
+    for name, text, field in (
+        ("receive", "Bytes received by the network namespace.", "InOctets"),
+        ("transmit", "Bytes sent by the network namespace.", "OutOctets"),
+    ):
+        if field in octets:
+            yield counter(f"process_network_{name}_bytes_total", text, int(octets[field]))
+
+
+@cache
+def _boot_time() -> float:
+    """When the machine was started, in seconds since the epoch; moves when its clock is set."""
+    for line in Path("/proc/stat").read_text().splitlines():
+        if line.startswith("btime "):
+            return float(line.split()[1])
+    return 0.0

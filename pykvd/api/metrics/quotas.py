@@ -1,0 +1,45 @@
+"""Metrics of the quotas for prefixes; there are none without a quota."""
+
+from collections.abc import Collection, Iterator
+
+from pykvd.api.metrics.exposition import Family, counters, gauges, labels
+from pykvd.common.gotext.quoting import quote
+from pykvd.store.apply.quotas import PrefixQuota
+
+
+def families(quotas: Collection[PrefixQuota]) -> Iterator[Family]:
+    """The limits and the use of each quota."""
+    if not quotas:
+        return
+    # Quoting keeps the labels of different binary prefixes different.
+    named = [(labels(prefix=quote(each.prefix)[1:-1]), each) for each in quotas]
+    yield gauges(
+        "pykvd_prefix_quota_used_bytes",
+        "Bytes of the live keys and values below a prefix that has a quota.",
+        ((name, each.used_bytes) for name, each in named),
+    )
+    yield gauges(
+        "pykvd_prefix_quota_used_keys",
+        "Live keys below a prefix that has a quota.",
+        ((name, each.used_keys) for name, each in named),
+    )
+    yield gauges(
+        "pykvd_prefix_quota_max_bytes",
+        "The limit of bytes of a prefix, if it has one.",
+        ((name, each.max_bytes) for name, each in named if each.max_bytes),
+    )
+    yield gauges(
+        "pykvd_prefix_quota_max_keys",
+        "The limit of keys of a prefix, if it has one.",
+        ((name, each.max_keys) for name, each in named if each.max_keys),
+    )
+    yield gauges(
+        "pykvd_prefix_quota_enforced",
+        "1 if the quota refuses writes; 0 if it only warns, or its keys are still being counted.",
+        ((name, int(not (each.warn or each.uncounted))) for name, each in named),
+    )
+    yield counters(
+        "pykvd_prefix_quota_exceeded_total",
+        "Writes that the quota refused, or warned about.",
+        ((name, each.exceeded) for name, each in named),
+    )

@@ -1,0 +1,195 @@
+"""The HTTP/1.1 pages of each listener: clients' ports, metrics ports, the peer port.
+
+`servers` builds the HTTP servers. It and the modules that it needs are imported at the first HTTP
+connection, because many embedded servers never get one and start sooner without them.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import suppress
+from typing import TYPE_CHECKING
+
+from pykvd.api.v3.overview import EXAMINE
+from pykvd.common.logs import get_logger
+from pykvd.net.listening import by_address
+from pykvd.net.transport import Limits
+from pykvd.net.transport import Server as Listener
+
+if TYPE_CHECKING:
+    from collections.abc import Awaitable, Callable
+
+    from pykvd.api.metrics import Metrics
+    from pykvd.api.pages.servers import HttpServers
+    from pykvd.api.v2.store import V2Store
+    from pykvd.api.v3.services import Services
+    from pykvd.cluster.node.node import Node
+    from pykvd.config import Config
+    from pykvd.config.urls import URL
+    from pykvd.net.http import HttpServer
+    from pykvd.net.transport.budget import MemoryBudget
+    from pykvd.net.transport.request import RequestHead
+
+    Listen = Callable[[Listener, list[URL]], Awaitable[object]]
+
+#: Election timeouts after which a member that has not started answers probes on its client ports.
+#: Not at once: scripts take an open port for a member that serves.
+START_PATIENCE = 3
+
+_log = get_logger("http")
+
+
+class Endpoints:
+    """The HTTP of one member.
+
+    `clients` belongs to the client port, or, with --listen-client-http-urls, to ports of its own;
+    `peers` to the peer port.
+    """
+
+    def __init__(
+        self,
+        node: Node,
+        services: Services,
+        config: Config,
+        metrics: Metrics,
+        budget: MemoryBudget,
+    ) -> None:
+        self._parts = node, services, config, metrics, budget
+        self._servers: HttpServers | None = None
+        self._listeners: list[Listener] = []
+        self._closed = False
+        self._serving = False
+        self._standing_in: asyncio.Task[None] | None = None
+        self._v2 = (
+            _v2_store(node, services) if config.enable_v2 or config.discovery_service else None
+        )
+        self.clients = LazyHttp(lambda: self._made().clients)
+        self._metrics = LazyHttp(lambda: self._made().metrics)
+        self.peers = LazyHttp(lambda: self._made().peers)
+        node.answers[EXAMINE] = lambda _: self._made().doctor.report()
+
+    def _made(self) -> HttpServers:
+        if self._servers is None:
+            from pykvd.api.pages.servers import HttpServers  # noqa: PLC0415 - heavy
+
+            self._servers = HttpServers(*self._parts, self._v2, lambda: self._serving)
+            if self._closed:
+                self._servers.refuse()
+        return self._servers
+
+    async def listen_early(self, listen: Listen) -> None:
+        """Serve probes and metrics before the node starts, which takes a majority."""
+        _, _, config, _, _ = self._parts
+        await self._listen(listen, config.listen_metrics_urls, self._metrics)
+        self._standing_in = asyncio.create_task(self._stand_in(listen))
+
+    async def _stand_in(self, listen: Listen) -> None:
+        """Serve them on the client ports too, until it is cancelled."""
+        node, _, config, _, budget = self._parts
+        await asyncio.sleep(START_PATIENCE * node.config.election_timeout)
+        http = self._made().starting
+        # Without HTTP/2, so that gRPC clients keep to the members that serve.
+        limits = Limits(http2=False)
+        listener = Listener(
+            unary={},
+            streams={},
+            limits=limits,
+            http=http,
+            budget=budget,
+            scheduler=node.scheduler,
+        )
+        try:
+            for group in by_address(config.listen_client_http_urls or config.listen_client_urls):
+                with suppress(OSError):  # the start reports it when it needs the port
+                    await listen(listener, group)
+            await asyncio.Event().wait()
+        finally:
+            await listener.close()
+            await http.close()
+
+    async def _stop_standing_in(self) -> None:
+        task, self._standing_in = self._standing_in, None
+        if task:
+            task.cancel()
+            await asyncio.wait([task])
+
+    async def start(self) -> None:
+        """Release the client ports, and begin the work that needs a running node."""
+        await self._stop_standing_in()
+        self._serving = True
+        if self._v2:
+            self._v2.start()
+            self._warn_of_v2(self._v2)
+
+    def _warn_of_v2(self, store: V2Store) -> None:
+        _, _, config, _, _ = self._parts
+        if config.enable_v2:
+            store.log_warning()
+        if config.enable_v2 and config.discovery_service:
+            _log.warn(
+                "with --enable-v2 clients of the v2 and v3 APIs can list and change the discovery "
+                "tokens unless auth stops them; `pykvd discovery` serves only discovery"
+            )
+
+    async def listen(self, listen: Listen) -> None:
+        """Open the clients' ports for HTTP without gRPC."""
+        _, _, config, _, _ = self._parts
+        await self._listen(listen, config.listen_client_http_urls, self.clients)
+
+    async def _listen(self, listen: Listen, urls: tuple[URL, ...], http: LazyHttp) -> None:
+        listener = Listener(unary={}, streams={}, http=http, budget=self._parts[-1])
+        self._listeners.append(listener)
+        for group in by_address(urls):
+            await listen(listener, group)
+            for url in group:
+                _log.info("serving HTTP only", address=url)
+
+    async def drain(self, timeout: float) -> None:  # noqa: ASYNC109 - the contract's name
+        """Refuse new requests, and cut the others after `timeout` seconds."""
+        for listener in self._listeners:
+            await listener.close()
+        if self._servers:
+            await self._servers.clients.drain(timeout)
+
+    async def close(self) -> None:
+        """Cut all remaining connections."""
+        self._closed = True
+        await self._stop_standing_in()
+        if self._v2:
+            self._v2.stop()
+        for listener in self._listeners:
+            await listener.close()
+        if self._servers:
+            await self._servers.close()
+
+
+def _v2_store(node: Node, services: Services) -> V2Store:
+    from pykvd.api.v2.store import V2Store  # noqa: PLC0415 - few ask for it
+
+    return V2Store(node, services.quota)
+
+
+class LazyHttp:
+    """An HTTP server that is made when it is first needed (`transport.Http`)."""
+
+    def __init__(self, make: Callable[[], HttpServer]) -> None:
+        self._make = make
+        self._server: HttpServer | None = None
+
+    @property
+    def connections(self) -> int:
+        """Open connections."""
+        return self._server.connections if self._server else 0
+
+    def make_protocol(self, peer: str) -> asyncio.Protocol:
+        """As `HttpServer.make_protocol`."""
+        return self._made().make_protocol(peer)
+
+    def open_stream(self, head: RequestHead) -> None:
+        """As `HttpServer.open_stream`."""
+        self._made().open_stream(head)
+
+    def _made(self) -> HttpServer:
+        if self._server is None:
+            self._server = self._make()
+        return self._server

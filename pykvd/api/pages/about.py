@@ -1,0 +1,149 @@
+"""`/version`, `/metrics`, `/debug/vars` and the description of the gateway."""
+
+from __future__ import annotations
+
+import gc
+import gzip
+import json
+import resource
+import sys
+import threading
+from functools import cache
+from typing import TYPE_CHECKING, Final
+
+from pykvd.api.gateway.openapi import document
+from pykvd.api.metrics import CONTENT_TYPE
+from pykvd.common.version import API_VERSION, STORAGE_VERSION, VERSION
+from pykvd.net.http import Exchange, Handler, Response
+from pykvd.net.http.message import JSON, Headers, method_not_allowed, takes_gzip
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from pykvd.cluster.node.node import Node
+
+_CLUSTER_VERSION: Final = API_VERSION.rpartition(".")[0] + ".0"
+_GZIP_LEVEL: Final = 1
+_STATES: Final = {
+    "FOLLOWER": "StateFollower",
+    "CANDIDATE": "StateCandidate",
+    "PRE_CANDIDATE": "StatePreCandidate",
+    "LEADER": "StateLeader",
+}
+
+
+def get_only(answer: Callable[[Exchange], Response]) -> Handler:
+    """A handler that answers GET at once and refuses every other method."""
+
+    def handle(exchange: Exchange) -> None:
+        if exchange.head.method == "GET":
+            exchange.respond(answer(exchange))
+        else:
+            exchange.respond(method_not_allowed("GET"))
+
+    return handle
+
+
+def version(_exchange: Exchange) -> Response:
+    """The versions that etcd reports, and pykvd's own."""
+    versions = {
+        "etcdserver": API_VERSION,
+        "etcdcluster": _CLUSTER_VERSION,
+        "storage": STORAGE_VERSION,
+        "pykvd": VERSION,
+    }
+    return _json(versions)
+
+
+def metrics(render: Callable[[], bytes]) -> Handler:
+    """All metrics, compressed if the client accepts it; any method is allowed, as in etcd."""
+
+    def handle(exchange: Exchange) -> None:
+        body = render()
+        headers: Headers = (("Content-Type", CONTENT_TYPE), ("Vary", "Accept-Encoding"))
+        if takes_gzip(exchange.head.headers.get("accept-encoding", "")):
+            body = gzip.compress(body, _GZIP_LEVEL, mtime=0)
+            headers += (("Content-Encoding", "gzip"),)
+        exchange.respond(Response(200, headers, body))
+
+    return handle
+
+
+def command_line() -> list[str]:
+    """The arguments of this process, without the value of a password flag."""
+    words = list(sys.orig_argv)
+    for number, word in enumerate(sys.orig_argv):
+        flag, equals, _ = word.partition("=")
+        if flag.startswith("-") and flag.endswith("password"):
+            if equals:
+                words[number] = f"{flag}=..."
+            elif number + 1 < len(words):
+                words[number + 1] = "..."
+    return words
+
+
+def variables(node: Node) -> Callable[[Exchange], Response]:
+    """The variables that Go programs publish with expvar, one per line, in alphabetical order.
+
+    `memstats` has those of Go's names that have an equivalent here.
+    """
+
+    def answer(_exchange: Exchange) -> Response:
+        values = {
+            "cmdline": command_line(),
+            "file_descriptor_limit": resource.getrlimit(resource.RLIMIT_NOFILE)[0],
+            "memstats": _memory(),
+            "raft.status": _raft_status(node),
+        }
+        lines = ",\n".join(f'"{name}": {json.dumps(value)}' for name, value in values.items())
+        headers = (("Content-Type", "application/json; charset=utf-8"),)
+        return Response(200, headers, f"{{\n{lines}\n}}\n".encode())
+
+    return answer
+
+
+def _memory() -> dict[str, int]:
+    usage = resource.getrusage(resource.RUSAGE_SELF)
+    return {
+        "HeapObjects": sys.getallocatedblocks(),
+        "MaxResidentKilobytes": usage.ru_maxrss,
+        "NumGC": sum(generation["collections"] for generation in gc.get_stats()),
+        "NumThread": threading.active_count(),
+    }
+
+
+def _raft_status(node: Node) -> dict[str, object]:
+    status = node.raft.status()
+    return {
+        "id": f"{status.id:x}",
+        "term": status.term,
+        "vote": f"{status.vote:x}",
+        "commit": status.commit,
+        "lead": f"{status.leader:x}",
+        "raftState": _STATES[status.role.name],
+        "applied": status.applied,
+        "progress": {
+            f"{member:x}": {
+                "match": progress.match,
+                "next": progress.next,
+                "state": f"State{progress.state.name.capitalize()}",
+            }
+            for member, progress in status.progress.items()
+        },
+        "leadtransferee": f"{status.transferee:x}",
+    }
+
+
+def openapi(_exchange: Exchange) -> Response:
+    """The OpenAPI description of the gateway."""
+    return Response(200, (("Content-Type", JSON),), _openapi_text())
+
+
+@cache
+def _openapi_text() -> bytes:
+    return document().encode()
+
+
+def _json(value: object) -> Response:
+    body = json.dumps(value, separators=(",", ":")).encode()
+    return Response(200, (("Content-Type", JSON),), body)

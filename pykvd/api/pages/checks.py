@@ -1,0 +1,151 @@
+"""The checks of the health endpoints: alarms, the leader, and reads of this member."""
+
+from __future__ import annotations
+
+import asyncio
+from typing import TYPE_CHECKING, Final
+
+from pykvd.common.errors import RpcError
+from pykvd.pb import rpc_pb2 as rpc
+
+if TYPE_CHECKING:
+    from collections.abc import Awaitable, Callable, Collection
+
+    from pykvd.cluster.maintenance.archive_state import ArchiveState
+    from pykvd.cluster.node.node import Node
+
+_ONE_KEY: Final = rpc.RangeRequest(key=b"\x00", limit=1, keys_only=True)
+_NAMES: Final = {number: name for name, number in rpc.AlarmType.items()}
+
+#: The check of outstanding writes. etcd has none, so it is listed only if it fails or is asked for.
+DISK: Final = "disk"
+#: Advice to the operator about each alarm.
+ADVICE: Final = {
+    "NOSPACE": (
+        "The database of member {member:x} has reached its quota, and writes are refused. Compact "
+        "old revisions, then defragment each member: pykvctl compact REVISION; pykvctl defrag "
+        "--cluster. Or raise --quota-backend-bytes. The alarm then ends by itself, or, with "
+        "--auto-disarm=false, by pykvctl alarm disarm."
+    ),
+    "CORRUPT": (
+        "The data of member {member:x} differs from that of the others, and writes are refused. "
+        "Find that member with pykvctl endpoint hashkv --cluster, remove it, add it again with an "
+        "empty data directory, then disarm: pykvctl alarm disarm."
+    ),
+}
+
+
+class CheckError(Exception):
+    """A check has failed; the text says why."""
+
+
+class HealthChecks:
+    """The checks of one member. A check returns, or raises CheckError."""
+
+    def __init__(
+        self, node: Node, backups: ArchiveState | None, serving: Callable[[], bool]
+    ) -> None:
+        """`serving` says whether the member has started and accepts clients."""
+        self._node = node
+        self._serving = serving
+        self._disks = node.leadership.disks
+        self._backups = backups
+        self.live: dict[str, Callable[[], Awaitable[None]]] = {
+            "serializable_read": self.read_locally,
+            DISK: self.disk_is_alive,
+        }
+        self.ready: dict[str, Callable[[], Awaitable[None]]] = {
+            "serializable_read": self.read_locally,
+            "linearizable_read": self.read_through_the_leader,
+            "non_learner": self.votes,
+            "data_corruption": self.is_not_corrupt,
+            DISK: self.disk_keeps_up,
+        }
+
+    def alarms(self, exclude: Collection[str] = ()) -> list[tuple[int, str]]:
+        """Member and name of each active alarm, except those with names in `exclude`."""
+        found = [
+            (member, _NAMES.get(kind, "UNKNOWN"))
+            for member, kind in sorted(self._node.applier.alarms)
+        ]
+        return [(member, name) for member, name in found if name not in exclude]
+
+    @property
+    def has_leader(self) -> bool:
+        """Whether this member knows a leader."""
+        return bool(self._node.leader)
+
+    def leaderless(self) -> str:
+        """Which members do and do not answer, if no leader is known; else empty."""
+        return "" if self.has_leader else self._node.event_log.leaderless(self._node.network)
+
+    def backups(self) -> dict[str, object] | None:
+        """The state of the archive, if this member writes it; None without backups."""
+        state = self._backups
+        if state is None:
+            return None
+        if not state.archives:
+            return {"archives": False, **({"error": state.error} if state.error else {})}
+        return {
+            "archives": True,
+            "snapshot_age_seconds": round(state.snapshot_age, 3),
+            "restorable_age_seconds": round(state.restorable_age, 3),
+            "lag_seconds": round(state.lag, 3),
+            "error": state.error,
+        }
+
+    async def read_locally(self) -> None:
+        """Read at most one key of this member's own state."""
+        try:
+            self._node.store.range(_ONE_KEY)
+        except Exception as error:  # noqa: BLE001 - whatever keeps us from reading
+            raise CheckError(str(error) or type(error).__name__) from None
+
+    async def read_through_the_leader(self) -> None:
+        """Read at most one key, linearizably."""
+        # In these two states the read would only end with its timeout, later than most probes.
+        if not self._serving():
+            raise CheckError("; ".join(filter(None, ("the member is starting", self.leaderless()))))
+        if trouble := self._disks.log.trouble(self._node.config.election_timeout):
+            raise CheckError(trouble)
+        try:
+            await self._node.read_barrier()
+        except RpcError as error:
+            raise CheckError("; ".join(filter(None, (error.message, self.leaderless())))) from None
+        await self.read_locally()
+
+    async def disk_keeps_up(self) -> None:
+        """Fail while a write is outstanding for so long that clients should use another member."""
+        if trouble := self._disks.unready():
+            raise CheckError(trouble)
+
+    async def disk_is_alive(self) -> None:
+        """Fail while a write is outstanding for so long that it may never finish."""
+        if trouble := self._disks.dead():
+            raise CheckError(trouble)
+
+    async def votes(self) -> None:
+        """Fail on a learner, which is not ready for clients."""
+        if self._node.is_learner:
+            raise CheckError("not supported for learner")
+
+    async def is_not_corrupt(self) -> None:
+        """Fail while the CORRUPT alarm is active."""
+        if any(name == "CORRUPT" for _, name in self.alarms()):
+            raise CheckError("alarm activated: CORRUPT")
+
+
+async def run_checks(
+    checks: dict[str, Callable[[], Awaitable[None]]],
+) -> dict[str, str]:
+    """Run checks concurrently; returns their errors by name, empty if passed."""
+
+    async def outcome(check: Callable[[], Awaitable[None]]) -> str:
+        try:
+            await check()
+        except CheckError as error:
+            return str(error)
+        return ""
+
+    outcomes = await asyncio.gather(*(outcome(check) for check in checks.values()))
+    return dict(zip(checks, outcomes, strict=True))

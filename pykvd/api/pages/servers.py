@@ -1,0 +1,136 @@
+"""Builds the HTTP servers of a member, with the handlers of all paths."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+from pykvd.api.console import ROOT, Hosts, console_routes, disabled_routes
+from pykvd.api.console.hosts import is_loopback
+from pykvd.api.gateway import Gateway
+from pykvd.api.gateway.errors import error_response
+from pykvd.api.pages import about
+from pykvd.api.pages.checks import HealthChecks
+from pykvd.api.pages.doctor import Doctor
+from pykvd.api.pages.health import health_routes
+from pykvd.api.pages.peers import peer_routes
+from pykvd.api.pages.pprof import pprof_routes
+from pykvd.api.v2.routes import v2_routes, without_v2
+from pykvd.api.v2.tokens import Tokens
+from pykvd.common.status import Code
+from pykvd.config.sizes import json_bytes, message_bytes
+from pykvd.net.http import Application, Exchange, Handler, Head, HttpLimits, HttpServer, Response
+from pykvd.net.http.tasks import async_handler
+from pykvd.net.transport.statistics import Counters
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from pykvd.api.metrics import Metrics
+    from pykvd.api.v2.store import V2Store
+    from pykvd.api.v3.services import Services
+    from pykvd.cluster.node.node import Node
+    from pykvd.config import Config
+    from pykvd.net.transport.budget import MemoryBudget
+
+_CODES: Final = {413: Code.RESOURCE_EXHAUSTED, 500: Code.INTERNAL, 503: Code.UNAVAILABLE}
+
+
+class HttpServers:
+    """One server for clients, one for metrics-only ports, one for the peer port.
+
+    `starting` stands in for the first while the member waits for its cluster.
+    """
+
+    def __init__(
+        self,
+        node: Node,
+        services: Services,
+        config: Config,
+        metrics: Metrics,
+        budget: MemoryBudget,
+        v2: V2Store | None,
+        serving: Callable[[], bool],
+    ) -> None:
+        self._gateway: Gateway | None = None
+        checks = HealthChecks(node, metrics.backups, serving)
+        warning = v2.warning if v2 and config.enable_v2 else str
+        watching = health_routes(checks, metrics.health, warning)
+        watching["/metrics"] = about.metrics(metrics.render)
+        routes = watching | {"/version": about.get_only(about.version)}
+        self.doctor = Doctor(node, config, checks, metrics.render)
+        if not config.discovery_only:
+            routes["/doctor"] = async_handler(self.doctor.answer)
+            routes["/debug/vars"] = about.get_only(about.variables(node))
+            routes |= v2_routes(v2, services) if v2 else without_v2()
+        if v2 and config.discovery_service:
+            routes |= Tokens(v2).routes()
+        if config.enable_grpc_gateway and not config.discovery_only:
+            counters = Counters()
+            metrics.clients.append(counters)
+            self._gateway = Gateway(
+                services.unary,
+                services.streams,
+                max_message_bytes=message_bytes(config.max_request_bytes),
+                counters=counters,
+                timed=config.metrics == "extensive",
+            )
+            routes |= self._gateway.routes()
+            routes["/openapi.json"] = about.get_only(about.openapi)
+        if not config.discovery_only:
+            routes |= _console(config)
+        if config.enable_pprof or config.log_level == "debug":
+            routes |= pprof_routes()
+        clients = Application(routes, cors=config.cors, hosts=config.host_whitelist, home=ROOT)
+        limits = HttpLimits(max_body_bytes=json_bytes(config.max_request_bytes))
+        self.clients = HttpServer(clients, _refusal, limits, budget, node.scheduler)
+        self.metrics = HttpServer(Application(watching), _refusal, None, budget)
+        starting = Application(watching | {"/": _starting}, hosts=config.host_whitelist)
+        self.starting = HttpServer(starting, _refusal, None, budget)
+        self.peers = HttpServer(
+            Application(peer_routes(node) | {"/version": about.get_only(about.version)}),
+            _refusal,
+            None,
+            budget,
+        )
+
+    def refuse(self) -> None:
+        """Close connections after their current request: the member stops."""
+        for server in (self.clients, self.metrics, self.starting, self.peers):
+            server.draining = True
+
+    async def close(self) -> None:
+        """Refuse new connections and cut the remaining ones."""
+        for server in (self.clients, self.metrics, self.starting, self.peers):
+            await server.close()
+        if self._gateway is not None:
+            self._gateway.close()
+
+
+def _console(config: Config) -> dict[str, Handler]:
+    """The console, or a page that names the flags that it needs."""
+    urls = config.listen_client_http_urls or config.listen_client_urls
+    asked = config.enable_ui
+    local = any(is_loopback(url.host) for url in urls if not url.is_unix)
+    needed = {
+        "--enable-ui": local if asked is None else asked,
+        "--enable-grpc-gateway": config.enable_grpc_gateway,
+    }
+    if missing := [flag for flag, given in needed.items() if not given]:
+        return disabled_routes(" and ".join(missing))
+    names = (*config.host_whitelist, *(url.host for url in config.advertise_client_urls))
+    return console_routes(Hosts(names, local=asked is None))
+
+
+def _starting(exchange: Exchange) -> None:
+    exchange.respond(_refusal(503, "pykvd: the member is starting", exchange.head))
+
+
+def _refusal(status: int, message: str, head: Head | None) -> Response:
+    """The JSON answer to an invalid request or one that cannot be served.
+
+    A body that is too large gets the error of the gateway for a message that is too large.
+    """
+    code = _CODES.get(status, Code.INVALID_ARGUMENT)
+    if status == 413 and head is not None and head.path.startswith("/v3"):
+        status = 429
+    return error_response(code, message, status=status)

@@ -1,0 +1,132 @@
+"""Encodes the answers of the v2 API: JSON as Go writes it, and the common headers."""
+
+from __future__ import annotations
+
+import json
+from typing import TYPE_CHECKING, Final
+
+from pykvd.api.v2.nodes import describe, describe_indexes, is_hidden, to_bytes, to_text
+from pykvd.common.steps import STEP, Budget, Work, in_order, joined, portions
+from pykvd.net.http import Response
+from pykvd.net.http.message import JSON, text_response
+
+if TYPE_CHECKING:
+    from pykvd.api.v2 import nodes
+    from pykvd.cluster.node.node import Node
+    from pykvd.net.http.message import Headers
+
+#: Go escapes characters that could end a script in a page, and replaces bytes that are not UTF-8.
+_ESCAPES: Final = str.maketrans(
+    {"<": "\\u003c", ">": "\\u003e", "&": "\\u0026", "\u2028": "\\u2028", "\u2029": "\\u2029"}
+) | dict.fromkeys(range(0xDC80, 0xDD00), "\\ufffd")
+_dump: Final = json.JSONEncoder(separators=(",", ":"), ensure_ascii=False).encode
+
+
+class PageError(Exception):
+    """A refused request for members, statistics or users."""
+
+    def __init__(self, status: int, message: str) -> None:
+        super().__init__(message)
+        self.status = status
+        self.message = message
+
+
+def encode(value: object) -> bytes:
+    """Return JSON without a line break at its end."""
+    return _escape(_dump(value))
+
+
+def _escape(text: str) -> bytes:
+    return text.translate(_ESCAPES).encode(errors="replace")
+
+
+def encode_listing(top: nodes.Node, now: float, *, recursive: bool, ordered: bool) -> Work[bytes]:
+    """The answer to a get: JSON of a node with its visible children, and theirs if `recursive`.
+
+    It is encoded in steps, from the tree as it is at this call.
+    """
+    directories: dict[nodes.Node, dict[str, nodes.Node]] = {}
+    waiting = [top]
+    while waiting:
+        node = waiting.pop()
+        if node.children:
+            directories[node] = node.children.copy()
+            if recursive:
+                waiting += [child for child in node.children.values() if child.children]
+    return _encode_listing(top, directories, now, ordered=ordered)
+
+
+def _encode_listing(
+    top: nodes.Node,
+    directories: dict[nodes.Node, dict[str, nodes.Node]],
+    now: float,
+    *,
+    ordered: bool,
+) -> Work[bytes]:
+    """Directories are opened and closed here because the `json` module recurses into values."""
+    budget, pieces, parts = Budget(STEP), [b'{"action":"get","node":'], []
+    waiting: list[nodes.Node | str] = [top]
+    while waiting:
+        node = waiting.pop()
+        if isinstance(node, str):
+            parts.append(node)
+            continue
+        fields = describe(node, now)
+        children = directories.get(node)
+        listed = (yield from _visible(children, budget, ordered=ordered)) if children else []
+        if listed:
+            indexes = describe_indexes(node.modified, node.created)
+            before = {name: value for name, value in fields.items() if name not in indexes}
+            parts.append(_dump(before)[:-1] + ',"nodes":[')
+            waiting.append("]," + _dump(indexes)[1:] if indexes else "]}")
+            waiting += reversed(listed)
+        else:
+            parts.append(_dump(fields))
+        # Escaping a byte costs many times as much as copying it.
+        if budget.spend(4, 16 * len(parts[-1])):
+            pieces.append(_escape("".join(parts)))
+            parts.clear()
+            yield
+    pieces.append(_escape("".join(parts)) + b"}\n")
+    return (yield from joined(pieces, budget))
+
+
+def _visible(
+    children: dict[str, nodes.Node], budget: Budget, *, ordered: bool
+) -> Work[list[nodes.Node | str]]:
+    """The children that are not hidden, with commas between them."""
+    names: list[bytes] = []
+    for name in children:
+        if not is_hidden(name):
+            names.append(to_bytes(name))
+        if budget.spend(1):
+            yield
+    listed: list[nodes.Node | str] = []
+    for some in in_order(names, STEP) if ordered else portions(names, STEP):
+        for encoded in some:
+            listed += children[to_text(encoded)], ","
+        if budget.spend(len(some) or STEP):
+            yield
+    return listed[:-1]
+
+
+def cluster_header(node: Node) -> Headers:
+    """Return the header that every answer has."""
+    return (("X-Etcd-Cluster-Id", f"{node.cluster_id:x}"),)
+
+
+def json_response(
+    value: object, status: int = 200, extra: Headers = (), end: str = "\n"
+) -> Response:
+    """Answer with JSON."""
+    return Response(status, (("Content-Type", JSON), *extra), encode(value) + end.encode())
+
+
+def refusal(error: PageError, extra: Headers = ()) -> Response:
+    """Answer a refused request."""
+    return json_response({"message": error.message}, error.status, extra, end="")
+
+
+def wrong_method(*allowed: str) -> Response:
+    """Refuse a method that the path does not support."""
+    return text_response(405, "Method Not Allowed\n", (("Allow", ",".join(allowed)),))

@@ -1,0 +1,169 @@
+"""`/v2/keys`: reads, changes and watches over HTTP."""
+
+from __future__ import annotations
+
+from time import perf_counter
+from typing import TYPE_CHECKING, Final
+
+from pykvd.api.v2.answers import cluster_header, encode, encode_listing, json_response, wrong_method
+from pykvd.api.v2.changes import ENDINGS
+from pykvd.api.v2.errors import V2Error
+from pykvd.api.v2.forms import KEYS, path_of, read_query
+from pykvd.api.v2.nodes import to_bytes
+from pykvd.api.v2.watches import Watcher
+from pykvd.api.v3.read_scheduler import ReadScheduler
+from pykvd.cluster.node.describe import describe
+from pykvd.cluster.node.slow import SlowRequest
+from pykvd.common.steps import finish
+from pykvd.net.http import Response
+from pykvd.net.http.message import JSON
+from pykvd.net.http.tasks import async_handler
+from pykvd.pb.rpc_pb2 import RangeRequest
+
+if TYPE_CHECKING:
+    from pykvd.api.v2.changes import Event
+    from pykvd.api.v2.forms import Query
+    from pykvd.api.v2.store import V2Store
+    from pykvd.api.v2.users import Users
+    from pykvd.net.http import Exchange, Handler
+    from pykvd.net.http.message import Headers
+
+_METHODS: Final = ("HEAD", "GET", "PUT", "POST", "DELETE")
+
+
+class Keys:
+    """Answers requests for keys."""
+
+    def __init__(self, store: V2Store, users: Users | None, directory: str = "") -> None:
+        """Without `users` no permission is checked; with `directory` a request's path is in it."""
+        self._store = store
+        self._users = users
+        self._directory = directory
+        self._cluster = cluster_header(store.node)
+        self._turns = ReadScheduler(store.node.machine.stopwatch)
+        self._answer: Handler = async_handler(self._respond)
+
+    def __call__(self, exchange: Exchange) -> None:
+        """Answer, or begin a watch."""
+        if exchange.head.method not in _METHODS:
+            exchange.respond(wrong_method(*_METHODS))
+            return
+        self._answer(exchange)
+
+    async def _respond(self, exchange: Exchange) -> Response | None:
+        started, user, response = perf_counter(), "", None
+        try:
+            path = self._directory + path_of(exchange.head).removeprefix(KEYS)
+            query = read_query(exchange, path)
+            request = query.request
+            if self._users:
+                user = await self._users.permit(exchange, request.path, recursive=request.recursive)
+            if request.action != "get":
+                response = await self._change(query, exchange.peer, user)
+            elif query.wait and not query.quorum:
+                Watch(exchange, self._store, query, self._headers()).begin()
+            else:
+                response = await self._read(query)
+        except V2Error as error:
+            headers = (*self._cluster, ("X-Etcd-Index", str(error.index)))
+            response = json_response(error.describe(), error.status, headers)
+        if response:
+            self._observe(exchange, user, response, perf_counter() - started)
+        return response
+
+    def _observe(self, exchange: Exchange, user: str, response: Response, seconds: float) -> None:
+        """Count a request in samples of the load, and log it if it was slow."""
+        timings, peer = self._store.node.timings, exchange.peer
+        is_slow = seconds > timings.slow_log.limit and timings.slow_log.budget.take(peer)
+        if not (is_slow or timings.usage.samples):
+            return
+        key = to_bytes(exchange.head.path.removeprefix(KEYS))
+        sent, received = len(exchange.body), len(response.body)
+        timings.usage.add(peer, user, key, requests=1, size=sent + received)
+        if is_slow:
+            method, request = f"v2 {exchange.head.method}", describe(None, RangeRequest(key=key))
+            took_us, status = round(seconds * 1e6), "OK" if response.status < 400 else "FAILED"
+            slow = SlowRequest(peer, user, method, request, sent, received, took_us, status)
+            timings.slow_log.write(slow)
+
+    async def _change(self, query: Query, peer: str, user: str) -> Response:
+        counts = self._store.state.counts
+        try:
+            event = await self._store.change(query.request, peer, user)
+        except V2Error:
+            counts["failed " + query.request.action] += 1
+            raise
+        created = event.action == "create" or (event.action == "set" and not event.previous)
+        silent = query.silent and event.action not in ENDINGS
+        fields = {"action": event.action} if silent else event.describe()
+        return json_response(fields, 201 if created else 200, self._headers(event.index))
+
+    async def _read(self, query: Query) -> Response:
+        state, request = self._store.state, query.request
+        if query.quorum:
+            await self._store.settle()
+        try:
+            node = state.tree.find(request.path)
+        except V2Error:
+            state.counts["failed get"] += 1
+            raise
+        state.counts["get"] += 1
+        headers = (("Content-Type", JSON), *self._headers())
+        work = encode_listing(
+            node, self._store.now, recursive=request.recursive, ordered=query.in_order
+        )
+        if node.is_dir:
+            return Response(200, headers, await self._turns.run(work, lambda _: None, lambda: None))
+        return Response(200, headers, finish(work))
+
+    def _headers(self, index: int = 0) -> Headers:
+        node = self._store.node
+        status = node.raft.status()
+        return (
+            *self._cluster,
+            ("X-Etcd-Index", str(index or self._store.state.tree.index)),
+            ("X-Raft-Index", str(status.commit)),
+            ("X-Raft-Term", str(status.term)),
+        )
+
+
+class Watch:
+    """An answer that waits for one event, or a stream of all events."""
+
+    def __init__(self, exchange: Exchange, store: V2Store, query: Query, headers: Headers) -> None:
+        self._exchange = exchange
+        self._watches = store.state.watches
+        self._index = store.state.tree.index
+        self._headers = headers
+        self._watcher = Watcher(
+            query.request.path,
+            query.request.recursive,
+            query.stream,
+            query.wait_index or self._index + 1,
+            self._deliver,
+        )
+
+    def begin(self) -> None:
+        """Send the head at once, and then past events from the history.
+
+        etcd sends a stream one past event and then nothing more. Raises V2Error, before anything is
+        sent, if the history does not go back far enough.
+        """
+        past = self._watches.past(self._watcher, self._index)
+        exchange = self._exchange
+        exchange.begin(200, (("Content-Type", JSON), *self._headers))
+        exchange.on_gone = exchange.on_drain = self._end
+        if self._watcher.stream or not past:
+            self._watches.add(self._watcher)
+        for event in past:
+            self._deliver(event)
+
+    def _deliver(self, event: Event) -> None:
+        self._exchange.write(encode(event.describe()) + b"\n")
+        # Cut off a client that does not read its events, as etcd does.
+        if not self._watcher.stream or self._exchange.congested:
+            self._end()
+
+    def _end(self) -> None:
+        self._watches.remove(self._watcher)
+        self._exchange.end()

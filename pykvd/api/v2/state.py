@@ -1,0 +1,165 @@
+"""A member's copy of the v2 data, built from v3 keys in the order of their revisions."""
+
+from __future__ import annotations
+
+import json
+from collections import Counter
+from typing import TYPE_CHECKING, Any, NamedTuple
+
+from pykvd.api.v2 import records
+from pykvd.api.v2.nodes import Expiry, Fields, Node, Tree, describe_expiry
+from pykvd.api.v2.watches import Watches
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterable
+
+    from pykvd.api.v2.changes import Event
+
+#: Index of an empty store: a new etcd has used three for its own data.
+FIRST_INDEX = 3
+
+_UNREADABLE = (ValueError, KeyError, TypeError, AttributeError)
+
+
+class Record(NamedTuple):
+    """A v3 key after a change; `value` is None when it was deleted."""
+
+    key: bytes
+    value: bytes | None
+    revision: int
+
+
+class State:
+    """The tree, the watches and the users.
+
+    `clock` is the loop's, `stamp(seconds)` the text of the time of day in so many seconds. A TTL
+    counts from when this member received it, so it does not depend on other members' clocks.
+    """
+
+    def __init__(self, clock: Callable[[], float], stamp: Callable[[float], str]) -> None:
+        self._clock = clock
+        self._stamp = stamp
+        self.tree = Tree()
+        self.watches = Watches()
+        #: The v3 revision of each key with an event, a user or a role.
+        self.revisions: dict[bytes, int] = {}
+        #: Users, roles and `enabled` by the rest of their key.
+        self.auth: dict[str, Any] = {}
+        #: Changes by action.
+        self.counts: Counter[str] = Counter()
+
+    @property
+    def auth_enabled(self) -> bool:
+        """Whether v2 requests need v2 permissions."""
+        return self.auth.get("enabled") is True
+
+    def expiry_in(self, seconds: float) -> Expiry:
+        """When a node expires that has so many seconds left."""
+        return Expiry(self._clock() + seconds, self._stamp(seconds))
+
+    def load(self, found: Iterable[Record]) -> list[int]:
+        """Rebuild from all present keys; returns the leases that ended in the meantime."""
+        self.tree = Tree()
+        self.revisions.clear()
+        self.auth.clear()
+        self.watches.history.clear()
+        events: list[Event] = []
+        alive = set()
+        for record in found:
+            if record.key.startswith(records.LEASES):
+                alive.add(record.key)
+            elif record.key.startswith(records.EVENTS) and (event := self._event(record)):
+                events.append(event)
+            else:
+                self._take(record)
+        events.sort(key=lambda event: event.index)
+        self.watches.history.extend(events)
+        self.tree.index = events[-1].index if events else FIRST_INDEX
+        return [lease for lease in self.tree.leased if records.lease_key(lease) not in alive]
+
+    def apply(self, changed: Iterable[Record]) -> list[int]:
+        """Take the records of one revision; returns the leases that have ended.
+
+        Each change of nodes ends with its event.
+        """
+        ended: list[int] = []
+        waiting: list[Record] = []
+        for record in changed:
+            if record.key.startswith(records.EVENTS):
+                self._complete(self._event(record), waiting)
+                waiting = []
+            elif record.key.startswith(records.LEASES):
+                if record.value is None:
+                    ended += _lease_of(record.key)
+            else:
+                waiting.append(record)
+        self._complete(None, waiting)
+        return [lease for lease in ended if lease in self.tree.leased]
+
+    def _complete(self, event: Event | None, changed: list[Record]) -> None:
+        """Take the nodes of one change, and tell the watchers of its event."""
+        if event and event.previous:
+            self._localise(event.previous, event.key)
+        removed = [path for path in map(self._take, changed) if path]
+        if event:
+            self._localise(event.node, event.key)
+            self.tree.index = event.index
+            self.counts[event.action] += 1
+            self.watches.notify(event, sorted(removed, reverse=True))
+
+    def _localise(self, fields: Fields, path: str) -> None:
+        """Set the expiry in an event by this member's clock."""
+        node = self.tree.get(path)
+        if "expiration" in fields and node and node.expiry:
+            fields |= {
+                name: value
+                for name, value in describe_expiry(node.expiry, self._clock()).items()
+                if name in fields
+            }
+
+    def _event(self, record: Record) -> Event | None:
+        self.revisions[record.key] = record.revision
+        try:
+            return records.decode_event(record.value or b"")
+        except _UNREADABLE:
+            return None
+
+    def _take(self, record: Record) -> str:
+        """Apply a changed node, user or role; returns the path of a node that was removed."""
+        key, value = record.key, record.value
+        if key.startswith(records.AUTH):
+            self._take_auth(record)
+        elif key.startswith(records.NODES) and (path := records.node_path(key)):
+            if value is None:
+                self.tree.remove(path)
+                return path
+            if node := self._node(path, value):
+                self.tree.put(node)
+        return ""
+
+    def _node(self, path: str, value: bytes) -> Node | None:
+        """Decode a node; None if another program wrote something else there."""
+        try:
+            node = records.decode_node(path, value, None)
+            if node.lease:
+                node.expiry = self.expiry_in(records.seconds_left(value))
+        except _UNREADABLE:
+            return None
+        return node
+
+    def _take_auth(self, record: Record) -> None:
+        name = record.key[len(records.AUTH) :].decode(errors="replace")
+        self.revisions[record.key] = record.revision
+        self.auth.pop(name, None)
+        if record.value is not None:
+            try:
+                self.auth[name] = json.loads(record.value)
+            except ValueError:
+                return
+
+
+def _lease_of(key: bytes) -> list[int]:
+    try:
+        return [int(key[len(records.LEASES) :], 16)]
+    except ValueError:
+        return []

@@ -1,0 +1,260 @@
+"""Keeps the v2 state up to date with the v3 keys, and changes them by transactions and leases."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from itertools import groupby
+from typing import TYPE_CHECKING, Final
+
+from pykvd.api.v2 import records
+from pykvd.api.v2.changes import KeyRequest
+from pykvd.api.v2.errors import RAFT_INTERNAL, V2Error
+from pykvd.api.v2.nodes import to_bytes
+from pykvd.api.v2.state import Record, State
+from pykvd.api.v2.writing import Writer, delete, put
+from pykvd.api.v3.lease import TIME_TO_LIVE
+from pykvd.common.errors import RpcError
+from pykvd.common.fairqueue import client_of
+from pykvd.common.keyrange import prefix_end
+from pykvd.common.logs import get_logger
+from pykvd.net.transport.grpc import PREFIX_BYTES
+from pykvd.pb import kv_pb2 as kvpb
+from pykvd.pb import rpc_pb2 as rpc
+from pykvd.store.apply.commands import Command
+from pykvd.store.auth.identity import ITSELF
+from pykvd.store.watch.watcher import Watcher
+
+if TYPE_CHECKING:
+    from collections.abc import Coroutine
+
+    from pykvd.api.v2.changes import Event
+    from pykvd.cluster.node.node import Node
+    from pykvd.cluster.node.space_quota import SpaceQuota
+
+#: Seconds that followers wait for the leader to write that a node has expired, and that all members
+#: wait after a failure.
+EXPIRY_TURN: Final = 1.0
+
+OPEN: Final = (
+    "v3 auth is on and v2 auth is off: any client can read and write the v2 keys; "
+    "enable v2 auth, or start without --enable-v2"
+)
+
+_log = get_logger("v2")
+
+
+class V2Store:
+    """The v2 data of one member. Reads are answered from `state`; it runs from `start` to `stop`.
+
+    It is the session of a watcher on all its v3 keys (`pykvd.store.watch.watcher.Session`).
+    """
+
+    congested = False
+
+    def __init__(self, node: Node, quota: SpaceQuota) -> None:
+        self.node = node
+        self._quota = quota
+        self._loop = asyncio.get_running_loop()
+        self.state = State(self._loop.time, self.stamp)
+        self.started = self.stamp()
+        self._writing = asyncio.Lock()
+        self._seen = 0
+        self._waiting: list[tuple[int, asyncio.Future[None]]] = []
+        self._watcher: Watcher | None = None
+        self._tasks: set[asyncio.Task[None]] = set()
+        self._writer = Writer(self)
+        self._warned = False
+
+    @property
+    def is_open(self) -> bool:
+        """Whether v2 requests need no login although v3 requests do."""
+        return self.node.auth.enabled and not self.state.auth_enabled
+
+    def warning(self) -> str:
+        """What an operator should know about the v2 API's permissions; usually empty."""
+        return OPEN if self.is_open else ""
+
+    def log_warning(self) -> None:
+        """Log the warning, once."""
+        if self.is_open and not self._warned:
+            self._warned = True
+            _log.warn(OPEN)
+
+    def stamp(self, seconds: float = 0.0) -> str:
+        """Return the time of day in so many seconds, in Go's format."""
+        return self.stamp_of(self.node.machine.time_ns() + int(seconds * 1e9))
+
+    def stamp_of(self, nanoseconds: int) -> str:
+        """Return a time since the epoch in Go's format."""
+        whole, rest = divmod(nanoseconds, 10**9)
+        fraction = f".{rest:09}".rstrip("0").rstrip(".")
+        return time.strftime("%Y-%m-%dT%H:%M:%S", time.gmtime(whole)) + fraction + "Z"
+
+    @property
+    def now(self) -> float:
+        """The loop's clock, by which nodes expire."""
+        return self._loop.time()
+
+    def start(self) -> None:
+        """Read all v2 keys and follow their changes."""
+        selector = (records.PREFIX, prefix_end(records.PREFIX), False, False, False)
+        store = self.node.store
+        request = rpc.RangeRequest(key=selector[0], range_end=selector[1])
+        response = rpc.RangeResponse.FromString(b"".join(store.range(request).kvs))
+        found = [Record(kv.key, kv.value, kv.mod_revision) for kv in response.kvs]
+        ended = self.state.load(found)
+        self._reached(store.revision)
+        self._watcher = Watcher(self, 0, selector, start=store.revision + 1)
+        self.node.hub.add(self._watcher)
+        self._end(ended)
+        if self.state.tree.leased:
+            self.run(self._learn_times())
+
+    def stop(self) -> None:
+        """Stop following changes."""
+        if self._watcher:
+            self.node.hub.remove(self._watcher)
+            self._watcher = None
+        for task in self._tasks:
+            task.cancel()
+
+    def run(self, work: Coroutine[object, object, None]) -> None:
+        """Run a task until `stop`."""
+        task = self._loop.create_task(work)
+        self._tasks.add(task)
+        task.add_done_callback(self._tasks.discard)
+
+    # The watcher's session
+
+    def send_shared(self, framed: bytes) -> None:
+        """Take the events of one or more revisions."""
+        response = rpc.WatchResponse.FromString(framed[PREFIX_BYTES:])
+        changed = [
+            Record(
+                event.kv.key,
+                None if event.type == kvpb.Event.DELETE else event.kv.value,
+                event.kv.mod_revision,
+            )
+            for event in response.events
+        ]
+        for revision, group in groupby(changed, lambda record: record.revision):
+            self._end(self.state.apply(group))
+            self._reached(revision)
+
+    def compacted(self, watcher: Watcher, compact_revision: int) -> None:
+        """Reload everything: a compaction removed changes that were not read yet."""
+        _log.warn("reading the v2 keys again after a compaction", revision=compact_revision)
+
+        def restart() -> None:
+            self.node.hub.remove(watcher)
+            if self._watcher is watcher:  # not stopped in the meantime
+                self.start()
+
+        self._loop.call_soon(restart)
+
+    def _reached(self, revision: int) -> None:
+        self._seen = max(self._seen, revision)
+        for wanted, future in self._waiting:
+            if wanted <= revision and not future.done():
+                future.set_result(None)
+        self._waiting = [each for each in self._waiting if each[0] > revision]
+
+    async def _follow(self, revision: int) -> None:
+        """Wait until `state` includes a revision that changed v2 keys."""
+        if revision > self._seen:
+            future = self._loop.create_future()
+            self._waiting.append((revision, future))
+            await future
+
+    # Reads and writes
+
+    async def settle(self) -> None:
+        """Wait until `state` is as new as the cluster's. Raises V2Error."""
+        try:
+            await self.node.read_barrier()
+        except RpcError as error:
+            raise V2Error(RAFT_INTERNAL, error.message) from None
+        if self.node.hub.busy:
+            served = asyncio.Event()
+            self.node.hub.when_served(served.set)
+            await served.wait()
+
+    async def change(self, request: KeyRequest, peer: str = "", user: str = "") -> Event:
+        """Make a change for the client at `peer` and return its event. Raises V2Error."""
+        try:
+            self._quota.check(len(request.value))
+        except RpcError as error:
+            raise V2Error(RAFT_INTERNAL, error.message) from None
+        event = await self._writer.change(request, client_of(peer, user))
+        if peer and self.node.config.audit_writes:
+            key = to_bytes(event.key)
+            self.node.audit.wrote(event.action, "v2", user, peer, key, event.index)
+        return event
+
+    async def commit(self, guard: bytes, success: list[rpc.RequestOp]) -> bool:
+        """Run the operations if `guard` has the revision in `state`; returns whether they ran."""
+        request = rpc.TxnRequest(
+            compare=[
+                rpc.Compare(
+                    key=guard,
+                    target=rpc.Compare.MOD,
+                    mod_revision=self.state.revisions.get(guard, 0),
+                )
+            ],
+            success=success,
+            failure=[rpc.RequestOp(request_range=rpc.RangeRequest(key=guard))],
+        )
+        answer = await self.node.execute(Command.TXN, request, ITSELF)
+        response = rpc.TxnResponse.FromString(answer)
+        if response.succeeded:
+            await self._follow(response.header.revision)
+            return True
+        newer = response.responses[0].response_range.kvs
+        await self._follow(newer[0].mod_revision if newer else self._seen)
+        return False
+
+    async def save_auth(self, name: str, value: object) -> bool:
+        """Write a user, a role or `enabled`, or delete it (None); False if it has changed since."""
+        key = records.AUTH + name.encode()
+        operation = delete(key) if value is None else put(key, records.encode(value))
+        async with self._writing:
+            return await self.commit(key, [operation])
+
+    # Ends
+
+    def _end(self, leases: list[int]) -> None:
+        for lease in leases:
+            self.run(self._expire(lease))
+
+    async def _expire(self, lease: int) -> None:
+        """Write that the node of an ended lease has expired, unless another member does."""
+        if not self.node.is_leader:
+            await asyncio.sleep(EXPIRY_TURN)
+        while lease in self.state.tree.leased:
+            if self.node.applier.filling.active:  # the source writes the expiry
+                await asyncio.sleep(EXPIRY_TURN)
+                continue
+            try:
+                await self.change(KeyRequest("expire", "", lease=lease))
+            except V2Error:
+                await asyncio.sleep(EXPIRY_TURN)
+
+    async def _learn_times(self) -> None:
+        """Get the remaining time of nodes that existed before this member started."""
+        for lease, node in list(self.state.tree.leased.items()):
+            left = await self._time_left(lease)
+            if left is not None and node.lease == lease:
+                node.expiry = self.state.expiry_in(left)
+
+    async def _time_left(self, lease: int) -> int | None:
+        node = self.node
+        if node.is_leader:
+            known = lease in node.lessor.leases
+            return node.lessor.remaining(lease, self._loop.time()) if known else None
+        request = rpc.LeaseTimeToLiveRequest(ID=lease)
+        try:
+            answer = await node.leader_calls.ask(TIME_TO_LIVE, request.SerializeToString())
+        except RpcError:
+            return None
+        return max(0, rpc.LeaseTimeToLiveResponse.FromString(answer).TTL)

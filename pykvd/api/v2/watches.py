@@ -1,0 +1,114 @@
+"""The watchers of v2 keys, and a history of the last events."""
+
+from __future__ import annotations
+
+from collections import deque
+from dataclasses import dataclass
+from itertools import islice
+from typing import TYPE_CHECKING
+
+from pykvd.api.v2.changes import ENDINGS
+from pykvd.api.v2.errors import EVENT_INDEX_CLEARED, V2Error
+from pykvd.api.v2.nodes import ROOT
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterable
+
+    from pykvd.api.v2.changes import Event
+
+#: Events in the history, as in etcd.
+CAPACITY = 1000
+
+
+@dataclass(slots=True, eq=False)
+class Watcher:
+    """Waits for events at `path`, and below it if `recursive`, from index `since` on.
+
+    `deliver` is called with each event; only a `stream` gets more than one.
+    """
+
+    path: str
+    recursive: bool
+    stream: bool
+    since: int
+    deliver: Callable[[Event], None]
+
+
+class Watches:
+    """All watchers of a member, and the history."""
+
+    def __init__(self) -> None:
+        self.history: deque[Event] = deque(maxlen=CAPACITY)
+        self._watchers: dict[str, dict[Watcher, None]] = {}
+
+    @property
+    def count(self) -> int:
+        """Watchers that wait."""
+        return sum(map(len, self._watchers.values()))
+
+    def add(self, watcher: Watcher) -> None:
+        """Add a watcher."""
+        self._watchers.setdefault(watcher.path, {})[watcher] = None
+
+    def past(self, watcher: Watcher, index: int) -> list[Event]:
+        """Return the past events for a watcher; only the first unless it is a stream.
+
+        `index` is the store's. Raises V2Error if the history does not go back far enough.
+        """
+        history = self.history
+        if len(history) == CAPACITY and watcher.since < history[0].index:
+            cause = f"the requested history has been cleared [{history[0].index}/{watcher.since}]"
+            raise V2Error(EVENT_INDEX_CLEARED, cause, index)
+        late = (event for event in history if event.index >= watcher.since)
+        found = (event for event in late if _concerns(event, watcher))
+        return list(islice(found, None if watcher.stream else 1))
+
+    def remove(self, watcher: Watcher) -> None:
+        """Forget a watcher, if it still waits."""
+        there = self._watchers.get(watcher.path, {})
+        there.pop(watcher, None)
+        if not there:
+            self._watchers.pop(watcher.path, None)
+
+    def notify(self, event: Event, removed: Iterable[str]) -> None:
+        """Deliver a new event; `removed` are the paths that it deleted, children first.
+
+        A stream on a deleted path gets the event twice, as in etcd, since programs may rely on it.
+        """
+        self.history.append(event)
+        if event.refresh or not self._watchers:
+            return
+        for path in removed:
+            self._notify(path, event, forced=True)
+        path = ""
+        self._notify(ROOT, event, forced=False)
+        for name in event.key.split("/")[1:]:
+            path += "/" + name
+            self._notify(path, event, forced=False)
+
+    def _notify(self, path: str, event: Event, *, forced: bool) -> None:
+        at_path = path == event.key
+        if not at_path and _hides(path, event.key):
+            return
+        for watcher in list(self._watchers.get(path, ())):
+            if (watcher.recursive or at_path or forced) and event.index >= watcher.since:
+                if not watcher.stream:
+                    self.remove(watcher)
+                watcher.deliver(event)
+
+
+def _concerns(event: Event, watcher: Watcher) -> bool:
+    """Whether a past event matches the watcher."""
+    if event.refresh:
+        return False
+    if event.key == watcher.path:
+        return True
+    if watcher.recursive and event.key.startswith(watcher.path.rstrip("/") + "/"):
+        return True
+    ended = event.action in ENDINGS and event.previous and event.previous.get("dir")
+    return bool(ended) and watcher.path.startswith(event.key + "/")
+
+
+def _hides(watched: str, key: str) -> bool:
+    """Whether a key is in a hidden directory below the watched path."""
+    return len(watched) <= len(key) and "/_" in "/" + key[len(watched) :].lstrip("/")

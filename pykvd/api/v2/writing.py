@@ -1,0 +1,268 @@
+"""Writes changes of v2 keys: those that wait at the same time share a transaction."""
+
+from __future__ import annotations
+
+import asyncio
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Final, Protocol
+
+from pykvd.api.v2 import records
+from pykvd.api.v2.changes import Change, Event, KeyRequest, Planner
+from pykvd.api.v2.errors import RAFT_INTERNAL, V2Error
+from pykvd.api.v2.nodes import to_bytes
+from pykvd.cluster.node.backlog import COMMAND_COST
+from pykvd.cluster.node.responder import IGNORED
+from pykvd.common.errors import Failure, RpcError
+from pykvd.common.fairqueue import Client, FairQueue
+from pykvd.common.keyrange import prefix_end
+from pykvd.common.levels import Level
+from pykvd.pb import rpc_pb2 as rpc
+from pykvd.store.apply.commands import Command
+from pykvd.store.auth.identity import ITSELF
+from pykvd.store.lessor import MAX_TTL
+
+if TYPE_CHECKING:
+    from collections.abc import Coroutine, Iterator
+
+    from pykvd.api.v2.state import State
+    from pykvd.cluster.node.node import Node
+
+#: The most that one transaction has; a single larger change is written alone.
+CHANGES_AT_ONCE: Final = 64
+BYTES_AT_ONCE: Final = 256 << 10
+#: Waiting changes that are looked at for one transaction.
+LOOKED_AT: Final = 2 * CHANGES_AT_ONCE
+
+
+class Store(Protocol):
+    """The part of `V2Store` that a writer uses."""
+
+    node: Node
+    state: State
+
+    def run(self, work: Coroutine[object, object, None]) -> None:
+        """Run a task until the store stops."""
+
+    async def settle(self) -> None:
+        """Wait until `state` is as new as the cluster's. Raises V2Error."""
+
+    async def commit(self, guard: bytes, success: list[rpc.RequestOp]) -> bool:
+        """Run the operations if `guard` has the revision in `state`; returns whether they ran."""
+
+
+@dataclass(slots=True, eq=False)
+class _Asked:
+    """A change that a caller waits for. `lease` is 0 without a TTL."""
+
+    request: KeyRequest
+    lease: int
+    answer: asyncio.Future[Event]
+    granted: bool = False
+    #: `state` has everything that was committed when the change was asked for.
+    settled: bool = False
+
+
+class Writer:
+    """Makes the changes of one member, in their order for each client; clients take turns."""
+
+    def __init__(self, store: Store) -> None:
+        self._store = store
+        self._node = store.node
+        self._state = store.state
+        self._loop = asyncio.get_running_loop()
+        self._waiting: FairQueue[_Asked] = FairQueue()
+        #: The changes that have had their turn, and are not written yet.
+        self._queue: list[_Asked] = []
+        self._is_writing = False
+
+    async def change(self, request: KeyRequest, client: Client) -> Event:
+        """Make a change and return its event. Raises V2Error."""
+        lease = 0 if request.ttl is None else self._node.machine.rng.getrandbits(62) + 1
+        asked = _Asked(request, lease, self._loop.create_future())
+        self._waiting.push(client, asked)
+        if not self._is_writing:
+            self._is_writing = True
+            self._store.run(self._write_all())
+        return await asked.answer
+
+    async def _write_all(self) -> None:
+        try:
+            while self._queue or self._waiting:
+                self._admit()
+                chosen, refused = self._plan()
+                if chosen:
+                    await self._write(chosen)
+                if refused:
+                    await self._settle()
+                self._queue = [each for each in self._queue if not each.answer.done()]
+        finally:
+            self._is_writing = False
+            self._queue += [asked for _, asked in self._waiting.remove(lambda _: True)]
+            for asked in self._queue:
+                self._refuse(asked, V2Error(RAFT_INTERNAL, Failure.STOPPED.text))
+            self._queue.clear()
+
+    def _admit(self) -> None:
+        """Fill the queue with changes for about two transactions."""
+        size = sum(len(each.request.value) for each in self._queue)
+        while self._waiting and len(self._queue) < LOOKED_AT and size < 2 * BYTES_AT_ONCE:
+            client, asked = self._waiting.pop()
+            self._waiting.charge(client, COMMAND_COST + len(asked.request.value))
+            size += len(asked.request.value)
+            self._queue.append(asked)
+
+    def _plan(self) -> tuple[list[tuple[_Asked, Change]], bool]:
+        """Choose changes that do not depend on each other; the others wait for the next turn.
+
+        Also returns whether something was refused by a state that may be too old for that.
+        """
+        chosen: list[tuple[_Asked, Change]] = []
+        touched: list[str] = []
+        size, has_doubts = 0, False
+        for asked in self._queue:
+            if asked.answer.done() or _must_wait(asked.request, touched):
+                continue
+            refusal = None
+            try:
+                change = self._planner(asked, len(chosen)).plan(asked.request)
+                # The topmost node that changes; the others are below it.
+                path = change.puts[0].path if change.puts else change.removed
+            except V2Error as error:
+                refusal, path = error, asked.request.path
+            if any(_is_related(path, other) for other in touched):
+                continue
+            if refusal:
+                if asked.settled:
+                    self._refuse(asked, refusal)
+                has_doubts |= not asked.settled
+                continue
+            size += len(asked.request.value) + sum(len(node.path) for node in change.puts)
+            if chosen and (size > BYTES_AT_ONCE or len(chosen) == CHANGES_AT_ONCE):
+                break
+            chosen.append((asked, change))
+            touched.append(path)
+        return chosen, has_doubts
+
+    def _planner(self, asked: _Asked, ahead: int) -> Planner:
+        ttl = asked.request.ttl
+        expiry = None if ttl is None else self._state.expiry_in(min(ttl, MAX_TTL))
+        return Planner(self._state.tree, self._loop.time(), asked.lease, expiry, ahead)
+
+    async def _settle(self) -> None:
+        """Learn what other members have written, before anything is refused."""
+        present = list(self._queue)
+        try:
+            await self._store.settle()
+        except V2Error as error:
+            for asked in present:
+                self._refuse(asked, error)
+        for asked in present:
+            asked.settled = True
+
+    async def _write(self, chosen: list[tuple[_Asked, Change]]) -> None:
+        """Write changes; they stay in the queue if another member was faster."""
+        operations: list[rpc.RequestOp] = []
+        try:
+            for asked, change in chosen:
+                if asked.lease and not asked.granted:
+                    self._grant(asked)
+                operations += self._operations(change, asked.lease)
+            guard = records.event_key(chosen[0][1].event.index)
+            if not await self._store.commit(guard, operations):
+                return
+        except RpcError as error:
+            for asked, _ in chosen:
+                self._refuse(asked, V2Error(RAFT_INTERNAL, error.message))
+            return
+        for asked, change in chosen:
+            self._finish(asked, change)
+
+    def _grant(self, asked: _Asked) -> None:
+        """Have a lease granted; the log has it before the change that needs it."""
+        request = rpc.LeaseGrantRequest(ID=asked.lease, TTL=min(asked.request.ttl or 0, MAX_TTL))
+        payload = request.SerializeToString()
+        self._node.propose(Command.LEASE_GRANT, payload, request, IGNORED, caller=ITSELF)
+        asked.granted = True
+
+    def _operations(self, change: Change, lease: int) -> list[rpc.RequestOp]:
+        """What a change writes, its event last."""
+        now = self._loop.time()
+        found = [
+            put(records.node_key(node.path), records.encode_node(node, now)) for node in change.puts
+        ]
+        if lease:
+            found.append(put(records.lease_key(lease), to_bytes(change.event.key), lease))
+        if change.removed:
+            key = records.node_key(change.removed)
+            if self._node.level < Level.V0_3:
+                found += self._delete_leased(change)
+            found += [delete(key), delete(key + b"/", prefix_end(key + b"/"))]
+        event = records.encode_event(change.event)
+        return [*found, put(records.event_key(change.event.index), event)]
+
+    def _delete_leased(self, change: Change) -> Iterator[rpc.RequestOp]:
+        """Delete nodes with a TTL before their directory, as far as they fit in the transaction.
+
+        A member of release 0.2.0 otherwise keeps them, and writes their expiry endlessly.
+        """
+        size = 0
+        for lease in change.released:
+            key = records.node_key(self._state.tree.leased[lease].path)
+            size += len(key)
+            if size > BYTES_AT_ONCE:
+                return
+            yield delete(key)
+
+    def _finish(self, asked: _Asked, change: Change) -> None:
+        """Answer with the event as this member has received it."""
+        ttl, index = asked.request.ttl, change.event.index
+        if ttl is not None and ttl < self._node.config.min_lease_ttl:
+            # A lease lasts at least an election timeout; v2 clients may want less.
+            self._loop.call_later(ttl, self._release, [asked.lease])
+        self._release(change.released)
+        # The newest first: it is among the last, and there may be a thousand.
+        history = reversed(self._state.watches.history)
+        event = next((each for each in history if each.index == index), change.event)
+        if not asked.answer.done():
+            asked.answer.set_result(event)
+
+    def _refuse(self, asked: _Asked, error: V2Error) -> None:
+        """Answer with an error, unless the change was made or its caller has left."""
+        if asked.answer.done():
+            return
+        asked.answer.set_exception(error)
+        if asked.granted:
+            self._release([asked.lease])
+
+    def _release(self, leases: list[int]) -> None:
+        """Revoke leases that no node uses, or whose nodes have expired."""
+        for lease in leases:
+            request = rpc.LeaseRevokeRequest(ID=lease)
+            payload = request.SerializeToString()
+            try:
+                self._node.propose(Command.LEASE_REVOKE, payload, request, IGNORED, caller=ITSELF)
+            except RpcError:
+                return  # the member stops, and the leases end by themselves
+
+
+def _must_wait(request: KeyRequest, touched: list[str]) -> bool:
+    """Whether a request clearly depends on changes to these paths; spares planning it."""
+    if request.in_order or not request.path:  # its path is not yet known
+        return False
+    return any(_is_related(request.path, other) for other in touched)
+
+
+def _is_related(one: str, other: str) -> bool:
+    """Whether one of two paths is the other or below it."""
+    return one == other or one.startswith(other + "/") or other.startswith(one + "/")
+
+
+def put(key: bytes, value: bytes, lease: int = 0) -> rpc.RequestOp:
+    """An operation that writes a key."""
+    return rpc.RequestOp(request_put=rpc.PutRequest(key=key, value=value, lease=lease))
+
+
+def delete(key: bytes, end: bytes = b"") -> rpc.RequestOp:
+    """An operation that deletes a key, or all from it to `end`."""
+    request = rpc.DeleteRangeRequest(key=key, range_end=end)
+    return rpc.RequestOp(request_delete_range=request)

@@ -1,0 +1,127 @@
+"""Identifies callers and checks their permissions, for all services; audits refusals.
+
+The caller is the user of the token. Without a token it is the common name of the client's
+certificate, if client certificates are required. A token, even an invalid one, takes precedence
+over a certificate.
+"""
+
+from collections.abc import Callable, Mapping
+from typing import Any, Protocol
+
+from pykvd.cluster.node.node import Node
+from pykvd.common.errors import Failure, RpcError
+from pykvd.common.fairqueue import Client, client_of
+from pykvd.store.auth.identity import Identity
+
+#: Metadata by which the JSON gateway marks its requests: their certificate is the gateway's own.
+GATEWAY = "grpcgateway-accept"
+
+Caller = Identity | None
+
+
+class Asking(Protocol):
+    """A Call, a Stream or an AsyncStream."""
+
+    @property
+    def metadata(self) -> Mapping[str, str | bytes]:
+        """As `Call.metadata`."""
+
+    @property
+    def peer(self) -> str:
+        """As `Call.peer`."""
+
+    @property
+    def common_name(self) -> str:
+        """As `Call.common_name`."""
+
+
+class Access:
+    """Identifies callers and checks their rights; does nothing while auth is off."""
+
+    def __init__(self, node: Node, *, client_cert_auth: bool = False) -> None:
+        self._node = node
+        self._auth = node.auth
+        self._audit = node.audit
+        self._tokens = node.applier.tokens
+        self._client_cert_auth = client_cert_auth
+        self.permissions = node.applier.permissions
+
+    def permit(
+        self, call: Asking, action: str, check: Callable[..., None] | None = None, *args: Any
+    ) -> Caller:
+        """Return the caller after `check(caller, *args)` has accepted it; None while auth is off.
+
+        Without `check` only an invalid token is refused: permissions are checked when the command
+        is applied. `action` names the request in the audit log. Raises RpcError.
+        """
+        if not self._auth.enabled:
+            return None
+        caller: Caller = None
+        try:
+            caller = self._identify(call)
+            if check is not None:
+                check(caller, *args)
+        except RpcError as error:
+            self._audit.refused(action, caller, call.peer, error)
+            raise
+        return caller
+
+    def user(self, call: Asking) -> str:
+        """The name of the caller; empty while auth is off, and without valid credentials."""
+        try:
+            caller = self._identify(call) if self._auth.enabled else None
+        except RpcError:
+            return ""
+        return caller.user if caller else ""
+
+    def client(self, call: Asking) -> Client:
+        """The client of a call, for taking turns in a `FairQueue`."""
+        return client_of(call.peer, self.user(call))
+
+    def _identify(self, call: Asking) -> Caller:
+        token = _token(call.metadata)
+        if token is None:
+            return self._certified(call)
+        identity = self._tokens.find(token, self._auth.revision)
+        if identity is None:
+            raise Failure.INVALID_TOKEN.error()
+        return identity
+
+    def _certified(self, call: Asking) -> Caller:
+        if not self._client_cert_auth or not call.common_name or GATEWAY in call.metadata:
+            return None
+        return Identity(call.common_name, self._auth.revision)
+
+    def require_user(self, call: Asking, action: str) -> Caller:
+        """Return the caller, who needs valid credentials but no permission. Raises RpcError."""
+        return self.permit(call, action, _check_known)
+
+    def require_admin(self, call: Asking, action: str) -> Caller:
+        """Return the caller, who needs the root role. Raises RpcError."""
+        return self.permit(call, action, self._auth.check_admin)
+
+    def recheck(self, caller: Caller) -> None:
+        """Raise if auth has changed since `permit`; for reads of several turns of the loop."""
+        if caller is not None and caller.revision != self._auth.revision:
+            raise Failure.AUTH_OLD_REVISION.error()
+
+    def must_wait(self, call: Asking) -> bool:
+        """Whether the call's token comes from a login that this member has not applied yet."""
+        token = _token(call.metadata)
+        return token is not None and self._tokens.awaits(token) > self._node.committer.index
+
+
+def _check_known(caller: Caller) -> None:
+    if caller is None:
+        raise Failure.USER_EMPTY.error()
+
+
+def _token(metadata: Mapping[str, str | bytes]) -> str | None:
+    token = metadata.get("token")
+    if token is None:
+        token = metadata.get("authorization")
+        if token is None:
+            return None
+    # Metadata is bytes for names that end in -bin only.
+    assert isinstance(token, str)
+    return token.removeprefix("Bearer ")

@@ -1,0 +1,57 @@
+"""Snapshots in etcd's format (`--snapshot-format=etcd`); loaded for the first one.
+
+A bbolt file starts with the location of its root, so it cannot be sent while it is made. The store
+is copied to a temporary file, which is converted to another one.
+"""
+
+import asyncio
+import errno
+import os
+import shutil
+import tempfile
+from collections.abc import AsyncIterator, Callable
+from contextlib import asynccontextmanager
+from pathlib import Path
+from typing import BinaryIO
+
+from pykvd.store.etcdfiles.conversion import write_database
+from pykvd.store.mvcc.backend import Backend
+
+_CHUNK = 1 << 20
+
+
+@asynccontextmanager
+async def etcd_database(
+    backend: Backend, scratch: Path, turn: asyncio.Lock
+) -> AsyncIterator[tuple[BinaryIO, int]]:
+    """The committed state as etcd's database, and its size. Raises OSError, lmdb.Error.
+
+    `turn` is held during the conversion, so that concurrent calls do not fill the disk together.
+    """
+    with tempfile.TemporaryFile(dir=scratch) as database:
+        async with turn:
+            # A start removes `snapshot-*` after a crash.
+            with tempfile.TemporaryDirectory(dir=scratch, prefix="snapshot-") as folder:
+                copy = Path(folder) / "data.mdb"
+                with copy.open("wb") as file:
+                    await _copy_store(backend, file.write, scratch)
+                # If the call is cancelled, the thread fails at its next write to the closed file.
+                await asyncio.to_thread(write_database, copy, database, lambda _: None)
+        size = database.seek(0, os.SEEK_END)
+        database.seek(0)
+        yield database, size
+
+
+async def _copy_store(backend: Backend, write: Callable[[bytes], object], scratch: Path) -> None:
+    async with backend.export() as export:
+        # Two files, and as much again for the member's own writes.
+        needed = 3 * export.size
+        if shutil.disk_usage(scratch).free < needed:
+            raise OSError(errno.ENOSPC, f"etcd's format needs {needed} free bytes in {scratch}")
+        source = export.open()
+        copied = 0
+        while block := await asyncio.to_thread(source.read, _CHUNK):
+            await asyncio.to_thread(write, block)
+            copied += len(block)
+        if copied != export.size:
+            raise OSError("the store ends early")

@@ -1,0 +1,156 @@
+"""Checks in front of every call.
+
+A client may require that a leader is known, a learner serves only some methods, and a token may
+come from a login that this member has not applied yet.
+"""
+
+import asyncio
+from collections.abc import Mapping
+from functools import partial
+from time import perf_counter
+
+from pykvd.api.v3.access import Access
+from pykvd.api.v3.decode import decode
+from pykvd.api.v3.deferred import DeferredStream
+from pykvd.api.v3.observer import Observer
+from pykvd.api.v3.tasks import CallTasks
+from pykvd.cluster.node.loop_steps import NOTED_S
+from pykvd.cluster.node.node import Node
+from pykvd.common import methods
+from pykvd.common.errors import Failure
+from pykvd.net.transport import Call, Stream, StreamHandler, StreamReceiver, UnaryHandler
+from pykvd.pb import rpc_pb2 as rpc
+
+#: Metadata by which a client requires that the member knows a leader.
+REQUIRE_LEADER = "hasleader"
+#: Consecutive checks without a leader, an election timeout apart, after which such streams end
+#: (etcd's figure).
+CHECKS = 3
+#: Methods that a learner serves, besides serializable Ranges.
+LEARNER_UNARY = frozenset(
+    {
+        methods.STATUS.path,
+        methods.OVERVIEW_LOG,
+        methods.OVERVIEW_MEMBERS,
+        methods.OVERVIEW_RECENT,
+        methods.OVERVIEW_SLOW,
+        methods.OVERVIEW_TOP,
+    }
+)
+LEARNER_STREAMS = frozenset({methods.SNAPSHOT.path})
+
+
+class Guard:
+    """Wraps handlers; usually costs a call only some attribute reads and its timing.
+
+    The usual case: this member votes, knows a leader, and auth is off.
+    """
+
+    def __init__(self, node: Node, access: Access) -> None:
+        self._node = node
+        self._access = access
+        self._observer = Observer(node, access)
+        self._tasks = CallTasks()
+        self._streams: dict[Stream, StreamReceiver] = {}
+        self._missed = 0
+        self._timer: asyncio.TimerHandle | None = None
+
+    def unary(self, handlers: Mapping[str, UnaryHandler]) -> dict[str, UnaryHandler]:
+        """The handlers, guarded."""
+        return {path: self._guard_unary(path, handler) for path, handler in handlers.items()}
+
+    def streams(self, handlers: Mapping[str, StreamHandler]) -> dict[str, StreamHandler]:
+        """The handlers, guarded."""
+        return {path: self._guard_stream(path, handler) for path, handler in handlers.items()}
+
+    def _guard_unary(self, path: str, handler: UnaryHandler) -> UnaryHandler:
+        node, auth, access = self._node, self._node.auth, self._access
+        samples, slow = node.timings.usage.samples, node.timings.slow_log.limit
+        sampled, ended, held = self._observer.sampled, self._observer.ended, self._observer.held
+
+        def guarded(call: Call, payload: bytes) -> bytes | None:
+            started = perf_counter()
+            if node.is_learner:
+                _check_learner(path, payload)
+            if not node.leader and _wants_leader(call):
+                raise Failure.NO_LEADER.error()
+            if auth.enabled and access.must_wait(call):
+                self._tasks.run(call, self._handle_later(handler, call, payload))
+                reply = None
+            elif samples:
+                reply = sampled(path, handler, call, payload)
+            else:
+                reply = handler(call, payload)
+            seconds = perf_counter() - started
+            if seconds > NOTED_S:
+                held(path, call, payload, seconds)
+            if reply is None or samples or seconds > slow:
+                call.on_end = partial(ended, path, payload, started)
+            return reply
+
+        return guarded
+
+    async def _handle_later(self, handler: UnaryHandler, call: Call, payload: bytes) -> None:
+        """Handle a call after all earlier logins are applied."""
+        await self._node.read_barrier()
+        reply = handler(call, payload)
+        if reply is not None:
+            call.reply(reply)
+
+    def _guard_stream(self, path: str, handler: StreamHandler) -> StreamHandler:
+        def guarded(stream: Stream) -> StreamReceiver:
+            if self._node.is_learner and path not in LEARNER_STREAMS:
+                raise Failure.LEARNER.error()
+            demanding = _wants_leader(stream)
+            if demanding and not self._node.leader:
+                raise Failure.NO_LEADER.error()
+            receiver: StreamReceiver
+            if self._node.auth.enabled and self._access.must_wait(stream):
+                receiver = DeferredStream(stream, handler, self._node.read_barrier)
+            else:
+                receiver = handler(stream)
+            if demanding:
+                self._watch(stream, receiver)
+            return receiver
+
+        return guarded
+
+    def _watch(self, stream: Stream, receiver: StreamReceiver) -> None:
+        self._streams[stream] = receiver
+        if self._timer is None:
+            self._schedule()
+
+    def _schedule(self) -> None:
+        loop = asyncio.get_running_loop()
+        self._timer = loop.call_later(self._node.config.election_timeout, self._check)
+
+    def _check(self) -> None:
+        """End streams with `hasleader` once no leader was known for CHECKS checks."""
+        self._timer = None
+        self._streams = {each: owner for each, owner in self._streams.items() if not each.done}
+        self._missed = 0 if self._node.leader else self._missed + 1
+        if self._missed >= CHECKS:
+            streams, self._streams = self._streams, {}
+            for stream, receiver in streams.items():
+                stream.finish(Failure.NO_LEADER.code, Failure.NO_LEADER.text)
+                # The receiver did not end the stream itself: notify it to release its watchers.
+                receiver.closed()
+        if self._streams:
+            self._schedule()
+
+    def stop(self) -> None:
+        """End the checks."""
+        if self._timer:
+            self._timer.cancel()
+
+
+def _wants_leader(call: Call | Stream) -> bool:
+    return call.metadata.get(REQUIRE_LEADER) == "true"
+
+
+def _check_learner(path: str, payload: bytes) -> None:
+    if path in LEARNER_UNARY:
+        return
+    if path == methods.RANGE.path and decode(rpc.RangeRequest, payload).serializable:
+        return
+    raise Failure.LEARNER.error()

@@ -1,0 +1,167 @@
+"""Calls of a server's services from the same process, without the network."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import threading
+from itertools import count
+from typing import TYPE_CHECKING, NamedTuple, Protocol
+
+from pykvd.api.v3.calls import LocalCall, LocalStream
+from pykvd.common.errors import Failure
+from pykvd.common.status import Code, RpcError
+from pykvd.net.transport.grpc import message_too_large
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Mapping
+
+    from pykvd.api.v3.calls import ClientEvent
+    from pykvd.api.v3.services import Services
+
+
+_numbers = count(1)
+
+
+def new_peer() -> str:
+    """An address for a client in this process; clients take turns by it."""
+    return f"in-process:{next(_numbers)}"
+
+
+class ForkedError(RuntimeError):
+    """The server was started by another process, of which this one is a fork."""
+
+    def __init__(self, owner: int) -> None:
+        super().__init__(
+            f"this server runs in process {owner}, not in its fork {os.getpid()}: connect to its "
+            "endpoint with a client of this process, or start a server here"
+        )
+
+
+class _Program(NamedTuple):
+    """The `Caller` of all calls that come this way; `peer` is what logs and services see."""
+
+    metadata: Mapping[str, str]
+    deadline: float | None
+    peer: str
+    common_name: str = ""
+
+
+class Host(Protocol):
+    """A server that a program holds; it may stop and start again until it is closed for good."""
+
+    @property
+    def in_process(self) -> InProcessServices | None:
+        """Its services, while the server runs."""
+
+    @property
+    def closed(self) -> bool:
+        """Whether the server will never run again."""
+
+
+class InProcessServices:
+    """The services of one running server for callers on its loop.
+
+    Requests have the same size limit and errors as on the network, and the handlers are the same,
+    with the same guard in front.
+    """
+
+    def __init__(self, services: Services, *, max_message_bytes: int) -> None:
+        self.loop = asyncio.get_running_loop()
+        self.thread = threading.get_ident()
+        self._services = services
+        self._max_message_bytes = max_message_bytes
+        self._calls: dict[LocalCall, None] = {}
+        self._streams: dict[LocalStream, None] = {}
+        self._closed = False
+        self._sealed = False
+        self._sealing = threading.Lock()
+
+    def post(self, step: Callable[[], None]) -> bool:
+        """Run a step on the loop, from another thread; returns False if the server has ended."""
+        with self._sealing:
+            if not self._sealed:
+                self.loop.call_soon_threadsafe(step)
+            return not self._sealed
+
+    def call(
+        self,
+        path: str,
+        request: bytes,
+        metadata: Mapping[str, str],
+        deadline: float | None,
+        answered: Callable[[bytes | RpcError], None],
+        peer: str = "in-process",
+    ) -> LocalCall:
+        """Start a unary call, which may be answered at once. `deadline` is on the loop's clock."""
+        call = LocalCall(_Program(metadata, deadline, peer), answered)
+        handler = self._services.unary.get(path)
+        if refusal := self._refusal(known=handler is not None, path=path, request=request):
+            call.fail(refusal.code, refusal.message)
+        else:
+            assert handler is not None
+            call.run(handler, request)
+        if not call.done:
+            self._calls[call] = None
+            call.release = self._forget_call
+        return call
+
+    def stream(
+        self,
+        path: str,
+        metadata: Mapping[str, str],
+        deliver: Callable[[ClientEvent], None],
+        peer: str = "in-process",
+    ) -> LocalStream:
+        """Start a streaming call."""
+        stream = LocalStream(_Program(metadata, None, peer), deliver)
+        handler = self._services.streams.get(path)
+        if refusal := self._refusal(known=handler is not None, path=path):
+            stream.finish(refusal.code, refusal.message)
+        else:
+            assert handler is not None
+            self._streams[stream] = None
+            stream.on_end = self._forget_stream
+            stream.start(handler)
+        return stream
+
+    def send(self, stream: LocalStream, message: bytes, *, last: bool) -> None:
+        """A client's message on its stream."""
+        if stream.done:
+            return
+        if len(message) > self._max_message_bytes:
+            error = message_too_large(len(message), self._max_message_bytes)
+            stream.refuse(error)
+        else:
+            stream.request(message, last=last)
+
+    def _refusal(self, *, known: bool, path: str, request: bytes = b"") -> RpcError | None:
+        if self._closed:
+            return Failure.STOPPED.error()
+        if not known:
+            service, _, method = path.removeprefix("/").rpartition("/")
+            return RpcError(Code.UNIMPLEMENTED, f"unknown method {method} for service {service}")
+        if len(request) > self._max_message_bytes:
+            return message_too_large(len(request), self._max_message_bytes)
+        return None
+
+    def _forget_call(self, call: LocalCall) -> None:
+        self._calls.pop(call, None)
+
+    def _forget_stream(self, stream: LocalStream) -> None:
+        self._streams.pop(stream, None)
+
+    def close(self) -> None:
+        """Refuse new calls and end the streams; the node answers calls in progress."""
+        self._closed = True
+        for stream in list(self._streams):
+            stream.refuse(Failure.STOPPED.error())
+
+    def seal(self) -> None:
+        """End all remaining calls. Steps posted before still run in the loop's next turn."""
+        self.close()
+        for call in list(self._calls):
+            call.abandon()
+            call.answered(Failure.STOPPED.error())
+        with self._sealing:
+            self._sealed = True

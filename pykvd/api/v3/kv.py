@@ -1,0 +1,233 @@
+"""The KV service."""
+
+from collections.abc import Iterable
+from functools import partial
+from time import perf_counter
+from typing import Final
+
+from google.protobuf.message import DecodeError
+
+from pykvd.api.v3.access import Access, Caller
+from pykvd.api.v3.decode import decode, malformed
+from pykvd.api.v3.long_reads import LongReads
+from pykvd.api.v3.tasks import CallTasks
+from pykvd.cluster.node.node import Node
+from pykvd.cluster.node.space_quota import SpaceQuota
+from pykvd.common import methods
+from pykvd.common.errors import Failure, RpcError
+from pykvd.common.levels import Level
+from pykvd.net.transport import AsyncStream, Call, StreamHandler, UnaryHandler, async_stream
+from pykvd.pb import rpc_pb2 as rpc
+from pykvd.store.apply.commands import Command
+from pykvd.store.apply.validate import (
+    check_counts,
+    check_put,
+    check_txn,
+    compares_store_revision,
+    is_read_only,
+    is_serializable,
+    puts_of,
+)
+from pykvd.store.mvcc.decoding import decode_delete, decode_put, decode_range, decode_txn
+from pykvd.store.mvcc.operations import Op, RangeOp, TxnOp, range_of
+from pykvd.store.mvcc.reads import check_range, check_revision, encode_range
+
+#: Looking up a member of an enumeration is slow in Python 3.11.
+_PUT: Final = Command.PUT
+_TXN: Final = Command.TXN
+_V0_3: Final = Level.V0_3
+#: A smaller transaction is decoded within 20 ms, however many operations it has.
+_COUNTED_BYTES: Final = 32 << 10
+#: etcd's bookkeeping cost of a key-value pair against the quota, in bytes.
+PUT_OVERHEAD: Final = 256
+#: An upper bound for the cost of a transaction's puts, as a multiple of its size; each takes 7
+#: bytes.
+COST_FACTOR: Final = 1 + PUT_OVERHEAD // 7 + 1
+
+
+class KVService:
+    """Range, Put, DeleteRange, Txn, Compact, RangeStream."""
+
+    def __init__(self, node: Node, quota: SpaceQuota, access: Access, *, max_txn_ops: int) -> None:
+        self._node = node
+        self._admission = node.admission
+        self._proposals = node.proposals
+        self._auth = node.auth
+        self._permissions = node.applier.permissions
+        self._cluster = node.applier.cluster
+        self._quota = quota
+        self._access = access
+        self._store = node.store
+        self._header = node.header
+        self._max_txn_ops = max_txn_ops
+        self._tasks = CallTasks()
+        self._long_reads = LongReads(node, access)
+
+    def unary(self) -> dict[str, UnaryHandler]:
+        """The service's unary methods by path."""
+        return {
+            methods.RANGE.path: self.range,
+            methods.PUT.path: self.put,
+            methods.DELETE_RANGE.path: self.delete_range,
+            methods.TXN.path: self.txn,
+            methods.COMPACT.path: self.compact,
+        }
+
+    def streams(self) -> dict[str, StreamHandler]:
+        """The service's streaming methods by path."""
+        return {methods.RANGE_STREAM.path: async_stream(self.range_stream)}
+
+    def range(self, call: Call, payload: bytes) -> bytes | None:
+        """Answer a Range from the store."""
+        try:
+            request = decode_range(payload)
+        except DecodeError as error:
+            raise malformed(error) from None
+        check_range(request)
+        if request.serializable or self._node.can_read:
+            return self._read(call, request, 0.0)
+        self._node.read_later(call, partial(self._read, call, request, perf_counter()))
+        return None
+
+    def _read(self, call: Call, request: RangeOp, arrived: float) -> bytes | None:
+        if self._auth.enabled:
+            self._access.permit(call, "range", self._permissions.check_range, request)
+        started, store = perf_counter(), self._store
+        if request.revision > 0:
+            check_revision(store, request.revision)
+        response = encode_range(store, self._header(store.revision), request)
+        if response is None:
+            self._tasks.run(call, self._long_reads.range(call, request.message))
+            return None
+        waited = started - arrived if arrived else 0.0
+        self._node.timings.ranged(call, request, perf_counter() - started, len(response), waited)
+        return response
+
+    def put(self, call: Call, payload: bytes) -> None:
+        """Propose a Put."""
+        try:
+            request = decode_put(payload)
+        except DecodeError as error:
+            raise malformed(error) from None
+        self._quota.check(PUT_OVERHEAD + len(request.key) + len(request.value))
+        check_put(request)
+        caller = self._access.permit(call, "put") if self._auth.enabled else None
+        self._admission.check_size(payload, caller)
+        self._proposals.propose(_PUT, payload, request, call, caller=caller)
+
+    def delete_range(self, call: Call, payload: bytes) -> None:
+        """Propose a DeleteRange."""
+        try:
+            request = decode_delete(payload)
+        except DecodeError as error:
+            raise malformed(error) from None
+        if not request.key:
+            raise Failure.EMPTY_KEY.error()
+        caller = self._access.permit(call, "delete_range")
+        self._admission.check_size(payload, caller)
+        self._proposals.propose(Command.DELETE_RANGE, payload, request, call, caller=caller)
+
+    def txn(self, call: Call, payload: bytes) -> bytes | None:
+        """Run a read-only transaction here, and propose any other."""
+        try:
+            if len(payload) > _COUNTED_BYTES:
+                check_counts(rpc.TxnRequest.FromString(payload), self._max_txn_ops)
+            request = decode_txn(payload)
+        except DecodeError as error:
+            raise malformed(error) from None
+        caller = None
+        if self._auth.enabled:
+            caller = self._access.permit(call, "txn")
+            try:
+                self._permissions.check_txn(caller, request)
+            except RpcError:
+                # This member may not have applied the change that gives the caller the permission.
+                self._tasks.run(call, self._judge_again(call, request, payload))
+                return None
+        return self._run_txn(call, request, payload, caller)
+
+    async def _judge_again(self, call: Call, request: TxnOp, payload: bytes) -> None:
+        await self._node.read_barrier()
+        caller = self._access.permit(call, "txn", self._permissions.check_txn, request)
+        reply = self._run_txn(call, request, payload, caller)
+        if reply is not None:
+            call.reply(reply)
+
+    def _run_txn(self, call: Call, request: TxnOp, payload: bytes, caller: Caller) -> bytes | None:
+        """Run a transaction whose permissions were checked just now."""
+        if not self._quota.has_room(len(payload) * COST_FACTOR):
+            self._quota.check(max(_put_cost(request.success), _put_cost(request.failure)))
+        check_txn(request, self._max_txn_ops)
+        if is_read_only(request):
+            return self._run_reads(call, request)
+        if self._cluster.level < _V0_3 and compares_store_revision(request):
+            self._node.require_level(_V0_3)
+        self._admission.check_size(payload, caller)
+        self._proposals.propose(_TXN, payload, request, call, caller=caller)
+        return None
+
+    def _run_reads(self, call: Call, request: TxnOp) -> bytes | None:
+        if is_serializable(request) or self._node.can_read:
+            return self._read_txn(call, request, 0.0)
+        self._node.read_later(call, partial(self._read_txn_later, call, request, perf_counter()))
+        return None
+
+    def _read_txn_later(self, call: Call, request: TxnOp, arrived: float) -> bytes | None:
+        if self._auth.enabled:
+            self._access.permit(call, "txn", self._permissions.check_txn, request)
+        return self._read_txn(call, request, arrived)
+
+    def _read_txn(self, call: Call, request: TxnOp, arrived: float) -> bytes | None:
+        started = perf_counter()
+        response = self._node.applier.read_txn(request)
+        if response is None:
+            self._tasks.run(call, self._long_reads.txn(call, request))
+            return None
+        waited = started - arrived if arrived else 0.0
+        seconds = perf_counter() - started
+        self._node.timings.transaction_read(call, request, seconds, len(response), waited)
+        return response
+
+    def compact(self, call: Call, payload: bytes) -> None:
+        """Propose a compaction; a physical one is answered when the records are gone."""
+        request = decode(rpc.CompactionRequest, payload)
+        caller = self._access.require_admin(call, "compact")
+        self._admission.check_size(payload, caller)
+        responder = _PhysicalCompaction(self._node, call, self._tasks) if request.physical else call
+        self._proposals.propose(Command.COMPACT, payload, request, responder, caller=caller)
+
+    async def range_stream(self, stream: AsyncStream) -> None:
+        """Answer a Range in several messages."""
+        request = decode(rpc.RangeRequest, await stream.recv() or b"")
+        check_range(range_of(request))
+        await self._long_reads.stream(stream, request)
+
+
+def _put_cost(ops: Iterable[Op]) -> int:
+    return sum(PUT_OVERHEAD + len(put.key) + len(put.value) for put in puts_of(ops))
+
+
+class _PhysicalCompaction:
+    """Answers a compaction once its records are removed."""
+
+    def __init__(self, node: Node, call: Call, tasks: CallTasks) -> None:
+        self._node = node
+        self._call = call
+        self._tasks = tasks
+
+    @property
+    def done(self) -> bool:
+        """As `Call.done`."""
+        return self._call.done
+
+    def reply(self, message: bytes) -> None:
+        """The compaction is applied: wait until its records are removed."""
+        self._tasks.run(self._call, self._reply_when_swept(message))
+
+    async def _reply_when_swept(self, message: bytes) -> None:
+        await self._node.sweeper.swept()
+        self._call.reply(message)
+
+    def fail(self, code: int, message: str) -> None:
+        """Fail the call."""
+        self._call.fail(code, message)

@@ -1,0 +1,402 @@
+"""The Lease service."""
+
+import asyncio
+from collections import deque
+from collections.abc import Generator, Iterator, Sequence
+from itertools import chain
+
+from pykvd.api.v3.access import Access, Caller
+from pykvd.api.v3.decode import decode
+from pykvd.api.v3.read_scheduler import ReadScheduler, ResponseBuilder, check_still_wanted
+from pykvd.api.v3.tasks import CallTasks
+from pykvd.cluster.node.node import Node
+from pykvd.cluster.node.responder import FutureResponder, Responder
+from pykvd.cluster.node.space_quota import SpaceQuota
+from pykvd.common import methods
+from pykvd.common.errors import Code, Failure, RpcError
+from pykvd.common.logs import get_logger
+from pykvd.common.protowire import (
+    LEASE_ID_FIELD,
+    LEASE_STATUS_ID,
+    LEASE_TTL_FIELD,
+    LEASES_LEASE,
+    delimited,
+    varint,
+)
+from pykvd.common.steps import STEP, Budget, Work, in_order, joined
+from pykvd.net.transport import Call, Stream, StreamHandler, StreamReceiver, UnaryHandler
+from pykvd.pb import rpc_pb2 as rpc
+from pykvd.store.apply.commands import Command
+
+#: The kinds of calls that members make to the leader.
+TIME_TO_LIVE = "lease-time-to-live"
+KEEP_ALIVE = "lease-keep-alive"
+#: etcd's bookkeeping cost of a lease against the quota, in bytes.
+LEASE_COST = 64
+
+_log = get_logger("lease")
+
+
+class LeaseIds:
+    """Makes ids for leases without one from the client: member, milliseconds, counter."""
+
+    def __init__(self, member_id: int, time_ns: int) -> None:
+        milliseconds = time_ns // 1_000_000 & (1 << 40) - 1
+        self._next = (member_id & 0xFFFF) << 48 | milliseconds << 8
+
+    def __call__(self) -> int:
+        """A new positive id."""
+        self._next += 1
+        return self._next & (1 << 63) - 1 or self()
+
+
+class LeaseService:
+    """LeaseGrant, LeaseRevoke, LeaseKeepAlive, LeaseTimeToLive, LeaseLeases."""
+
+    def __init__(self, node: Node, quota: SpaceQuota, access: Access) -> None:
+        self._node = node
+        self._access = access
+        self._permissions = node.applier.permissions
+        self._quota = quota
+        self._lessor = node.lessor
+        self._new_id = LeaseIds(node.member_id, node.machine.time_ns())
+        self._now = asyncio.get_running_loop().time
+        self._tasks = CallTasks()
+        self._turns = ReadScheduler(node.machine.stopwatch)
+        node.answers[TIME_TO_LIVE] = self._answer_time_to_live
+        node.answers[KEEP_ALIVE] = self._answer_keep_alive
+
+    def unary(self) -> dict[str, UnaryHandler]:
+        """The service's unary methods by path."""
+        return {
+            methods.LEASE_GRANT.path: self.grant,
+            methods.LEASE_REVOKE.path: self.revoke,
+            methods.LEASE_TIME_TO_LIVE.path: self.time_to_live,
+            methods.LEASE_LEASES.path: self.leases,
+        }
+
+    def streams(self) -> dict[str, StreamHandler]:
+        """The service's streaming methods by path."""
+        return {methods.LEASE_KEEP_ALIVE.path: self.keep_alive}
+
+    def grant(self, call: Call, payload: bytes) -> None:
+        """Propose a lease; id 0 is replaced with a new one."""
+        request = decode(rpc.LeaseGrantRequest, payload)
+        self._quota.check(LEASE_COST)
+        caller = self._access.require_user(call, "lease_grant")
+        while request.ID == 0 or (not payload and request.ID in self._lessor.leases):
+            request.ID, payload = self._new_id(), b""
+        payload = payload or request.SerializeToString()
+        self._node.admission.check_size(payload, caller)
+        self._node.propose(Command.LEASE_GRANT, payload, request, call, caller=caller)
+
+    def revoke(self, call: Call, payload: bytes) -> None:
+        """Propose the end of a lease."""
+        request = decode(rpc.LeaseRevokeRequest, payload)
+        caller = self._access.require_user(call, "lease_revoke")
+        self._node.admission.check_size(payload, caller)
+        self._node.propose(Command.LEASE_REVOKE, payload, request, call, caller=caller)
+
+    def time_to_live(self, call: Call, payload: bytes) -> bytes | None:
+        """Return the remaining seconds of a lease, from the leader, and its keys if requested."""
+        request = decode(rpc.LeaseTimeToLiveRequest, payload)
+        self._access.require_user(call, "lease_time_to_live")
+        if self._node.is_leader and request.ID in self._lessor.leases and not request.keys:
+            return self._header() + self._time_to_live(request.ID)
+        self._tasks.run(call, self._ask_time_to_live(call, payload))
+        return None
+
+    async def _ask_time_to_live(self, call: Call, payload: bytes) -> None:
+        if self._node.is_leader:
+            answer = await self._answer_time_to_live(payload)
+        else:
+            answer = await self._node.leader_calls.ask(TIME_TO_LIVE, payload, repeatable=True)
+        if self._node.auth.enabled:
+            # The keys of the answer are checked: this member's lease may have others.
+            keys = rpc.LeaseTimeToLiveResponse.FromString(answer).keys
+            caller = self._access.require_user(call, "lease_time_to_live")
+            await self._turns.run(
+                self._check_reads(call, "lease_time_to_live", keys),
+                lambda _: None,
+                lambda: check_still_wanted(self._access, call, caller),
+            )
+        reply = ResponseBuilder(call)
+        reply.add([self._header(), answer])
+        reply.reply()
+
+    async def _answer_time_to_live(self, payload: bytes) -> bytes:
+        self._check_leads()
+        request = decode(rpc.LeaseTimeToLiveRequest, payload)
+        await self.look_again(request.ID)
+        if not request.keys:
+            return self._time_to_live(request.ID)
+        keys: list[bytes] = []
+
+        def read() -> bytes:
+            if lease := self._lessor.leases.get(request.ID):
+                keys.extend(lease.keys)
+            return self._time_to_live(request.ID)
+
+        later = FutureResponder()
+        fields = self._node.between_writes(later, read)
+        steps = _with_keys(await later.future if fields is None else fields, keys)
+        return await self._turns.run(steps, lambda _: None, lambda: None)
+
+    async def look_again(self, lease_id: int) -> None:
+        """Apply all committed entries before answering that a lease does or does not exist.
+
+        A leader with a slow disk may apply a grant later than the follower that answered it, and a
+        new leader may still have to apply a revoke of the previous one.
+        """
+        if lease_id not in self._lessor.leases or not self._node.keeps_leases:
+            await self._node.read_barrier()
+
+    async def _answer_keep_alive(self, payload: bytes) -> bytes:
+        """Renew for another member: a LeaseKeepAliveRequest in, the new TTL in decimal out."""
+        self._check_leads()
+        lease_id = decode(rpc.LeaseKeepAliveRequest, payload).ID
+        await self.look_again(lease_id)
+        self._check_leads()  # only the leader's clocks count
+        responder = FutureResponder()
+        renew(self._node, lease_id, responder)
+        return await responder.future
+
+    def _check_leads(self) -> None:
+        if not self._node.is_leader:
+            raise Failure.NO_LEADER.error()
+
+    def _time_to_live(self, lease_id: int) -> bytes:
+        """A LeaseTimeToLiveResponse without header and keys."""
+        response = rpc.LeaseTimeToLiveResponse(ID=lease_id, TTL=-1)
+        if lease := self._lessor.leases.get(lease_id):
+            response.TTL = self._lessor.remaining(lease_id, self._now())
+            response.grantedTTL = lease.ttl
+        return response.SerializeToString()
+
+    def leases(self, call: Call, _payload: bytes) -> bytes | None:
+        """List all leases, those that end first in front."""
+        caller = self._access.require_user(call, "lease_leases")
+        steps = self._list(call, list(self._lessor.leases), self._lessor.by_expiry(STEP))
+        if len(self._lessor.leases) <= STEP and not self._node.auth.enabled:
+            return self._header() + b"".join(chain.from_iterable(steps))
+        self._tasks.run(call, self._answer_in_turns(call, caller, steps))
+        return None
+
+    def _list(
+        self, call: Call, lease_ids: list[int], by_expiry: Iterator[list[int]]
+    ) -> Generator[list[bytes], None, None]:
+        """The leases of a LeaseLeasesResponse that the caller may see, in bounded steps."""
+        for start in range(0, len(lease_ids), STEP):
+            for keys in self._unsure_reads(call, lease_ids[start : start + STEP]):
+                yield from self._check_reads(call, "lease_leases", list(keys))
+            yield []
+        for some in by_expiry:
+            yield [_status(lease_id) for lease_id in some]
+
+    def _unsure_reads(self, call: Call, lease_ids: list[int]) -> list[set[bytes]]:
+        found: list[set[bytes]] = []
+        self._access.permit(
+            call,
+            "lease_leases",
+            lambda caller: found.extend(self._permissions.unsure_reads(caller, lease_ids)),
+        )
+        return found
+
+    def _check_reads(
+        self, call: Call, action: str, keys: Sequence[bytes]
+    ) -> Generator[list[bytes], None, None]:
+        check = self._permissions.check_reads
+        for start in range(0, len(keys), STEP):
+            self._access.permit(call, action, check, keys[start : start + STEP])
+            yield []
+
+    async def _answer_in_turns(
+        self, call: Call, caller: Caller, steps: Generator[list[bytes], None, None]
+    ) -> None:
+        answer = ResponseBuilder(call)
+        answer.add([self._header()])
+        await self._turns.run(
+            steps, answer.add, lambda: check_still_wanted(self._access, call, caller)
+        )
+        answer.reply()
+
+    def keep_alive(self, stream: Stream) -> StreamReceiver:
+        """Renew leases on a stream; each request gets one answer."""
+        return _KeepAlive(self._node, self, self._access, stream)
+
+    def _header(self) -> bytes:
+        return self._node.header(self._node.store.revision)
+
+
+def _with_keys(fields: bytes, keys: list[bytes]) -> Work[bytes]:
+    """Append keys, in order, to the other fields of a LeaseTimeToLiveResponse."""
+    pieces = [fields]
+    for some in in_order(keys, STEP):
+        pieces.append(rpc.LeaseTimeToLiveResponse(keys=some).SerializeToString())
+        yield
+    return (yield from joined(pieces, Budget(STEP)))
+
+
+def _status(lease_id: int) -> bytes:
+    """A LeaseStatus in its response."""
+    return delimited(LEASES_LEASE, LEASE_STATUS_ID + varint(lease_id))
+
+
+def renew(node: Node, lease_id: int, responder: Responder) -> None:
+    """Renew a lease on the leader; the responder gets the new TTL in decimal, 0 if it is gone.
+
+    If a remaining time was recorded, or is being recorded, the log first has to drop it: after a
+    crash the shorter time must not come back. Renewing a frozen lease ends a migration, so it goes
+    through the log too.
+    """
+    ttl = node.lessor.renew(lease_id, asyncio.get_running_loop().time())
+    lease = node.lessor.leases.get(lease_id)
+    if not ttl or lease is None or not (lease.recorded or node.lessor.frozen):
+        responder.reply(b"%d" % ttl)
+        return
+    checkpoint = rpc.LeaseCheckpoint(ID=lease_id, remaining_TTL=0)
+    command = rpc.LeaseCheckpointRequest(checkpoints=[checkpoint])
+    recorded = _Recorded(node, lease_id, ttl, responder)
+    payload = command.SerializeToString()
+    # As leader only: after a change of leader our remaining time is stale.
+    node.propose(Command.LEASE_CHECKPOINT, payload, command, recorded, as_leader=True)
+
+
+class _Recorded:
+    """Answers a renewal once the log has dropped the lease's remaining time."""
+
+    def __init__(self, node: Node, lease_id: int, ttl: int, responder: Responder) -> None:
+        self._lessor = node.lessor
+        self._lease_id = lease_id
+        self._ttl = ttl
+        self._responder = responder
+
+    @property
+    def done(self) -> bool:
+        return self._responder.done
+
+    def reply(self, _message: bytes) -> None:
+        self._responder.reply(b"%d" % (self._ttl if self._lease_id in self._lessor.leases else 0))
+
+    def fail(self, code: int, message: str) -> None:
+        if message == Failure.NOT_LEADER.text:
+            code, message = Failure.NO_LEADER.code, Failure.NO_LEADER.text
+        self._responder.fail(code, message)
+
+
+class _KeepAlive:
+    """One keep-alive stream. Answers leave in the order of the requests."""
+
+    def __init__(self, node: Node, service: LeaseService, access: Access, stream: Stream) -> None:
+        self._node = node
+        self._service = service
+        self._access = access
+        self._stream = stream
+        self._renewals: deque[_Renewal] = deque()
+        self._half_closed = False
+        self._tasks: set[asyncio.Task[None]] = set()
+        self._now = asyncio.get_running_loop().time
+        # The last request, its lease, and that in an answer: clients repeat one request.
+        self._request: bytes | None = None
+        self._lease_id = 0
+        self._identity = b""
+
+    def message_received(self, message: bytes) -> None:
+        """Renew here if this member leads, else call the leader."""
+        if message != self._request:
+            self._lease_id = lease_id = decode(rpc.LeaseKeepAliveRequest, message).ID
+            self._identity = LEASE_ID_FIELD + varint(lease_id) if lease_id else b""
+            self._request = message
+        node, lease_id = self._node, self._lease_id
+        start = node.header(node.store.revision) + self._identity
+        if node.auth.enabled:
+            self._permit(lease_id)
+        lease = node.lessor.leases.get(lease_id) if node.keeps_leases else None
+        if lease is not None and not (lease.recorded or self._renewals or node.lessor.frozen):
+            self._stream.send(start + _lasting(node.lessor.renew(lease_id, self._now())))
+            return
+        renewal = _Renewal(self, start)
+        self._renewals.append(renewal)
+        if lease is not None:
+            renew(node, lease_id, renewal)
+            return
+        work = self._ask_leader(lease_id, message, renewal)
+        task = asyncio.get_running_loop().create_task(work)
+        self._tasks.add(task)
+        task.add_done_callback(self._tasks.discard)
+
+    def _permit(self, lease_id: int) -> None:
+        """Check that the caller may write the lease's keys, which a renewal keeps alive."""
+        self._access.require_user(self._stream, "lease_keep_alive")
+        check = self._node.applier.permissions.check_lease_writes
+        self._access.permit(self._stream, "lease_keep_alive", check, lease_id)
+
+    async def _ask_leader(self, lease_id: int, message: bytes, renewal: "_Renewal") -> None:
+        try:
+            if self._node.is_leader:
+                await self._service.look_again(lease_id)
+                self._permit(lease_id)
+            renewal.reply(await self._node.leader_calls.ask(KEEP_ALIVE, message, repeatable=True))
+        except RpcError as error:
+            renewal.fail(error.code, error.message)
+        except Exception:  # noqa: BLE001 - the client must not wait for an answer for ever
+            _log.exception("could not renew a lease")
+            renewal.fail(Code.UNKNOWN, "pykvd: internal error")
+
+    def send_answers(self) -> None:
+        """Send the answers that no earlier request is still waiting for."""
+        while self._renewals and self._renewals[0].answer is not None:
+            self._stream.send(self._renewals.popleft().answer or b"")
+        if self._half_closed and not self._renewals:
+            self._stream.finish()
+
+    @property
+    def done(self) -> bool:
+        """Whether the client has left."""
+        return self._stream.done
+
+    def refused(self, code: int, message: str) -> None:
+        """End the stream with the error of a failed renewal."""
+        self._stream.finish(code, message)
+
+    def half_closed(self) -> None:
+        """After the client's last request: end the stream with the last answer."""
+        self._half_closed = True
+        self.send_answers()
+
+    def closed(self) -> None:
+        """The client is gone."""
+        for task in self._tasks:
+            task.cancel()
+
+    def writable(self) -> None:
+        """Nothing to do: there is only one answer per request, so none are held back."""
+
+
+def _lasting(ttl: int) -> bytes:
+    """The TTL in a LeaseKeepAliveResponse; 0, which is left out, says that the lease is gone."""
+    return LEASE_TTL_FIELD + varint(ttl) if ttl else b""
+
+
+class _Renewal:
+    """A request of a stream and, in the end, its answer."""
+
+    def __init__(self, stream: _KeepAlive, start: bytes) -> None:
+        """`start` is the answer without the TTL."""
+        self.answer: bytes | None = None
+        self._stream = stream
+        self._start = start
+
+    @property
+    def done(self) -> bool:
+        """Whether the client has left."""
+        return self._stream.done
+
+    def reply(self, ttl: bytes) -> None:
+        """Take the new TTL; 0 if the lease is gone."""
+        self.answer = self._start + _lasting(int(ttl))
+        self._stream.send_answers()
+
+    def fail(self, code: int, message: str) -> None:
+        """Take the error of a renewal that the log or the leader did not answer in time."""
+        self._stream.refused(code, message)

@@ -1,0 +1,190 @@
+"""Overview.Top and Overview.Slow: which clients cause the load of the members."""
+
+import asyncio
+from collections.abc import MutableSequence
+from heapq import nlargest
+from typing import Final, TypeVar
+
+from google.protobuf.message import Message
+
+from pykvd.api.v3.access import Access
+from pykvd.api.v3.decode import decode
+from pykvd.api.v3.overview import PATIENCE_S
+from pykvd.api.v3.tasks import CallTasks
+from pykvd.api.v3.watch import WatchService
+from pykvd.cluster.node.backlog import SECOND_COST
+from pykvd.cluster.node.node import Node
+from pykvd.cluster.node.usage import Grouping, Sample, by_client, by_prefix, by_user
+from pykvd.common import methods
+from pykvd.common.errors import Code, Failure, RpcError
+from pykvd.net.transport import Call, UnaryHandler
+from pykvd.pb import pykvd_pb2 as pb
+
+R = TypeVar("R", bound=Message)
+
+#: The kinds of calls by which a member asks the others.
+TOP: Final = "top"
+SLOW: Final = "slow"
+MAX_MILLISECONDS: Final = 60_000
+MAX_DEPTH: Final = 16
+#: Rows of a member, and of the response.
+MAX_LIMIT: Final = 1000
+#: Samples in progress on one member; each adds to the cost of every request.
+MAX_SAMPLES: Final = 8
+#: Watches counted in one iteration of the loop.
+COUNTED_TOGETHER: Final = 1000
+
+
+class LoadService:
+    """Top and Slow; the member that is called asks the others."""
+
+    def __init__(self, node: Node, access: Access, watches: WatchService) -> None:
+        self._node = node
+        self._access = access
+        self._watches = watches
+        self._tasks = CallTasks()
+        node.answers[TOP] = self._sample
+        node.answers[SLOW] = self._last_slow
+
+    def unary(self) -> dict[str, UnaryHandler]:
+        """The service's methods by path."""
+        return {methods.OVERVIEW_TOP: self.top, methods.OVERVIEW_SLOW: self.slow}
+
+    def top(self, call: Call, payload: bytes) -> None:
+        """Sample the load of all members for a while, and return its sums."""
+        self._access.require_admin(call, "top")
+        request = decode(pb.TopRequest, payload)
+        _grouping(request)
+        seconds, limit = _seconds(request), _limit(request.limit)
+
+        async def work() -> None:
+            response = pb.TopResponse(milliseconds=round(seconds * 1000))
+            answers = await self._ask_all(TOP, payload, seconds, pb.TopResponse, response.silent)
+            sums: dict[str, pb.Usage] = {}
+            for member, answer in answers:
+                for row in answer.rows:
+                    total = sums.setdefault(row.name, pb.Usage(name=row.name))
+                    total.requests += row.requests
+                    total.bytes += row.bytes
+                    total.time_us += row.time_us
+                    total.watches += row.watches
+                    total.members.append(member)
+            response.rows.extend(nlargest(limit, sums.values(), key=_weight))
+            self._reply(call, response)
+
+        self._tasks.run_while_wanted(call, work())
+
+    async def _sample(self, payload: bytes) -> bytes:
+        request, usage = decode(pb.TopRequest, payload), self._node.timings.usage
+        if len(usage.samples) >= MAX_SAMPLES:
+            raise Failure.TOO_MANY_REQUESTS.error()
+        try:
+            with usage.sampling(_grouping(request)) as sample:
+                self._watches.follow_sampling()
+                await asyncio.sleep(_seconds(request))
+        finally:
+            self._watches.follow_sampling()
+        await self._count_watches(sample)
+        rows = [
+            pb.Usage(
+                name=name,
+                requests=row.requests,
+                bytes=row.bytes,
+                time_us=round(row.seconds * 1e6),
+                watches=row.watches,
+            )
+            for name, row in sample.rows.items()
+        ]
+        rows = nlargest(MAX_LIMIT, rows, key=_weight)
+        return pb.TopResponse(rows=rows).SerializeToString()
+
+    async def _count_watches(self, sample: Sample) -> None:
+        for number, (peer, user, key) in enumerate(self._watches.watched(), 1):
+            sample.row(peer, user, key).watches += 1
+            if number % COUNTED_TOGETHER == 0:
+                await asyncio.sleep(0)
+
+    def slow(self, call: Call, payload: bytes) -> None:
+        """Return the last slow requests of all members."""
+        self._access.require_admin(call, "slow")
+        limit = _limit(decode(pb.SlowRequestsRequest, payload).limit)
+
+        async def work() -> None:
+            response = pb.SlowRequestsResponse()
+            kind, found = pb.SlowRequestsResponse, []
+            for member, answer in await self._ask_all(SLOW, b"", 0.0, kind, response.silent):
+                for each in answer.requests:
+                    each.member = member
+                    found.append(each)
+            response.requests.extend(sorted(found, key=lambda each: each.time_ns)[-limit:])
+            self._reply(call, response)
+
+        self._tasks.run_while_wanted(call, work())
+
+    async def _last_slow(self, _payload: bytes) -> bytes:
+        last = self._node.timings.slow_log.last
+        found = (pb.SlowRequest(time_ns=time_ns, **slow._asdict()) for time_ns, slow in last)
+        return pb.SlowRequestsResponse(requests=found).SerializeToString()
+
+    async def _ask_all(
+        self,
+        kind: str,
+        payload: bytes,
+        seconds: float,
+        reply: type[R],
+        silent: MutableSequence[str],
+    ) -> list[tuple[str, R]]:
+        """The members' names and answers, which take `seconds`; `silent` gets the others."""
+        node = self._node
+
+        async def ask(member_id: int) -> bytes | None:
+            if member_id == node.member_id:
+                return await node.answers[kind](payload)
+            assert node.network
+            try:
+                return await node.network.call(member_id, kind, payload, seconds + PATIENCE_S)
+            except RpcError:  # perhaps an older member, which does not know this call
+                return None
+
+        members = [member.id for member in node.membership.in_order()]
+        answers = await asyncio.gather(*map(ask, members))
+        named = list(zip(map(node.name_of, members), answers, strict=True))
+        silent.extend(name for name, answer in named if answer is None)
+        return [(name, reply.FromString(answer)) for name, answer in named if answer is not None]
+
+    def _reply(self, call: Call, response: Message) -> None:
+        call.reply(self._node.header(self._node.store.revision) + response.SerializeToString())
+
+
+def _weight(row: pb.Usage) -> tuple[float, int, int]:
+    """Orders rows by cost, in which bytes count as they do for the turns of clients."""
+    return row.time_us / 1e6 + row.bytes / SECOND_COST, row.watches, row.requests
+
+
+def _invalid(text: str) -> RpcError:
+    return RpcError(Code.INVALID_ARGUMENT, f"pykvd: {text}")
+
+
+def _grouping(request: pb.TopRequest) -> Grouping:
+    if not 0 <= request.depth <= MAX_DEPTH:
+        raise _invalid(f"the depth of prefixes must be between 1 and {MAX_DEPTH}")
+    match request.by:
+        case pb.TopRequest.CLIENT:
+            return by_client
+        case pb.TopRequest.USER:
+            return by_user
+        case pb.TopRequest.PREFIX:
+            return by_prefix(request.depth or 2)
+    raise _invalid("the load can be shown by CLIENT, USER or PREFIX")
+
+
+def _seconds(request: pb.TopRequest) -> float:
+    if not 0 <= request.milliseconds <= MAX_MILLISECONDS:
+        raise _invalid(f"a sample takes at most {MAX_MILLISECONDS // 1000} seconds")
+    return request.milliseconds / 1000 or 1.0
+
+
+def _limit(limit: int) -> int:
+    if not 0 <= limit <= MAX_LIMIT:
+        raise _invalid(f"the limit must be between 1 and {MAX_LIMIT}")
+    return limit or 20

@@ -1,0 +1,59 @@
+"""The Lock service (v3lockpb): a lock is held by the oldest key below its name."""
+
+from collections.abc import Mapping
+
+from pykvd.api.v3.decode import decode
+from pykvd.api.v3.local import DELETE_RANGE, LocalClient
+from pykvd.api.v3.lock_recipe import LockRecipe
+from pykvd.api.v3.tasks import CallTasks
+from pykvd.common import methods
+from pykvd.common.errors import Code, RpcError
+from pykvd.net.transport import Call, StreamHandler, UnaryHandler
+from pykvd.pb import rpc_pb2 as rpc
+from pykvd.pb import v3lock_pb2 as lockpb
+
+SESSION_EXPIRED = "mutex: session is expired"
+
+
+class LockService:
+    """Lock, Unlock. The tables hold the services that it is built on."""
+
+    def __init__(
+        self, calls: Mapping[str, UnaryHandler], streams: Mapping[str, StreamHandler]
+    ) -> None:
+        self._calls = calls
+        self._streams = streams
+        self._tasks = CallTasks()
+
+    def unary(self) -> dict[str, UnaryHandler]:
+        """The service's unary methods by path."""
+        return {methods.LOCK: self.lock, methods.LOCK_UNLOCK: self.unlock}
+
+    def lock(self, call: Call, payload: bytes) -> None:
+        """Answer once the lock is held; if the client gives up, its key is deleted."""
+        request = decode(lockpb.LockRequest, payload)
+        self._tasks.run_while_wanted(call, self._lock(call, request))
+
+    async def _lock(self, call: Call, request: lockpb.LockRequest) -> None:
+        contest = LockRecipe(self._client(call), request.name)
+        lease = await contest.own_lease(request.lease)
+        contender = await contest.enter(lease)
+        header = await contest.win(contender)
+        if header is None:
+            raise RpcError(Code.UNKNOWN, SESSION_EXPIRED)
+        answer = lockpb.LockResponse(header=header, key=contender.key)
+        call.reply(answer.SerializeToString())
+
+    def unlock(self, call: Call, payload: bytes) -> None:
+        """Delete the key, even if another client made it."""
+        request = decode(lockpb.UnlockRequest, payload)
+
+        async def unlock() -> None:
+            delete = rpc.DeleteRangeRequest(key=request.key)
+            deleted = await self._client(call).call(DELETE_RANGE, delete, rpc.DeleteRangeResponse)
+            call.reply(lockpb.UnlockResponse(header=deleted.header).SerializeToString())
+
+        self._tasks.run_while_wanted(call, unlock())
+
+    def _client(self, call: Call) -> LocalClient:
+        return LocalClient(self._calls, self._streams, call)

@@ -1,0 +1,154 @@
+"""Reads that take several turns of the loop: long Ranges, transactions of them, RangeStream.
+
+Each read sees one revision. The store keeps that revision until the read is done, even if a
+compaction comes between two turns.
+"""
+
+import asyncio
+from collections.abc import Iterable, Iterator
+from time import perf_counter
+
+from pykvd.api.v3.access import Access
+from pykvd.api.v3.read_scheduler import ReadScheduler, ResponseBuilder, check_still_wanted
+from pykvd.cluster.node.node import Node
+from pykvd.common.errors import Code, RpcError
+from pykvd.common.protowire import RANGE_STREAM_RESPONSE, delimited
+from pykvd.net.transport import AsyncStream, Call
+from pykvd.pb import rpc_pb2 as rpc
+from pykvd.store.mvcc.operations import TxnOp
+from pykvd.store.mvcc.ranges import Totals, has_filters
+from pykvd.store.mvcc.reads import (
+    check_revision,
+    encode_totals,
+    oldest_revision,
+    read_in_steps,
+)
+
+#: Seconds for which a stream keeps its revision: a slow client must not stop compactions from
+#: freeing space for ever.
+STREAM_HOLD_S = 5.0
+
+
+class LongReads:
+    """Answers long reads a turn at a time, alternating with each other."""
+
+    def __init__(self, node: Node, access: Access) -> None:
+        self._node = node
+        self._access = access
+        self._permissions = node.applier.permissions
+        self._store = node.store
+        self._turns = ReadScheduler(node.machine.stopwatch)
+
+    async def range(self, call: Call, request: rpc.RangeRequest) -> None:
+        """Answer a Range from local state, which must be recent enough."""
+        caller = self._access.permit(call, "range", self._permissions.check_range, request)
+        started = perf_counter()
+        revision = self._pin(request)
+        answer = ResponseBuilder(call)
+        answer.add([self._node.header(self._store.revision)])
+        with self._store.holding(revision):
+            totals = await self._turns.run(
+                self._node.timings.counted(call, request, self._store.steps(request, revision)),
+                answer.add,
+                lambda: check_still_wanted(self._access, call, caller),
+            )
+        answer.add([encode_totals(*totals)])
+        seconds = perf_counter() - started
+        self._node.timings.ranged(call, request, seconds, answer.reply())
+
+    def _pin(self, request: rpc.RangeRequest) -> int:
+        """The revision that a Range is answered at."""
+        # Negative means the newest too, except in transactions.
+        if request.revision <= 0:
+            return self._store.revision
+        check_revision(self._store, request.revision)
+        return request.revision
+
+    async def txn(self, call: Call, request: TxnOp) -> None:
+        """Run a transaction of Ranges alone; comparisons and answers are of one revision."""
+        caller = self._access.permit(call, "txn", self._permissions.check_txn, request)
+        started = perf_counter()
+        answer = ResponseBuilder(call)
+        answer.add([self._node.header(self._store.revision)])
+        with self._store.holding(oldest_revision(self._store, request)):
+            await self._turns.run(
+                self._node.timings.counted(call, request, read_in_steps(self._store, request)),
+                answer.add,
+                lambda: check_still_wanted(self._access, call, caller),
+            )
+        seconds = perf_counter() - started
+        self._node.timings.transaction_read(call, request, seconds, answer.reply())
+
+    async def stream(self, stream: AsyncStream, request: rpc.RangeRequest) -> None:
+        """Answer a Range in several messages, which together equal the unary answer."""
+        _check_streamable(request)
+        if not request.serializable:
+            await self._node.read_barrier()
+        caller = self._access.permit(stream, "range", self._permissions.check_range, request)
+        revision = self._pin(request)
+        header = self._node.header(self._store.revision)
+        messages = _Messages(stream, self._node.config.max_request_bytes)
+        with self._store.holding(revision) as release:
+            timer = asyncio.get_running_loop().call_later(STREAM_HOLD_S, release)
+            try:
+                totals = await self._turns.run(
+                    self._store.steps(request, revision),
+                    messages.add,
+                    lambda: self._access.recheck(caller),
+                    messages.send,
+                )
+            finally:
+                timer.cancel()
+        await messages.finish(header, totals)
+
+
+class _Messages:
+    """The messages of a RangeStream; the last records are sent together with the totals."""
+
+    def __init__(self, stream: AsyncStream, size: int) -> None:
+        self._stream = stream
+        self._size = size
+        self._waiting: list[list[bytes]] = []
+
+    def add(self, kvs: list[bytes]) -> None:
+        """Take the records of a step."""
+        self._waiting += _split(kvs, self._size)
+
+    async def send(self) -> None:
+        """Send all but the last; waits while the client is slow."""
+        ready, self._waiting = self._waiting[:-1], self._waiting[-1:]
+        for kvs in ready:
+            await self._stream.send(_message(kvs))
+
+    async def finish(self, header: bytes, totals: Totals) -> None:
+        """Send what is left, with the header and the totals."""
+        await self.send()
+        (last,) = self._waiting or [[]]
+        await self._stream.send(_message([header, *last, encode_totals(*totals)]))
+
+
+def _split(kvs: list[bytes], size: int) -> Iterator[list[bytes]]:
+    """Cut records into lists of about `size` bytes, at least one record each."""
+    start = total = 0
+    for position, framed in enumerate(kvs):
+        total += len(framed)
+        if total > size and position > start:
+            yield kvs[start:position]
+            start, total = position, len(framed)
+    if start < len(kvs):
+        yield kvs[start:]
+
+
+def _message(pieces: Iterable[bytes]) -> bytes:
+    """A RangeStreamResponse around a RangeResponse."""
+    return delimited(RANGE_STREAM_RESPONSE, b"".join(pieces))
+
+
+def _check_streamable(request: rpc.RangeRequest) -> None:
+    """Refuse what etcd refuses; a sort target without an order is sorted as by Range."""
+    ascending = request.sort_order == rpc.RangeRequest.ASCEND
+    by_key = request.sort_target == rpc.RangeRequest.KEY
+    if request.sort_order != rpc.RangeRequest.NONE and not (ascending and by_key):
+        raise RpcError(Code.UNIMPLEMENTED, "RangeStream does not support custom sort orders")
+    if has_filters(request):
+        raise RpcError(Code.UNIMPLEMENTED, "RangeStream does not support revision filters")

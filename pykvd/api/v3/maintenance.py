@@ -1,0 +1,275 @@
+"""The Maintenance service."""
+
+import asyncio
+import re
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from hashlib import sha256
+from pathlib import Path
+from typing import BinaryIO
+
+import lmdb
+
+from pykvd.api.v3.access import Access
+from pykvd.api.v3.decode import decode
+from pykvd.api.v3.hashing import hash_kv
+from pykvd.api.v3.migration import FILLING_NOTICE
+from pykvd.api.v3.tasks import CallTasks
+from pykvd.cluster.node.node import Node
+from pykvd.cluster.node.space_quota import SpaceQuota
+from pykvd.common import methods
+from pykvd.common.errors import Code, Failure, RpcError
+from pykvd.common.logs import get_logger
+from pykvd.common.version import API_VERSION, STORAGE_VERSION
+from pykvd.net.transport import AsyncStream, Call, StreamHandler, UnaryHandler, async_stream
+from pykvd.pb import rpc_pb2 as rpc
+from pykvd.store.apply.commands import Command
+from pykvd.store.datadir.disk_errors import explained
+
+#: etcd's size of a snapshot message, in bytes.
+SNAPSHOT_CHUNK = 32 * 1024
+#: Bytes of a snapshot read from the store in one step.
+SNAPSHOT_READ = 1 << 20
+#: Seconds after which a snapshot ends whose client reads nothing: the store keeps its pages.
+SNAPSHOT_PATIENCE_S = 60.0
+#: Seconds that a defragmentation waits for a running compaction; tools allow five seconds for both
+#: together.
+SWEEP_PATIENCE_S = 3.0
+
+_VERSION = re.compile(r"v?([0-9]{1,9})\.([0-9]{1,9})(?:\.[0-9]+)?(?:[-+].*)?")
+_ALARM_NAMES = {number: name for name, number in rpc.AlarmType.items()}
+_log = get_logger("maintenance")
+
+
+class MaintenanceService:
+    """Alarm, Status, Defragment, Hash, HashKV, Snapshot, MoveLeader, Downgrade."""
+
+    def __init__(
+        self,
+        node: Node,
+        quota: SpaceQuota,
+        access: Access,
+        *,
+        scratch: Path,
+        snapshot_format: str = "pykvd",
+    ) -> None:
+        self._node = node
+        self._access = access
+        self._backend = node.store.backend
+        self._quota = quota
+        self._scratch = scratch
+        self._snapshot_format = snapshot_format
+        self._converting = asyncio.Lock()
+        self._tasks = CallTasks()
+
+    def unary(self) -> dict[str, UnaryHandler]:
+        """The service's unary methods by path."""
+        return {
+            methods.ALARM.path: self.alarm,
+            methods.STATUS.path: self.status,
+            methods.DEFRAGMENT.path: self.defragment,
+            methods.HASH.path: self.hash,
+            methods.HASH_KV.path: self.hash_kv,
+            methods.MOVE_LEADER.path: self.move_leader,
+            methods.DOWNGRADE.path: self.downgrade,
+        }
+
+    def streams(self) -> dict[str, StreamHandler]:
+        """The service's streaming methods by path."""
+        return {methods.SNAPSHOT.path: async_stream(self.snapshot)}
+
+    def alarm(self, call: Call, payload: bytes) -> None:
+        """Get, activate or deactivate alarms, through the log."""
+        request = decode(rpc.AlarmRequest, payload)
+        if request.action == rpc.AlarmRequest.GET:
+            caller = self._access.require_user(call, "alarm")
+        else:
+            caller = self._access.require_admin(call, "alarm")
+        self._node.admission.check_size(payload, caller)
+        self._node.propose(Command.ALARM, payload, request, call, caller=caller)
+
+    def status(self, call: Call, _payload: bytes) -> bytes:
+        """Return this member's status."""
+        self._access.require_user(call, "status")
+        return self.describe()
+
+    def describe(self) -> bytes:
+        """Make the StatusResponse of this member."""
+        node = self._node
+        raft = node.raft.status()
+        response = rpc.StatusResponse(
+            version=API_VERSION,
+            dbSize=self._backend.size,
+            leader=node.leader,
+            raftIndex=raft.commit,
+            raftTerm=raft.term,
+            raftAppliedIndex=node.committer.index,
+            errors=self._errors(),
+            dbSizeInUse=self._backend.size_in_use,
+            isLearner=node.is_learner,
+            storageVersion=STORAGE_VERSION,
+            dbSizeQuota=max(0, self._quota.limit),
+            downgradeInfo=self._downgrade_info(),
+        )
+        return self._header() + response.SerializeToString()
+
+    def _downgrade_info(self) -> rpc.DowngradeInfo:
+        target = self._node.applier.downgrade_target
+        return rpc.DowngradeInfo(enabled=bool(target), targetVersion=target)
+
+    def _errors(self) -> list[str]:
+        errors = [] if self._node.leader else [Failure.NO_LEADER.text]
+        for member, kind in sorted(self._node.applier.alarms):
+            errors.append(f"memberID:{member} alarm:{_ALARM_NAMES.get(kind, kind)} ")
+        if self._node.applier.filling.active:
+            errors.append(FILLING_NOTICE)
+        return errors
+
+    def defragment(self, call: Call, _payload: bytes) -> None:
+        """Rewrite the file without its free pages; reads and writes continue."""
+        self._access.require_admin(call, "defragment")
+
+        async def work() -> None:
+            size = self._backend.size
+            # Let a running compaction finish first: its dead records would be copied too.
+            with suppress(TimeoutError):
+                async with asyncio.timeout(SWEEP_PATIENCE_S):
+                    await self._node.sweeper.swept()
+            await self._node.committer.flush()
+            with self._telling("defragment"):
+                await self._backend.defragment()
+            _log.info("finished defragmenting", before=size, after=self._backend.size)
+            call.reply(b"")
+
+        self._tasks.run(call, work())
+
+    def hash(self, call: Call, _payload: bytes) -> None:
+        """Hash this member's whole file."""
+        self._access.require_admin(call, "hash")
+
+        async def work() -> None:
+            await self._node.committer.flush()
+            number = await self._backend.hash()
+            response = rpc.HashResponse(hash=number)
+            call.reply(self._header() + response.SerializeToString())
+
+        self._tasks.run(call, work())
+
+    def hash_kv(self, call: Call, payload: bytes) -> None:
+        """Hash the key-value records up to a revision."""
+        request = decode(rpc.HashKVRequest, payload)
+        self._access.require_admin(call, "hash_kv")
+
+        async def work() -> None:
+            newest, response = await hash_kv(self._node, request.revision)
+            call.reply(self._node.header(newest) + response.SerializeToString())
+
+        self._tasks.run(call, work())
+
+    async def snapshot(self, stream: AsyncStream) -> None:
+        """Stream the committed state as a data file, then its SHA-256."""
+        await stream.recv()
+        self._access.require_admin(stream, "snapshot")
+        await self._node.committer.flush()
+        with self._telling("snapshot"):
+            if self._snapshot_format == "etcd":
+                from pykvd.api.v3.etcd_snapshot import etcd_database  # noqa: PLC0415  # seldom used
+                from pykvd.store.etcdfiles.conversion import QUOTAS_LEFT_OUT  # noqa: PLC0415
+
+                if self._node.applier.quotas.by_prefix:
+                    _log.warn(QUOTAS_LEFT_OUT)
+                async with etcd_database(self._backend, self._scratch, self._converting) as made:
+                    await _send_file(stream, *made)
+            else:
+                async with self._backend.export() as export:
+                    await _send_file(stream, export.open(), export.size)
+
+    @contextmanager
+    def _telling(self, purpose: str) -> Iterator[None]:
+        """Log why the store could not be copied, and return the error for the caller."""
+        try:
+            yield
+        except (OSError, lmdb.Error) as error:
+            cause = explained(error, self._scratch)
+            _log.error(f"failed to {purpose}", error=str(cause))
+            raise RpcError(Code.UNKNOWN, f"failed to {purpose}: {cause}") from error
+
+    def move_leader(self, call: Call, payload: bytes) -> None:
+        """Transfer leadership; answers when the other member leads."""
+        request = decode(rpc.MoveLeaderRequest, payload)
+        self._access.require_admin(call, "move_leader")
+
+        async def work() -> None:
+            await self._node.move_leader(request.targetID)
+            call.reply(b"")
+
+        self._tasks.run(call, work())
+
+    def downgrade(self, call: Call, payload: bytes) -> bytes | None:
+        """Validate a version to downgrade to, announce the downgrade to all members, or cancel it.
+
+        Neither the API's version nor the store changes: there is no older format to write.
+        """
+        request = decode(rpc.DowngradeRequest, payload)
+        caller = self._access.require_admin(call, "downgrade")
+        version = self._downgrade_version(request)
+        body = rpc.DowngradeResponse(version=version).SerializeToString()
+        if request.action == rpc.DowngradeRequest.VALIDATE:
+            return self._header() + body
+
+        async def work() -> None:
+            command = rpc.DowngradeRequest(action=request.action, version=f"{version}.0")
+            header = await self._node.execute(Command.DOWNGRADE, command, caller, call)
+            call.reply(header + body)
+
+        self._tasks.run(call, work())
+        return None
+
+    def _downgrade_version(self, request: rpc.DowngradeRequest) -> str:
+        """Return the version for the response; raise if a downgrade to it is not possible."""
+        major, minor = (int(part) for part in API_VERSION.split(".")[:2])
+        if request.action == rpc.DowngradeRequest.CANCEL:
+            return f"{major}.{minor}"
+        if request.action not in (rpc.DowngradeRequest.VALIDATE, rpc.DowngradeRequest.ENABLE):
+            raise Failure.UNKNOWN_METHOD.error()
+        found = _VERSION.fullmatch(request.version)
+        if not found:
+            raise Failure.BAD_DOWNGRADE_VERSION_FORMAT.error()
+        if (int(found[1]), int(found[2])) != (major, minor - 1):
+            raise Failure.INVALID_DOWNGRADE_VERSION.error()
+        if self._node.applier.downgrade_target:
+            raise Failure.DOWNGRADE_IN_PROGRESS.error()
+        return f"{major}.{minor - 1}"
+
+    def _header(self) -> bytes:
+        return self._node.header(self._node.store.revision)
+
+
+async def _send_file(stream: AsyncStream, file: BinaryIO, size: int) -> None:
+    """Send the file. Raises OSError if it ends early or the client reads nothing for too long."""
+    loop = asyncio.get_running_loop()
+    digest = sha256()
+    remaining = size
+    while remaining:
+        block = await loop.run_in_executor(None, file.read, min(SNAPSHOT_READ, remaining))
+        if not block:
+            raise OSError("the store ends early")
+        digest.update(block)
+        for start in range(0, len(block), SNAPSHOT_CHUNK):
+            blob = block[start : start + SNAPSHOT_CHUNK]
+            remaining -= len(blob)
+            await _send_patiently(stream, _snapshot_message(remaining, blob))
+    await stream.send(_snapshot_message(0, digest.digest()))
+
+
+async def _send_patiently(stream: AsyncStream, message: bytes) -> None:
+    try:
+        async with asyncio.timeout(SNAPSHOT_PATIENCE_S):
+            await stream.send(message)
+    except TimeoutError:
+        raise OSError(f"the client has read nothing for {SNAPSHOT_PATIENCE_S:g} s") from None
+
+
+def _snapshot_message(remaining: int, blob: bytes) -> bytes:
+    response = rpc.SnapshotResponse(remaining_bytes=remaining, blob=blob, version=STORAGE_VERSION)
+    return response.SerializeToString()

@@ -1,0 +1,65 @@
+"""The Migration service, by which `pykvctl migrate-from` fills this cluster (`apply.filling`)."""
+
+from pykvd.api.v3.access import Access
+from pykvd.api.v3.decode import decode
+from pykvd.api.v3.tasks import CallTasks
+from pykvd.cluster.node.node import Node
+from pykvd.cluster.node.space_quota import SpaceQuota
+from pykvd.common import methods
+from pykvd.common.levels import Level
+from pykvd.common.logs import get_logger
+from pykvd.net.transport import Call, UnaryHandler
+from pykvd.pb.migration_pb2 import FillRequest, FillResponse
+from pykvd.store.apply.commands import Command
+
+#: What the log and the status say while the cluster is being filled.
+FILLING_NOTICE = (
+    "being filled by migrate-from: no lease expiry and no automatic compaction "
+    "until a client writes or renews a lease"
+)
+#: Bytes of a request that are reserved for its other fields and the caller's identity.
+_ENVELOPE_BYTES = 512
+
+_log = get_logger("migration")
+
+
+class MigrationService:
+    """Fill."""
+
+    def __init__(self, node: Node, quota: SpaceQuota, access: Access) -> None:
+        self._node = node
+        self._quota = quota
+        self._access = access
+        self._tasks = CallTasks()
+        self._filling = node.applier.filling
+        self._filling.changed = self._log_state
+        if self._filling.active:
+            self._log_state()
+
+    def unary(self) -> dict[str, UnaryHandler]:
+        """The service's methods by path."""
+        return {methods.MIGRATION_FILL: self.fill}
+
+    def fill(self, call: Call, payload: bytes) -> None:
+        """Propose a FILL."""
+        node = self._node
+        request = decode(FillRequest, payload)
+        caller = self._access.require_admin(call, "fill")
+        node.require_level(Level.V0_3)
+        self._quota.check(len(request.data))
+        node.admission.check_size(payload, caller)
+        most = node.config.max_request_bytes
+        response = FillResponse(max_data_bytes=max(most // 2, most - _ENVELOPE_BYTES))
+
+        async def work() -> None:
+            header = await node.execute(Command.FILL, request, caller, call)
+            call.reply(header + response.SerializeToString())
+
+        self._tasks.run(call, work())
+
+    def _log_state(self) -> None:
+        revision = self._node.store.revision
+        if self._filling.active:
+            _log.warn(FILLING_NOTICE, revision=revision)
+        else:
+            _log.info("the migration is over: leases expire again", revision=revision)

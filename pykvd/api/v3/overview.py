@@ -1,0 +1,181 @@
+"""The Overview service: the members' status and log lines, this member's last hour, the lead."""
+
+import asyncio
+from collections.abc import Callable
+from typing import Final
+
+from pykvd.api.v3.access import Access
+from pykvd.api.v3.cluster import message_of
+from pykvd.api.v3.decode import decode
+from pykvd.api.v3.tasks import CallTasks
+from pykvd.cluster.node.node import Node
+from pykvd.cluster.node.statistics_history import STEP_S, Load
+from pykvd.common import methods
+from pykvd.common.errors import Code, RpcError
+from pykvd.common.levels import HIGHEST, Level
+from pykvd.common.version import VERSION, build
+from pykvd.net.transport import Call, UnaryHandler
+from pykvd.pb import pykvd_pb2 as pb
+from pykvd.pb import rpc_pb2 as rpc
+from pykvd.store.membership import Member
+
+#: The kind of call by which a member asks another for its status.
+STATUS: Final = "status"
+#: The kind of call by which it asks another for log lines about elections and members.
+EVENT_LOG: Final = "story"
+#: The kind of call by which it asks the leader to hand over.
+LEAD: Final = "lead"
+#: The kind of call by which it asks another for its metrics and health.
+EXAMINE: Final = "examine"
+#: Seconds that a member may take to answer.
+PATIENCE_S: Final = 2.0
+#: Seconds that a leader may take to hand over.
+LEAD_PATIENCE_S: Final = 15.0
+
+
+class OverviewService:
+    """Members, Recent, Log, MoveLeader.
+
+    `status` describes this member as Maintenance.Status does.
+    """
+
+    def __init__(self, node: Node, access: Access, status: Callable[[], bytes]) -> None:
+        self._node = node
+        self._access = access
+        self._status = status
+        self._tasks = CallTasks()
+        node.answers[STATUS] = self._answer
+        node.answers[EVENT_LOG] = self._tell
+        node.answers[LEAD] = self._hand_over
+
+    def unary(self) -> dict[str, UnaryHandler]:
+        """The service's methods by path."""
+        return {
+            methods.OVERVIEW_MEMBERS: self.members,
+            methods.OVERVIEW_RECENT: self.recent,
+            methods.OVERVIEW_LOG: self.log,
+            methods.OVERVIEW_MOVE_LEADER: self.move_leader,
+        }
+
+    async def _answer(self, _payload: bytes) -> bytes:
+        return pb.MemberStatus(
+            status=rpc.StatusResponse.FromString(self._status()),
+            version=VERSION,
+            build=build(),
+            level=self._node.level,
+            highest_level=HIGHEST,
+            holds_level=self._node.config.hold_level,
+        ).SerializeToString()
+
+    def members(self, call: Call, _payload: bytes) -> None:
+        """Return the status of each member, which this one asks for it."""
+        self._access.require_user(call, "members")
+
+        async def work() -> None:
+            found = await asyncio.gather(*map(self._ask, self._node.membership.in_order()))
+            response = pb.MembersResponse(members=found)
+            call.reply(self._node.header(self._node.store.revision) + response.SerializeToString())
+
+        self._tasks.run_while_wanted(call, work())
+
+    async def _ask(self, member: Member) -> pb.MemberStatus:
+        found = pb.MemberStatus()
+        try:
+            found.ParseFromString(await ask_member(self._node, member, STATUS))
+        except RpcError as error:
+            network = self._node.network
+            found.error = (network.failure(member.id) if network else "") or error.message
+            if error.code == Code.UNIMPLEMENTED:
+                found.version, found.error = "0.1.0", "pykvd 0.1.0 does not report its status"
+        if found.version and not found.level:
+            found.level = found.highest_level = Level.BASE
+        found.member.CopyFrom(message_of(member))
+        return found
+
+    async def _tell(self, _payload: bytes) -> bytes:
+        lines = self._node.event_log.lines
+        found = (pb.LogLine(time_ns=line.time_ns, text=line.text) for line in lines)
+        return pb.LogResponse(lines=found).SerializeToString()
+
+    def log(self, call: Call, payload: bytes) -> None:
+        """Return what the members have logged about elections and each other."""
+        self._access.require_user(call, "log")
+        limit = decode(pb.LogRequest, payload).limit
+
+        async def work() -> None:
+            response = pb.LogResponse()
+            members = self._node.membership.in_order()
+            await asyncio.gather(*(self._listen(member, response) for member in members))
+            response.lines.sort(key=lambda line: line.time_ns)
+            if limit > 0:
+                del response.lines[:-limit]
+            call.reply(self._node.header(self._node.store.revision) + response.SerializeToString())
+
+        self._tasks.run_while_wanted(call, work())
+
+    async def _listen(self, member: Member, response: pb.LogResponse) -> None:
+        """Add a member's lines to the response."""
+        name = self._node.event_log.name_of(member.id)
+        try:
+            said = pb.LogResponse.FromString(await ask_member(self._node, member, EVENT_LOG))
+        except RpcError:  # perhaps an older member, which does not know this call
+            response.silent.append(name)
+            return
+        for line in said.lines:
+            response.lines.add(time_ns=line.time_ns, member=member.id, name=name, text=line.text)
+
+    def move_leader(self, call: Call, payload: bytes) -> None:
+        """Transfer leadership, through the leader if that is another member."""
+        decode(rpc.MoveLeaderRequest, payload)
+        self._access.require_admin(call, "move_leader")
+        node = self._node
+
+        async def work() -> None:
+            if node.is_leader or not node.leader or not node.network:
+                await self._hand_over(payload)
+            else:
+                await node.network.call(node.leader, LEAD, payload, LEAD_PATIENCE_S)
+            call.reply(b"")
+
+        self._tasks.run(call, work())
+
+    async def _hand_over(self, payload: bytes) -> bytes:
+        await self._node.move_leader(rpc.MoveLeaderRequest.FromString(payload).targetID)
+        return b""
+
+    def recent(self, call: Call, _payload: bytes) -> bytes:
+        """Return this member's statistics of the last hour, and the changes of leader."""
+        self._access.require_user(call, "recent")
+        recent = self._node.recent
+        response = pb.RecentResponse(step_seconds=int(STEP_S))
+        for sample in recent.samples:
+            response.samples.add(
+                time_ns=sample.time_ns,
+                reads=_message(sample.reads),
+                writes=_message(sample.writes),
+                db_size=sample.size,
+            )
+        for election in recent.elections:
+            response.elections.add(
+                time_ns=election.time_ns,
+                leader=election.leader,
+                name=self._node.event_log.name_of(election.leader),
+                term=election.term,
+            )
+        return self._node.header(self._node.store.revision) + response.SerializeToString()
+
+
+async def ask_member(node: Node, member: Member, name: str) -> bytes:
+    """Call a member, which may be this one. Raises RpcError."""
+    if member.id == node.member_id:
+        return await node.answers[name](b"")
+    assert node.network
+    return await node.network.call(member.id, name, b"", PATIENCE_S)
+
+
+def _message(load: Load) -> pb.Load:
+    return pb.Load(
+        requests=load.requests,
+        median_us=round(load.median * 1e6),
+        slowest_us=round(load.slowest * 1e6),
+    )

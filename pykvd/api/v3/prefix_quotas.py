@@ -1,0 +1,101 @@
+"""The Quotas service: limits for key prefixes (`apply.quotas`)."""
+
+from collections.abc import Iterator
+
+from pykvd.api.v3.access import Access, Caller
+from pykvd.api.v3.decode import decode
+from pykvd.api.v3.tasks import CallTasks
+from pykvd.cluster.node.node import Node
+from pykvd.common.keyrange import prefix_end
+from pykvd.common.levels import Level
+from pykvd.common.logs import get_logger
+from pykvd.common.methods import QUOTA_DELETE, QUOTA_LIST, QUOTA_SET
+from pykvd.net.transport import Call, UnaryHandler
+from pykvd.pb import quota_pb2 as pb
+from pykvd.store.apply.commands import Command
+from pykvd.store.apply.quotas import validate
+
+_log = get_logger("quota")
+
+
+class QuotaService:
+    """Set, Delete, List."""
+
+    def __init__(self, node: Node, access: Access) -> None:
+        self._node = node
+        self._access = access
+        self._tasks = CallTasks()
+
+    def unary(self) -> dict[str, UnaryHandler]:
+        """The service's methods by path."""
+        return {
+            QUOTA_SET.path: self.set,
+            QUOTA_DELETE.path: self.delete,
+            QUOTA_LIST.path: self.list,
+        }
+
+    def set(self, call: Call, payload: bytes) -> None:
+        """Create a quota, or replace its limits."""
+        request = decode(pb.QuotaSetRequest, payload)
+        caller = self._access.require_admin(call, "quota_set")
+        validate(request)
+        limits = {"max_bytes": request.max_bytes, "max_keys": request.max_keys}
+        self._change(call, caller, Command.QUOTA_SET, request, **limits, warn=request.warn)
+
+    def delete(self, call: Call, payload: bytes) -> None:
+        """Remove a quota."""
+        request = decode(pb.QuotaDeleteRequest, payload)
+        caller = self._access.require_admin(call, "quota_delete")
+        self._change(call, caller, Command.QUOTA_DELETE, request)
+
+    def _change(
+        self,
+        call: Call,
+        caller: Caller,
+        command: Command,
+        request: pb.QuotaSetRequest | pb.QuotaDeleteRequest,
+        **logged: object,
+    ) -> None:
+        node = self._node
+        node.require_level(Level.V0_3)
+        node.admission.check_size(request.SerializeToString(), caller)
+
+        async def work() -> None:
+            response = await node.execute(command, request, caller, call)
+            _log.info(
+                "quota changed",
+                action=command.name.lower(),
+                user=caller.user if caller else "",
+                peer=call.peer,
+                prefix=request.prefix.decode(errors="backslashreplace"),
+                **logged,
+            )
+            call.reply(response)
+
+        self._tasks.run(call, work())
+
+    def list(self, call: Call, payload: bytes) -> bytes | None:
+        """List the quotas with their use, linearizably."""
+        decode(pb.QuotaListRequest, payload)
+        node = self._node
+
+        def read() -> bytes:
+            caller = self._access.require_user(call, "quota_list")
+            response = pb.QuotaListResponse(quotas=self._visible(caller))
+            return node.header(node.store.revision) + response.SerializeToString()
+
+        if node.can_read:
+            return read()
+        node.read_later(call, read)
+        return None
+
+    def _visible(self, caller: Caller) -> Iterator[pb.Quota]:
+        """The quotas over any of the caller's keys; with the use if it may read all their keys."""
+        grants = self._node.auth.grants_of(caller) if caller else None
+        for quota in self._node.applier.quotas.by_prefix.values():
+            shown, keys = quota.message(), (quota.prefix or b"\0", prefix_end(quota.prefix))
+            if grants is None or grants.read.covers(*keys):
+                yield shown
+            elif grants.read.overlaps(*keys) or grants.write.overlaps(*keys):
+                shown.used_bytes, shown.used_keys, shown.use_hidden = 0, 0, True
+                yield shown

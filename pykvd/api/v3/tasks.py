@@ -1,0 +1,49 @@
+"""Background work on behalf of unary calls."""
+
+import asyncio
+from collections.abc import Coroutine
+
+from pykvd.cluster.node.responder import refuse
+from pykvd.common.errors import Code, RpcError
+from pykvd.common.logs import get_logger
+from pykvd.net.transport import Call
+
+_log = get_logger("api")
+
+
+class CallTasks:
+    """Runs coroutines for calls; errors are answered, and logged if unexpected."""
+
+    def __init__(self) -> None:
+        self._tasks: set[asyncio.Task[None]] = set()
+
+    def run(self, call: Call, work: Coroutine[None, None, None]) -> None:
+        """Start work that will answer the call."""
+        self._start(call, work)
+
+    def run_while_wanted(self, call: Call, work: Coroutine[None, None, None]) -> None:
+        """Start work that will answer the call; it is cancelled when the client gives up."""
+        task = self._start(call, work)
+
+        def give_up() -> None:
+            task.cancel()
+
+        call.on_done = give_up
+
+    def _start(self, call: Call, work: Coroutine[None, None, None]) -> asyncio.Task[None]:
+        task = asyncio.get_running_loop().create_task(_guard(call, work))
+        self._tasks.add(task)
+        task.add_done_callback(self._tasks.discard)
+        # A task that is cancelled before its first step never runs its coroutine.
+        task.add_done_callback(lambda _: work.close())
+        return task
+
+
+async def _guard(call: Call, work: Coroutine[None, None, None]) -> None:
+    try:
+        await work
+    except RpcError as error:
+        refuse(call, error.code, error.message)
+    except Exception:  # noqa: BLE001  # the caller needs an answer in any case
+        _log.exception("background work of a call failed")
+        refuse(call, Code.UNKNOWN, "pykvd: internal error")

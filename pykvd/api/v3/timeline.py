@@ -1,0 +1,164 @@
+"""The Timeline service: history that the etcd API does not offer.
+
+When revisions were written, when one key was changed, and which keys are gone but still held.
+"""
+
+from collections.abc import Callable, Generator
+from functools import partial
+from itertools import islice
+from typing import Final
+
+from pykvd.api.v3.access import Access, Caller
+from pykvd.api.v3.decode import decode
+from pykvd.api.v3.read_scheduler import ReadScheduler, check_still_wanted
+from pykvd.api.v3.tasks import CallTasks
+from pykvd.cluster.node.node import Node
+from pykvd.common import methods
+from pykvd.common.errors import Code, Failure, RpcError
+from pykvd.common.steps import STEP, fitting
+from pykvd.net.transport import Call, UnaryHandler
+from pykvd.pb import pykvd_pb2 as pb
+from pykvd.pb import rpc_pb2 as rpc
+from pykvd.store.mvcc.errors import UncertainTimeError
+from pykvd.store.mvcc.index import PAGE_BYTES
+from pykvd.store.mvcc.record import MAIN_SHIFT, TOMBSTONE
+
+#: Changes, or keys, in one answer.
+MOST: Final = 1000
+#: Revisions in one request for their times.
+MOST_TIMES: Final = 10_000
+TOO_MANY_TIMES = f"pykvd: too many revisions: at most {MOST_TIMES} are allowed in one request"
+UNCERTAIN = "pykvd: the members' clocks disagreed about that time; name a revision instead"
+
+
+class TimelineService:
+    """RevisionAt, Times, History, Deleted."""
+
+    def __init__(self, node: Node, access: Access) -> None:
+        self._node = node
+        self._access = access
+        self._store = node.store
+        self._timeline = node.applier.timeline
+        self._time_ns = node.machine.time_ns
+        self._tasks = CallTasks()
+        self._turns = ReadScheduler(node.machine.stopwatch)
+
+    def unary(self) -> dict[str, UnaryHandler]:
+        """The service's methods by path."""
+        return {
+            methods.TIMELINE_REVISION_AT: self.revision_at,
+            methods.TIMELINE_TIMES: self.times,
+            methods.TIMELINE_HISTORY: self.history,
+            methods.TIMELINE_DELETED: self.deleted,
+        }
+
+    def revision_at(self, call: Call, payload: bytes) -> bytes | None:
+        """Return the newest revision at a given time."""
+        request = decode(pb.RevisionAtRequest, payload)
+        self._access.require_user(call, "revision_at")
+        return self._read(call, lambda: self._revision_at(request))
+
+    def _read(self, call: Call, answer: Callable[[], bytes | None]) -> bytes | None:
+        """Answer from a state that is not older than the request."""
+        if self._node.can_read:
+            return answer()
+        self._node.read_later(call, answer)
+        return None
+
+    def _revision_at(self, request: pb.RevisionAtRequest) -> bytes:
+        asked, now = max(0, request.time_ns), self._time_ns()
+        try:
+            revision = self._timeline.revision_at(asked, self._store.revision, now)
+        except UncertainTimeError:
+            raise RpcError(Code.FAILED_PRECONDITION, UNCERTAIN) from None
+        if revision is None:
+            raise Failure.COMPACTED.error()
+        response = pb.RevisionAtResponse(
+            revision=revision,
+            time_ns=self._timeline.time_of(revision, now) or 0,
+            compact_revision=self._store.compact_revision,
+        )
+        return self._node.header(self._store.revision) + response.SerializeToString()
+
+    def times(self, call: Call, payload: bytes) -> None:
+        """Return when revisions were written, to a caller who may read some key."""
+        caller = self._access.require_user(call, "times")
+        request = decode(pb.TimesRequest, payload)
+        if len(request.revisions) > MOST_TIMES:
+            raise RpcError(Code.INVALID_ARGUMENT, TOO_MANY_TIMES)
+        self._tasks.run(call, self._answer_times(call, caller, list(request.revisions)))
+
+    async def _answer_times(self, call: Call, caller: Caller, revisions: list[int]) -> None:
+        await self._node.read_barrier()
+        # An empty request only asks whether the server has this service.
+        if revisions:
+            caller = self._access.permit(call, "times", self._access.permissions.check_any_read)
+        newest, times = self._store.revision, pb.TimesResponse()
+        await self._turns.run(
+            self._times(revisions, newest),
+            times.times_ns.extend,
+            lambda: check_still_wanted(self._access, call, caller),
+        )
+        call.reply(self._node.header(newest) + times.SerializeToString())
+
+    def _times(self, revisions: list[int], newest: int) -> Generator[list[int], None, None]:
+        now, time_of = self._time_ns(), self._timeline.time_of
+        for start in range(0, len(revisions), STEP):
+            some = revisions[start : start + STEP]
+            yield [(time_of(each, now) or 0) if each <= newest else 0 for each in some]
+
+    def history(self, call: Call, payload: bytes) -> bytes | None:
+        """List the changes of a key that are not compacted."""
+        request = decode(pb.HistoryRequest, payload)
+        if not request.key:
+            raise Failure.EMPTY_KEY.error()
+        return self._read(call, lambda: self._history(call, request))
+
+    def _history(self, call: Call, request: pb.HistoryRequest) -> bytes:
+        self._permit(call, "history", request.key, b"")
+        before = request.before_revision or self._store.revision + 1
+        limit = _limit(request.limit)
+        ids = self._store.history(request.key, before, limit + 1)
+        now, time_of = self._time_ns(), self._timeline.time_of
+        response = pb.HistoryResponse(
+            changes=[
+                pb.Change(
+                    revision=each >> MAIN_SHIFT,
+                    deleted=bool(each & TOMBSTONE),
+                    time_ns=time_of(each >> MAIN_SHIFT, now) or 0,
+                )
+                for each in reversed(ids[-limit:])
+            ],
+            more=len(ids) > limit,
+            compact_revision=self._store.compact_revision,
+        )
+        return self._node.header(self._store.revision) + response.SerializeToString()
+
+    def deleted(self, call: Call, payload: bytes) -> bytes | None:
+        """List deleted keys whose last value is not compacted."""
+        request = decode(pb.DeletedRequest, payload)
+        if not request.key:
+            raise Failure.EMPTY_KEY.error()
+        read = partial(self._deleted, call, request)
+        return self._read(call, lambda: self._node.between_writes(call, read))
+
+    def _deleted(self, call: Call, request: pb.DeletedRequest) -> bytes:
+        self._permit(call, "deleted", request.key, request.range_end)
+        limit = _limit(request.limit)
+        found = list(islice(self._store.deleted(request.key, request.range_end), limit + 1))
+        limit = min(limit, fitting([key for key, _ in found], PAGE_BYTES))
+        response = pb.DeletedResponse(next=found[limit][0] if len(found) > limit else b"")
+        now, time_of = self._time_ns(), self._timeline.time_of
+        for key, revision in found[:limit]:
+            if revision:
+                response.keys.add(key=key, revision=revision, time_ns=time_of(revision, now) or 0)
+        return self._node.header(self._store.revision) + response.SerializeToString()
+
+    def _permit(self, call: Call, action: str, key: bytes, end: bytes) -> None:
+        """Check that the caller may read the keys."""
+        request = rpc.RangeRequest(key=key, range_end=end)
+        self._access.permit(call, action, self._access.permissions.check_range, request)
+
+
+def _limit(asked: int) -> int:
+    return min(asked, MOST) if asked > 0 else MOST

@@ -1,0 +1,99 @@
+"""The Tree service: the names directly below a prefix, as a file manager lists a folder."""
+
+from collections.abc import Iterator
+from functools import partial
+from heapq import merge
+from typing import Final
+
+from pykvd.api.v3.access import Access
+from pykvd.api.v3.decode import decode
+from pykvd.cluster.node.node import Node
+from pykvd.common import methods
+from pykvd.common.errors import Failure
+from pykvd.common.keyrange import prefix_end
+from pykvd.net.transport import Call, UnaryHandler
+from pykvd.pb import pykvd_pb2 as pb
+from pykvd.pb import rpc_pb2 as rpc
+from pykvd.store.mvcc.index import PAGE_BYTES
+from pykvd.store.mvcc.record import LEASED, MAIN_SHIFT
+
+#: Names in one answer.
+MOST: Final = 1000
+#: Keys that are looked at for one answer about the past, where they need not have existed.
+LOOKS: Final = 2000
+
+
+class TreeService:
+    """Names."""
+
+    def __init__(self, node: Node, access: Access) -> None:
+        self._node = node
+        self._access = access
+
+    def unary(self) -> dict[str, UnaryHandler]:
+        """The service's methods by path."""
+        return {methods.TREE_NAMES: self.names}
+
+    def names(self, call: Call, payload: bytes) -> bytes | None:
+        """List keys and folders below a prefix."""
+        request = decode(pb.NamesRequest, payload)
+        read = partial(self._node.between_writes, call, lambda: self._names(call, request))
+        if self._node.can_read:
+            return read()
+        self._node.read_later(call, read)
+        return None
+
+    def _names(self, call: Call, request: pb.NamesRequest) -> bytes:
+        prefix, end = request.prefix, prefix_end(request.prefix)
+        asked = rpc.RangeRequest(key=prefix or b"\0", range_end=end)
+        self._access.permit(call, "names", self._access.permissions.check_range, asked)
+        store, revision = self._node.store, request.revision
+        if revision > store.revision:
+            raise Failure.FUTURE_REVISION.error()
+        if 0 < revision < store.compact_revision:
+            raise Failure.COMPACTED.error()
+        index, looks, size = store.index, LOOKS, 0
+        limit = min(request.limit, MOST) if request.limit > 0 else MOST
+        response = pb.NamesResponse()
+        # The prefix itself is a name one level up.
+        start = max(request.start, prefix + b"\0")
+        while (key := next(self._keys(start, end, revision), None)) is not None:
+            record_id = index.id_at(key, revision or store.revision)
+            looks -= 1
+            if len(response.names) == limit or not looks or size > PAGE_BYTES:
+                response.next = key
+                break
+            size += len(key)
+            if not record_id:
+                start = key + b"\0"
+                continue
+            path = name_of(key, len(prefix), request.separator)
+            if path == key:
+                written, leased = record_id >> MAIN_SHIFT, bool(record_id & LEASED)
+                response.names.add(path=key, mod_revision=written, leased=leased)
+                start = key + b"\0"
+            else:
+                start = prefix_end(path)
+                response.names.add(path=path, keys=0 if revision else index.count(path, start))
+                if start == b"\0":  # no key can follow
+                    break
+        return self._node.header(self._node.store.revision) + response.SerializeToString()
+
+    def _keys(self, start: bytes, end: bytes, revision: int) -> Iterator[bytes]:
+        """Keys of a range in order; for a revision of the past also those that are deleted."""
+        index = self._node.store.index
+        live = index.keys(start, end)
+        return merge(live, index.deleted(start, end)) if revision else live
+
+
+def name_of(key: bytes, start: int, separator: bytes) -> bytes:
+    """The part of `key` that names it, or its folder, below the prefix of `start` bytes.
+
+    Separators that the name begins with are a part of it, as in "/a/" of "/a/b".
+    """
+    if not separator:
+        return key
+    while key.startswith(separator, start):
+        start += len(separator)
+    end = key.find(separator, start)
+    return key if end < 0 else key[: end + len(separator)]

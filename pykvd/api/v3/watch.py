@@ -1,0 +1,262 @@
+"""The Watch service: one bidirectional stream carries many watchers."""
+
+import asyncio
+from collections.abc import Iterator
+
+from pykvd.api.v3.access import Access
+from pykvd.api.v3.decode import decode
+from pykvd.cluster.node.node import Node
+from pykvd.common import methods
+from pykvd.common.errors import Code, Failure, RpcError
+from pykvd.common.histogram import timing
+from pykvd.common.keyrange import FROM_KEY
+from pykvd.net.transport import Stream, StreamHandler, StreamReceiver
+from pykvd.pb import rpc_pb2 as rpc
+from pykvd.store.watch.watcher import Watcher
+
+#: Unsent bytes of a stream above which its watchers pause.
+CONGESTED_BYTES = 1 << 20
+#: Watchers of a stream that are removed, or notified, in one turn of the loop: about 2 ms.
+TOGETHER = 200
+DUPLICATE_ID = "mvcc: duplicate watch ID provided on the WatchStream"
+EMPTY_RANGE = "mvcc: watcher range is empty"
+
+
+class WatchService:
+    """Watch. `progress_interval` seconds pass between periodic progress notices.
+
+    While more than `congested_bytes` of a stream are unsent its watchers pause.
+    """
+
+    def __init__(
+        self,
+        node: Node,
+        access: Access,
+        *,
+        progress_interval: float,
+        congested_bytes: int = CONGESTED_BYTES,
+    ) -> None:
+        self._node = node
+        self._access = access
+        self._progress_interval = progress_interval
+        self._congested_bytes = congested_bytes
+        self._open: dict[_WatchStream, None] = {}
+
+    def streams(self) -> dict[str, StreamHandler]:
+        """The service's streaming methods by path."""
+        return {methods.WATCH.path: self.watch}
+
+    def watch(self, stream: Stream) -> StreamReceiver:
+        """Start a watch stream."""
+        stream.send_headers()
+        interval = self._progress_interval * (1 + self._node.machine.rng.random() / 10)
+        return _WatchStream(
+            self._node, self._access, stream, interval, self._congested_bytes, self._open
+        )
+
+    def follow_sampling(self) -> None:
+        """Count the bytes of events from now on if the load is being sampled, and else do not."""
+        for each in self._open:
+            each.follow_sampling()
+
+    def watched(self) -> Iterator[tuple[str, str, bytes]]:
+        """Address, user and key of each watch; streams may open and close meanwhile."""
+        for each in list(self._open):
+            yield from each.watched()
+
+
+class _WatchStream:
+    """The watchers of one stream; implements StreamReceiver and watcher.Session."""
+
+    def __init__(
+        self,
+        node: Node,
+        access: Access,
+        stream: Stream,
+        progress_interval: float,
+        congested_bytes: int,
+        open_streams: dict["_WatchStream", None],
+    ) -> None:
+        self._node = node
+        self._access = access
+        self._hub = node.hub
+        self._stream = stream
+        self._watchers: dict[int, Watcher] = {}
+        self._next_id = 0
+        self._progress_interval = progress_interval
+        self._congested_bytes = congested_bytes
+        self._progress_timer: asyncio.TimerHandle | None = None
+        self.send_shared = stream.send_shared
+        self._peer, self._user = stream.peer, access.user(stream)
+        self._open_streams = open_streams
+        self.follow_sampling()
+        open_streams[self] = None
+
+    # Samples of the load
+
+    def follow_sampling(self) -> None:
+        """As `WatchService.follow_sampling`."""
+        sampling = self._node.timings.usage.samples
+        self.send_shared = self._send_counted if sampling else self._stream.send_shared
+
+    def _send_counted(self, framed: bytes) -> None:
+        """Send events, and count them under the key of the stream's oldest watch."""
+        oldest = next(iter(self._watchers.values()), None)
+        key = oldest.selector[0] if oldest else b""
+        self._node.timings.usage.add(self._peer, self._user, key, size=len(framed))
+        self._stream.send_shared(framed)
+
+    def watched(self) -> list[tuple[str, str, bytes]]:
+        """As `WatchService.watched`."""
+        return [(self._peer, self._user, each.selector[0]) for each in self._watchers.values()]
+
+    # Requests
+
+    def message_received(self, message: bytes) -> None:
+        """Create, cancel or report progress; a request with nothing set is ignored."""
+        request = decode(rpc.WatchRequest, message)
+        match request.WhichOneof("request_union"):
+            case "create_request":
+                self._create(request.create_request)
+            case "cancel_request":
+                self._cancel(request.cancel_request.watch_id)
+            case "progress_request":
+                self._hub.when_served(self._progress)
+
+    def _create(self, request: rpc.WatchCreateRequest) -> None:
+        key = request.key or FROM_KEY
+        end = request.range_end
+        if request.start_revision < 0:
+            self._refuse(Failure.COMPACTED.text)
+            return
+        try:
+            self._access.permit(self._stream, "watch", self._node.auth.check_read, key, end)
+        except RpcError as error:
+            self._refuse(_go_text(error))
+            return
+        if end and end != FROM_KEY and end <= key:
+            self._refuse(EMPTY_RANGE)
+            return
+        watch_id = request.watch_id or self._free_id()
+        if watch_id in self._watchers:
+            self._refuse(DUPLICATE_ID)
+            return
+        filters = request.filters
+        selector = (
+            key,
+            end,
+            rpc.WatchCreateRequest.NOPUT in filters,
+            rpc.WatchCreateRequest.NODELETE in filters,
+            request.prev_kv,
+        )
+        watcher = self._watchers[watch_id] = Watcher(
+            self,
+            watch_id,
+            selector,
+            start=request.start_revision,
+            fragment=request.fragment,
+            progress_notify=request.progress_notify,
+        )
+        self._send(rpc.WatchResponse(watch_id=watch_id, created=True))
+        self._hub.add(watcher)
+        if request.progress_notify and self._progress_timer is None:
+            self._schedule_progress()
+
+    def _free_id(self) -> int:
+        while self._next_id in self._watchers:
+            self._next_id += 1
+        self._next_id += 1
+        return self._next_id - 1
+
+    def _refuse(self, reason: str) -> None:
+        self._send(
+            rpc.WatchResponse(watch_id=-1, created=True, canceled=True, cancel_reason=reason)
+        )
+
+    def _cancel(self, watch_id: int) -> None:
+        watcher = self._watchers.pop(watch_id, None)
+        if watcher is None:
+            return
+        self._hub.remove(watcher)
+        self._send(rpc.WatchResponse(watch_id=watch_id, canceled=True))
+
+    def _send(self, response: rpc.WatchResponse, *, with_revision: bool = True) -> None:
+        control = response.created or response.canceled
+        with timing(self._hub.control_seconds if control else self._hub.progress_seconds):
+            revision = self._node.store.revision if with_revision else 0
+            self._stream.send(self._node.header(revision) + response.SerializeToString())
+
+    # Progress
+
+    def _progress(self) -> None:
+        if self._watchers and all(map(self._is_current, self._watchers.values())):
+            self._send(rpc.WatchResponse(watch_id=-1))
+
+    def _is_current(self, watcher: Watcher) -> bool:
+        """Whether the watcher has got all events, and its start revision is reached."""
+        return watcher.synced and watcher.start <= self._node.store.revision
+
+    def _schedule_progress(self) -> None:
+        loop = asyncio.get_running_loop()
+        self._progress_timer = loop.call_later(self._progress_interval, self._periodic_progress)
+
+    def _periodic_progress(self) -> None:
+        self._note_progress(list(self._watchers.values())[::-1])
+        self._schedule_progress()
+
+    def _note_progress(self, watchers: list[Watcher]) -> None:
+        """Notify the last of some watchers now, and the others in later turns of the loop."""
+        if self._hub.busy:
+            self._hub.when_served(lambda: self._note_progress(watchers))
+            return
+        for _ in range(min(len(watchers), TOGETHER)):
+            watcher = watchers.pop()
+            if watcher.progress_notify and not watcher.noted and self._is_current(watcher):
+                self._send(rpc.WatchResponse(watch_id=watcher.id))
+            watcher.noted = False
+        if watchers:
+            asyncio.get_running_loop().call_soon(self._note_progress, watchers)
+
+    # Session
+
+    @property
+    def congested(self) -> bool:
+        """Whether the client reads too slowly to be sent more now."""
+        return self._stream.buffered > self._congested_bytes
+
+    def compacted(self, watcher: Watcher, compact_revision: int) -> None:
+        """Report that the watcher's history is compacted; its id stays in use until cancelled."""
+        watcher.active = False
+        self._send(
+            rpc.WatchResponse(
+                watch_id=watcher.id, canceled=True, compact_revision=compact_revision
+            ),
+            with_revision=False,
+        )
+
+    def half_closed(self) -> None:
+        """Nothing to do: events continue until the call is cancelled, as in etcd."""
+
+    def writable(self) -> None:
+        """The client has caught up."""
+        self._hub.wake()
+
+    def closed(self) -> None:
+        """The client is gone: forget its watchers."""
+        self._open_streams.pop(self, None)
+        if self._progress_timer:
+            self._progress_timer.cancel()
+        self._forget_watchers()
+
+    def _forget_watchers(self) -> None:
+        """Remove some watchers from the hub now, and the others in later turns of the loop."""
+        for _ in range(min(len(self._watchers), TOGETHER)):
+            self._hub.remove(self._watchers.popitem()[1])
+        if self._watchers:
+            asyncio.get_running_loop().call_soon(self._forget_watchers)
+
+
+def _go_text(error: RpcError) -> str:
+    """A status as grpc-go prints it, which is what etcd gives as a reason."""
+    name = Code(error.code).name.title().replace("_", "")
+    return f"rpc error: code = {name} desc = {error.message}"

@@ -1,0 +1,203 @@
+"""Decides which change of the membership comes next, and which members may join.
+
+The leader calls it once a second. Changes are made one at a time, and never endanger the majority.
+"""
+
+from __future__ import annotations
+
+from enum import Enum
+from typing import TYPE_CHECKING, NamedTuple
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Sequence
+
+    from pykvd.cluster.autopilot.bootstrap import BootstrapMember
+
+#: A learner that lacks no more entries than this counts as caught up.
+CLOSE = 1000
+
+#: How many stabilization times a learner waits at most to be promoted with another one.
+PATIENCE = 6
+
+#: Least seconds that a learner must be gone to lose its place: a new one may still be starting.
+LEARNER_GRACE = 5.0
+
+
+class MemberHealth(NamedTuple):
+    """One member as the leader sees it now."""
+
+    id: int
+    name: str
+    urls: tuple[str, ...]
+    voter: bool
+    connected: bool
+    """Whether it answers now; always true for the leader."""
+    wants_vote: bool = False
+    """Whether it was started with --join and asks to become a voter."""
+    behind: int = 0
+    """Entries of the leader's log that it has not confirmed."""
+    stalled: bool = False
+    """Whether its log has stopped syncing."""
+
+    @property
+    def working(self) -> bool:
+        """Whether it can acknowledge entries."""
+        return self.connected and not self.stalled
+
+
+class Policy(NamedTuple):
+    """The options, in seconds and members; `remove_dead_after` of 0 means never."""
+
+    stabilization_time: float = 10.0
+    remove_dead_after: float = 0.0
+    min_members: int = 3
+    target: int = 0
+    """The intended number of members, if it is known."""
+    max_learners: int = 1
+
+
+class ChangeKind(Enum):
+    """What to do with a member."""
+
+    PROMOTE = "promote"
+    REMOVE = "remove"
+
+
+class PlannedChange(NamedTuple):
+    """A change to propose."""
+
+    kind: ChangeKind
+    member: int
+
+
+def majority(count: int) -> int:
+    """The smallest majority of so many voters."""
+    return count // 2 + 1
+
+
+def may_remove(members: Iterable[MemberHealth], gone: int) -> bool:
+    """Whether the cluster keeps its majority, now and afterwards, without the member `gone`."""
+    voters = [member for member in members if member.voter]
+    left = [member for member in voters if member.id != gone]
+    alive = sum(member.working for member in left)
+    if len(left) == len(voters):
+        return alive >= majority(len(voters))
+    return bool(left) and alive >= max(majority(len(left)), majority(len(voters)))
+
+
+class MembershipPlanner:
+    """Remembers since when members are healthy or gone. Each new leader makes a new one."""
+
+    def __init__(self, policy: Policy) -> None:
+        self._policy = policy
+        self._healthy_since: dict[int, float] = {}
+        self._gone_since: dict[int, float] = {}
+
+    def next_change(self, members: Sequence[MemberHealth], now: float) -> PlannedChange | None:
+        """The change to propose now, if any. Call it regularly, also while one is in progress."""
+        for member in members:
+            close = member.connected and member.behind <= CLOSE
+            _note(self._healthy_since, member.id, now, holds=close)
+            _note(self._gone_since, member.id, now, holds=not member.connected)
+        present = {member.id for member in members}
+        for since in (self._healthy_since, self._gone_since):
+            for gone in since.keys() - present:
+                del since[gone]
+        return self._promotion(members, now) or self._removal(members, now)
+
+    def _promotion(self, members: Sequence[MemberHealth], now: float) -> PlannedChange | None:
+        learners = [each for each in members if not each.voter and each.wants_vote]
+        ready = [each for each in learners if self._is_stable(each, now)]
+        voters = [member for member in members if member.voter]
+        if not ready or sum(each.working for each in voters) + 1 < majority(len(voters) + 1):
+            return None
+        arriving = any(each.connected for each in learners if each not in ready)
+        more = arriving or len(voters) + 1 < self._policy.target
+        if len(voters) % 2 and len(ready) == 1 and more and self._may_wait(ready[0], now):
+            # Promote both together: an even number of voters tolerates no more failures.
+            return None
+        return PlannedChange(ChangeKind.PROMOTE, min(ready).id)
+
+    def _is_stable(self, member: MemberHealth, now: float) -> bool:
+        since = self._healthy_since.get(member.id)
+        return since is not None and now - since >= self._policy.stabilization_time
+
+    def _may_wait(self, member: MemberHealth, now: float) -> bool:
+        patience = PATIENCE * self._policy.stabilization_time
+        return now - self._healthy_since[member.id] < patience
+
+    def _removal(self, members: Sequence[MemberHealth], now: float) -> PlannedChange | None:
+        patience = self._policy.remove_dead_after
+        spare_voters = sum(member.voter for member in members) > self._policy.min_members
+        for member in self._gone_for(patience, members, now) if patience else ():
+            if (spare_voters or not member.voter) and may_remove(members, member.id):
+                return PlannedChange(ChangeKind.REMOVE, member.id)
+        return None
+
+    def _gone_for(
+        self, seconds: float, members: Sequence[MemberHealth], now: float
+    ) -> list[MemberHealth]:
+        """The members that have not answered for more than `seconds`, the longest first."""
+        gone = [
+            (self._gone_since.get(each.id, now), each) for each in members if not each.connected
+        ]
+        return [each for since, each in sorted(gone) if now - since > seconds]
+
+    def make_room(
+        self, members: Sequence[MemberHealth], newcomer: BootstrapMember, now: float
+    ) -> list[int]:
+        """The members to remove, in order, before a new one without data is added as a learner.
+
+        These are dead learners in its way, then those that it replaces. Raises Refused unless
+        every step is possible, the addition included.
+        """
+        replaced = to_replace(members, newcomer)
+        learners = [each for each in members if not each.voter and each.id not in replaced]
+        surplus = max(0, len(learners) + 1 - self._policy.max_learners)
+        grace = max(LEARNER_GRACE, self._policy.stabilization_time)
+        dead = self._gone_for(grace, learners, now)[:surplus]
+        if len(dead) < surplus:
+            names = ", ".join(map(_described, learners)) or "none"
+            limit = self._policy.max_learners
+            raise Refused(f"--max-learners={limit} allows no further learner; there are: {names}")
+        for learner in dead:
+            _check_removal(members, learner)
+        return [*(learner.id for learner in dead), *replaced]
+
+
+def _note(since: dict[int, float], member: int, now: float, *, holds: bool) -> None:
+    if holds:
+        since.setdefault(member, now)
+    else:
+        since.pop(member, None)
+
+
+class Refused(Exception):  # noqa: N818 - an answer, not a fault
+    """A member cannot join now; the text says why. It may try again."""
+
+
+def to_replace(members: Sequence[MemberHealth], newcomer: BootstrapMember) -> list[int]:
+    """The members that a new one without data replaces; they must be removed first.
+
+    They have its name or one of its addresses. Their data is lost, including their votes. Raises
+    Refused if one of them is running, or if removing it would endanger the majority.
+    """
+    lost = [
+        member
+        for member in members
+        if member.name == newcomer.name or not set(member.urls).isdisjoint(newcomer.urls)
+    ]
+    for member in lost:
+        if member.connected:
+            raise Refused(f"member {_described(member)} is running")
+        _check_removal(members, member)
+    return [member.id for member in lost]
+
+
+def _check_removal(members: Sequence[MemberHealth], member: MemberHealth) -> None:
+    if not may_remove(members, member.id):
+        raise Refused(f"no majority would be left without member {member.id:x}")
+
+
+def _described(member: MemberHealth) -> str:
+    return f"{member.id:x} ({member.name or ', '.join(member.urls)})"

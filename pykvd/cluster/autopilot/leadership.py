@@ -1,0 +1,144 @@
+"""Decides when a leader hands over, and to which voter: for its disk, or by --leader-priority.
+
+Raft keeps a leader for as long as it sends heartbeats, which needs no disk. But a leader applies
+only what its own log has, and leases are renewed and expired by what it has applied.
+"""
+
+from __future__ import annotations
+
+from enum import Enum
+from typing import TYPE_CHECKING, NamedTuple
+
+from pykvd.cluster.autopilot.changes import majority
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+
+DEFAULT_PRIORITY = 1
+#: Election timeouts for which a slow disk or a higher priority must last before a move.
+PAUSE = 10
+#: A log is much slower than another one if its syncs take this many times as long,
+SLOWER = 5
+#: and at least this part of an election timeout.
+SLOW_SHARE = 0.02
+
+
+class Report(NamedTuple):
+    """What a member says of itself; times in seconds. The defaults stand for releases up to 0.2."""
+
+    priority: int = DEFAULT_PRIORITY
+    log_wait: float = 0.0
+    """How long the oldest unfinished write of the log has been waiting."""
+    store_wait: float = 0.0
+    """The same for the store."""
+    slowest: float = 0.0
+    """The longest recent wait for either file."""
+    sync: float | None = None
+    """The median of recent syncs of the log; None if there were too few."""
+    reaches: Sequence[int] | None = None
+    """The members that it is connected to; None if that is unknown."""
+    stopping: bool = False
+    corrupt: bool = False
+    """Whether records of its store have changed, so that it sends no snapshots."""
+
+
+class Voter(NamedTuple):
+    """Another voter that has answered the leader."""
+
+    id: int
+    report: Report
+    caught_up: bool = True
+
+    @property
+    def is_fit(self) -> bool:
+        """Whether it could lead, its disk's speed aside."""
+        return self.caught_up and not (self.report.stopping or self.report.corrupt)
+
+
+class Reason(Enum):
+    """Why a leader hands over, as the log says it."""
+
+    STALLED = "a write to its disk does not finish"
+    CORRUPT = "its store is corrupt"
+    SLOW = "its disk is much slower"
+    PRIORITY = "the other member has a higher --leader-priority"
+
+
+class Move(NamedTuple):
+    """A transfer of leadership to begin."""
+
+    to: int
+    reason: Reason
+
+
+class Succession:
+    """The decisions of one leader in one term. `timeout` is the election timeout in seconds."""
+
+    def __init__(self, member_id: int, timeout: float) -> None:
+        self._id = member_id
+        self._timeout = timeout
+        #: Since when each move has been advisable without a break.
+        self._since: dict[Move, float] = {}
+        self._tried = -float("inf")
+
+    def next_move(
+        self, own: Report, others: Sequence[Voter], voters: int, now: float
+    ) -> Move | None:
+        """The transfer to begin now, if any; `voters` counts all. Call it regularly."""
+        candidates = sorted(self._electable(own, others, voters), key=_preference, reverse=True)
+        fastest = self._fastest([own, *(each.report for each in candidates)])
+        reasons = ((each.id, self._reason(own, each.report, fastest)) for each in candidates)
+        moves = [Move(to, reason) for to, reason in reasons if reason]
+        self._since = {move: self._since.get(move, now) for move in moves}
+        for move in moves:
+            if self._is_due(own, move, now):
+                self._tried = now
+                return move
+        return None
+
+    def _is_due(self, own: Report, move: Move, now: float) -> bool:
+        # Writes wait during a transfer, so one that failed is not repeated at once.
+        if move.reason is Reason.STALLED:
+            return now - self._tried >= self._timeout
+        urgent = own.corrupt or not own.priority
+        begun = self._tried if urgent else max(self._since[move], self._tried)
+        return now - begun >= PAUSE * self._timeout
+
+    def _electable(self, own: Report, others: Sequence[Voter], voters: int) -> list[Voter]:
+        """The voters that would win an election. A vote has to be synced before it counts."""
+        reports = {self._id: own} | {each.id: each.report for each in others}
+        voting = {each for each, report in reports.items() if report.log_wait < self._timeout}
+
+        def votes(candidate: Voter) -> int:
+            reaches = candidate.report.reaches
+            return len(voting if reaches is None else voting & {candidate.id, *reaches})
+
+        ready = (each for each in others if each.is_fit)
+        return [each for each in ready if each.id in voting and votes(each) >= majority(voters)]
+
+    def _reason(self, own: Report, other: Report, fastest: float) -> Reason | None:
+        wait = max(own.log_wait, own.store_wait)
+        if wait >= self._timeout:
+            return Reason.STALLED if other.slowest <= wait / 2 else None
+        if own.corrupt:
+            return Reason.CORRUPT if other.slowest < self._timeout else None
+        # Half the limit, so that a disk near it does not send the lead back and forth.
+        limit = max(SLOWER * fastest, SLOW_SHARE * self._timeout)
+        if not self._is_wanted(other) or (other.sync or 0.0) >= limit / 2:
+            return None
+        if other.sync is not None and (own.sync or 0.0) >= limit:
+            return Reason.SLOW
+        return Reason.PRIORITY if other.priority > own.priority else None
+
+    def _is_wanted(self, report: Report) -> bool:
+        """Whether a member is given the lead without an emergency."""
+        return bool(report.priority) and report.slowest <= self._timeout / 2
+
+    def _fastest(self, reports: Sequence[Report]) -> float:
+        """The best sync time. All are measured against it, or the lead could go in a circle."""
+        known = (each.sync for each in reports if self._is_wanted(each))
+        return min((each for each in known if each is not None), default=float("inf"))
+
+
+def _preference(voter: Voter) -> tuple[int, float, int]:
+    return voter.report.priority, -(voter.report.sync or 0.0), -voter.id

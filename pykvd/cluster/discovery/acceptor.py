@@ -1,0 +1,113 @@
+"""Answers other members without data, and stores what was promised to them.
+
+Requests and answers are JSON objects. Every answer has the member's name and URLs; `ballot` and
+`founders` belong to `autopilot.bootstrap`.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import secrets
+from typing import TYPE_CHECKING, Any, NoReturn
+
+from pykvd.cluster.autopilot.bootstrap import (
+    Acceptor,
+    Ballot,
+    BootstrapMember,
+    as_bootstrap_members,
+)
+from pykvd.cluster.peer import wire
+from pykvd.common.errors import Code, RpcError
+from pykvd.common.levels import HIGHEST
+from pykvd.store.datadir.known_cluster import KnownCluster, write_durably
+
+if TYPE_CHECKING:
+    from pathlib import Path
+
+    from pykvd.net.transport import Call, Stream
+
+HAS_SEEN = "it has seen a cluster with data, and bootstraps no other"
+
+
+class BootstrapAcceptor:
+    """One member without data. `chosen` are the founders once they are known."""
+
+    def __init__(self, initial_member: BootstrapMember, token: str, file: Path) -> None:
+        """`file` has the promises."""
+        self.initial_member = initial_member
+        #: Distinguishes this process from another one with the same name.
+        self.nonce = secrets.token_hex(8)
+        self.chosen: tuple[BootstrapMember, ...] = ()
+        self.woken = asyncio.Event()
+        self.known_cluster = KnownCluster(file.parent)
+        self._token = token
+        self._path = file
+        self.acceptor = self._read()
+
+    def _read(self) -> Acceptor:
+        try:
+            return Acceptor.decode(self._path.read_bytes())
+        except FileNotFoundError:
+            return Acceptor()
+
+    def _remember(self, acceptor: Acceptor) -> None:
+        """Write the promise before it is sent: it must survive a crash."""
+        write_durably(self._path, acceptor.encode())
+        self.acceptor = acceptor
+
+    def request(self, kind: str, **fields: object) -> bytes:
+        """A request to another member without data."""
+        return json.dumps({"kind": kind, "token": self._token, **fields}).encode()
+
+    def serve(self, call: Call, payload: bytes) -> bytes:
+        """Answer another member (`UnaryHandler` of `Meet`)."""
+        del call
+        try:
+            request = json.loads(payload)
+            answer = self._answer(request)
+        except (ValueError, TypeError, KeyError) as error:
+            raise RpcError(Code.INVALID_ARGUMENT, f"peer: malformed request: {error}") from None
+        answer |= {
+            "name": self.initial_member.name,
+            "urls": self.initial_member.urls,
+            "nonce": self.nonce,
+        }
+        return json.dumps(answer).encode()
+
+    def refuse_stream(self, stream: Stream) -> NoReturn:
+        """Refuse a member that takes this one for its peer (`StreamHandler` of `Stream`)."""
+        self.called_by(wire.Handshake.parse(stream.metadata))
+        raise RpcError(Code.UNIMPLEMENTED, "this member has no data")
+
+    def called_by(self, greeting: wire.Handshake) -> None:
+        """Remember the cluster of a caller, if it has data."""
+        if greeting.announcement.has_data:
+            self.known_cluster.note(f"member {greeting.sender:x} of it has called")
+
+    def _answer(self, request: dict[str, Any]) -> dict[str, Any]:
+        kind = request["kind"]
+        if kind == "hello":
+            return {"level": HIGHEST, "has_seen_cluster": bool(self.known_cluster.refusal())}
+        if request["token"] != self._token:
+            raise RpcError(Code.FAILED_PRECONDITION, "the --initial-cluster-token differs")
+        if kind == "chosen":
+            self.chosen = as_bootstrap_members(request["founders"])
+            self.woken.set()
+            return {}
+        if self.known_cluster.refusal():
+            raise RpcError(Code.FAILED_PRECONDITION, HAS_SEEN)
+        ballot = Ballot(*request["ballot"])
+        if kind == "prepare":
+            acceptor = self.acceptor.promise(ballot)
+        elif kind == "accept":
+            acceptor = self.acceptor.accept(ballot, as_bootstrap_members(request["founders"]))
+        else:
+            raise ValueError(f"unknown kind {kind}")
+        if acceptor:
+            self._remember(acceptor)
+        return {
+            "ok": acceptor is not None,
+            "promised": self.acceptor.promised,
+            "vote": self.acceptor.vote,
+        }

@@ -1,0 +1,187 @@
+"""Joining through the URL of a token (`--discovery`): the way of etcd 2 and 3.
+
+The URL is that of a directory in a store with the v2 API, or of a service like discovery.etcd.io.
+The number of members is under `_config/size`; each member writes `name=peer-url` under its id, and
+the first ones form the cluster.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+from functools import partial
+from typing import TYPE_CHECKING, Any, TypeVar
+
+from pykvd.client.wire.tls import verifying_context
+from pykvd.cluster.discovery.errors import DiscoveryError, FullError
+from pykvd.cluster.discovery.registry import Registry
+from pykvd.common.logs import get_logger
+from pykvd.config.urls import parse_members
+from pykvd.config.values import format_duration
+from pykvd.net.http.client import WebError, fetch
+from pykvd.store.membership import member_id
+
+if TYPE_CHECKING:
+    from collections.abc import Awaitable, Callable
+
+    from pykvd.config import Config
+    from pykvd.config.urls import URL
+
+T = TypeVar("T")
+
+#: Seconds for one request; only waiting for other members has no limit.
+REQUEST_TIMEOUT = 5.0
+#: Retries wait 2, 4, 8 ... seconds, and at most this long.
+LONGEST_DELAY = 256.0
+_PLAIN = "quorum=false&recursive=false&sorted=false"
+_KEY_NOT_FOUND, _KEY_EXISTS, _OUTDATED = 100, 105, 401
+_SIZE_HINT = "put the number of members under {url}/_config/size first"
+
+_log = get_logger("discovery")
+
+
+class _RefusedError(DiscoveryError):
+    """An error of the v2 API, with the text of its clients."""
+
+    def __init__(self, fields: dict[str, Any]) -> None:
+        self.code = fields["errorCode"]
+        cause, index = fields.get("cause", ""), fields.get("index", 0)
+        super().__init__(f"{self.code}: {fields['message']} ({cause}) [{index}]")
+
+
+async def join(config: Config) -> dict[str, tuple[URL, ...]]:
+    """Register this member and wait for all others; returns their peer URLs by name.
+
+    An unreachable service is retried for ever. Raises DiscoveryError, FullError.
+    """
+    _log.info("Bootstrapping cluster using v2 discovery.")
+    try:
+        members = await _Joining(config).run()
+    except FullError:
+        raise
+    except DiscoveryError as error:
+        _log.error("discovery failed to join cluster", error=error, discovery_url=config.discovery)
+        if error.hint:
+            _log.warn(error.hint)
+        raise DiscoveryError(f"failed to join discovery cluster ({error})") from None
+    cluster = ",".join(f"{name}={url}" for name, urls in members.items() for url in urls)
+    _log.info("discovery joined cluster successfully", cluster=cluster)
+    return members
+
+
+class _Joining:
+    """Runs the protocol for one member."""
+
+    def __init__(self, config: Config) -> None:
+        urls = sorted(str(url) for url in config.initial_advertise_peer_urls)
+        self._url = config.discovery.rstrip("/")
+        self._proxy = config.discovery_proxy
+        self._name = config.name
+        self._text = ",".join(f"{config.name}={url}" for url in urls)
+        self._id = f"{member_id(urls, config.discovery):x}"
+
+    async def run(self) -> dict[str, tuple[URL, ...]]:
+        """Register and wait."""
+        registry, _ = await self._persist(self._look)
+        if self._id not in [entry.key for entry in registry.found]:
+            await self._persist(self._register)
+        while True:
+            registry, index = await self._persist(self._look)
+            if registry.complete:
+                _log.info("found all needed peers from discovery service", size=registry.size)
+                return registry.members()
+            found = [entry.text for entry in registry.found]
+            _log.info("waiting for peers from discovery service", size=registry.size, found=found)
+            await self._persist(partial(self._wait, index))
+
+    async def _look(self) -> tuple[Registry, int]:
+        """The registered members, and the index of the service. Raises DiscoveryError."""
+        size, _ = await self._ask("GET", f"/_config/size?{_PLAIN}")
+        registry = Registry(self._size(size))
+        found, index = await self._ask("GET", f"?{_PLAIN}")
+        for node in found["node"].get("nodes") or ():
+            key = node["key"].rpartition("/")[2]
+            if not key.startswith("_"):
+                registry.put(key, node.get("value", ""), node["createdIndex"])
+        if registry.complete and self._id not in [entry.key for entry in registry.found]:
+            raise FullError([str(url) for urls in _peers(registry) for url in urls])
+        registry.check_place(self._id, self._name, self._text)
+        return registry, index
+
+    def _size(self, fields: dict[str, Any]) -> int:
+        text = str(fields["node"].get("value", ""))
+        if not (text.isascii() and text.isdecimal() and int(text[:10]) > 0 and len(text) <= 10):
+            raise DiscoveryError("discovery: size key is bad", _SIZE_HINT.format(url=self._url))
+        return int(text)
+
+    async def _register(self) -> None:
+        try:
+            await self._ask("PUT", f"/{self._id}?prevExist=false", {"value": self._text})
+        except _RefusedError as error:
+            if error.code != _KEY_EXISTS:  # an earlier attempt, whose answer was lost
+                raise
+        _log.info("registered at the discovery service", member=self._text)
+
+    async def _wait(self, index: int) -> None:
+        """Wait until there may be another member."""
+        try:
+            await self._ask("GET", f"?recursive=true&wait=true&waitIndex={index + 1}", limit=None)
+        except _RefusedError as error:
+            if error.code != _OUTDATED:
+                raise
+
+    async def _ask(
+        self,
+        method: str,
+        path: str,
+        form: dict[str, str] | None = None,
+        limit: float | None = REQUEST_TIMEOUT,
+    ) -> tuple[dict[str, Any], int]:
+        """The JSON of an answer, and the index of the service. Raises DiscoveryError, WebError."""
+        url = self._url + path
+        try:
+            async with asyncio.timeout(limit):
+                page = await fetch(method, url, form, tls=verifying_context(), proxy=self._proxy)
+        except TimeoutError:
+            raise WebError(f"{method} {url}: no answer in {limit:g} s") from None
+        if page.status >= 500:
+            raise WebError(f"{method} {url}: status {page.status}")
+        if not page.body and "wait=true" in path:
+            return {}, 0  # a public service gives up waiting after a minute
+        fields = _parse(page.body)
+        if "errorCode" in fields:
+            raise _RefusedError(fields)
+        return fields, int(page.headers.get("x-etcd-index", 0))
+
+    async def _persist(self, attempt: Callable[[], Awaitable[T]]) -> T:
+        """Retry `attempt` while the discovery service is unreachable, and return its result."""
+        delay = 2.0
+        while True:
+            try:
+                return await attempt()
+            except WebError as error:
+                _log.warn(
+                    "retry connecting to discovery service",
+                    reason=error,
+                    backoff=format_duration(delay),
+                )
+                await asyncio.sleep(delay)
+                delay = min(2 * delay, LONGEST_DELAY)
+
+
+def _peers(registry: Registry) -> list[tuple[URL, ...]]:
+    try:
+        return list(parse_members(",".join(entry.text for entry in registry.found)).values())
+    except ValueError:
+        raise DiscoveryError("discovery: invalid peer URL") from None
+
+
+def _parse(body: bytes) -> dict[str, Any]:
+    """Read an answer of a v2 API. Raises DiscoveryError for anything else."""
+    try:
+        fields = json.loads(body)
+    except ValueError:
+        fields = None
+    if isinstance(fields, dict) and ("errorCode" in fields or isinstance(fields.get("node"), dict)):
+        return fields
+    raise DiscoveryError("discovery: bad discovery endpoint")

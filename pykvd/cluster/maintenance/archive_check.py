@@ -1,0 +1,84 @@
+"""Checks that the newest moment of a history can be restored, at a small and bounded cost.
+
+Each check lists the objects from the newest snapshot on, and reads some of them back, in turn.
+Of an object that is too large for that it reads the beginning once, and compares the size.
+"""
+
+from typing import NamedTuple
+
+from pykvd.store.archive.history import RestorableHistory
+from pykvd.store.archive.names import Name
+from pykvd.store.archive.objects import Archive, BadObjectError
+
+#: Bytes that are read back for each second between two checks, and in one check at most.
+BYTES_PER_SECOND = 512 << 10
+BYTES_MAX = 8 << 20
+#: What a request counts for, however small its object is.
+REQUEST_BYTES = 128 << 10
+
+
+class Verdict(NamedTuple):
+    """What is wrong, if anything, and then the time of the newest restorable moment, or 0."""
+
+    problem: str = ""
+    until_ns: int = 0
+
+
+class Inspector:
+    """Remembers what it has seen of a history. Its calls block."""
+
+    def __init__(self, archive: Archive, interval_s: float) -> None:
+        self._archive = archive
+        self._budget = min(BYTES_MAX, interval_s * BYTES_PER_SECOND)
+        self._sizes: dict[Name, int] = {}
+        #: When each object was read last, as the number of the check.
+        self._read_at: dict[Name, int] = {}
+        self._checks = 0
+        self._bad: dict[Name, str] = {}
+
+    def check(self, base: Name, reached: int) -> Verdict:
+        """Whether a snapshot and the logs after it lead to a position. Raises StoreError."""
+        catalog = self._archive.catalog(since=base)
+        if line := catalog.line(base.history):
+            self._read_back(line)
+        line = catalog.without(self._bad).line(base.history)
+        if line is None or not line.runs:
+            return Verdict(self._bad.get(base, f"{base} is missing"))
+        end = line.runs[-1][-1].name
+        if end.span[1] >= reached and line.plan_newest() and base not in self._bad:
+            return Verdict()
+        missing = f"the object that follows {end} is missing"
+        return Verdict(next(reversed(self._bad.values()), missing), end.until)
+
+    def _read_back(self, line: RestorableHistory) -> None:
+        plan = line.plan_newest()
+        needed = {plan.snapshot, *plan.logs} if plan else set()
+        sizes = {name: size for name, size in line.objects if name in needed}
+        self._bad = {name: text for name, text in self._bad.items() if name in needed}
+        self._read_at = {name: self._read_at.get(name, 0) for name in sizes}
+        for name, size in sizes.items():
+            if self._sizes.get(name, size) != size:
+                self._bad[name] = f"{name} is damaged: its size has changed"
+        self._sizes = sizes
+        self._checks += 1
+        left = self._budget
+        # The newest first: a member that lacks their key must find that out at once.
+        turn = sorted(sizes, key=lambda name: (self._read_at[name], -name.span[1]))
+        if plan and not self._read_at[plan.snapshot]:
+            turn.sort(key=lambda name: name != plan.snapshot)
+        for number, name in enumerate(turn):
+            whole = sizes[name] <= self._budget
+            if left <= 0 and number > 1:
+                break
+            if whole or not self._read_at[name]:
+                self._read(name, whole=whole)
+                left -= max(REQUEST_BYTES, sizes[name] if whole else 0)
+
+    def _read(self, name: Name, *, whole: bool) -> None:
+        try:
+            for _ in self._archive.read(name):
+                if not whole:
+                    break
+        except BadObjectError as error:
+            self._bad[name] = str(error)
+        self._read_at[name] = self._checks

@@ -1,0 +1,66 @@
+"""Finds the end of this cluster's history in the archive, on the leader and on the others.
+
+A follower that never finds it has a place of its own, and would split the archive as leader.
+"""
+
+from pykvd.cluster.maintenance.archive_writer import Parts, history_of, own_lines
+from pykvd.common.logs import get_logger
+from pykvd.store.archive.catalog import Catalog
+from pykvd.store.archive.names import Name
+
+UNSHARED = "this member does not see the leader's backups: do all members share --backup-to?"
+#: The leader has the time of this many looks to archive a revision.
+LOOKS = 3
+_UNSEEN = "see"
+
+_log = get_logger("backup")
+
+
+class TipFinder:
+    """Lists as little as it can: from `base`, the newest snapshot that the caller knows."""
+
+    def __init__(self, parts: Parts, interval_s: float) -> None:
+        self._node, self._archive, _, self._state, self._run = parts
+        self._interval_s = interval_s
+        #: This member's revision at the last looks, the oldest first.
+        self._revisions: list[int] = []
+
+    def start_over(self) -> None:
+        """Forget earlier looks."""
+        self._revisions.clear()
+
+    async def own_catalog(self, base: Name | None) -> Catalog:
+        """The end of this cluster's history if it is sound, else the whole place."""
+        own = history_of(self._node)
+        if base and own.identity and base.history.identity == own.identity:
+            end = await self._list(base)
+            if end.lines and end.lines[-1].runs:
+                return end
+        return await self._list(None)
+
+    async def look(self, base: Name | None) -> Name | None:
+        """Warn if the leader's backups are not there; returns the new base. Raises StoreError."""
+        node, errors = self._node, self._state.errors
+        self._revisions = [*self._revisions, node.store.revision][-LOOKS:] if node.leader else []
+        # With a long lag, or without logs, any object of this cluster will do.
+        is_due = self._revisions and self._state.allowed_age < self._interval_s
+        wanted = self._revisions[0] if is_due else 0
+        for since in (base, None) if base else (None,):
+            for line in own_lines(await self._list(since), node):
+                if line.snapshots and line.newest.last >= wanted:
+                    errors.pop(_UNSEEN, None)
+                    return line.snapshots[-1].name
+        if len(self._revisions) == LOOKS and _UNSEEN not in errors:
+            errors[_UNSEEN] = UNSHARED
+            _log.warn(UNSHARED)
+        return base
+
+    async def _list(self, since: Name | None) -> Catalog:
+        def work() -> Catalog:
+            catalog = self._archive.catalog(since)
+            for line in catalog.lines:
+                _ = line.runs  # computed here, because a week of logs would block the loop
+            return catalog
+
+        catalog: Catalog = await self._run(work)
+        return catalog

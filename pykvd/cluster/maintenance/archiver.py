@@ -1,0 +1,363 @@
+"""Archives the cluster while this member leads it: snapshots, and every change between them.
+
+This module decides when to do what; `archive_writer` writes. The leader also checks that the newest
+moment can be restored and removes old backups, and the other members check that they see what the
+leader writes. Blocking work runs in threads and is retried with growing pauses.
+"""
+
+import asyncio
+import math
+from collections.abc import Callable, Coroutine
+from functools import partial
+from typing import TYPE_CHECKING
+
+from pykvd.cluster.maintenance import archive_writer
+from pykvd.cluster.maintenance.archive_check import Inspector, Verdict
+from pykvd.cluster.maintenance.archive_state import ArchiveState, Attempts
+from pykvd.cluster.maintenance.archive_tip import TipFinder
+from pykvd.cluster.maintenance.archive_writer import Parts, Run, Writer, history_of
+from pykvd.cluster.maintenance.change_feed import ChangeFeed
+from pykvd.cluster.maintenance.change_journal import Journal
+from pykvd.cluster.maintenance.threads import in_thread
+from pykvd.cluster.node.node import Node
+from pykvd.common.logs import get_logger
+from pykvd.config.backup import Keep
+from pykvd.store.archive.objects import Archive
+from pykvd.store.archive.retention import to_remove
+from pykvd.store.mvcc.timeline import TOLERANCE_NS
+
+if TYPE_CHECKING:
+    from pykvd.config import Config
+    from pykvd.store.archive.names import Name
+
+#: Seconds that a member may spend on archiving the last changes when it stops, or stops leading.
+FINISH_S = 5.0
+#: Part of the lag that may pass until changes are archived; the rest is for a slower upload.
+LAG_SHARE = 0.8
+#: Most seconds between two looks at what is due.
+LOOK_S = 0.25
+#: Seconds for which the archive may delay a sweep that is needed at once.
+GRACE_S = 2.0
+#: The time between two checks of the archive as a multiple of the lag, and its bounds in seconds.
+CHECK_LAGS = 3
+CHECK_MIN_S, CHECK_MAX_S = 1.0, 60.0
+#: Least seconds for which every member remembers changes, in case it becomes the leader.
+JOURNAL_S = 60.0
+_BROKEN = "restore"
+_LEAST_S = 0.001
+_NS = 10**9
+
+_log = get_logger("backup")
+
+
+class Archiver:
+    """Make it before the node starts. `run` runs blocking work; the simulation has its own."""
+
+    def __init__(
+        self, node: Node, config: "Config", archive: Archive, *, run: Run = in_thread
+    ) -> None:
+        self._node, self._config, self._archive, self._run = node, config, archive, run
+        lag = config.backup_lag
+        self.state = ArchiveState(self._clock, lag if config.backup_log else config.backup_every)
+        self._journal = Journal(node, max(JOURNAL_S, 2 * CHECK_LAGS * lag))
+        self._check_s = min(max(CHECK_LAGS * lag, CHECK_MIN_S), CHECK_MAX_S)
+        self._inspector = Inspector(archive, self._check_s)
+        self._parts = Parts(node, archive, self._journal, self.state, run)
+        self._tip_finder = TipFinder(self._parts, self._check_s)
+        self._writer: Writer | None = None
+        #: The newest snapshot of this cluster that this member knows of, and since when.
+        self._base: Name | None = None
+        self._base_seen = 0.0
+        self._main: asyncio.Task[None] | None = None
+        self._tasks: dict[str, asyncio.Task[None]] = {}
+        self._log_due = self._check_due = self._snapshot_due = self._rest_until = 0.0
+        self._in_the_way_since = math.inf
+        self._logs = Attempts("archive changes", "archiving changes", self.state)
+        self._snapshots = Attempts("archive a snapshot", "archiving a snapshot", self.state)
+        self._checks = Attempts("check the archive", "checking the archive", self.state)
+
+    def _clock(self) -> float:
+        return self._node.machine.elapsed_ns() / _NS
+
+    def start(self) -> None:
+        """Begin the background work."""
+        self._main = asyncio.get_running_loop().create_task(self._work())
+
+    def stop(self) -> None:
+        """Stop at once; the next leader archives the rest."""
+        if self._main:
+            self._main.cancel()
+        self._leave()
+        self._journal.close()
+
+    async def finish(self) -> None:
+        """Stop, after archiving the last changes: all members may be stopping."""
+        try:
+            if self._main:
+                self._main.cancel()
+                await asyncio.wait([self._main])
+                await self._archive_the_rest()
+        finally:
+            self.stop()
+
+    async def _work(self) -> None:
+        look = min(LOOK_S, self._config.backup_lag / 4)
+        while True:
+            writer = self._writer
+            self._journal.trim(self._clock(), writer.tip.entry if writer and writer.tip else None)
+            if writer and not (self._node.keeps_leases and writer.is_current):
+                self._spawn("leave", self._hand_over)
+            elif self._node.keeps_leases and "leave" not in self._tasks:
+                self._lead()
+            elif not writer:
+                self._follow()
+            if writer:
+                self._protect_the_store(writer)
+            wait = self._log_due - self._clock()
+            await asyncio.sleep(max(wait, _LEAST_S) if 0 < wait < look else look)
+
+    def _spawn(self, job: str, work: Callable[[], Coroutine[None, None, None]]) -> None:
+        """Start a job, unless it is running."""
+        if job not in self._tasks:
+            task = self._tasks[job] = asyncio.get_running_loop().create_task(work())
+            task.add_done_callback(lambda _: self._tasks.get(job) is task and self._tasks.pop(job))
+
+    def _leave(self) -> None:
+        """End all jobs: another member leads, or this one stops."""
+        for task in self._tasks.values():
+            task.cancel()
+        self._tasks.clear()
+        if self._writer:
+            self._writer.drop()
+        self._writer = None
+        self._tip_finder.start_over()
+        self.state.follows()
+
+    def _make_writer(self) -> Writer:
+        config = self._config
+        feed = ChangeFeed(self._node, config.quota_backend_bytes) if config.backup_log else None
+        return Writer(self._parts, feed)
+
+    # The leader
+
+    def _lead(self) -> None:
+        """Start the jobs that are due."""
+        if self._writer is None:
+            self._leave()
+            self._writer = self._make_writer()
+            self._log_due = self._rest_until = 0.0
+            self.state.leads()
+        writer, now = self._writer, self._clock()
+        if self._snapshots.is_due and self._needs_snapshot(writer):
+            self._spawn("snapshot", partial(self._take_snapshot, writer))
+        if not writer.joined:
+            return
+        if (feed := writer.feed) and writer.tip and self._logs.is_due:
+            much = feed.waiting_bytes >= archive_writer.LOG_BYTES or feed.pressure >= 0.5
+            if now >= self._log_due or much or feed.is_in_the_way:
+                self._spawn("log", partial(self._archive_changes, writer))
+        if self._base and now >= self._check_due:
+            self._spawn("check", partial(self._check, writer))
+
+    def _needs_snapshot(self, writer: Writer) -> bool:
+        now = self._clock()
+        # Gaps may follow each other: snapshots for them take half of the time at most.
+        has_gap = writer.feed is not None and writer.tip is None and now >= self._rest_until
+        is_broken = _BROKEN in self.state.errors
+        return not writer.joined or has_gap or is_broken or now >= self._snapshot_due
+
+    def _protect_the_store(self, writer: Writer) -> None:
+        """Give up changes and snapshots that would fill the store; the archive gets a gap."""
+        feed, now, quota = writer.feed, self._clock(), self._config.quota_backend_bytes
+        if feed:
+            in_the_way = feed.is_in_the_way
+            self._in_the_way_since = min(self._in_the_way_since, now) if in_the_way else math.inf
+            if feed.pressure >= 1 or now >= self._in_the_way_since + GRACE_S:
+                _log.warn("compaction cannot wait for the archive, which will have a gap")
+                writer.drop()
+        # Pages that an export reads cannot be reused.
+        if (export := writer.export) and quota > 0:
+            backend = self._node.store.backend
+            unused = (backend.size - backend.size_in_use) - (export.total - export.size)
+            if min(backend.size - export.total, unused) > max(0, quota - export.total) / 2:
+                export.end("the upload is too slow: the store would grow beyond its quota")
+
+    async def _join(self, writer: Writer) -> None:
+        catalog = await self._tip_finder.own_catalog(self._base)
+        line = await writer.join(catalog)
+        self._base, self._snapshot_due = None, 0.0
+        if line and line.snapshots:
+            base = self._base = line.snapshots[-1].name
+            self._base_seen, self._check_due = self._clock(), 0.0
+            self.state.last_snapshot = self._moment(base.until)
+            self.state.archived_until = self.state.restorable_until = self._moment(line.until)
+            if base.until <= self._node.machine.time_ns() + TOLERANCE_NS:
+                self._snapshot_due = self.state.last_snapshot + self._config.backup_every
+
+    def _moment(self, time_ns: int) -> float:
+        """A time of day on the monotonic clock; now, if it is in the future."""
+        return self._clock() - max(0, self._node.machine.time_ns() - time_ns) / _NS
+
+    def _archived(self, moment: float) -> None:
+        """Note that everything up to a moment is written."""
+        state = self.state
+        state.archived_until = max(moment, state.archived_until or moment)
+        if _BROKEN not in state.errors and not self._checks.failing:
+            state.restorable_until = state.archived_until
+
+    async def _archive_changes(self, writer: Writer) -> None:
+        started = self._clock()
+        try:
+            if writer.has_news:
+                await writer.write_log()
+                if self._logs.failing:
+                    self._check_due = 0.0  # a store that is back may have lost objects
+            else:
+                writer.note_quiet()
+        except Exception as error:  # noqa: BLE001 - no fault may end all later backups
+            self._logs.failed(error)
+            self._spawn("prune", partial(self._prune, writer))
+        else:
+            self._logs.succeeded()
+            self._archived(started)
+            self._in_the_way_since = math.inf
+            period = self._config.backup_lag * LAG_SHARE
+            self._log_due = started + max(period - (self._clock() - started), period / 4)
+
+    async def _take_snapshot(self, writer: Writer) -> None:
+        """Archive a snapshot; a new leader first finds out whether one is needed."""
+        started = self._clock()
+        try:
+            # The state is taken first, so that no change of a new cluster precedes its snapshot.
+            async with writer.exporting() as upload:
+                if not writer.joined:
+                    await self._join(writer)
+                    _log.info("archiving this cluster", history=str(writer.history))
+                if not self._needs_snapshot(writer):
+                    self._snapshots.succeeded()
+                    return
+                name, size = await upload()
+        except Exception as error:  # noqa: BLE001 - as above
+            self._snapshots.failed(error)
+        else:
+            now = self._clock()
+            _log.info(
+                "archived a snapshot", revision=name.last, bytes=size, took=f"{now - started:.3f}s"
+            )
+            self._snapshots.succeeded()
+            self.state.errors.pop(_BROKEN, None)
+            self._base, self._base_seen, self.state.last_snapshot = name, now, started
+            self._archived(started)
+            self._snapshot_due = started + self._config.backup_every
+            self._rest_until, self._check_due = now + (now - started), now + self._check_s
+        # Also after a failure: the store may be full.
+        self._spawn("prune", partial(self._prune, writer))
+
+    async def _check(self, writer: Writer) -> None:
+        """Check that the newest moment can be restored; if not, a snapshot is due."""
+        base, tip = self._base, writer.tip
+        assert base
+        reached = base.span[1]
+        if tip and writer.feed:
+            reached = max(reached, tip.entry if base.history.format > 1 else tip.revision)
+        self._check_due = self._clock() + self._check_s
+        try:
+            verdict: Verdict = await self._run(partial(self._inspector.check, base, reached))
+        except Exception as error:  # noqa: BLE001 - as above
+            self._checks.failed(error)
+            return
+        self._checks.succeeded()
+        if verdict.problem and base is self._base:
+            if _BROKEN not in self.state.errors:
+                _log.warn("the newest backup cannot be restored", error=verdict.problem)
+                self.state.failures += 1
+            self.state.errors[_BROKEN] = verdict.problem
+            self.state.restorable_until = self._moment(verdict.until_ns)
+
+    async def _prune(self, writer: Writer) -> None:
+        """Remove this cluster's backups that the retention does not keep."""
+        now_ns, keep = self._node.machine.time_ns(), Keep.parse(self._config.backup_keep)
+        every_ns = int(self._config.backup_every * _NS)
+        base, waited_ns = self._base, int((self._clock() - self._base_seen) * _NS)
+
+        def work() -> tuple[int, int]:
+            catalog = self._archive.catalog()
+            line = catalog.line(writer.history)
+            if line is None or not line.snapshots:
+                return 0, 0
+            waited = waited_ns if line.snapshots[-1].name == base else 0
+            old = to_remove(
+                catalog.lineage(line), keep, now_ns, every_ns=every_ns, waited_ns=waited
+            )
+            return len(old), len(self._archive.remove(old))
+
+        try:
+            expired, removed = await self._run(work) if base else (0, 0)
+        except Exception as error:  # noqa: BLE001 - it is tried again after the next snapshot
+            if not self.state.errors:
+                _log.warn("failed to remove old backups", error=str(error))
+            return
+        if expired:
+            _log.info("removed old backups", objects=removed, locked=expired - removed)
+        if removed:
+            self._logs.hurry()
+            self._snapshots.hurry()
+
+    # The end of leadership
+
+    async def _hand_over(self) -> None:
+        await self._archive_the_rest()
+        del self._tasks["leave"]
+        self._leave()
+
+    async def _archive_the_rest(self) -> None:
+        try:
+            async with asyncio.timeout(FINISH_S):
+                await self._flush()
+        except Exception as error:  # noqa: BLE001 - the next leader does it
+            _log.warn("could not archive the last changes", error=str(error) or "timed out")
+
+    async def _flush(self) -> None:
+        """Archive what this member has and the archive lacks."""
+        if self._tasks.get("leave") not in (None, asyncio.current_task()):
+            self._tasks.pop("leave").cancel()
+        led = self._writer is not None or self._node.keeps_leases
+        # In format 1 the tables of a follower would replace newer ones.
+        recent = history_of(self._node).format > 1 and self._journal.steps(0, self._journal.index)
+        if not (led or (recent and self._config.backup_log)):
+            return
+        writer = self._writer = self._writer or self._make_writer()
+        await self._wait_for("log")
+        if not writer.tip:
+            await self._wait_for("snapshot")
+        if not led:
+            await writer.join(await self._tip_finder.own_catalog(self._base), leads=False)
+        elif not writer.joined or not self._base or (writer.feed and not writer.tip):
+            self._rest_until = 0.0
+            await self._take_snapshot(writer)
+        tip = writer.tip
+        # Entries without an effect count too: the next process does not know that they had none.
+        if writer.feed and tip and (writer.has_news or (led and writer.is_behind)):
+            await writer.write_log()
+        if _BROKEN in self.state.errors:
+            self._spawn("snapshot", partial(self._take_snapshot, writer))
+        await self._wait_for("snapshot")
+
+    async def _wait_for(self, job: str) -> None:
+        if task := self._tasks.get(job):
+            await asyncio.wait([task])
+
+    # Followers
+
+    def _follow(self) -> None:
+        if self._clock() >= self._check_due:
+            self._check_due = self._clock() + self._check_s
+            self._spawn("look", self._look_for_backups)
+
+    async def _look_for_backups(self) -> None:
+        try:
+            self._base = await self._tip_finder.look(self._base)
+        except Exception as error:  # noqa: BLE001 - as above
+            self._checks.failed(error)
+        else:
+            self._checks.succeeded()

@@ -1,0 +1,275 @@
+"""Lets members join, promotes learners and removes dead members, on behalf of the leader.
+
+`autopilot.changes` makes the decisions; this module has the clock, the calls and the proposals.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import time
+from functools import partial
+from typing import TYPE_CHECKING
+
+from pykvd.cluster.autopilot.bootstrap import BootstrapMember
+from pykvd.cluster.autopilot.changes import (
+    ChangeKind,
+    MemberHealth,
+    MembershipPlanner,
+    Policy,
+    Refused,
+    may_remove,
+)
+from pykvd.common.errors import Code, Failure, RpcError
+from pykvd.common.logs import get_logger
+from pykvd.pb import rpc_pb2 as rpc
+from pykvd.store.apply.commands import Command
+from pykvd.store.auth.identity import ITSELF
+from pykvd.store.membership import Action, Member, member_id
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from pykvd.cluster.node.node import Node
+    from pykvd.config import Config
+    from pykvd.net.tls import TlsClient
+
+#: Seconds between two checks of the members.
+INTERVAL = 1.0
+#: Seconds for which a learner's request for a vote counts; it is repeated at every check.
+WISH_S = 5.0
+#: Seconds that a new member may take to answer at its URLs.
+REACH_TIMEOUT = 2.0
+#: Kinds of calls between members: any member answers `join`, only the leader the others.
+JOIN, ADMIT, VOTE, LEAVE = "join", "admit", "vote", "leave"
+
+_log = get_logger("autopilot")
+
+
+class Autopilot:
+    """Runs on every member; only the leader's changes the membership."""
+
+    def __init__(self, node: Node, config: Config, tls: TlsClient | None) -> None:
+        self._node = node
+        self._tls = tls
+        self._wants_vote = bool(config.join)
+        self._policy = Policy(
+            stabilization_time=config.stabilization_time,
+            remove_dead_after=config.remove_dead_after,
+            min_members=config.min_members,
+            # If only one learner is allowed, the next cannot join before this one has its vote.
+            target=config.expected_members if config.max_learners > 1 else 0,
+            max_learners=node.config.max_learners,
+        )
+        self._disarms = config.on_damage == "rejoin"
+        self._planner = MembershipPlanner(self._policy)
+        self._wishes: dict[int, float] = {}
+        self._changing = asyncio.Lock()
+        self._task: asyncio.Task[None] | None = None
+        node.answers |= {
+            JOIN: self._join,
+            ADMIT: self._admit,
+            VOTE: self._note_wish,
+            LEAVE: self._let_go,
+        }
+
+    def start(self) -> None:
+        """Begin, if there are other members or may be some."""
+        if self._node.network:
+            self._task = asyncio.get_running_loop().create_task(self._run())
+
+    def stop(self) -> None:
+        """Stop the work."""
+        if self._task:
+            self._task.cancel()
+
+    async def _run(self) -> None:
+        while True:
+            await asyncio.sleep(INTERVAL)
+            try:
+                await self._turn()
+            except RpcError as error:
+                _log.warn("could not change the membership; trying again", error=error.message)
+
+    async def _turn(self) -> None:
+        node = self._node
+        if not node.is_leader:
+            self._planner = MembershipPlanner(self._policy)
+            if self._wants_vote and node.is_learner and node.leader:
+                await node.leader_calls.ask(VOTE, node.member_id.to_bytes(8, "big"))
+            return
+        if self._disarms:
+            await self._disarm_removed()
+        planner = self._planner
+        change = planner.next_change(self._seen(), self._now())
+        if change is None or self._changing.locked():
+            return
+        action, reason = Action.REMOVE, "it has not answered for too long"
+        if change.kind is ChangeKind.PROMOTE:
+            action, reason = Action.PROMOTE, "it is healthy and has caught up"
+
+        def check() -> None:
+            if planner.next_change(self._seen(), self._now()) != change:
+                raise _changed(change.member)
+
+        async with self._changing:
+            await self._change(action, change.member, reason, check)
+
+    async def _disarm_removed(self) -> None:
+        """End the CORRUPT alarms of members that have left with their damaged data."""
+        node = self._node
+        for member, alarm in sorted(node.applier.alarms):
+            if alarm == rpc.CORRUPT and member in node.membership.removed:
+                action = rpc.AlarmRequest.DEACTIVATE
+                request = rpc.AlarmRequest(action=action, memberID=member, alarm=rpc.CORRUPT)
+                await node.execute(Command.ALARM, request, ITSELF)
+                _log.info("ended the CORRUPT alarm of a removed member", member_id=f"{member:x}")
+
+    async def _change(
+        self, action: Action, member: int, reason: str, check: Callable[[], object]
+    ) -> None:
+        """Make a change for which `check`, which raises RpcError, still finds the members fit."""
+        known = self._node.membership.members.get(member)
+
+        def check_here() -> None:
+            # Another leader sees other members connected, and decides for itself.
+            if not self._node.is_leader:
+                raise Failure.NO_LEADER.error()
+            check()
+
+        await self._node.change_member(action, Member(member, "", ()), check_here)
+        done = "gave a member its vote" if action is Action.PROMOTE else "removed a member"
+        _log.info(done, member_id=f"{member:x}", name=known.name if known else "", reason=reason)
+
+    @staticmethod
+    def _now() -> float:
+        return asyncio.get_running_loop().time()
+
+    def _seen(self) -> list[MemberHealth]:
+        """The state of all members, as this one, the leader, sees it."""
+        node, now = self._node, self._now()
+        status = node.raft.status()
+        seen = []
+        for member in node.membership.in_order():
+            own = member.id == node.member_id
+            progress = status.progress.get(member.id)
+            connected = node.network and node.network.connected_since(member.id) is not None
+            seen.append(
+                MemberHealth(
+                    id=member.id,
+                    name=member.name,
+                    urls=member.peer_urls,
+                    voter=not member.is_learner,
+                    connected=own or bool(connected),
+                    wants_vote=now - self._wishes.get(member.id, -WISH_S) < WISH_S,
+                    behind=status.last_index - progress.match if progress else 0,
+                    stalled=node.leadership.is_stalled(member.id),
+                )
+            )
+        return seen
+
+    async def _note_wish(self, payload: bytes) -> bytes:
+        """Ask the leader for a vote, as long as this member is a learner."""
+        now = self._now()
+        self._wishes = {each: at for each, at in self._wishes.items() if now - at < WISH_S}
+        self._wishes[int.from_bytes(payload, "big")] = now
+        return b""
+
+    async def leave(self) -> None:
+        """Have the leader remove this member, if the others keep a majority. Raises RpcError."""
+        node = self._node
+        if node.membership.members.keys() <= {node.member_id}:
+            return
+        await node.hand_over()
+        if node.is_leader:
+            node.stay()
+            raise RpcError(Code.FAILED_PRECONDITION, "pykvd: no other member can lead")
+        try:
+            await node.leader_calls.ask(LEAVE, node.member_id.to_bytes(8, "big"))
+        except RpcError:
+            node.stay()
+            raise
+
+    async def _let_go(self, payload: bytes) -> bytes:
+        """Answer a member that asks to be removed."""
+        if not self._node.is_leader:
+            raise Failure.NO_LEADER.error()
+        member = int.from_bytes(payload, "big")
+
+        def check() -> None:
+            if not may_remove(self._seen(), member):
+                text = f"pykvd: no majority would be left without member {member:x}"
+                raise RpcError(Code.FAILED_PRECONDITION, text)
+
+        async with self._changing:
+            await self._change(Action.REMOVE, member, "it leaves", check)
+        return b""
+
+    # Members without data
+
+    async def _join(self, payload: bytes) -> bytes:
+        """Answer a member without data that wants to join: the leader adds it as a learner."""
+        if self._node.is_leader:
+            return await self._admit(payload)
+        return await self._node.leader_calls.ask(ADMIT, payload)
+
+    async def _admit(self, payload: bytes) -> bytes:
+        try:
+            request = json.loads(payload)
+            newcomer = BootstrapMember(str(request["name"]), tuple(map(str, request["urls"])))
+            nonce = str(request["nonce"])
+        except (ValueError, KeyError, TypeError) as error:
+            raise RpcError(Code.INVALID_ARGUMENT, f"peer: malformed request: {error}") from None
+        if not self._node.is_leader:
+            raise Failure.NO_LEADER.error()
+        async with self._changing:
+            return await self._add(newcomer, nonce)
+
+    async def _add(self, newcomer: BootstrapMember, nonce: str) -> bytes:
+        """Add a learner under a new id, after removing the members that it replaces."""
+        from pykvd.cluster.peer import wire  # noqa: PLC0415 - a lone member starts without it
+
+        await self._check_reachable(newcomer, nonce)
+        node = self._node
+
+        def plan() -> list[int]:
+            try:
+                return self._planner.make_room(self._seen(), newcomer, self._now())
+            except Refused as error:
+                raise RpcError(Code.FAILED_PRECONDITION, f"pykvd: {error}") from None
+
+        def check(member: int) -> None:
+            if member not in plan():
+                raise _changed(member)
+
+        for member in plan():
+            reason = f"it is gone, and {newcomer.name} takes its place"
+            await self._change(Action.REMOVE, member, reason, partial(check, member))
+        identity = member_id(newcomer.urls, str(time.time_ns()))
+        learner = Member(identity, "", newcomer.urls, is_learner=True)
+        await node.change_member(Action.ADD, learner)
+        _log.info("added a learner", member_id=f"{identity:x}", name=newcomer.name)
+        return wire.encode_admission(identity, wire.encode_members(node.cluster_id, node.members()))
+
+    async def _check_reachable(self, newcomer: BootstrapMember, nonce: str) -> None:
+        """Check that a new member answers at its URLs. Raises RpcError."""
+        from pykvd.cluster.peer import ask, wire  # noqa: PLC0415
+
+        reason = "it has no URLs"
+        for url in newcomer.urls:
+            try:
+                hello = json.dumps({"kind": "hello"}).encode()
+                answer = await ask(url, wire.MEET, hello, REACH_TIMEOUT, tls=self._tls)
+                if json.loads(answer)["nonce"] == nonce:
+                    return
+                reason = f"{url} leads to another member"
+            except RpcError as error:
+                reason = f"{url}: {error.message}"
+            except (OSError, ValueError, KeyError, TypeError) as error:
+                reason = f"{url}: {str(error) or 'no answer'}"
+        text = f"pykvd: cannot reach the new member {newcomer.name}: {reason}"
+        raise RpcError(Code.FAILED_PRECONDITION, text)
+
+
+def _changed(member: int) -> RpcError:
+    return RpcError(Code.FAILED_PRECONDITION, f"pykvd: the state of member {member:x} has changed")

@@ -1,0 +1,129 @@
+"""Reads the records of a member's store after a revision, for the archiver.
+
+They take no memory, because the sweep of a compaction waits for them: for as long as the store has
+room. The cluster comes before its backup.
+"""
+
+import asyncio
+from bisect import bisect_left
+from collections.abc import AsyncIterator
+from contextlib import ExitStack
+from typing import NamedTuple
+
+import google_crc32c
+
+from pykvd.cluster.maintenance.space import SHORT
+from pykvd.cluster.node.node import Node
+from pykvd.store.archive import ArchiveError
+from pykvd.store.mvcc.record import MAIN_SHIFT
+
+#: Records read from the store in one turn of the loop: about half a millisecond.
+TURN_RECORDS = 500
+TURN_BYTES = 1 << 20
+#: Waiting changes may delay a sweep up to this many bytes, and this part of what the quota leaves.
+WAITING_BYTES_MAX = 256 << 20
+ROOM_SHARE = 0.25
+
+
+class Piece(NamedTuple):
+    """Successive records: their ids and their joined contents."""
+
+    ids: list[int]
+    records: bytes
+
+
+class ChangeFeed:
+    """The records after a revision, which `hold` advances; `release` it in the end."""
+
+    def __init__(self, node: Node, quota: int) -> None:
+        """`quota` is the limit of the store in bytes; 0 or less is none."""
+        self._node = node
+        self._store = node.store
+        self._backend = node.store.backend
+        self._quota = quota
+        self._holding = ExitStack()
+        self._written = 0
+        #: The revision after which records are kept.
+        self.held: int | None = None
+
+    def hold(self, revision: int) -> None:
+        """Stop compaction from removing records newer than `revision`."""
+        holding = ExitStack()
+        holding.enter_context(self._store.holding(revision))
+        self._holding.close()
+        self._holding, self.held = holding, revision
+        self._written = self._all_written
+
+    def release(self) -> None:
+        """Let compaction go on."""
+        self._holding.close()
+        self.held = None
+
+    @property
+    def _all_written(self) -> int:
+        return self._backend.statistics.record_bytes + self._backend.uncommitted_bytes
+
+    @property
+    def waiting_bytes(self) -> int:
+        """Bytes of records written since `hold` was called last."""
+        return self._all_written - self._written
+
+    @property
+    def _delays_sweep(self) -> bool:
+        return self.held is not None and self.held < self._store.compact_revision
+
+    @property
+    def pressure(self) -> float:
+        """How much of their allowed space the changes use that delay a sweep; 1 is all."""
+        if not self._delays_sweep:
+            return 0.0
+        room = self._quota - self._backend.size_in_use
+        allowed = (
+            min(WAITING_BYTES_MAX, ROOM_SHARE * room) if self._quota > 0 else WAITING_BYTES_MAX
+        )
+        return self.waiting_bytes / max(allowed, 1)
+
+    @property
+    def is_in_the_way(self) -> bool:
+        """Whether it delays a sweep that a client waits for, or that a nearly full store needs."""
+        is_short = 0 < SHORT * self._quota < self._backend.size
+        return self._delays_sweep and (is_short or self._node.sweeper.waiting > 0)
+
+    async def read(self, revision: int, last: int, after: int = 0) -> AsyncIterator[Piece]:
+        """Yield the records after `revision` up to `last`, with ids above `after`.
+
+        A piece may end within a revision; the loop runs other work between two. Raises ArchiveError
+        if some are gone.
+        """
+        first, end = max((revision + 1) << MAIN_SHIFT, after + 1), (last + 1) << MAIN_SHIFT
+        while first < end:
+            if self._store.swept_revision > revision:
+                raise ArchiveError("compaction has removed changes that were not archived")
+            ids, records = self._backend.slice_since(first, TURN_RECORDS, TURN_BYTES)
+            if ids and ids[-1] >= end:
+                ids = ids[: bisect_left(ids, end)]
+            if not ids:
+                return
+            yield Piece(ids, b"".join(records[: len(ids)]))
+            first = ids[-1] + 1
+            await asyncio.sleep(0)
+
+    async def leads_on_from(self, revision: int, crc: int) -> bool | None:
+        """Whether the store once had a revision with the checksum `crc`; None if that is unknown.
+
+        The store's running checksum (`pykvd.store.mvcc.digest`) is compared with the one computed
+        from `crc` and the records after the revision.
+        """
+        if revision > self._store.revision:
+            return False
+        if revision < self._store.swept_revision:
+            return None
+        with self._store.holding(revision):
+            await self._node.committer.flush()
+            end = self._backend.digest.newest
+            size = 0
+            async for _, records in self.read(revision, end.revision):
+                crc, size = google_crc32c.extend(crc, records), size + len(records)
+                if size > WAITING_BYTES_MAX:
+                    return None
+        return crc == end.crc

@@ -1,0 +1,190 @@
+"""Remembers which recent entries of the log changed what, for the archiver.
+
+The store has the past of keys, but not that of users, roles and leases, nor the entries' indexes.
+Every member keeps a journal, so that a new leader can go on exactly where the archive ends.
+"""
+
+import asyncio
+from array import array
+from bisect import bisect_right
+from collections import deque
+from collections.abc import Sequence
+from itertools import pairwise
+from operator import attrgetter
+
+from pykvd.cluster.node.node import Node
+from pykvd.common.steps import Work
+from pykvd.raft import EntryKind
+from pykvd.store.apply.commands import Command, decode_batch_head, decode_commands
+from pykvd.store.archive.changes import STEP, TableChange, is_kept, sampled_revision
+from pykvd.store.mvcc.tables import LEASE, LEASE_TABLE
+from pykvd.store.mvcc.timeline import RESOLUTION_NS, TABLE
+
+#: With more than this the journal starts over, even if the archive then has a gap.
+STEPS_MAX = 1_000_000
+TABLE_CHANGES_MAX = 200_000
+#: Old steps are dropped at this interval, in seconds.
+TRIM_S = 5.0
+#: Bytes of entries that are decoded in one turn of the loop.
+TURN_BYTES = 64 << 10
+#: Commands that change no user, role, lease, alarm or quota.
+_OF_KEYS = frozenset(
+    (
+        *(Command.PUT, Command.DELETE_RANGE, Command.TXN, Command.COMPACT),
+        *(Command.LEASE_CHECKPOINT, Command.PUBLISH, Command.AUTHENTICATE, Command.DOWNGRADE),
+        Command.QUOTA_COUNT,
+    )
+)
+_ENTRY = attrgetter("entry")
+
+
+class Journal:
+    """The steps and table changes (`pykvd.store.archive.changes`) after some entry; `close` it."""
+
+    def __init__(self, node: Node, keep_s: float) -> None:
+        """Begin now. Steps are kept for `keep_s` seconds, and longer if `trim` needs them."""
+        self._node = node
+        self._store = node.store
+        self._keep_s = keep_s
+        self._steps = array("Q")
+        self._tables: list[TableChange] = []
+        self._marks: deque[tuple[float, int]] = deque()
+        #: The entry that is being applied, or was last, and the revision before it.
+        self._entry = node.committer.reached
+        self._before = self._store.revision
+        self._changed = False
+        self._applying = False
+        self._start_over(node.committer.reached)
+        self._apply_batch, node.apply_batch = node.apply_batch, self._apply
+        self._store.backend.observer = self._observe
+
+    def close(self) -> None:
+        """Stop observing the node."""
+        if self._node.apply_batch == self._apply:
+            self._node.apply_batch = self._apply_batch
+            self._store.backend.observer = None
+
+    def _start_over(self, index: int) -> None:
+        #: Everything after this entry is known.
+        self._start = index
+        #: Steps up to this entry were reconstructed, and all have its index.
+        self._reconstructed = index
+        #: Replaced when the store is, by a snapshot from the leader.
+        self._keys = self._store.index
+        del self._steps[:], self._tables[:]
+
+    def _apply(self, index: int, data: bytes) -> Work[None]:
+        store = self._store
+        if store.index is not self._keys:
+            self._start_over(index - 1)
+        before, self._entry, self._applying = store.revision, index, True
+        self._before = before
+        yield from self._apply_batch(index, data)
+        if store.revision != before or self._changed:
+            self._steps.extend((index, decode_batch_head(data)[1], before))
+        self._applying = self._changed = False
+
+    def _observe(self, table: str, key: bytes, value: bytes | None) -> None:
+        # The remaining time of a lease is not restored.
+        if is_kept(table, key) and not (table == LEASE_TABLE and value and LEASE.unpack(value)[1]):
+            self._tables.append(TableChange(self._store.revision, table, key, value, self._entry))
+            self._changed = True
+
+    @property
+    def index(self) -> int:
+        """The last entry that was applied whole."""
+        committer = self._node.committer
+        return committer.index if committer.paused else max(committer.index, self._entry)
+
+    @property
+    def revision(self) -> int:
+        """The revision after the entry `index`."""
+        return self._before if self._applying else self._store.revision
+
+    def covers(self, index: int) -> bool:
+        """Whether all changes after an entry are known."""
+        if self._applying and not self._node.committer.paused:
+            # An entry failed, and the store may have a part of it.
+            return False
+        return self._store.index is self._keys and self._start <= index <= self.index
+
+    def steps(self, after: int, last: int) -> Sequence[int]:
+        """The steps after one entry up to another."""
+        return self._steps[self._place(after) : self._place(last)]
+
+    def tables(self, after: int, last: int) -> list[TableChange]:
+        """The table changes after one entry up to another."""
+        first, end = (bisect_right(self._tables, each, key=_ENTRY) for each in (after, last))
+        return self._tables[first:end]
+
+    def _place(self, index: int) -> int:
+        """Where the steps after an entry begin."""
+        places = range(0, len(self._steps), STEP)
+        return STEP * bisect_right(places, index, key=self._steps.__getitem__)
+
+    def boundary(self, revision: int) -> tuple[int, int] | None:
+        """The index and revision of the first known state from a revision on that has a step."""
+        steps = self._steps
+        places = range(self._place(self._reconstructed), len(steps), STEP)
+        found = bisect_right(places, revision - 1, key=lambda place: steps[place + 2])
+        return (steps[places[found]] - 1, steps[places[found] + 2]) if places[found:] else None
+
+    def trim(self, now: float, needed: int | None) -> None:
+        """Drop old steps, except those after the entry `needed`; `now` is monotonic."""
+        too_long = len(self._steps) > STEP * STEPS_MAX or len(self._tables) > TABLE_CHANGES_MAX
+        if too_long or self._store.index is not self._keys:
+            # The applied index follows a replaced store only some turns later.
+            self._start_over(self._node.raft.status().commit)
+        if self._marks and now < self._marks[-1][0] + TRIM_S:
+            return
+        self._marks.append((now, self.index))
+        old = 0
+        while self._marks[0][0] < now - self._keep_s:
+            old = self._marks.popleft()[1]
+        self._start = max(self._start, old if needed is None else min(old, needed))
+        del self._steps[: self._place(self._start)]
+        del self._tables[: bisect_right(self._tables, self._start, key=_ENTRY)]
+
+    async def reach_back(self, index: int, revision: int) -> bool:
+        """Cover the time after a state from before this process, if only keys have changed since.
+
+        The Raft log shows that. The times of those changes are then known to a second.
+        """
+        start = self._start
+        if index >= start or not await self._only_keys(index, start):
+            return self.covers(index)
+        await self._node.committer.flush()
+        samples = await self._store.backend.read(lambda environment: environment.table(TABLE))
+        if self._start != start or not self.covers(start):
+            return False
+        end = self._steps[2] if self._steps else self.revision
+        self._add_samples(samples, revision, end)
+        self._start, self._reconstructed = index, start
+        return True
+
+    async def _only_keys(self, after: int, last: int) -> bool:
+        entries = self._node.raft.entries(after, last)
+        size = 0
+        for entry in entries or ():
+            if entry.kind is EntryKind.CONF_CHANGE or not entry.data:
+                continue
+            if any(command not in _OF_KEYS for command, _, _ in decode_commands(entry.data)):
+                return False
+            size += len(entry.data)
+            if size > TURN_BYTES:
+                size = 0
+                await asyncio.sleep(0)
+        return entries is not None
+
+    def _add_samples(self, samples: list[tuple[bytes, bytes]], first: int, end: int) -> None:
+        """Make steps for the revisions after `first` up to `end` from the store's timeline."""
+        ordered = sorted((sampled_revision(value), key, value) for key, value in samples)
+        # A time of 0 marks revisions that no sample dates.
+        bounds = [(0, b"", b""), *ordered, (end, b"", b"")]
+        steps, tables = array("Q"), []
+        for (before, key, value), (following, _, _) in pairwise(bounds):
+            if max(before, first) < min(following, end):
+                time_ns = int.from_bytes(key) + RESOLUTION_NS if key else 0
+                steps.extend((self._start, time_ns, max(before, first)))
+                tables += [TableChange(before, TABLE, key, value, self._start)] if key else []
+        self._steps[:0], self._tables[:0] = steps, tables

@@ -1,0 +1,164 @@
+"""Checksums of a member's data, by which members are compared.
+
+There are four kinds of calls, answered from memory or by the store's thread, in JSON.
+
+    digest      the running checksum of everything written, at some revisions; reads nothing
+    slice       the checksum of the records on disk with ids in a small range
+    hash        HashKV, of the whole store up to a revision
+    compaction  the hash that a compaction took; reads nothing
+
+An answer is a `Reading`, or None if the member cannot be compared now: it lags behind, has another
+compaction, or has not finished removing its records. Whether it lags is decided by the index of the
+log, because the revision at an index is itself compared.
+"""
+
+import asyncio
+import json
+from collections.abc import Iterable
+from typing import NamedTuple
+
+import google_crc32c
+import lmdb
+
+from pykvd.cluster.node.node import Node
+from pykvd.store.mvcc.environment import Environment
+from pykvd.store.mvcc.record import ID_BYTES
+
+DIGEST, SLICE, HASH, COMPACTION = "digest", "slice", "hash", "compaction"
+#: A slice: about half a millisecond of the store's thread.
+SLICE_RECORDS = 1000
+SLICE_BYTES = 256 << 10
+#: Seconds that a member waits to reach the index for which it is asked.
+PATIENCE = 2.0
+#: The reading of a member whose file cannot be read; it differs from all others.
+UNREADABLE = -1
+#: The reading of a member that has applied the index but does not have the revision.
+ABSENT = -2
+_END = (1 << 96) - 1
+
+Reading = int | None
+
+
+class Slice(NamedTuple):
+    """Records of the file: the last one's id, how many, and their checksum."""
+
+    last: int
+    records: int
+    crc: int
+
+
+class Checksums:
+    """Answers calls for this member's checksums, and calls others for theirs."""
+
+    def __init__(self, node: Node) -> None:
+        self._node = node
+        self._store = node.store
+        node.answers[DIGEST] = self._answer_digest
+        node.answers[SLICE] = self._answer_slice
+        node.answers[HASH] = self._answer_hash
+        node.answers[COMPACTION] = self._answer_compaction
+
+    # This member's own
+
+    def digest(self, origin: int, revisions: Iterable[int]) -> dict[str, int]:
+        """Map points of the history to the running checksum there; empty if it has another origin.
+
+        The points are the revisions that are still remembered, and the log index of the last
+        commit, whose entry includes the revision reached.
+        """
+        digest, committer = self._store.backend.digest, self._node.committer
+        if digest.origin != origin:
+            return {}
+        found = {f"revision {revision}": digest.at(revision) for revision in revisions}
+        if committer.settled_index:
+            newest = digest.newest
+            found[f"index {committer.settled_index}"] = newest.revision << 32 | newest.crc
+        return {point: crc for point, crc in found.items() if crc is not None}
+
+    async def read_slice(self, first: int, last: int = _END) -> Slice | None:
+        """Checksum the records from `first` to `last`; None while a compaction removes records.
+
+        Raises lmdb.Error for a file that cannot be read.
+        """
+        if not await self._settled(self._store.compact_revision):
+            return None
+        return await self._store.backend.read(lambda each: _scan(each, first, last))
+
+    async def _settled(self, compacted: int) -> bool:
+        """Whether the file has exactly the records that the compaction leaves and all applied ones.
+
+        Later changes are committed after the next job of the store's thread.
+        """
+        await self._node.committer.flush()
+        unswept = self._node.sweeper.sweeping or self._store.backend.removing
+        return not unswept and self._store.compact_revision == compacted
+
+    async def _reach(self, index: int) -> bool:
+        """Wait for a while until everything up to an index of the log is applied."""
+        loop = asyncio.get_running_loop()
+        deadline = loop.time() + PATIENCE
+        while self._node.committer.index < index:
+            if loop.time() > deadline:
+                return False
+            await asyncio.sleep(self._node.config.heartbeat_interval)
+        return True
+
+    async def hash(self, index: int, revision: int, compacted: int) -> Reading:
+        """HashKV at a revision under a compaction, as of an index or later."""
+        store = self._store
+        if not await self._reach(index) or not await self._settled(compacted):
+            return None
+        if store.revision < revision:
+            return ABSENT
+        try:
+            return await store.backend.hash_revision(revision, compacted)
+        except lmdb.Error:
+            return UNREADABLE
+
+    def compaction(self, revision: int, compacted: int) -> Reading:
+        """The hash that the compaction at a revision took."""
+        taken = self._node.compaction_hashes.get(revision)
+        return taken.hash if taken and taken.compact_revision == compacted else None
+
+    # Answers
+
+    async def _answer_digest(self, payload: bytes) -> bytes:
+        query = json.loads(payload)
+        return _encode(self.digest(query["origin"], query["revisions"]))
+
+    async def _answer_slice(self, payload: bytes) -> bytes:
+        query = json.loads(payload)
+        return _encode(await self.slice_reading(**query))
+
+    async def slice_reading(self, index: int, first: int, last: int, compacted: int) -> Reading:
+        """The checksum of the records with these ids under a compaction, as `hash` has it."""
+        if not await self._reach(index) or not await self._settled(compacted):
+            return None
+        try:
+            return (await self._store.backend.read(lambda each: _scan(each, first, last))).crc
+        except lmdb.Error:
+            return UNREADABLE
+
+    async def _answer_hash(self, payload: bytes) -> bytes:
+        query = json.loads(payload)
+        return _encode(await self.hash(**query))
+
+    async def _answer_compaction(self, payload: bytes) -> bytes:
+        query = json.loads(payload)
+        return _encode(self.compaction(**query))
+
+
+def _scan(environment: Environment, first: int, last: int) -> Slice:
+    parts: list[bytes] = []
+    size = 0
+    end = first
+    for end, framed in environment.scan(first, last):
+        parts += (end.to_bytes(ID_BYTES, "big"), framed)
+        size += len(framed)
+        if size >= SLICE_BYTES or len(parts) >= 2 * SLICE_RECORDS:
+            break
+    return Slice(end, len(parts) // 2, google_crc32c.extend(0, b"".join(parts)))
+
+
+def _encode(answer: object) -> bytes:
+    return json.dumps(answer).encode()

@@ -1,0 +1,267 @@
+"""Finds members whose data differ from the others', and raises the CORRUPT alarm.
+
+The leader compares; a member that the majority contradicts is wrong. Two cheap comparisons are
+always on: the running checksum of all writes finds members that applied something else, and each
+second a slice of the stored records, in rotation, finds data that the disk has changed. etcd's
+comparisons of whole hashes run according to `--corrupt-check-time`, `--compact-hash-check-time` and
+the feature gates.
+"""
+
+import asyncio
+import json
+from collections import Counter
+from collections.abc import Awaitable, Callable, Mapping
+from typing import Any
+
+import lmdb
+
+from pykvd.cluster.maintenance.checksums import (
+    COMPACTION,
+    DIGEST,
+    HASH,
+    SLICE,
+    UNREADABLE,
+    Checksums,
+    Reading,
+)
+from pykvd.cluster.node.node import Node
+from pykvd.cluster.node.responder import IGNORED
+from pykvd.common.logs import get_logger
+from pykvd.pb import rpc_pb2 as rpc
+from pykvd.store.apply.commands import Command
+from pykvd.store.datadir.storage import StorageMismatchError
+
+#: Seconds between two rounds of the cheap comparisons.
+INTERVAL = 1.0
+#: Rounds to wait for a missing answer before raising an alarm that names no member.
+ROUNDS_UNDECIDED = 10
+#: Seconds that others may take to answer; hashing a large store takes long.
+CALL_TIMEOUT = 5.0
+HASH_TIMEOUT = 300.0
+#: The member id in an alarm if there is no majority to tell which member is wrong (as in etcd).
+UNKNOWN_MEMBER = 0
+CHECKS = (DIGEST, SLICE, HASH, COMPACTION)
+#: `skipped` because answers were missing.
+OUTCOMES = ("equal", "different", "skipped")
+
+_log = get_logger("corruption")
+
+
+def divergent_members(readings: Mapping[int, Reading], members: int) -> list[int]:
+    """The members that a majority of all `members` contradicts.
+
+    A reading of None counts as unknown; a member with UNREADABLE always differs. The result is
+    UNKNOWN_MEMBER if readings differ and no majority agrees.
+    """
+    known = {member: reading for member, reading in readings.items() if reading is not None}
+    unreadable = sorted(member for member, reading in known.items() if reading == UNREADABLE)
+    votes = Counter(reading for reading in known.values() if reading != UNREADABLE)
+    if len(votes) <= 1:
+        return unreadable
+    right, count = votes.most_common(1)[0]
+    if count * 2 > members:
+        return sorted(member for member, reading in known.items() if reading != right)
+    return [UNKNOWN_MEMBER, *unreadable]
+
+
+class ConsistencyMonitor:
+    """The comparisons that a leader makes; other members only answer.
+
+    The whole store is compared every `hash_interval` seconds, new compactions every
+    `compact_hash_interval`; 0 turns either off.
+    """
+
+    def __init__(
+        self,
+        node: Node,
+        *,
+        hash_interval: float = 0.0,
+        compact_hash_interval: float = 0.0,
+        interval: float = INTERVAL,
+    ) -> None:
+        self._node = node
+        self._own = Checksums(node)
+        self._interval = interval
+        self._hash_interval = hash_interval
+        self._compact_hash_interval = compact_hash_interval
+        self._cursor = 0
+        self._compared = -1
+        self._undecided: Counter[str] = Counter()
+        self._tasks: list[asyncio.Task[None]] = []
+        #: Comparisons by kind and outcome (CHECKS, OUTCOMES).
+        self.outcomes: Counter[tuple[str, str]] = Counter()
+        #: How often all stored records have been compared.
+        self.passes = 0
+
+    def start(self) -> None:
+        """Begin to compare whenever this member leads."""
+        self._every(self._interval, self._compare_digest)
+        self._every(self._interval, self._compare_slice)
+        self._every(self._hash_interval, self._compare_hash)
+        self._every(self._compact_hash_interval, self._compare_compaction)
+
+    def stop(self) -> None:
+        """Stop comparing."""
+        for task in self._tasks:
+            task.cancel()
+
+    def _every(self, seconds: float, compare: Callable[[], Awaitable[None]]) -> None:
+        async def run() -> None:
+            while True:
+                await asyncio.sleep(seconds)
+                if self._node.is_leader and len(self._node.membership.members) > 1:
+                    await compare()
+
+        if seconds > 0:
+            self._tasks.append(asyncio.get_running_loop().create_task(run()))
+
+    # The comparisons
+
+    async def _compare_digest(self) -> None:
+        """Compare the running checksum at a point that as many members as possible know."""
+        digest = self._node.store.backend.digest
+        revisions = [mark.revision for mark in digest.marks]
+        own = self._own.digest(digest.origin, revisions)
+        query = {"origin": digest.origin, "revisions": revisions}
+        answers = await self._ask(DIGEST, query, CALL_TIMEOUT)
+        answers[self._node.member_id] = own
+        common = Counter(point for answer in answers.values() for point in answer)
+        # The newest state covers more than a remembered revision.
+        point = max(common, key=lambda each: (common[each], each.startswith("index")), default="")
+        readings = {member: answer.get(point) for member, answer in answers.items()}
+        self._judge(DIGEST, readings, {"at": point})
+
+    async def _compare_slice(self) -> None:
+        """Compare the next records on disk; a difference is checked again before the alarm."""
+        compacted = self._node.store.compact_revision
+        first = self._cursor
+        try:
+            found = await self._own.read_slice(first)
+        except lmdb.Error:
+            self._judge(SLICE, {self._node.member_id: UNREADABLE}, {"first": first})
+            return
+        if found is None:
+            self.outcomes[SLICE, "skipped"] += 1
+            return
+        if not found.records:
+            self._cursor = 0
+            self.passes += bool(first)
+            return
+        for _ in range(2):
+            index = self._node.committer.reached
+            where = {"index": index, "first": first, "last": found.last, "compacted": compacted}
+            readings = await self._ask(SLICE, where, CALL_TIMEOUT)
+            readings[self._node.member_id] = await self._own.slice_reading(**where)
+            if not divergent_members(readings, len(self._node.membership.members)):
+                break
+        self._judge(SLICE, readings, where)
+        self._cursor = found.last + 1
+
+    async def _compare_compaction(self) -> None:
+        """Compare the hashes of the newest compaction that all members have, once for each."""
+        for taken in self._node.compaction_hashes.newest_first():
+            if taken.revision <= self._compared:
+                return
+            where = {"revision": taken.revision, "compacted": taken.compact_revision}
+            readings = await self._ask(COMPACTION, where, CALL_TIMEOUT)
+            readings[self._node.member_id] = taken.hash
+            self._judge(COMPACTION, readings, where)
+            if self._answered(readings):
+                self._compared = taken.revision
+                return
+
+    def _answered(self, readings: Mapping[int, Reading]) -> bool:
+        """Whether every member could be compared."""
+        known = sum(reading is not None for reading in readings.values())
+        return known == len(self._node.membership.members)
+
+    async def _compare_hash(self) -> None:
+        """Compare HashKV of everything."""
+        store, index = self._node.store, self._node.committer.reached
+        revision, compacted = store.revision, store.compact_revision
+        where = {"index": index, "revision": revision, "compacted": compacted}
+        asking = self._ask(HASH, where, HASH_TIMEOUT)
+        own, readings = await asyncio.gather(self._own.hash(**where), asking)
+        readings[self._node.member_id] = own
+        self._judge(HASH, readings, where)
+
+    async def _ask(self, kind: str, query: object, limit: float) -> dict[int, Any]:
+        """The readings of the other members, without those that do not answer."""
+        network = self._node.network
+        assert network
+        payload = json.dumps(query).encode()
+        others = [each for each in self._node.membership.members if each != self._node.member_id]
+        calls = (network.call(member, kind, payload, limit) for member in others)
+        replies = await asyncio.gather(*calls, return_exceptions=True)
+        return {
+            member: json.loads(reply)
+            for member, reply in zip(others, replies, strict=True)
+            if isinstance(reply, bytes)
+        }
+
+    # The verdict
+
+    def _judge(
+        self, kind: str, readings: Mapping[int, Reading], where: Mapping[str, object]
+    ) -> None:
+        members = len(self._node.membership.members)
+        known = sum(reading is not None for reading in readings.values())
+        wrong = divergent_members(readings, members)
+        outcome = "different" if wrong else "equal" if known > 1 else "skipped"
+        self.outcomes[kind, outcome] += 1
+        if UNKNOWN_MEMBER in wrong and known < members and self._may_tell_later(kind):
+            return
+        self._undecided[kind] = 0
+        for member in wrong:
+            self._accuse(member, kind, readings, where)
+
+    def _may_tell_later(self, kind: str) -> bool:
+        """Whether to wait for a missing answer that could make a majority."""
+        self._undecided[kind] += 1
+        return self._undecided[kind] < ROUNDS_UNDECIDED
+
+    def _accuse(
+        self, member: int, kind: str, readings: Mapping[int, Reading], where: Mapping[str, object]
+    ) -> None:
+        if (member, rpc.CORRUPT) in self._node.applier.alarms:
+            return
+        _log.error(
+            "found data inconsistency between members; raising the CORRUPT alarm",
+            check=kind,
+            corrupt_member_id=f"{member:x}",
+            checksums={f"{each:x}": reading for each, reading in readings.items()},
+            **where,
+        )
+        request = rpc.AlarmRequest(
+            memberID=member, action=rpc.AlarmRequest.ACTIVATE, alarm=rpc.CORRUPT
+        )
+        payload = request.SerializeToString()
+        self._node.propose(Command.ALARM, payload, request, IGNORED)
+
+    # Before serving
+
+    async def check_at_start(self) -> None:
+        """Refuse to serve data that differ from another member's (InitialCorruptCheck).
+
+        Members that do not answer or cannot be compared now are ignored. Raises
+        StorageMismatchError.
+        """
+        store, index = self._node.store, self._node.committer.reached
+        # An earlier process may have left a compaction unfinished.
+        self._node.sweeper.resume()
+        await self._node.sweeper.swept()
+        revision, compacted = store.revision, store.compact_revision
+        where = {"index": index, "revision": revision, "compacted": compacted}
+        own = await self._own.hash(**where)
+        readings: dict[int, Reading] = await self._ask(HASH, where, CALL_TIMEOUT)
+        for member, reading in readings.items():
+            if reading is not None and reading != own:
+                raise StorageMismatchError(
+                    f"found data inconsistency with peers: at revision {revision} this member's "
+                    f"hash is {own}, that of member {member:x} is {reading}"
+                )
+        _log.info(
+            "initial corruption checking passed; no corruption",
+            local_member_id=f"{self._node.member_id:x}",
+            compared_with=sorted(f"{each:x}" for each, r in readings.items() if r is not None),
+        )

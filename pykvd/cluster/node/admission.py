@@ -1,0 +1,34 @@
+"""Which requests may go into the log."""
+
+from typing import Final
+
+from pykvd.common.errors import Failure
+from pykvd.store.auth.identity import Identity
+from pykvd.store.mvcc.backend import Backend
+
+#: Most bytes of changes that are only in the log yet; beyond it requests are refused.
+UNCOMMITTED_BYTES_MAX: Final = 256 << 20
+#: Above this, proposals are slowed down, so that it seldom comes to that.
+UNCOMMITTED_BYTES_SLOW: Final = UNCOMMITTED_BYTES_MAX // 2
+#: Bytes beside the request that etcd counts against --max-request-bytes.
+ENVELOPE_BYTES: Final = 18
+#: Bytes that etcd counts for the caller's identity, beside the name.
+SIGNATURE_BYTES: Final = 4
+
+
+class Admission:
+    """The limits of a member: `max_request_bytes` for one request, and what the store lacks."""
+
+    def __init__(self, max_request_bytes: int, backend: Backend) -> None:
+        self._most = max_request_bytes - ENVELOPE_BYTES
+        self._backend = backend
+
+    def check_size(self, payload: bytes, caller: Identity | None = None) -> None:
+        """Raise if a request is too large for the log, or too much is not in the store yet."""
+        size = len(payload)
+        if caller is not None:
+            size += len(caller.user) + SIGNATURE_BYTES
+        if size > self._most:
+            raise Failure.REQUEST_TOO_LARGE.error()
+        if self._backend.uncommitted_bytes > UNCOMMITTED_BYTES_MAX:
+            raise Failure.TOO_MANY_REQUESTS.error()

@@ -1,0 +1,133 @@
+"""Applies committed entries in order, a few milliseconds in each turn of the loop.
+
+An entry may pause between two of its commands, and inside a long one. Meanwhile Raft goes on and
+reads see the last whole revision. Nothing is committed to the store's file until the entry is
+whole, so after a crash the log replays all of it.
+"""
+
+import asyncio
+from collections import deque
+from collections.abc import Callable, Sequence
+from typing import Protocol
+
+from pykvd.cluster.node.batches import SLICE_S, Batches
+from pykvd.common.steps import Work
+from pykvd.raft import Entry
+from pykvd.store.datadir.committer import Committer
+from pykvd.store.watch.hub import Hub
+
+
+class EntryOwner(Protocol):
+    """The node, as its queue of entries calls it."""
+
+    def apply_entry(self, entry: Entry) -> Work[None]:
+        """Apply an entry; yields when the slice is used up."""
+
+    def applied(self, entry: Entry) -> None:
+        """An entry is applied whole, and nothing of a later one."""
+
+    def not_applied(self, entry: Entry, error: Exception) -> None:
+        """Applying has failed; the member must stop."""
+
+
+class ApplyQueue:
+    """Committed entries that are not applied yet. `process` ends a turn that was resumed here."""
+
+    def __init__(
+        self,
+        owner: EntryOwner,
+        batches: Batches,
+        committer: Committer,
+        hub: Hub,
+        process: Callable[[], None],
+    ) -> None:
+        self._owner = owner
+        self._batches = batches
+        self._committer = committer
+        self._hub = hub
+        self._process = process
+        self._loop = asyncio.get_running_loop()
+        self._entries: deque[Entry] = deque()
+        #: The rest of the first entry, if that has begun.
+        self._work: Work[None] | None = None
+        self._after_entry: list[Callable[[], None]] = []
+        self._resuming = self._blocked = self._stopped = False
+
+    def add(self, entries: Sequence[Entry]) -> None:
+        """Apply entries, now as far as the slice allows."""
+        self._entries += entries
+        self._run()
+
+    @property
+    def term(self) -> int:
+        """The term of the entry that has paused."""
+        return self._entries[0].term
+
+    def block(self) -> None:
+        """Pause after the present step, until `unblock`."""
+        self._blocked = True
+        self._batches.cut_slice()
+
+    def unblock(self) -> None:
+        """Continue in the next turn of the loop."""
+        self._blocked = False
+        self._resume_soon()
+
+    def after_entry(self, callback: Callable[[], None]) -> None:
+        """Call back when the paused entry is whole, or the member stops."""
+        self._after_entry.append(callback)
+
+    async def drained(self) -> None:
+        """Wait until all entries are applied and their events sent, or the member stops."""
+        while (self._entries or self._hub.busy) and not self._stopped:  # noqa: ASYNC110 - rare and short
+            await asyncio.sleep(SLICE_S)
+
+    def _resume(self) -> None:
+        self._resuming = False
+        self._run()
+        self._process()
+
+    def _run(self) -> None:
+        # Waiting for the watchers bounds the memory of their events.
+        if not (self._hub.busy or self._blocked or self._stopped):
+            self._batches.begin_slice()
+            while self._entries and not self._stopped and self._continue_first():
+                if self._entries and self._batches.overdue():
+                    break
+        self._resume_soon()
+
+    def _resume_soon(self) -> None:
+        if self._entries and not (self._resuming or self._blocked or self._stopped):
+            self._resuming = True
+            self._loop.call_soon(self._resume)
+
+    def _continue_first(self) -> bool:
+        """Work on the first entry; returns whether it is whole."""
+        entry = self._entries[0]
+        work, self._work = self._work or self._owner.apply_entry(entry), None
+        try:
+            for _ in work:
+                self._work = work
+                self._committer.paused = True
+                return False
+        except Exception as error:  # noqa: BLE001 - no state is left to continue from
+            self._owner.not_applied(entry, error)
+            return False
+        self._entries.popleft()
+        self._owner.applied(entry)
+        if self._after_entry:
+            self._call_back()
+        return True
+
+    def _call_back(self) -> None:
+        callbacks, self._after_entry = self._after_entry, []
+        for callback in callbacks:
+            callback()
+
+    def stop(self) -> None:
+        """Apply nothing more; an entry that has paused stays so, and is never committed."""
+        self._stopped = True
+        work, self._work = self._work, None
+        if work:
+            work.close()
+        self._call_back()

@@ -1,0 +1,202 @@
+"""Batches of commands: applied first, then answered where their callers wait at this member.
+
+The two steps are separate, so that an error while answering one caller affects neither the state
+machine nor the other answers. An unexpected error while applying is not caught here: the member
+must stop.
+
+Both yield when the slice of this turn of the loop is used up (`cluster/node/applying.py`).
+"""
+
+from collections.abc import Callable, Iterator
+from time import perf_counter
+from typing import Final
+
+from pykvd.cluster.node.audit import Audit
+from pykvd.cluster.node.loop_steps import NOTED_S
+from pykvd.cluster.node.proposals import InFlightBatch, Proposal, Proposals
+from pykvd.cluster.node.request_timings import RequestTimings, operation
+from pykvd.cluster.node.responder import refuse
+from pykvd.cluster.node.write_audit import WriteAudit
+from pykvd.common.errors import Code, Failure, RpcError
+from pykvd.common.logs import get_logger
+from pykvd.common.steps import Work
+from pykvd.store.apply.applier import Applier
+from pykvd.store.apply.commands import Command, Request, decode_batch_head, decode_commands
+
+#: Seconds of applying in one turn of the loop; a step that has begun is finished.
+SLICE_S: Final = 0.005
+#: Calls that are answered between two looks at the clock.
+ANSWERED_TOGETHER: Final = 16
+#: Error for a call whose reply could not be delivered although its command took effect.
+UNDELIVERED: Final = "pykvd: the request was carried out, but its answer could not be delivered"
+
+_log = get_logger("node")
+
+
+class Batches:
+    """Takes the data of committed entries to the state machine."""
+
+    def __init__(
+        self,
+        applier: Applier,
+        proposals: Proposals,
+        *,
+        timings: RequestTimings,
+        audit: Audit,
+        write_audit: WriteAudit | None,
+        stopwatch: Callable[[], float],
+    ) -> None:
+        self._applier = applier
+        self._store = applier.store
+        self._proposals = proposals
+        self._timings = timings
+        self._audit = audit
+        self._stopwatch = stopwatch
+        #: When the slice ends; 0 before the first of a turn.
+        self._until = 0.0
+        #: The command that was started last, and its proposal if that is of this member.
+        self._running: tuple[Command, Request] | Proposal | None = None
+        #: Starts one command; the simulation puts its checks around it.
+        self.run = applier.start
+        self._write_audit = write_audit
+
+    def begin_slice(self) -> None:
+        """Start the clock, unless this turn has applied something already."""
+        if not self._until:
+            self._until = self._stopwatch() + SLICE_S
+
+    def end_slice(self) -> None:
+        """End the turn. If that took long, its last command is the cause."""
+        until, self._until = self._until, 0.0
+        running = self._running
+        if running is None or until <= 0.0:
+            return
+        if not self._store.suspended:
+            self._running = None
+        seconds = self._stopwatch() - until + SLICE_S
+        if seconds <= NOTED_S:
+            return
+        note = self._timings.loop_steps.note
+        if isinstance(running, Proposal):
+            user = running.caller.user if running.caller else ""
+            note(
+                seconds, f"apply {operation(running.command)}", running.request, running.peer, user
+            )
+        else:
+            note(seconds, f"apply {operation(running[0])}", running[1])
+
+    def cut_slice(self) -> None:
+        """Pause after the present step."""
+        self._until = -1.0
+
+    def overdue(self) -> bool:
+        """Whether the slice is used up."""
+        return self._stopwatch() > self._until
+
+    def apply(self, index: int, data: bytes) -> Work[None]:
+        """Apply the batch of the entry at `index`."""
+        applier, before = self._applier, self._store.revision
+        applier.auth_commands.index = index
+        batch, time_ns = decode_batch_head(data)
+        flight = self._proposals.take(batch)
+        started = perf_counter()
+        if flight is None:
+            count, failed = yield from self._apply_others(data)
+            self._measure(count, failed, perf_counter() - started, None)
+            if self._store.revision != before:
+                applier.changed(time_ns, before)
+            if self._write_audit:
+                yield from self._in_slices(self._write_audit.applied(batch.origin, (), ()))
+            return
+        outcomes: list[bytes | RpcError] = []
+        answered = 0
+        try:
+            failed = yield from self._apply_own(flight, outcomes)
+            self._measure(len(outcomes), failed, perf_counter() - started, flight)
+            if self._store.revision != before:
+                applier.changed(time_ns, before)
+            if self._write_audit:
+                lines = self._write_audit.applied(batch.origin, flight.proposals, outcomes)
+                yield from self._in_slices(lines)
+            for proposal, outcome in zip(flight.proposals, outcomes, strict=True):
+                self._answer(proposal, outcome)
+                answered += 1
+                if not answered % ANSWERED_TOGETHER and self.overdue():
+                    yield
+        finally:
+            # Applying has failed, or the member stops during a pause.
+            for proposal in flight.proposals[answered:]:
+                refuse(proposal.responder, Failure.STOPPED.code, Failure.STOPPED.text)
+
+    def _in_slices(self, steps: Iterator[None]) -> Work[None]:
+        for _ in steps:
+            if self.overdue():
+                yield
+
+    def _measure(
+        self, count: int, failed: int, seconds: float, flight: InFlightBatch | None
+    ) -> None:
+        """Count the batch. Never raises: it looks at the calls, for the log of slow ones."""
+        try:
+            self._timings.batch_applied(count, failed, seconds, flight)
+        except Exception:  # noqa: BLE001 - what is applied is applied, measured or not
+            _log.exception("could not measure a batch")
+
+    def _apply_others(self, data: bytes) -> Work[tuple[int, int]]:
+        """Apply a batch without callers at this member; counts commands, and Puts that failed."""
+        count = failed = 0
+        for command, request, caller in decode_commands(data):
+            if count and self._stopwatch() > self._until:
+                yield
+            count += 1
+            self._running = command, request
+            try:
+                outcome = self.run(command, request, caller)
+                if not isinstance(outcome, bytes):
+                    yield from self._finish(outcome)
+            except RpcError as error:
+                failed += command is Command.PUT
+                _log.debug("refused while applying", error=str(error))
+        return count, failed
+
+    def _apply_own(self, flight: InFlightBatch, outcomes: list[bytes | RpcError]) -> Work[int]:
+        """Apply a batch of this member and collect its outcomes; counts the Puts that failed."""
+        run, failed = self.run, 0
+        for each in flight.proposals:
+            if outcomes and self._stopwatch() > self._until:
+                yield
+            self._running = each
+            try:
+                outcome = run(each.command, each.request, each.caller)
+                if not isinstance(outcome, bytes):
+                    outcome = yield from self._finish(outcome)
+                outcomes.append(outcome)
+            except RpcError as error:
+                failed += each.command is Command.PUT
+                outcomes.append(error)
+        return failed
+
+    def _finish(self, work: Work[bytes]) -> Work[bytes]:
+        """Run the remaining steps of a long command."""
+        while True:
+            try:
+                next(work)
+            except StopIteration as end:
+                response: bytes = end.value
+                return response
+            if self.overdue():
+                yield
+
+    def _answer(self, proposal: Proposal, outcome: bytes | RpcError) -> None:
+        try:
+            if isinstance(outcome, bytes):
+                proposal.responder.reply(outcome)
+            else:
+                self._refuse(proposal, outcome)
+        except Exception:  # noqa: BLE001 - one call's trouble is not that of the others
+            _log.exception("could not answer a call", command=proposal.command.name.lower())
+            refuse(proposal.responder, Code.UNKNOWN, UNDELIVERED)
+
+    def _refuse(self, proposal: Proposal, error: RpcError) -> None:
+        self._audit.refused(proposal.command.name.lower(), proposal.caller, proposal.peer, error)
+        proposal.responder.fail(error.code, error.message)

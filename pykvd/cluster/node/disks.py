@@ -1,0 +1,126 @@
+"""Times the outstanding writes of the log and the store, and logs those that do not finish."""
+
+from collections import deque
+from collections.abc import Callable
+from pathlib import Path
+
+from pykvd.common.histogram import Histogram
+from pykvd.common.logs import get_logger
+
+#: Seconds after which an outstanding write makes `/livez` fail.
+DEAD_AFTER = 20.0
+#: Election timeouts after which a write to the store makes a member unready. Requests do not wait
+#: for the store, and its commits take long under load.
+STORE_PATIENCE = 3
+#: Bytes a second at which a working disk copies or hashes the store, at the least.
+SLOWEST_RATE = 2 << 20
+#: Election timeouts in which the memory of a long wait fades to half.
+HALF_LIFE = 2
+#: The median is taken of at most and at least this many samples of the log's syncs.
+SAMPLES_MAX, SAMPLES_MIN = 15, 5
+#: Longest time, in seconds, between two log lines about one write.
+SILENCE_MAX = 600.0
+
+_log = get_logger("disk")
+
+
+class WatchedFile:
+    """The log or the store.
+
+    `writing` gives a number for its oldest unfinished write, 0 if there is none, and the bytes of
+    long work before it. The time that those may take does not count as waiting.
+    """
+
+    def __init__(
+        self,
+        name: str,
+        path: Callable[[], Path],
+        writing: Callable[[], tuple[int, int]],
+        limit: float,
+    ) -> None:
+        self.name = name
+        #: Seconds for which that write has been outstanding.
+        self.wait = 0.0
+        #: Writes that were outstanding for `limit` seconds.
+        self.stalls = 0
+        self._path = path
+        self._writing = writing
+        self._write = 0
+        self._age = 0.0
+        self._limit = self._log_at = limit
+
+    def tick(self, elapsed: float) -> None:
+        """Look at the file, `elapsed` seconds after the last time."""
+        write, ahead = self._writing()
+        if write and write == self._write:
+            self._age += elapsed
+            self._waited(max(self.wait, self._age - ahead / SLOWEST_RATE))
+            return
+        if self.wait >= self._limit:
+            _log.info(f"the write to the {self.name} has finished", **self._fields())
+        self._write, self._log_at = write, self._limit
+        self.wait = self._age = 0.0
+
+    def _waited(self, wait: float) -> None:
+        self.stalls += self.wait < self._limit <= wait
+        self.wait = wait
+        if wait >= self._log_at:
+            self._log_at += min(wait, SILENCE_MAX)
+            _log.warn(f"slow disk: a write to the {self.name} has not finished", **self._fields())
+
+    def _fields(self) -> dict[str, object]:
+        return {"path": self._path(), "waited": f"{self.wait:.1f}s"}
+
+    def trouble(self, limit: float) -> str:
+        """A description of the outstanding write if it is `limit` seconds old; else empty."""
+        if self.wait < limit:
+            return ""
+        return (
+            f"a write to the {self.name} in {self._path()} has waited {self.wait:.1f}s for the disk"
+        )
+
+
+class DiskWatch:
+    """The state of a member's disks. `syncs` times the log's syncs; `timeout` is an election's."""
+
+    def __init__(
+        self, log: WatchedFile, store: WatchedFile, syncs: Histogram, timeout: float
+    ) -> None:
+        self.log = log
+        self.store = store
+        #: The longest recent wait for either file, in seconds.
+        self.slowest = 0.0
+        self._timeout = timeout
+        self._syncs = syncs
+        self._counted = (0, 0.0)
+        self._samples: deque[float] = deque(maxlen=SAMPLES_MAX)
+
+    def tick(self, elapsed: float) -> None:
+        """Look at both files, `elapsed` seconds after the last time."""
+        self.log.tick(elapsed)
+        self.store.tick(elapsed)
+        faded = self.slowest * 0.5 ** (elapsed / (HALF_LIFE * self._timeout))
+        self.slowest = max(faded, self.log.wait, self.store.wait)
+        count, total = sum(self._syncs.counts), self._syncs.sum
+        if count > self._counted[0]:
+            self._samples.append((total - self._counted[1]) / (count - self._counted[0]))
+            self._counted = count, total
+
+    @property
+    def sync(self) -> float | None:
+        """The median of recent syncs of the log, in seconds; None if there were too few."""
+        count = len(self._samples)
+        return sorted(self._samples)[count // 2] if count >= SAMPLES_MIN else None
+
+    @property
+    def stalled(self) -> bool:
+        """Whether a write has been outstanding for an election timeout."""
+        return max(self.log.wait, self.store.wait) >= self._timeout
+
+    def unready(self) -> str:
+        """Why clients should use another member; empty if the disks are no reason."""
+        return self.log.trouble(self._timeout) or self.store.trouble(STORE_PATIENCE * self._timeout)
+
+    def dead(self) -> str:
+        """Why the process should be restarted; empty if the disks are no reason."""
+        return self.log.trouble(DEAD_AFTER) or self.store.trouble(DEAD_AFTER)

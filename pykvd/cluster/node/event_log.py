@@ -1,0 +1,207 @@
+"""Log lines about the cluster, with members' names: leaders, missing members, catching up."""
+
+from __future__ import annotations
+
+import time
+from collections import deque
+from typing import TYPE_CHECKING, NamedTuple
+
+from pykvd.common.corruption import NO_DATA
+from pykvd.common.logs import get_logger
+from pykvd.store.membership import Action
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Mapping
+
+    from pykvd.cluster.node.network import Network
+    from pykvd.store.membership import Member, MemberChange, Membership
+
+#: Seconds between two checks of lasting states.
+LOOK_INTERVAL = 1.0
+#: Longest time between two lines about the same state, seconds.
+SILENCE_MAX = 600.0
+#: Lines that are kept for the Overview service.
+LINES = 100
+#: Entries of the log that a member may lag behind before the log mentions it.
+BEHIND = 1000
+
+MAJORITY_LOST = (
+    "a majority of the voters has lost its data, so the cluster cannot recover by itself; way out: "
+    "bring their disks back, or restart one member that has its data once with --force-new-cluster "
+    "(or with an empty file force-new-cluster in its --data-dir), and the others will join it"
+)
+
+_DONE = {
+    Action.ADD: "added member",
+    Action.REMOVE: "removed member",
+    Action.UPDATE: "updated member",
+    Action.PROMOTE: "promoted member",
+}
+
+_log = get_logger("node")
+
+
+class EventLine(NamedTuple):
+    """A line of the log and its time."""
+
+    time_ns: int
+    text: str
+
+
+class EventLog:
+    """Logs changes at once, and lasting states again at growing intervals.
+
+    `lines` has the last ones. `names` has names by peer URL, for members that have not published
+    theirs yet.
+    """
+
+    def __init__(
+        self,
+        member_id: int,
+        membership: Membership,
+        names: Mapping[str, str],
+        clock: Callable[[], float],
+        time_ns: Callable[[], int],
+    ) -> None:
+        self._member_id = member_id
+        self._membership = membership
+        self._names = dict(names)
+        self._clock = clock
+        self._time_ns = time_ns
+        self._known: dict[int, str] = {member_id: ""}
+        # By unreachable member: since when, on the clock.
+        self._missing: dict[int, float] = {}
+        self._waiting, self._lost = _Lasting(), _Lasting()
+        self._catching_up = _Lasting()
+        self.lines: deque[EventLine] = deque(maxlen=LINES)
+        #: The highest commit index received from another member.
+        self.heard = 0
+
+    def _kept(self, text: str) -> str:
+        self.lines.append(EventLine(self._time_ns(), text))
+        return text
+
+    def name(self, member_id: int) -> str:
+        """The name of a member, or its first peer URL, and its id."""
+        known = self.name_of(member_id)
+        return f"{known} ({member_id:x})" if known else f"{member_id:x}"
+
+    def name_of(self, member_id: int) -> str:
+        """The name of a member, or its first peer URL; empty for unknown ones."""
+        member = self._membership.members.get(member_id)
+        if member:
+            urls = member.peer_urls
+            if member.name:
+                self._names.update(dict.fromkeys(urls, member.name))  # for one that replaces it
+            told = member.name or next((self._names[u] for u in urls if u in self._names), "")
+            self._known[member_id] = told or next(iter(urls), "")
+        return self._known.get(member_id, "")
+
+    def leader_changed(self, before: int, leader: int, term: int) -> None:
+        """Log the new leader, or that the leader is lost."""
+        if leader:
+            _log.info(self._kept(f"elected leader {self.name(leader)} at term {term}"))
+            self._waiting, self._lost = _Lasting(), _Lasting()
+        else:
+            _log.warn(self._kept(f"lost leader {self.name(before)} at term {term}"))
+
+    def membership_changed(self, change: MemberChange) -> None:
+        """Log an applied change of the membership."""
+        member = self._membership.members.get(change.member.id, change.member)
+        _log.info(
+            self._kept(f"{_DONE[change.action]} {self.name(member.id)}"),
+            peer_urls=member.peer_urls,
+            votes=not member.is_learner,
+        )
+
+    def leaderless(self, network: Network | None) -> str:
+        """Describe why there is no leader: how many members answer, and why the others do not."""
+        count = len(self._membership.members)
+        missing = self._absent(network) if network else []
+        answering = count - len(missing)
+        verb = "answers" if answering == 1 else "answer"
+        texts = [f"no leader: {answering} of {count} members {verb}"]
+        for member in missing:
+            assert network
+            where = self.name_of(member.id) or f"{member.id:x}"
+            reason = _failure(member, network)
+            texts.append(f"no answer from {where} ({', '.join(member.peer_urls)}): {reason}")
+        if network and self._is_majority_lost(network):
+            texts.append(MAJORITY_LOST)
+        return "; ".join(texts)
+
+    def unreachable_seconds(self) -> dict[int, float]:
+        """For how long each unreachable member has been so, at most since this member's start."""
+        return {member: self._clock() - since for member, since in self._missing.items()}
+
+    def _is_majority_lost(self, network: Network) -> bool:
+        voters = self._membership.voters
+        emptied = sum(each.started and network.failure(each.id) == NO_DATA for each in voters)
+        return 2 * emptied >= len(voters)
+
+    def _absent(self, network: Network) -> list[Member]:
+        return [
+            member
+            for member in self._membership.in_order()
+            if member.id != self._member_id and network.connected_since(member.id) is None
+        ]
+
+    def look(self, leader: int, applied: int, last: int, network: Network | None) -> None:
+        """Log lasting states: members that cannot be reached, and entries still to be applied.
+
+        `applied` is the index of the last applied entry, `last` that of the last one in the log.
+        """
+        now = self._clock()
+        for member in self._membership.in_order():
+            self.name(member.id)  # Remember the name: a removed member has none any more.
+        if network:
+            self._look_for_members(now, leader, network)
+        self._look_behind(now, applied, max(last, self.heard))
+
+    def _look_for_members(self, now: float, leader: int, network: Network) -> None:
+        missing = self._absent(network)
+        self._missing = {each.id: self._missing.get(each.id, now) for each in missing}
+        if not leader and missing and self._waiting.is_due(now):
+            texts = (self._missed(member, now, network) for member in missing)
+            _log.warn(self._kept(f"waiting for members: {'; '.join(texts)}"))
+        if not leader and self._is_majority_lost(network) and self._lost.is_due(now):
+            _log.error(self._kept(MAJORITY_LOST))
+
+    def _missed(self, member: Member, now: float, network: Network) -> str:
+        since = time.gmtime(self._time_ns() / 1e9 - (now - self._missing[member.id]))
+        when = time.strftime("%H:%M:%S", since)
+        where, reason = ", ".join(member.peer_urls), _failure(member, network)
+        return f"{self.name(member.id)} at {where} since {when} UTC ({reason})"
+
+    def _look_behind(self, now: float, applied: int, newest: int) -> None:
+        if newest - applied >= BEHIND:
+            if self._catching_up.is_due(now):
+                _log.info(self._kept(f"catching up: {applied} of {newest} entries applied"))
+        elif self._catching_up.told:
+            _log.info(self._kept(f"caught up: {applied} entries applied"))
+            self._catching_up = _Lasting()
+
+
+def _failure(member: Member, network: Network) -> str:
+    """Why a member cannot be reached, without its URL."""
+    reason = network.failure(member.id) or "not reached yet"
+    for url in member.peer_urls:
+        reason = reason.removeprefix(f"{url}: ")
+    return reason
+
+
+class _Lasting:
+    """A state that the log mentions again after twice the time, and at least every ten minutes."""
+
+    def __init__(self) -> None:
+        self.told = False
+        self._next = 0.0
+        self._pause = LOOK_INTERVAL
+
+    def is_due(self, now: float) -> bool:
+        """Whether to mention it now."""
+        if self.told and now < self._next:
+            return False
+        self._pause = min(2 * self._pause, SILENCE_MAX)
+        self._next, self.told = now + self._pause, True
+        return True

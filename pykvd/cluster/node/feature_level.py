@@ -1,0 +1,139 @@
+"""Announces this member's feature level, and as leader raises the cluster's when all can follow."""
+
+import asyncio
+from random import Random
+from typing import TYPE_CHECKING
+
+from pykvd.cluster.node.driver import RaftDriver
+from pykvd.cluster.node.event_log import EventLog
+from pykvd.common.levels import HIGHEST, Level
+from pykvd.common.logs import get_logger
+from pykvd.pb import pykvd_pb2 as pb
+from pykvd.raft import ProposalDropped, Role
+from pykvd.store.announcement import Announcement, holds_back
+from pykvd.store.apply.applier import Applier
+from pykvd.store.apply.commands import BatchId, Command, encode_batch
+from pykvd.store.wal import Wal
+
+if TYPE_CHECKING:
+    from pykvd.cluster.node.network import Network
+
+_log = get_logger("level")
+
+
+def random_identity(rng: Random) -> str:
+    """An identity for a cluster: 128 bits in hex."""
+    return rng.randbytes(16).hex()
+
+
+class FeatureLevel:
+    """The level of one member. It keeps the cluster's level where it is if it `holds`."""
+
+    def __init__(
+        self,
+        member_id: int,
+        applier: Applier,
+        driver: RaftDriver,
+        wal: Wal,
+        event_log: EventLog,
+        *,
+        holds: bool,
+        rng: Random,
+    ) -> None:
+        self._member_id = member_id
+        self._state = applier.cluster
+        self._members = applier.membership.members
+        self._driver = driver
+        self._wal = wal
+        self._event_log = event_log
+        self._holds = holds
+        self._rng = rng
+        self._loop = asyncio.get_running_loop()
+        #: The links to the other members, once there are any.
+        self.network: Network | None = None
+        #: Whether the store on disk has this member's name.
+        self.started = self._has_started(member_id)
+        #: The term and the level of the last proposal.
+        self._proposed = (0, 0)
+        self._known = self._state.level, self._state.identity
+        wal.require_format(self._state.level)
+        self._state.changed = self._changed
+
+    def _has_started(self, member_id: int) -> bool:
+        member = self._members.get(member_id)
+        return member is not None and member.started
+
+    def announcement(self, to: int) -> Announcement:
+        """What this member tells the member `to`."""
+        state = self._state
+        return Announcement(
+            level=state.level,
+            highest=HIGHEST,
+            holds=self._holds,
+            identity=state.identity,
+            started=self.started,
+            peer_started=self._has_started(to),
+            former=state.former,
+        )
+
+    def published(self) -> None:
+        """Note that the store has this member's name; peers care only if it has no identity."""
+        before, self.started = self.started, True
+        if self.network and not before and not self._state.identity:
+            self.network.announce()
+
+    def _changed(self) -> None:
+        state = self._state
+        if self._known == (state.level, state.identity):
+            return
+        if state.level > self._known[0]:
+            _log.info("the feature level has risen", feature_level=int(state.level))
+        self._known = state.level, state.identity
+        self._wal.require_format(state.level)
+        if self.network:
+            self.network.announce()
+
+    def announced(self, member_id: int) -> Announcement | None:
+        """What a member announces now; None if it is not connected."""
+        if member_id == self._member_id:
+            return self.announcement(member_id)
+        return self.network.announced(member_id) if self.network else None
+
+    def refusal(self, level: Level) -> str | None:
+        """Why a request that needs `level` is refused; None if the cluster has that level."""
+        if self._state.level >= level:
+            return None
+        reasons = {each: holds_back(self.announced(each), level) for each in sorted(self._members)}
+        names = [f"{self._event_log.name_of(each)} ({why})" for each, why in reasons.items() if why]
+        cause = f"held back by {', '.join(names)}" if names else "it is about to rise: try again"
+        return (
+            f"pykvd: this request needs feature level {level}, and the cluster is at level "
+            f"{self._state.level}: {cause}"
+        )
+
+    def check(self) -> None:
+        """On the leader: raise the level soon, if all members can apply a higher one."""
+        if self._state.level < HIGHEST and not self._holds:
+            self._loop.call_soon(self._propose)
+
+    def _propose(self) -> None:
+        raft, state = self._driver.raft, self._state
+        announced = [self.announced(each) for each in self._members]
+        if any(holds_back(each, state.level + 1) for each in announced):
+            return
+        level = min(each.highest for each in announced if each)
+        # A change in the log may add a member that was not asked.
+        if raft.role is not Role.LEADER or raft.status().changing:
+            return
+        if self._proposed == (raft.term, level):
+            return
+        # If 0.2.0 bootstrapped the cluster together with later releases, only those have it.
+        identity = max(each.identity for each in announced if each) or random_identity(self._rng)
+        request = pb.LevelRequest(level=level, identity=identity).SerializeToString()
+        try:
+            # Not through `Proposals`: a change of the members could overtake it there.
+            raft.propose(encode_batch(BatchId(0, 0), 0, [(Command.LEVEL, request)]))
+        except ProposalDropped:
+            return
+        self._proposed = raft.term, level
+        self._driver.process()

@@ -1,0 +1,76 @@
+"""Makes one member a cluster of its own after the majority is lost (--force-new-cluster).
+
+It appends the removal of every other member to the log as if a majority had agreed. Everything else
+in the log stays, including entries not known to be committed: the lost members may have
+acknowledged them. The cluster gets a new identity: those members may go on with the old one.
+"""
+
+from pykvd.cluster.node.reconfigurer import as_conf_change
+from pykvd.raft import ConfChange, ConfChangeKind, EntryKind, HardState
+from pykvd.store.apply.cluster_state import identity_request
+from pykvd.store.apply.commands import BatchId, Command, encode_batch
+from pykvd.store.datadir.storage import Storage
+from pykvd.store.membership import Action, Member, MemberChange
+from pykvd.store.wal import EntryRecord
+from pykvd.store.wal import HardState as HardStateRecord
+
+
+class RemovedMemberError(Exception):
+    """According to its log this member was removed from the cluster."""
+
+
+def expel_others(storage: Storage, identity: str) -> None:
+    """Remove all other members, if there are any, and give the cluster the new `identity`.
+
+    Call it before a node starts on the storage. The ids of the other members can never join again.
+    After a power failure only part of the records may be on disk; they take effect only when all
+    are there, and the next call writes the missing ones. Raises RemovedMemberError.
+    """
+    own = storage.identity.member_id
+    members = _member_ids(storage)
+    if own not in members:
+        raise RemovedMemberError(
+            f"member {own:x} was removed from its cluster and cannot form a new one: use "
+            "--force-new-cluster on a member that is left, or `pykvctl snapshot restore`"
+        )
+    others = [each for each in members if each != own]
+    # Removals already in the log still need the mark if power failed before it was written.
+    if not others and storage.conf_state.members() == (own,):
+        return
+    replay, state = storage.replay, storage.hard_state
+    term = max(state.term, replay.entries[-1].term if replay.entries else replay.snapshot.term)
+    # Make it a voter first: the remaining member may be a learner.
+    changes = [_change(Action.PROMOTE, own), *(_change(Action.REMOVE, each) for each in others)]
+    contents = [(EntryKind.CONF_CHANGE, as_conf_change(change).encode()) for change in changes]
+    request = identity_request(identity, replaces=True).SerializeToString()
+    contents.append(
+        (EntryKind.NORMAL, encode_batch(BatchId(0, 0), 0, [(Command.PUBLISH, request)]))
+    )
+    entries = [
+        EntryRecord(term, index, *content)
+        for index, content in enumerate(contents, replay.last_index + 1)
+    ]
+    mark = HardStateRecord(term, 0 if term > state.term else state.vote, entries[-1].index)
+    records: list[EntryRecord | HardStateRecord] = [*entries, mark]
+    storage.wal.commit(records)
+    for record in records:
+        replay.feed(record)
+    storage.hard_state = HardState(mark.term, mark.vote, mark.commit)
+
+
+def _member_ids(storage: Storage) -> list[int]:
+    """Members as of the last entry of the log; may include some whose addition was refused."""
+    members = set(storage.conf_state.members())
+    for entry in storage.replay.entries:
+        if entry.kind != EntryKind.CONF_CHANGE or not entry.data:
+            continue
+        for change in ConfChange.decode(entry.data).changes:
+            if change.kind is ConfChangeKind.REMOVE:
+                members.discard(change.node)
+            else:
+                members.add(change.node)
+    return sorted(members)
+
+
+def _change(action: Action, member_id: int) -> MemberChange:
+    return MemberChange(action, Member(member_id, "", ()), origin=0, sequence=0)

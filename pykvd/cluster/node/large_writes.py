@@ -1,0 +1,110 @@
+"""Keeps linearizable reads going while a cluster applies a large write (ADR 15).
+
+A read may be answered from the revision before a committed write as long as no member has shown
+that write. So the leader shows a large write first: the others make their changes at the same time,
+and then wait until it has the revision. While the leader of the entry's own term does not have it,
+no member has, and confirmed reads need not wait for their index.
+
+A committed membership change behind the write ends this, on the leader first: no member may
+campaign before it has applied the change, so none must wait for a leader then.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from struct import Struct
+from typing import TYPE_CHECKING
+
+from pykvd.common.errors import RpcError
+from pykvd.raft import Role
+
+if TYPE_CHECKING:
+    from pykvd.cluster.node.node import Node
+
+#: The kind of the call to the leader, and its answer: its `_first_in_term`, and its revision.
+REVISION = "revision"
+_ANSWER = Struct(">Qq")
+#: Seconds between two such calls.
+POLL_S = 0.01
+
+
+class LargeWrites:
+    """One member's part in this."""
+
+    def __init__(self, node: Node) -> None:
+        self._node = node
+        self._store = node.store
+        self._reads = node.reads
+        self._applying = node.applying
+        #: The highest revision that another member is known to have shown.
+        self._shown = 0
+        self._following: asyncio.Task[None] | None = None
+        node.answers[REVISION] = self._answer
+        node.applier.may_show = self._may_show
+
+    @property
+    def _first_in_term(self) -> int:
+        """The term whose large writes no member shows before this one; 0 for none."""
+        raft = self._node.raft
+        leads = raft.role is Role.LEADER and not raft.has_unapplied_conf_change()
+        return raft.term if leads else 0
+
+    async def _answer(self, _payload: bytes) -> bytes:
+        return _ANSWER.pack(self._first_in_term, self._store.revision)
+
+    @property
+    def _is_free(self) -> bool:
+        raft = self._node.raft
+        # After an election the earlier leader cannot confirm reads any more.
+        if raft.role is Role.LEADER or self._shown > self._store.revision:
+            return True
+        return raft.has_unapplied_conf_change()
+
+    def _may_show(self) -> bool:
+        """Whether the write in progress may get its revision; if not, applying is blocked."""
+        if not self._is_free:
+            self._applying.block()
+        return self._is_free
+
+    def attend(self) -> None:
+        """Answer reads, or ask the leader; call it after every turn in which a write has paused."""
+        if not self._node.applier.in_large_write:
+            return
+        if self._first_in_term == self._applying.term:
+            self._reads.answer_early(self._reads.confirmed)
+        if self._is_free:
+            self._applying.unblock()
+        elif self._following is None:
+            self._following = asyncio.get_running_loop().create_task(self._follow())
+
+    async def _follow(self) -> None:
+        try:
+            while self._node.applier.in_large_write and not self._is_free:
+                await self._ask_leader()
+                if not self._is_free:
+                    await asyncio.sleep(POLL_S)
+        finally:
+            self._following = None
+        self.attend()
+
+    async def _ask_leader(self) -> None:
+        node = self._node
+        if not (node.network and node.leader) or node.is_leader:
+            return
+        # Only reads that began before the leader answers may rely on the answer.
+        reads, before, term = self._reads.confirmed, self._store.revision, self._applying.term
+        try:
+            answer = await node.network.call(
+                node.leader, REVISION, b"", node.config.election_timeout
+            )
+        except RpcError:
+            return
+        first_in_term, revision = _ANSWER.unpack(answer)
+        self._shown = max(self._shown, revision)
+        if revision <= before and first_in_term == term == node.raft.term:
+            self._reads.answer_early(reads)
+
+    def stop(self) -> None:
+        """Stop asking."""
+        if self._following:
+            self._following.cancel()

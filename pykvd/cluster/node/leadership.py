@@ -1,0 +1,153 @@
+"""Collects the voters' reports on the leader, and hands over when `Succession` says so."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+from typing import TYPE_CHECKING
+
+from pykvd.cluster.autopilot.leadership import Move, Reason, Report, Succession, Voter
+from pykvd.cluster.node.disks import DiskWatch, WatchedFile
+from pykvd.common.errors import Code, RpcError
+from pykvd.common.logs import get_logger
+from pykvd.raft import Role
+
+if TYPE_CHECKING:
+    from pykvd.cluster.node.node import Node
+    from pykvd.store.datadir.storage import Storage
+
+#: The kind of call that a member answers with its `Report`, as a JSON object.
+REPORT = "report"
+#: The part of an election timeout that a member may take to answer.
+ANSWER_SHARE = 0.25
+#: Election timeouts by which a member that should not lead lets the others campaign first.
+RELUCTANCE = 3
+
+_log = get_logger("node")
+
+
+class Leadership:
+    """Keeps the lead with a member that is fit for it."""
+
+    def __init__(self, node: Node, storage: Storage) -> None:
+        self._node = node
+        self._timeout = timeout = node.config.election_timeout
+        driver, backend = node.driver, storage.backend
+        self.disks = DiskWatch(
+            WatchedFile(
+                "log", lambda: storage.wal.directory, lambda: (driver.writing(), 0), timeout
+            ),
+            WatchedFile("store", lambda: backend.environment.path, backend.writing, timeout),
+            node.log.sync_seconds,
+            timeout,
+        )
+        #: Set when this member is about to stop or leave: it must not be given the lead.
+        self.stopping = False
+        self._loop = asyncio.get_running_loop()
+        self._ticked = self._looked = self._loop.time()
+        self._succession: Succession | None = None
+        self._looking: asyncio.Task[None] | None = None
+        self._voters: dict[int, Voter] = {}
+        self._commit = 0
+        node.answers[REPORT] = self._answer
+
+    @property
+    def reluctant(self) -> bool:
+        """Whether this member should lead only if no other can."""
+        return self.disks.stalled or not self._node.config.leader_priority
+
+    def tick(self, now: float) -> None:
+        """Time the disks; as leader, ask for reports when it is time."""
+        node, heartbeat = self._node, self._node.config.heartbeat_interval
+        # While the process stood still, finished writes could not be reported.
+        self.disks.tick(min(now - self._ticked, 2 * heartbeat))
+        self._ticked = now
+        node.raft.delay_campaigns(RELUCTANCE if self.reluctant else 0)
+        if not node.is_leader:
+            self._succession, self._voters = None, {}
+        elif self.disks.stalled or now - self._looked >= self._timeout:
+            idle = self._looking is None or self._looking.done()
+            if idle and len(node.membership.members) > 1:
+                self._looked, self._looking = now, self._loop.create_task(self._look())
+
+    def stop(self) -> None:
+        """Stop asking."""
+        if self._looking:
+            self._looking.cancel()
+
+    def is_stalled(self, member_id: int) -> bool:
+        """Whether a voter's log has stopped syncing, as far as this leader knows."""
+        voter = self._voters.get(member_id)
+        return voter is not None and voter.report.log_wait >= self._timeout
+
+    def best_successor(self) -> int:
+        """The active other voter that is best fit to lead; 0 if there is none."""
+        status = self._node.raft.status()
+        voters = [
+            (self._fitness(member), progress.match, member)
+            for member, progress in status.progress.items()
+            if member != status.id and member in status.conf_state.voters and progress.recent_active
+        ]
+        return max(voters)[-1] if voters else 0
+
+    def _fitness(self, member_id: int) -> tuple[bool, int]:
+        voter = self._voters.get(member_id) or Voter(member_id, Report())
+        return voter.is_fit and voter.report.slowest < self._timeout, voter.report.priority
+
+    async def _look(self) -> None:
+        node = self._node
+        before = node.raft.status()
+        voters = before.conf_state.voters
+        others = [each for each in voters if each != node.member_id]
+        reports = await asyncio.gather(*map(self._ask, others))
+        status = node.raft.status()
+        if status.role is not Role.LEADER or status.conf_state.voters != voters:
+            return
+        # Under load a healthy follower is always a little behind the present commit index.
+        needed, self._commit = self._commit if self._succession else before.commit, status.commit
+        self._voters = {
+            member: Voter(member, report, status.progress[member].match >= needed)
+            for member, report in zip(others, reports, strict=True)
+            if report
+        }
+        if status.transferee:
+            return
+        self._succession = self._succession or Succession(node.member_id, self._timeout)
+        answered, now = list(self._voters.values()), self._loop.time()
+        if move := self._succession.next_move(self._report(), answered, len(voters), now):
+            self._hand_over(move)
+
+    def _hand_over(self, move: Move) -> None:
+        node = self._node
+        log = _log.info if move.reason is Reason.PRIORITY else _log.warn
+        log(f"handing leadership to {node.event_log.name(move.to)}", reason=move.reason.value)
+        node.raft.transfer_leader(move.to)
+        node.driver.process()
+
+    async def _ask(self, member_id: int) -> Report | None:
+        network = self._node.network
+        assert network
+        try:
+            answer = await network.call(member_id, REPORT, b"", ANSWER_SHARE * self._timeout)
+        except RpcError as error:
+            return Report() if error.code == Code.UNIMPLEMENTED else None
+        fields = json.loads(answer)
+        return Report(**{name: fields[name] for name in Report._fields if name in fields})
+
+    async def _answer(self, _payload: bytes) -> bytes:
+        return json.dumps(self._report()._asdict()).encode()
+
+    def _report(self) -> Report:
+        node, disks, network = self._node, self.disks, self._node.network
+        assert network
+        members = node.membership.members
+        return Report(
+            priority=node.config.leader_priority,
+            log_wait=disks.log.wait,
+            store_wait=disks.store.wait,
+            slowest=disks.slowest,
+            sync=disks.sync,
+            reaches=[each for each in members if network.connected_since(each) is not None],
+            stopping=self.stopping,
+            corrupt=bool(node.store.backend.altered),
+        )

@@ -1,0 +1,171 @@
+"""The leader's work for leases: revoke expired ones, record the remaining time of the others."""
+
+import asyncio
+from collections.abc import Callable
+from typing import Protocol
+
+from google.protobuf.message import Message
+
+from pykvd.cluster.node.responder import IGNORED, IgnoredOutcome, Responder
+from pykvd.common.errors import Code
+from pykvd.common.steps import STEP
+from pykvd.pb import rpc_pb2 as rpc
+from pykvd.store.apply.commands import Command
+from pykvd.store.auth.identity import ITSELF, Identity
+from pykvd.store.lessor import Lease, Lessor
+from pykvd.store.overdue import Overdue
+
+#: Revokes that are proposed and not applied, at most: other commands wait behind them.
+EXPIRY_BATCH = 500
+#: Seconds between two looks for expired leases (etcd's figure).
+EXPIRY_INTERVAL = 0.5
+CHECKPOINT_BATCH = 1000
+
+
+class Propose(Protocol):
+    """`Node.propose`."""
+
+    def __call__(
+        self,
+        command: Command,
+        payload: bytes,
+        request: Message,
+        responder: Responder,
+        *,
+        as_leader: bool,
+        caller: Identity | None = None,
+    ) -> None:
+        """Have a command replicated and applied."""
+
+
+class LeaseKeeper:
+    """Proposes revokes and checkpoints while this member leads.
+
+    It waits until `keeps()` is true: before the member has applied what earlier leaders did, its
+    clocks may lack renewals that those have answered.
+    """
+
+    def __init__(
+        self,
+        lessor: Lessor,
+        propose: Propose,
+        keeps: Callable[[], bool],
+        *,
+        checkpoint_interval: float,
+        retry_after: float,
+    ) -> None:
+        self._lessor = lessor
+        self._propose = propose
+        self._keeps = keeps
+        self._checkpoint_interval = checkpoint_interval
+        self._retry_after = retry_after
+        self._loop = asyncio.get_running_loop()
+        self._now = self._loop.time
+        self._overdue = Overdue()
+        self._revoking = 0
+        self._continuing = self._stopped = False
+        #: Leases that this member found expired.
+        self.expired = 0
+
+    def expire(self) -> None:
+        """Propose to revoke each expired lease; each gets its own revision.
+
+        This is one step; more follow in later turns of the loop, and when revokes are applied.
+        """
+        lessor, now = self._lessor, self._now()
+        if lessor.start_clocks():
+            self._continue_soon()
+        if self._stopped or not self._keeps():
+            return
+        for lease_id in lessor.expired(now, STEP):
+            self._overdue.add(lessor.leases[lease_id])
+        for lease_id in self._overdue.take(EXPIRY_BATCH - self._revoking):
+            lease = lessor.leases.get(lease_id)
+            # While it waited it may have been revoked, or got a new clock after an election.
+            if lease and lease.expiry <= now:
+                self._revoke(lease_id)
+        if lessor.has_due(now) or (self._overdue and self._revoking < EXPIRY_BATCH):
+            self._continue_soon()
+
+    def _continue_soon(self) -> None:
+        if not self._continuing:
+            self._continuing = True
+            self._loop.call_soon(self._continue)
+
+    def _continue(self) -> None:
+        self._continuing = False
+        self.expire()
+
+    def _revoke(self, lease_id: int) -> None:
+        request = rpc.LeaseRevokeRequest(ID=lease_id)
+        payload, expiry = request.SerializeToString(), _Expiry(self, lease_id)
+        self._propose(Command.LEASE_REVOKE, payload, request, expiry, as_leader=True, caller=ITSELF)
+        self.expired += 1
+        self._revoking += 1
+
+    def revoke_ended(self, lease_id: int, *, gone: bool) -> None:
+        """A revoke has its outcome; unless the lease is `gone`, it expires again later."""
+        self._revoking -= 1
+        if not gone:
+            self._lessor.retry(lease_id, self._now() + self._retry_after)
+        elif self._overdue:
+            self._continue_soon()
+
+    def stop(self) -> None:
+        """Propose nothing more."""
+        self._stopped = True
+
+    def checkpoint(self) -> None:
+        """Propose to record the remaining time of leases that were not renewed for a while."""
+        if self._keeps():
+            self._checkpoint_some(list(self._lessor.leases.values()), 0, CHECKPOINT_BATCH)
+
+    def _checkpoint_some(self, leases: list[Lease], start: int, most: int) -> None:
+        """Examine a step of leases now, and the others later, until `most` are recorded."""
+        if self._stopped or not self._keeps():
+            return
+        present = self._lessor.leases
+        some = [each for each in leases[start : start + STEP] if present.get(each.id) is each]
+        left = self._lessor.to_checkpoint(self._now(), self._checkpoint_interval, some)
+        due = [pair for pair in left if self._has_lost_a_tenth(*pair)][:most]
+        if due:
+            request = self._checkpoint_request(due)
+            payload = request.SerializeToString()
+            self._propose(Command.LEASE_CHECKPOINT, payload, request, IGNORED, as_leader=True)
+        if len(due) < most and start + STEP < len(leases):
+            self._loop.call_soon(self._checkpoint_some, leases, start + STEP, most - len(due))
+
+    def _has_lost_a_tenth(self, lease_id: int, remaining: int) -> bool:
+        lease = self._lessor.leases[lease_id]
+        recorded = lease.remaining or lease.ttl
+        return recorded - remaining >= max(self._checkpoint_interval, lease.ttl / 10)
+
+    def last_checkpoint(self) -> rpc.LeaseCheckpointRequest:
+        """The remaining time of every lease, for a graceful stop."""
+        while self._lessor.start_clocks():
+            pass
+        left = self._lessor.to_checkpoint(self._now(), 0.0) if self._keeps() else []
+        return self._checkpoint_request(left)
+
+    def _checkpoint_request(self, leases: list[tuple[int, int]]) -> rpc.LeaseCheckpointRequest:
+        """A command that records `(id, remaining seconds)`."""
+        for lease_id, _ in leases:
+            self._lessor.leases[lease_id].recording += 1
+        checkpoints = [rpc.LeaseCheckpoint(ID=lease, remaining_TTL=left) for lease, left in leases]
+        return rpc.LeaseCheckpointRequest(checkpoints=checkpoints)
+
+
+class _Expiry(IgnoredOutcome):
+    """Reports the outcome of an expired lease's revoke."""
+
+    def __init__(self, keeper: LeaseKeeper, lease_id: int) -> None:
+        self._keeper = keeper
+        self._lease_id = lease_id
+
+    def reply(self, message: bytes) -> None:  # noqa: ARG002
+        """The lease is revoked."""
+        self._keeper.revoke_ended(self._lease_id, gone=True)
+
+    def fail(self, code: int, message: str) -> None:  # noqa: ARG002
+        """Try again later, unless the lease is gone."""
+        self._keeper.revoke_ended(self._lease_id, gone=code == Code.NOT_FOUND)

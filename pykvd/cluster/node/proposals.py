@@ -1,0 +1,368 @@
+"""Proposals: batched into one raft entry per turn of the loop, and answered when it is applied.
+
+While everything that waits fits into one entry, no client is identified. Otherwise the commands go
+through the `Backlog`, where clients take turns.
+"""
+
+import asyncio
+from collections.abc import Callable, Sequence
+from typing import Final, NamedTuple
+
+from google.protobuf.message import Message
+
+from pykvd.cluster.node.backlog import COMMAND_COST, ENTRY_COST_MIN, Backlog, EntryLimit, cost_of
+from pykvd.cluster.node.driver import RaftDriver
+from pykvd.cluster.node.responder import FutureResponder, Responder, Waiting, refuse
+from pykvd.common.errors import Code, Failure
+from pykvd.raft import NONE, ProposalDropped
+from pykvd.store.apply.commands import BatchId, Command, Request, encode_batch, sign
+from pykvd.store.auth.identity import Identity
+
+#: Batches in flight at a time; a second one keeps the disks busy while the first is applied.
+MAX_IN_FLIGHT: Final = 2
+#: A long backlog is searched for late commands at every nth tick only.
+SWEEP_TICKS: Final = 5
+SHORT_BACKLOG: Final = 1000
+#: Looking up a member of an enumeration is slow in Python 3.11.
+_PUT: Final = Command.PUT
+
+
+class Proposal:
+    """A command to replicate; `since` is a time at most a tick before it arrived."""
+
+    __slots__ = (
+        "as_leader",
+        "caller",
+        "command",
+        "cost",
+        "payload",
+        "peer",
+        "request",
+        "responder",
+        "since",
+    )
+
+    def __init__(
+        self,
+        command: Command,
+        payload: bytes,
+        request: Request,
+        responder: Responder,
+        as_leader: bool,
+        caller: Identity | None,
+        since: float,
+    ) -> None:
+        self.command = command
+        self.payload = payload
+        self.request = request
+        self.responder = responder
+        self.as_leader = as_leader
+        self.caller = caller
+        self.since = since
+        #: The address of the client that waits for it; empty if the server itself does.
+        self.peer: str = getattr(responder, "peer", "")
+        self.cost = len(payload) + (COMMAND_COST if command is _PUT else cost_of(request))
+
+
+class InFlightBatch(NamedTuple):
+    """A batch in flight; the times are on the loop's clock."""
+
+    begun: float
+    """When its first command was proposed."""
+    sent: float
+    """When Raft was given the batch."""
+    term: int
+    """Of the leader that Raft gave it to."""
+    proposals: list[Proposal]
+
+
+class Proposals:
+    """Proposals that are not applied yet. Each is answered within `timeout` seconds.
+
+    `hold` is as for `Backlog`. While `store_lags()`, one small entry is proposed at each tick.
+    """
+
+    def __init__(
+        self,
+        driver: RaftDriver,
+        member_id: int,
+        timeout: float,
+        time_ns: Callable[[], int],
+        *,
+        hold: Callable[[str, bool], None],
+        store_lags: Callable[[], bool],
+    ) -> None:
+        self._driver = driver
+        self._raft = driver.raft
+        self._member_id = member_id
+        self._timeout = timeout
+        self._time_ns = time_ns
+        self._loop = asyncio.get_running_loop()
+        # Higher than before a restart: entries of that time may still be in the log.
+        self._sequence = time_ns()
+        self._now = self._loop.time
+        #: Commands that have arrived since the last entry was made, and their cost.
+        self._batch: list[Proposal] = []
+        self._batch_cost = 0
+        self._batch_begun = 0.0
+        self._ticked = self._now()
+        self.backlog = Backlog(hold)
+        #: Batches that did not get into the log; they come before all others.
+        self._again: list[list[Proposal]] = []
+        self._limit = EntryLimit()
+        self._store_lags = store_lags
+        self._throttled = False
+        self._ticks = 0
+        #: When a batch of this member was last committed.
+        self._committed_at = 0.0
+        self._flush_armed = False
+        #: Batches up to this one no longer count as in flight.
+        self._settled = self._sequence
+        self._waiting: dict[int, InFlightBatch] = {}
+        self._stopped = False
+        #: Proposals that were answered with a failure before they were applied.
+        self.failed = 0
+        #: Those of them that were refused because of overload.
+        self.refused = 0
+
+    @property
+    def pending(self) -> int:
+        """Proposals that wait to be applied."""
+        batches = [self._batch, *self._again, *(each.proposals for each in self._waiting.values())]
+        return len(self.backlog) + sum(map(len, batches))
+
+    @property
+    def queued(self) -> bool:
+        """Whether commands wait to be proposed."""
+        return bool(self._batch or self._again or self.backlog.cost)
+
+    def deadline(self) -> float:
+        """The deadline, on the loop's clock, of a request that begins now."""
+        return self._loop.time() + self._timeout
+
+    def propose(
+        self,
+        command: Command,
+        payload: bytes,
+        request: Request,
+        responder: Responder,
+        *,
+        as_leader: bool = False,
+        caller: Identity | None = None,
+    ) -> None:
+        """Replicate and apply a command; the responder gets the outcome.
+
+        With `as_leader` it fails if this member loses leadership before it is in the log. The
+        permissions of `caller` are checked when it is applied.
+        """
+        if self._stopped:
+            raise Failure.STOPPED.error()
+        if not self._batch:
+            self._batch_begun = self._now()
+        proposal = Proposal(command, payload, request, responder, as_leader, caller, self._ticked)
+        self._batch.append(proposal)
+        self._batch_cost += proposal.cost
+        if not self._flush_armed:
+            self.arm()
+
+    async def execute(
+        self,
+        command: Command,
+        request: Message,
+        caller: Identity | None = None,
+        call: Waiting | None = None,
+    ) -> bytes:
+        """Propose and wait; returns the serialized response. Raises RpcError.
+
+        `call` is the client's call on whose behalf this is done, if any: when it ends, a command
+        that is not proposed yet is dropped.
+        """
+        responder = FutureResponder(call)
+        self.propose(command, request.SerializeToString(), request, responder, caller=caller)
+        return await responder.future
+
+    def arm(self) -> None:
+        """Propose the gathered commands at the end of this turn of the loop."""
+        if not self._flush_armed and (self._batch or self.backlog.cost or self._again):
+            self._flush_armed = True
+            self._loop.call_soon(self._flush)
+
+    def _flush(self) -> None:
+        self._flush_armed = False
+        backlog = self.backlog
+        if (
+            backlog.cost
+            # Splitting a batch that is only a little too large costs more than it saves.
+            or self._batch_cost > 2 * self._limit.cost
+            or backlog.estimates
+            or self._throttled
+        ):
+            self._queue_batch()
+        if not self._throttled:
+            self._propose_entry(self._limit.cost)
+
+    def _queue_batch(self) -> None:
+        """Move the commands that have arrived to the backlog."""
+        batch, self._batch, self._batch_cost = self._batch, [], 0
+        for each in batch:
+            each.since = max(each.since, self._batch_begun)
+        self._refuse([each for each in batch if not self.backlog.add(each)])
+
+    def _next_batch(self, limit: int) -> list[Proposal]:
+        if self._again:
+            return self._again.pop(0)
+        if self.backlog.cost:
+            return self.backlog.take(limit)
+        batch, self._batch, self._batch_cost = self._batch, [], 0
+        return batch
+
+    def _propose_entry(self, limit: int) -> None:
+        if self._raft.leader == NONE or self._sequence - self._settled >= MAX_IN_FLIGHT:
+            return
+        waited = bool(self.backlog.cost or self._again)
+        batch = _drop_abandoned(self._next_batch(limit))
+        if not batch:
+            self.arm()
+            return
+        self._sequence += 1
+        commands = [
+            sign(each.command, each.payload, each.caller)
+            if each.caller
+            else (each.command, each.payload)
+            for each in batch
+        ]
+        data = encode_batch(BatchId(self._member_id, self._sequence), self._time_ns(), commands)
+        try:
+            self._raft.propose(data)
+        except ProposalDropped:
+            self._sequence -= 1
+            self._again.insert(0, batch)
+            return
+        begun = min(each.since for each in batch) if waited else self._batch_begun
+        self._waiting[self._sequence] = InFlightBatch(begun, self._now(), self._raft.term, batch)
+        self._driver.process()
+
+    def take(self, batch: BatchId) -> InFlightBatch | None:
+        """Take the proposals of a batch that is being applied, if they are ours and still wait."""
+        if batch.origin != self._member_id:
+            return None
+        # Earlier batches are applied too, or were lost on the way to the leader.
+        self._settled = max(self._settled, batch.sequence)
+        in_flight = self._waiting.pop(batch.sequence, None)
+        if in_flight is not None:
+            self._committed_at = now = self._now()
+            self._limit.observe(now - in_flight.sent, full=self.backlog.cost > 0)
+        return in_flight
+
+    def tick(self, now: float) -> None:
+        """Fail proposals whose time is over; try again to propose the others."""
+        sent_before = now - self._timeout
+        late = [number for number, each in self._waiting.items() if each.sent < sent_before]
+        for number in late:
+            self._settled = max(self._settled, number)
+            self._fail(self._waiting.pop(number).proposals, Failure.TIMEOUT)
+        self._ticked = now
+        self._ticks += 1
+        if len(self.backlog) <= SHORT_BACKLOG or self._ticks % SWEEP_TICKS == 0:
+            self._give_up(sent_before)
+        self.backlog.age()
+        self._throttled = self._store_lags()
+        self._flush()
+        if self._throttled:
+            self._propose_entry(ENTRY_COST_MIN)
+
+    def _remove(self, unwanted: Callable[[Proposal], bool]) -> list[Proposal]:
+        """Take out and return the unwanted commands among those that are not proposed yet."""
+        removed = self.backlog.remove(unwanted)
+        for batch in (*self._again, self._batch):
+            kept: list[Proposal] = []
+            for each in batch:
+                (removed if unwanted(each) else kept).append(each)
+            batch[:] = kept
+        self._batch_cost = sum(each.cost for each in self._batch)
+        return removed
+
+    def _give_up(self, since_before: float) -> None:
+        """Fail commands that have waited too long to be proposed; they never take effect.
+
+        If other commands were committed meanwhile, the cause is overload, and clients should not
+        repeat them at once. Otherwise they may: etcd answers DEADLINE_EXCEEDED too.
+        """
+        if not self.queued:
+            return
+        late = _drop_abandoned(
+            self._remove(lambda each: each.since < since_before or each.responder.done)
+        )
+        if self._committed_at > since_before + self._timeout / 2:
+            self._refuse(late)
+        else:
+            self.failed += len(late)
+            _fail(late, Code.DEADLINE_EXCEEDED, "context deadline exceeded")
+
+    def _refuse(self, proposals: list[Proposal]) -> None:
+        self.refused += len(proposals)
+        self._fail(proposals, Failure.TOO_MANY_REQUESTS)
+
+    def leader_changed(self) -> None:
+        """Stop counting batches in flight against MAX_IN_FLIGHT: the old leader may lose them."""
+        self._settled = self._sequence
+        self._limit = EntryLimit()
+        self.arm()
+
+    def term_begun(self, term: int) -> None:
+        """Propose again what earlier leaders did not get into the log: it cannot take effect now.
+
+        Called when the first entry of `term` is applied. Entries of earlier terms come before it,
+        and leaders take no proposals that were sent to an earlier one.
+        """
+        numbers = [number for number, each in self._waiting.items() if each.term < term]
+        lost = [self._waiting.pop(number).proposals for number in numbers]
+        self._again[:0] = [[each for each in batch if not each.as_leader] for batch in lost]
+        leader_proposals = [each for batch in lost for each in batch if each.as_leader]
+        self._fail(leader_proposals, Failure.NOT_LEADER)
+        self.arm()
+
+    def snapshot_installed(self) -> None:
+        """Fail all pending proposals with TIMEOUT: a snapshot replaced part of the log.
+
+        We cannot know which of them it contains.
+        """
+        waiting, self._waiting = self._waiting, {}
+        self._settled = self._sequence
+        for in_flight in waiting.values():
+            self._fail(in_flight.proposals, Failure.TIMEOUT)
+        self.arm()
+
+    def drop_leader_proposals(self) -> None:
+        """Fail commands that only a leader may propose: the next one decides by its own clock."""
+        self._fail(self._remove(lambda each: each.as_leader), Failure.NOT_LEADER)
+
+    def stop(self) -> None:
+        """Fail all waiting proposals and refuse new ones."""
+        self._stopped = True
+        waiting = [each for in_flight in self._waiting.values() for each in in_flight.proposals]
+        waiting += self._remove(lambda _: True)
+        self._waiting, self._again = {}, []
+        self._fail(waiting, Failure.STOPPED)
+
+    def _fail(self, proposals: Sequence[Proposal], failure: Failure) -> None:
+        self.failed += len(proposals)
+        _fail(proposals, failure.code, failure.text)
+
+
+def _drop_abandoned(batch: list[Proposal]) -> list[Proposal]:
+    """Drop commands whose callers have given up; returns the others.
+
+    They may have waited long, for a leader or for earlier batches. A command that its caller has
+    given up must not take effect later.
+    """
+    wanted = [each for each in batch if not each.responder.done]
+    if len(wanted) < len(batch):
+        dropped = [each for each in batch if each.responder.done]
+        _fail(dropped, Code.CANCELLED, "context canceled")
+    return wanted
+
+
+def _fail(proposals: Sequence[Proposal], code: int, text: str) -> None:
+    for proposal in proposals:
+        refuse(proposal.responder, code, text)

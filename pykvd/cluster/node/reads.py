@@ -1,0 +1,199 @@
+"""Linearizable reads: they wait for a ReadIndex round and for local state to catch up."""
+
+import asyncio
+from collections.abc import Callable, Sequence
+from functools import partial
+from typing import NamedTuple, cast
+
+from pykvd.cluster.node.responder import Responder, refuse
+from pykvd.common.errors import Code, Failure, RpcError
+from pykvd.common.logs import get_logger
+from pykvd.net.transport.scheduler import SLICE_S, Scheduler, Sender
+from pykvd.raft import ProposalDropped, RawNode, ReadState
+
+#: Seconds after which a ReadIndex request counts as slow (etcd then repeats it).
+SLOW_S = 0.5
+#: Most seconds that reads wait for the answer to the last request before they get one of their own.
+#: A request costs as much as dozens of reads, but a distant leader should not add a round trip.
+PATIENCE_S = 0.005
+
+_log = get_logger("node")
+
+
+class _Read:
+    __slots__ = ("deadline", "read", "responder")
+
+    def __init__(
+        self, deadline: float, responder: Responder, read: Callable[[], bytes | None]
+    ) -> None:
+        self.deadline = deadline
+        self.responder = responder
+        self.read = read
+
+
+class _Round(NamedTuple):
+    """Reads that share a ReadIndex request, and when that was sent."""
+
+    asked: float
+    reads: list[_Read]
+
+
+class ReadQueue:
+    """Reads in flight (Raft thesis 6.4). Those that arrive during a request share the next one.
+
+    `process` sends Raft's messages after a request was made. Confirmed reads that do not fit a
+    slice take turns in `scheduler`.
+    """
+
+    def __init__(self, raft: RawNode, process: Callable[[], None], scheduler: Scheduler) -> None:
+        self._scheduler = scheduler
+        self._failure: Failure | None = None
+        self._raft = raft
+        self._process = process
+        self._loop = asyncio.get_running_loop()
+        self._context = 0
+        #: Until when new reads wait for the answer to the last request; 0 once it has come.
+        self._patient_until = 0.0
+        self._timer: asyncio.Handle | None = None
+        self._join_loop: list[_Read] = []
+        self._waiting: dict[int, _Round] = {}
+        self._confirmed: list[ReadState] = []
+        #: ReadIndex requests that took longer than SLOW_S, and reads that timed out.
+        self.slow = 0
+        self.failed = 0
+
+    def add(self, deadline: float, responder: Responder, read: Callable[[], bytes | None]) -> None:
+        """Answer `responder` with `read()` once it is linearizable, or fail it at the deadline."""
+        if not self._join_loop:
+            self._ask_later()
+        self._join_loop.append(_Read(deadline, responder, read))
+
+    def _ask_later(self) -> None:
+        if self._timer is not None:
+            self._timer.cancel()
+        if self._patient_until:
+            self._timer = self._loop.call_at(self._patient_until, self._ask)
+        else:
+            self._timer = self._loop.call_soon(self._ask)
+
+    def _ask(self) -> None:
+        """Send a ReadIndex request; without a leader the reads keep waiting."""
+        if not self._join_loop:
+            return
+        try:
+            self._raft.read_index((self._context + 1).to_bytes(8, "big"))
+        except ProposalDropped:
+            return
+        self._context += 1
+        self._waiting[self._context] = _Round(self._loop.time(), self._join_loop)
+        self._join_loop = []
+        self._patient_until = self._loop.time() + PATIENCE_S
+        self._process()
+
+    def confirm(self, states: Sequence[ReadState]) -> None:
+        """Take Raft's answers: reads may run once the index in them is applied."""
+        self._confirmed += states
+        if states and int.from_bytes(states[-1].context, "big") == self._context:
+            self._patient_until = 0.0
+            if self._join_loop:
+                self._ask_later()
+
+    def answer(self, applied: int) -> None:
+        """Run the reads that local state is recent enough for."""
+        if not self._confirmed:
+            return
+        states, self._confirmed = self._confirmed, []
+        ready: list[_Read] = []
+        for state in states:
+            if state.index > applied:
+                self._confirmed.append(state)
+                continue
+            answered = self._waiting.pop(int.from_bytes(state.context, "big"), None)
+            if answered:
+                self._note_time(answered)
+                ready += answered.reads
+        clock = self._scheduler.clock
+        end = clock() + SLICE_S if len(ready) > 1 else 0.0
+        for read in ready:
+            if not (end and clock() > end and self._defer(read)):
+                run_read(read.responder, read.read)
+
+    @property
+    def confirmed(self) -> set[bytes]:
+        """The contexts of Raft's answers whose index is not applied yet."""
+        return {state.context for state in self._confirmed}
+
+    def answer_early(self, contexts: set[bytes]) -> None:
+        """Run some of the `confirmed` reads now: no member has shown a newer state."""
+        self._confirmed = [
+            ReadState(0, state.context) if state.context in contexts else state
+            for state in self._confirmed
+        ]
+        self.answer(0)
+
+    def _defer(self, read: _Read) -> bool:
+        """Leave a client's read to the scheduler; returns False for other reads."""
+        try:
+            if not hasattr(read.responder, "metadata"):
+                return False
+            self._scheduler.submit(cast("Sender", read.responder), partial(self._run_later, read))
+        except Exception:  # noqa: BLE001 - one call's trouble is not that of the others
+            _log.exception("could not identify the client of a read")
+            return False
+        return True
+
+    def _run_later(self, read: _Read, _until: float) -> bool:
+        if self._failure:
+            refuse(read.responder, self._failure.code, self._failure.text)
+        elif not read.responder.done:
+            run_read(read.responder, read.read)
+        return False
+
+    def _note_time(self, answered: _Round) -> None:
+        took = self._loop.time() - answered.asked
+        if took > SLOW_S:
+            self.slow += 1
+            _log.warn("read index took too long", took=f"{took:.6f}s", reads=len(answered.reads))
+
+    def tick(self, now: float) -> None:
+        """Fail reads whose time is over; repeat the request for those that had no leader."""
+        self._join_loop = self._expire(self._join_loop, now)
+        for context, waiting in list(self._waiting.items()):
+            left = self._expire(waiting.reads, now)
+            if left:
+                self._waiting[context] = _Round(waiting.asked, left)
+            else:
+                del self._waiting[context]
+        self._ask()
+
+    def fail_all(self, failure: Failure) -> None:
+        """Fail all reads."""
+        self._failure = failure
+        reads = [read for waiting in self._waiting.values() for read in waiting.reads]
+        reads += self._join_loop
+        self._waiting, self._join_loop = {}, []
+        for read in reads:
+            refuse(read.responder, failure.code, failure.text)
+
+    def _expire(self, reads: list[_Read], now: float) -> list[_Read]:
+        for read in reads:
+            if read.deadline < now:
+                self.failed += 1
+                refuse(read.responder, Failure.TIMEOUT.code, Failure.TIMEOUT.text)
+        return [read for read in reads if read.deadline >= now]
+
+
+def run_read(responder: Responder, read: Callable[[], bytes | None]) -> None:
+    """Answer a read, unless it returns None and answers later itself.
+
+    Never raises: other reads share its round.
+    """
+    try:
+        response = read()
+        if response is not None:
+            responder.reply(response)
+    except RpcError as error:
+        refuse(responder, error.code, error.message)
+    except Exception:  # noqa: BLE001 - one call's trouble is not that of the others
+        _log.exception("could not answer a read")
+        refuse(responder, Code.UNKNOWN, "pykvd: internal error")

@@ -1,0 +1,221 @@
+"""Changes of the membership: proposes them one at a time, checks and follows applied ones."""
+
+import asyncio
+import math
+from collections.abc import Callable
+
+from pykvd.cluster.node.driver import RaftDriver
+from pykvd.cluster.node.event_log import EventLog
+from pykvd.cluster.node.network import Network
+from pykvd.cluster.node.responder import FutureResponder
+from pykvd.common.errors import Failure
+from pykvd.raft import (
+    ConfChange,
+    ConfChangeError,
+    ConfChangeKind,
+    ConfChangeSingle,
+    ConfState,
+    ProposalDropped,
+    Role,
+)
+from pykvd.store.apply.applier import Applier
+from pykvd.store.membership import Action, Member, MemberChange, Membership
+
+_KINDS = {
+    Action.REMOVE: ConfChangeKind.REMOVE,
+    Action.UPDATE: ConfChangeKind.UPDATE,
+    Action.PROMOTE: ConfChangeKind.ADD_VOTER,
+}
+
+
+#: The answer to a change that an earlier leader did not get into the log.
+_LOST = b"lost"
+
+
+class _Responder(FutureResponder):
+    """Waits for one attempt to make a change; `term` is that of the leader that it was given to."""
+
+    def __init__(self, change: MemberChange) -> None:
+        super().__init__()
+        self.change = change
+        self.term = math.inf
+
+
+class Reconfigurer:
+    """Proposes and applies membership changes. `retry` seconds pass between attempts.
+
+    `sequence` is higher than before a restart: changes of that time may still be in the log.
+    """
+
+    def __init__(
+        self,
+        driver: RaftDriver,
+        applier: Applier,
+        member_id: int,
+        *,
+        sequence: int,
+        timeout: float,
+        retry: float,
+    ) -> None:
+        self._driver = driver
+        self._raft = driver.raft
+        self._applier = applier
+        self._member_id = member_id
+        self._timeout = timeout
+        self._retry = retry
+        self._sequence = sequence
+        self._waiting: dict[int, _Responder] = {}
+
+    async def change(
+        self, action: Action, member: Member, check: Callable[[], object] | None = None
+    ) -> None:
+        """Change the membership through the log. Raises RpcError.
+
+        While an earlier change is not applied yet, this one waits for it. Before each attempt
+        `check` may raise RpcError: what was right at first may be wrong after a wait.
+        """
+        self._sequence += 1
+        change = MemberChange(action, member, self._member_id, self._sequence)
+        try:
+            async with asyncio.timeout(self._timeout):
+                while await self._attempt(change, check) == _LOST:
+                    pass
+        except TimeoutError:
+            raise Failure.TIMEOUT.error() from None
+        except ConfChangeError:
+            raise Failure.NOT_ENOUGH_STARTED.error() from None
+        finally:
+            self._waiting.pop(change.sequence, None)
+
+    async def _attempt(self, change: MemberChange, check: Callable[[], object] | None) -> bytes:
+        responder = self._waiting[change.sequence] = _Responder(change)
+        await self._propose(as_conf_change(change), responder, check)
+        return await responder.future
+
+    def term_begun(self, term: int) -> None:
+        """Propose again what earlier leaders did not get into the log (`Proposals.term_begun`)."""
+        for responder in self._waiting.values():
+            if responder.term < term:
+                responder.reply(_LOST)
+
+    async def _propose(
+        self, change: ConfChange, responder: _Responder, check: Callable[[], object] | None
+    ) -> None:
+        while True:
+            if check:
+                check()
+            try:
+                self._raft.propose_conf_change(change)
+            except ProposalDropped:
+                await asyncio.sleep(self._retry)
+                continue
+            responder.term = self._raft.term
+            self._driver.process()
+            return
+
+    def apply(self, raft_change: ConfChange) -> tuple[ConfState, MemberChange | None]:
+        """Apply a committed change; returns the configuration, and the change if it was made.
+
+        If the change is no longer possible, all members replace it with an empty one.
+        """
+        change = MemberChange.decode(raft_change.context) if raft_change.context else None
+        refusal = self._applier.change_member(change) if change else None
+        state = self._raft.apply_conf_change(ConfChange() if refusal else raft_change)
+        if change and change.origin == self._member_id:
+            self._answer(change, refusal)
+        return state, None if refusal else change
+
+    def _answer(self, change: MemberChange, refusal: Failure | None) -> None:
+        responder = self._waiting.pop(change.sequence, None)
+        if responder is None:
+            return
+        if refusal:
+            responder.fail(refusal.code, refusal.text)
+        else:
+            responder.reply(b"")
+
+    def member_removed(self) -> None:
+        """Answer callers who wanted this member removed: it may never apply the change itself."""
+        for responder in self._waiting.values():
+            change = responder.change
+            if change.action is Action.REMOVE and change.member.id == self._member_id:
+                responder.reply(b"")
+
+    def stop(self) -> None:
+        """Fail all waiting changes."""
+        for responder in self._waiting.values():
+            responder.fail(Failure.STOPPED.code, Failure.STOPPED.text)
+
+
+class MembershipFollower:
+    """Reacts to applied changes of the membership: connects, disconnects, or leaves the cluster.
+
+    `leave` is called when this member was removed and no longer leads.
+    """
+
+    def __init__(
+        self,
+        member_id: int,
+        membership: Membership,
+        event_log: EventLog,
+        network: Network | None,
+        *,
+        leave: Callable[[], None],
+    ) -> None:
+        self._member_id = member_id
+        self._membership = membership
+        self._event_log = event_log
+        self._network = network
+        self._leave = leave
+        #: Whether this member was removed from the cluster.
+        self.removed = member_id in membership.removed
+        #: Learners that became voters while this member led.
+        self.promotions = 0
+
+    def reach_members(self) -> None:
+        """Connect to the other members; those that are connected stay so."""
+        if self._network:
+            self._network.removed.update(self._membership.removed)
+        for member in self._membership.in_order():
+            self._reach(member)
+
+    def _reach(self, member: Member) -> None:
+        if self._network:
+            self._network.set_peer(member.id, member.peer_urls)
+
+    def _disconnect(self, member_id: int) -> None:
+        if self._network:
+            self._network.removed.add(member_id)
+            self._network.remove_peer(member_id)
+
+    def membership_changed(self, change: MemberChange, leader: int) -> None:
+        """Follow a change that was applied while `leader` led."""
+        member_id = change.member.id
+        member = self._membership.members.get(member_id)
+        self.promotions += change.action is Action.PROMOTE and leader == self._member_id
+        self._event_log.membership_changed(change)
+        if member is not None:
+            self._reach(member)
+        elif member_id == self._member_id:
+            # A removed leader stays until a majority of the others knows (thesis 4.2.2).
+            self.removed = True
+            if leader != self._member_id:
+                self._leave()
+        elif member_id != leader:
+            self._disconnect(member_id)
+
+    def role_changed(self, leader_before: int, role: Role) -> None:
+        """Disconnect a removed leader, which led until a majority knew of its removal."""
+        if leader_before in self._membership.removed and leader_before != self._member_id:
+            self._disconnect(leader_before)
+        if self.removed and role is not Role.LEADER:
+            self._leave()
+
+
+def as_conf_change(change: MemberChange) -> ConfChange:
+    """Encode a membership change for Raft, with everything that applying it needs."""
+    kind = _KINDS.get(change.action)
+    if kind is None:
+        learner = change.member.is_learner
+        kind = ConfChangeKind.ADD_LEARNER if learner else ConfChangeKind.ADD_VOTER
+    return ConfChange((ConfChangeSingle(kind, change.member.id),), context=change.encode())

@@ -1,0 +1,74 @@
+"""The callers that wait for the outcome of a command or a read."""
+
+import asyncio
+from typing import Protocol
+
+from pykvd.common.errors import RpcError
+from pykvd.common.logs import get_logger
+
+_log = get_logger("node")
+
+
+class Waiting(Protocol):
+    """A call that its client may give up."""
+
+    @property
+    def done(self) -> bool:
+        """Whether the caller has stopped waiting; its command must then not be proposed."""
+
+
+class Responder(Waiting, Protocol):
+    """Takes the outcome of a command; calls of the transport implement it."""
+
+    def reply(self, message: bytes) -> None:
+        """Take the serialized response."""
+
+    def fail(self, code: int, message: str) -> None:
+        """Take an error: a refusal, or (Unavailable, DeadlineExceeded) an unknown outcome."""
+
+
+def refuse(responder: Responder, code: int, text: str) -> None:
+    """Fail a responder. Never raises: the remaining responders must be answered too."""
+    try:
+        responder.fail(code, text)
+    except Exception:  # noqa: BLE001 - one call's trouble is not that of the others
+        _log.exception("could not deliver an error to its caller")
+
+
+class FutureResponder:
+    """Lets a coroutine await a command, on behalf of a client's `call` if one is given."""
+
+    def __init__(self, call: Waiting | None = None) -> None:
+        self._call = call
+        self.peer: str = getattr(call, "peer", "")
+        self.future: asyncio.Future[bytes] = asyncio.get_running_loop().create_future()
+
+    @property
+    def done(self) -> bool:
+        """Whether the coroutine was answered or cancelled, or its client has left."""
+        return self.future.done() or (self._call is not None and self._call.done)
+
+    def reply(self, message: bytes) -> None:
+        """Resolve the future."""
+        if not self.future.done():
+            self.future.set_result(message)
+
+    def fail(self, code: int, message: str) -> None:
+        """Fail the future with RpcError."""
+        if not self.future.done():
+            self.future.set_exception(RpcError(code, message))
+
+
+class IgnoredOutcome:
+    """Ignores the outcome of a command that the server itself wants."""
+
+    done = False
+
+    def reply(self, message: bytes) -> None:
+        """Ignore it."""
+
+    def fail(self, code: int, message: str) -> None:
+        """Ignore it."""
+
+
+IGNORED = IgnoredOutcome()

@@ -1,0 +1,130 @@
+"""Snapshots between members: the store's state, streamed to one, received and put in place."""
+
+import asyncio
+from collections.abc import Callable
+from dataclasses import replace
+from pathlib import Path
+
+import lmdb
+
+from pykvd.cluster.node.network import Network
+from pykvd.common.logs import get_logger
+from pykvd.raft import Message, Snapshot
+from pykvd.store.datadir.committer import Committer
+from pykvd.store.datadir.storage import Storage, received_marks, state_of
+from pykvd.store.mvcc.tables import META_TABLE
+
+#: Pause after a failed snapshot, in seconds; doubled after each further failure.
+RETRY_MIN = 0.25
+RETRY_MAX = 10.0
+
+_log = get_logger("snapshot")
+
+
+class SnapshotTransfer:
+    """Sends this member's state to others and installs theirs here."""
+
+    def __init__(
+        self,
+        storage: Storage,
+        committer: Committer,
+        report: Callable[[int, bool], None],
+        name: Callable[[int], str],
+    ) -> None:
+        """`report(member, ok)` tells Raft the outcome; after a failure Raft soon tries again.
+
+        `name` gives the name of a member in log lines.
+        """
+        self._name = name
+        self._report = report
+        self._storage = storage
+        self._committer = committer
+        self._received: tuple[int, Path] | None = None
+        #: By member. Invariant: one snapshot at a time is being sent to a member.
+        self._sending: dict[int, asyncio.Task[None]] = {}
+        #: Members in `_sending` for which the end is already reported.
+        self._reported: set[int] = set()
+        #: Consecutive failed snapshots, by member.
+        self._failures: dict[int, int] = {}
+        self._retries: set[asyncio.TimerHandle] = set()
+        self._stopped = False
+
+    def send(self, message: Message, network: Network) -> None:
+        """Send the state as it is now in answer to Raft's SNAPSHOT message.
+
+        After losing and regaining leadership Raft may ask while an earlier snapshot is still being
+        sent. The end of that one answers both requests; Raft then finds out what is still missing.
+        """
+        earlier = self._sending.get(message.to)
+        if earlier is not None:
+            if message.to in self._reported:
+                # Raft asks because of that report, and would wait for another for ever.
+                earlier.add_done_callback(lambda _: self.send(message, network))
+            return
+        if self._stopped:
+            return
+        self._reported.discard(message.to)
+        task = asyncio.get_running_loop().create_task(self._send(message, network))
+        self._sending[message.to] = task
+        task.add_done_callback(lambda _: self._sending.pop(message.to))
+
+    async def _send(self, message: Message, network: Network) -> None:
+        """Send the state and its index, which may be newer than what Raft asked for."""
+        handed_on = False  # The network reports the end.
+        try:
+            await self._committer.flush()
+            async with self._storage.backend.export() as export:
+                applied, conf_state = state_of(export.table(META_TABLE))
+                message = replace(message, snapshot=Snapshot(*applied, conf_state))
+                _log.info("sending a snapshot", to=self._name(message.to), index=applied[0])
+                handed_on = True
+                await network.send_snapshot(message, export)
+        except (OSError, lmdb.Error) as error:
+            _log.warn("cannot send a snapshot", to=self._name(message.to), error=str(error))
+            if not handed_on:
+                self.ended(message.to, ok=False)
+
+    def ended(self, member: int, *, ok: bool) -> None:
+        """Report the outcome of a snapshot to Raft; a failure only after a pause."""
+        if self._stopped:
+            return
+        if member in self._sending:
+            self._reported.add(member)
+        if ok:
+            self._failures.pop(member, None)
+            self._report(member, True)
+            return
+        failures = self._failures.get(member, 0)
+        self._failures[member] = failures + 1
+
+        def report() -> None:
+            self._retries.discard(timer)
+            self._report(member, False)
+
+        pause = min(RETRY_MIN * 2**failures, RETRY_MAX)
+        timer = asyncio.get_running_loop().call_later(pause, report)
+        self._retries.add(timer)
+
+    def received(self, message: Message, path: Path) -> None:
+        """Remember the file that belongs to a SNAPSHOT message."""
+        assert message.snapshot
+        self._received = (message.snapshot.index, path)
+
+    async def install(self, snapshot: Snapshot, reload: Callable[[], None]) -> None:
+        """Replace the store's file with the received one, then call `reload` to read it."""
+        assert self._received
+        index, path = self._received
+        assert index == snapshot.index
+        self._received = None
+        marks = received_marks(index, snapshot.term, self._storage.identity.cluster_id)
+        await self._storage.backend.install(path, reload, marks)
+        self._committer.installed(snapshot.index, snapshot.term)
+        _log.info("installed a snapshot", index=snapshot.index, term=snapshot.term)
+
+    def stop(self) -> None:
+        """Cancel the snapshots that are being sent."""
+        self._stopped = True
+        for task in self._sending.values():
+            task.cancel()
+        for timer in self._retries:
+            timer.cancel()

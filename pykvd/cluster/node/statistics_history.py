@@ -1,0 +1,102 @@
+"""Statistics of one member's last hour, for people without a monitoring system."""
+
+from __future__ import annotations
+
+from collections import deque
+from itertools import accumulate
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from pykvd.common.histogram import DISK_BOUNDS
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Sequence
+
+    from pykvd.cluster.node.request_timings import RequestTimings
+
+#: Seconds between two samples, and how many are kept: an hour.
+STEP_S: Final = 10.0
+SAMPLES: Final = 360
+#: Changes of the leader that are kept.
+ELECTIONS: Final = 100
+#: Operations of `RequestTimings.request_seconds` that change nothing.
+READS: Final = frozenset({"Range", "ReadonlyTxn"})
+_NOTHING: Final = [0] * (len(DISK_BOUNDS) + 1)
+
+
+class Load(NamedTuple):
+    """Requests of one kind in a step; times are upper bounds in seconds, 0 without requests."""
+
+    requests: int
+    median: float
+    slowest: float
+    """The 99th percentile."""
+
+
+class Sample(NamedTuple):
+    """What happened in the step that ended at `time_ns`."""
+
+    time_ns: int
+    reads: Load
+    writes: Load
+    size: int
+    """Bytes of the store's file."""
+
+
+class Election(NamedTuple):
+    """A change of leader as this member saw it; 0 means that the leader was lost."""
+
+    time_ns: int
+    leader: int
+    term: int
+
+
+class StatisticsHistory:
+    """Samples of the last hour, and the last changes of the leader."""
+
+    def __init__(
+        self, timings: RequestTimings, size: Callable[[], int], time_ns: Callable[[], int]
+    ) -> None:
+        self.samples: deque[Sample] = deque(maxlen=SAMPLES)
+        self.elections: deque[Election] = deque(maxlen=ELECTIONS)
+        self._timings = timings
+        self._size = size
+        self._time_ns = time_ns
+        self._next = 0.0
+        self._reads = self._writes = _NOTHING
+
+    def look(self, now: float) -> None:
+        """Take a sample if one is due; `now` is the loop's time in seconds."""
+        if now < self._next:
+            return
+        self._next = now + STEP_S
+        reads, self._reads = self._reads, self._counts(reads=True)
+        writes, self._writes = self._writes, self._counts(reads=False)
+        loads = _load(reads, self._reads), _load(writes, self._writes)
+        self.samples.append(Sample(self._time_ns(), *loads, self._size()))
+
+    def _counts(self, *, reads: bool) -> list[int]:
+        found = [
+            seconds.counts
+            for (name, _), seconds in self._timings.request_seconds.items()
+            if (name in READS) is reads
+        ]
+        return [sum(bucket) for bucket in zip(_NOTHING, *found, strict=True)]
+
+    def leader_changed(self, leader: int, term: int) -> None:
+        """Record the new leader."""
+        self.elections.append(Election(self._time_ns(), leader, term))
+
+
+def _load(before: Sequence[int], after: Sequence[int]) -> Load:
+    counts = [new - old for old, new in zip(before, after, strict=True)]
+    total = sum(counts)
+    return Load(total, _below(counts, total / 2), _below(counts, total * 0.99))
+
+
+def _below(counts: Sequence[int], wanted: float) -> float:
+    """The bound below which `wanted` observations are; 0 if there are none."""
+    if not wanted:
+        return 0.0
+    bounds = (*DISK_BOUNDS, 2 * DISK_BOUNDS[-1])
+    sums = accumulate(counts)
+    return next(bound for bound, sum_ in zip(bounds, sums, strict=True) if sum_ >= wanted)

@@ -1,0 +1,27 @@
+"""Runs the file work of snapshots in threads."""
+
+from __future__ import annotations
+
+import asyncio
+from typing import TYPE_CHECKING, TypeVar
+
+from pykvd.common.shield import shield
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+T = TypeVar("T")
+
+
+async def off_loop(work: Callable[..., T], *arguments: object) -> T:
+    """Run `work` in a thread.
+
+    A cancelled caller still waits for the thread, so that its files are not closed or removed
+    early.
+    """
+    future = asyncio.get_running_loop().run_in_executor(None, work, *arguments)
+    try:
+        return await shield(future)
+    except asyncio.CancelledError:
+        await asyncio.wait([future])
+        raise

@@ -1,0 +1,59 @@
+"""The interface of the member, as the peer service uses it."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Protocol
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Sequence
+    from pathlib import Path
+
+    from pykvd.raft import Message
+    from pykvd.store.announcement import Announcement
+
+
+def peer_fields(name_of: Callable[[int], str], member_id: int) -> dict[str, str]:
+    """A member as fields of a log line."""
+    return {"remote_peer_name": name_of(member_id), "remote_peer_id": f"{member_id:x}"}
+
+
+class PeerHandler(Protocol):
+    """The member behind a `PeerNetwork`.
+
+    All methods are called on the loop, never from within a method of `PeerNetwork`.
+    """
+
+    def receive(self, messages: Sequence[Message]) -> None:
+        """A batch of raft messages, all from one member and in the order of sending."""
+
+    def unreachable(self, peer_id: int) -> None:
+        """Messages to this member were probably lost."""
+
+    def removed_from_cluster(self) -> None:
+        """Another member refused this one because it was removed. Called once."""
+
+    def snapshot_sent(self, peer_id: int, ok: bool) -> None:
+        """A snapshot was installed by the member `peer_id`, or was given up."""
+
+    async def snapshot_received(self, message: Message, path: Path) -> None:
+        """Install a snapshot: the SNAPSHOT message and its complete, synced and verified file.
+
+        The file may be moved; otherwise it is deleted afterwards. After a return the sender gets a
+        success; may raise RpcError. It is not cancelled if the connection is lost.
+        """
+
+    async def forwarded(self, kind: str, payload: bytes) -> bytes:
+        """Serve a call from another member. May raise RpcError; cancelled if the caller leaves."""
+        ...
+
+    def name_of(self, member_id: int) -> str:
+        """The name of a member for the log; empty for unknown ones."""
+        ...
+
+    def announcement(self, to: int) -> Announcement:
+        """What this member tells the member `to`; by it senders are accepted or refused."""
+        ...
+
+    def members(self) -> Sequence[bytes]:
+        """The members, each as `Member.encode()` has it, for one that wants to join."""
+        ...

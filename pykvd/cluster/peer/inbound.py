@@ -1,0 +1,259 @@
+"""The server side of the peer service: checks senders and passes their messages on."""
+
+from __future__ import annotations
+
+import asyncio
+from collections import Counter
+from typing import TYPE_CHECKING
+
+from pykvd.cluster.peer import wire
+from pykvd.cluster.peer.handler import peer_fields
+from pykvd.common.errors import Code, RpcError
+from pykvd.common.logs import get_logger
+from pykvd.raft import MessageKind
+from pykvd.store.announcement import is_foreign, refusal
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Mapping
+
+    from pykvd.cluster.peer.handler import PeerHandler
+    from pykvd.cluster.peer.limits import PeerLimits
+    from pykvd.net.transport import Call, Stream
+    from pykvd.store.announcement import Announcement
+
+#: The kind with which `Join` calls are passed to the member.
+JOIN = "join"
+REMOVED_TEXT = "etcdserver: the member has been permanently removed from the cluster"
+
+_log = get_logger("peer")
+
+
+class PeerValidator:
+    """Checks the greetings of senders."""
+
+    def __init__(
+        self,
+        member_id: int,
+        cluster_id: int,
+        removed: set[int],
+        handler: PeerHandler,
+    ) -> None:
+        self._handler = handler
+        self._member_id = member_id
+        self._cluster_id = cluster_id
+        self._removed = removed
+        self._refused: dict[int, str] = {}
+
+    def check(self, metadata: Mapping[str, str | bytes]) -> wire.Handshake:
+        """Return the greeting of an accepted sender; raises RpcError to refuse it."""
+        handshake = wire.Handshake.parse(metadata)
+        try:
+            self._check(handshake)
+        except RpcError as error:
+            self._note(handshake, error)
+            raise
+        self._refused.pop(handshake.sender, None)
+        return handshake
+
+    def _check(self, handshake: wire.Handshake) -> None:
+        if handshake.cluster_id != self._cluster_id:
+            raise RpcError(Code.FAILED_PRECONDITION, "etcdserver: cluster ID mismatch")
+        if handshake.to != self._member_id:
+            raise RpcError(
+                Code.FAILED_PRECONDITION,
+                f"etcdserver: member ID mismatch: this is {self._member_id:x}, "
+                f"not {handshake.to:x}",
+            )
+        own = self._handler.announcement(handshake.sender)
+        # In another cluster the same id is another member, which was not removed.
+        if not is_foreign(own, handshake.announcement):
+            self.check_member(handshake.sender)
+        self.check_announcement(handshake.sender, handshake.announcement)
+
+    def check_announcement(self, sender: int, announcement: Announcement) -> None:
+        """Refuse a member that is too old, too new, or of another cluster with the same id."""
+        if text := refusal(self._handler.announcement(sender), announcement):
+            raise RpcError(Code.FAILED_PRECONDITION, text)
+
+    def check_member(self, sender: int) -> None:
+        """Refuse a removed member."""
+        if sender in self._removed:
+            raise RpcError(Code.PERMISSION_DENIED, REMOVED_TEXT)
+
+    def _note(self, handshake: wire.Handshake, error: RpcError) -> None:
+        """Log each reason once per sender; remembers a bounded number of senders."""
+        if self._refused.get(handshake.sender) == error.message:
+            return
+        while len(self._refused) >= 256:
+            del self._refused[next(iter(self._refused))]
+        self._refused[handshake.sender] = error.message
+        fields = peer_fields(self._handler.name_of, handshake.sender)
+        _log.warn("refused a peer", **fields, urls=handshake.urls, reason=error.message)
+
+
+class Inbox:
+    """Receives raft messages from the streams of the other members."""
+
+    def __init__(
+        self,
+        validator: PeerValidator,
+        handler: PeerHandler,
+        welcome: Callable[[wire.Handshake], None],
+        left: Callable[[int], None],
+    ) -> None:
+        """`welcome` is called for each new stream and may refuse it, `left` after the last one."""
+        self._validator = validator
+        self._handler = handler
+        self._welcome = welcome
+        self._left = left
+        self._streams: dict[MessageReceiver, None] = {}
+        self.messages = 0
+        self.batches = 0
+        self.bytes: Counter[int] = Counter()
+        """Received, by sender."""
+        self.rejected: Counter[int] = Counter()
+        """Invalid batches, by sender."""
+
+    def open(self, stream: Stream) -> MessageReceiver:
+        """A `StreamHandler`."""
+        handshake = self._validator.check(stream.metadata)
+        self._welcome(handshake)
+        receiver = MessageReceiver(self, stream, handshake)
+        self._streams[receiver] = None
+        stream.send_headers()  # the sender waits for the headers
+        return receiver
+
+    def forget(self, receiver: MessageReceiver) -> None:
+        """A stream is over."""
+        self._streams.pop(receiver, None)
+        if all(each.sender != receiver.sender for each in self._streams):
+            self._left(receiver.sender)
+
+    def deliver(self, sender: int, data: bytes) -> None:
+        """Pass a batch to the member. Raises RpcError if it cannot be from this sender."""
+        self._validator.check_member(sender)
+        self.bytes[sender] += len(data)
+        try:
+            messages = wire.decode_batch(data)
+        except wire.WireError as error:
+            self.rejected[sender] += 1
+            raise RpcError(Code.INVALID_ARGUMENT, f"peer: {error}") from error
+        for message in messages:
+            if message.sender != sender or message.kind is MessageKind.SNAPSHOT:
+                self.rejected[sender] += 1
+                raise RpcError(Code.INVALID_ARGUMENT, "peer: misplaced raft message")
+        self.batches += 1
+        self.messages += len(messages)
+        self._handler.receive(messages)
+
+    def announced(self, sender: int) -> Announcement | None:
+        """The announcement of a sender's newest stream; None if it has none."""
+        found = (each.announcement for each in reversed(self._streams) if each.sender == sender)
+        return next(found, None)
+
+    def check_again(self) -> None:
+        """End the streams that would not be accepted now."""
+        for receiver in list(self._streams):
+            try:
+                self._validator.check_announcement(receiver.sender, receiver.announcement)
+            except RpcError as error:
+                # Not as a refusal: the sender may have changed too, and shall greet again soon.
+                receiver.finish(Code.UNAVAILABLE, error.message)
+
+    def expel(self, member_id: int) -> None:
+        """End the open streams of a removed member with that error."""
+        for receiver in [each for each in self._streams if each.sender == member_id]:
+            receiver.finish(Code.PERMISSION_DENIED, REMOVED_TEXT)
+
+    def close(self) -> None:
+        """End all streams."""
+        for receiver in list(self._streams):
+            receiver.finish(Code.UNAVAILABLE, "etcdserver: server stopped")
+
+
+class MessageReceiver:
+    """One stream of raft messages."""
+
+    def __init__(self, inbox: Inbox, stream: Stream, handshake: wire.Handshake) -> None:
+        self._inbox = inbox
+        self._stream = stream
+        self.sender = handshake.sender
+        self.announcement = handshake.announcement
+
+    def message_received(self, message: bytes) -> None:
+        """A batch."""
+        try:
+            self._inbox.deliver(self.sender, message)
+        except RpcError as error:
+            self.finish(error.code, error.message)
+
+    def half_closed(self) -> None:
+        """The sender is done."""
+        self.finish(Code.OK, "")
+
+    def closed(self) -> None:
+        """The connection to the sender is lost."""
+        self._inbox.forget(self)
+
+    def writable(self) -> None:
+        """Nothing to do: nothing is queued here."""
+
+    def finish(self, code: int, text: str) -> None:
+        """End the stream with this status."""
+        self._inbox.forget(self)
+        self._stream.finish(code, text)
+
+
+class CallServer:
+    """Serves forwarded calls, each in a task."""
+
+    def __init__(self, validator: PeerValidator, handler: PeerHandler, limits: PeerLimits) -> None:
+        self._validator = validator
+        self._handler = handler
+        self._limits = limits
+        self._tasks: set[asyncio.Task[None]] = set()
+
+    def serve(self, call: Call, request: bytes) -> None:
+        """A `UnaryHandler`."""
+        self._validator.check(call.metadata)
+        try:
+            kind, payload = wire.decode_call(request)
+        except wire.WireError as error:
+            raise RpcError(Code.INVALID_ARGUMENT, f"peer: {error}") from error
+        self._start(call, kind, payload)
+
+    def serve_newcomer(self, call: Call, request: bytes) -> None:
+        """A `UnaryHandler` for `Join`, whose callers are not members yet."""
+        self._validator.check_announcement(0, wire.parse_announcement(call.metadata))
+        self._start(call, JOIN, request)
+
+    def _start(self, call: Call, kind: str, payload: bytes) -> None:
+        if len(self._tasks) >= self._limits.max_calls:
+            raise RpcError(Code.RESOURCE_EXHAUSTED, "etcdserver: too many requests")
+        task = asyncio.get_running_loop().create_task(self._serve(call, kind, payload))
+        self._tasks.add(task)
+        task.add_done_callback(self._tasks.discard)
+
+        def abandon() -> None:
+            task.cancel()
+
+        call.on_done = abandon
+
+    async def _serve(self, call: Call, kind: str, payload: bytes) -> None:
+        try:
+            call.reply(await self._handler.forwarded(kind, payload))
+        except RpcError as error:
+            call.fail(error.code, error.message)
+        except asyncio.CancelledError:
+            call.fail(Code.UNAVAILABLE, "etcdserver: server stopped")
+            raise
+        except Exception as fault:  # noqa: BLE001 - the caller must get an answer
+            _log.error("forwarded call failed", kind=kind, error=repr(fault))
+            call.fail(Code.UNKNOWN, "internal error")
+
+    async def close(self) -> None:
+        """Cancel all calls in progress."""
+        tasks = list(self._tasks)
+        for task in tasks:
+            task.cancel()
+        await asyncio.gather(*tasks, return_exceptions=True)

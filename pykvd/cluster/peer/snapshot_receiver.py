@@ -1,0 +1,250 @@
+"""Receives the file of a snapshot into a scratch directory, and has it installed.
+
+A partial file is named after the snapshot's id and survives lost connections and restarts; its
+length says how much was received. Only the newest one is kept, so the disk needs space for only
+one.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import hashlib
+import os
+import shutil
+from collections import Counter
+from typing import TYPE_CHECKING
+
+from pykvd.cluster.peer import wire
+from pykvd.cluster.peer.blocking import off_loop
+from pykvd.cluster.peer.handler import peer_fields
+from pykvd.common.errors import Code, RpcError
+from pykvd.common.histogram import DISK_BOUNDS, Histogram, exponential, timing
+from pykvd.common.logs import get_logger
+from pykvd.common.shield import shield
+from pykvd.common.system import sync_data, sync_file
+from pykvd.raft import MessageKind
+
+if TYPE_CHECKING:
+    from pathlib import Path
+
+    from pykvd.cluster.peer.handler import PeerHandler
+    from pykvd.cluster.peer.inbound import PeerValidator
+    from pykvd.cluster.peer.limits import PeerLimits
+    from pykvd.net.transport import AsyncStream
+    from pykvd.raft import Message
+
+SUFFIX = ".snapshot.part"
+READ_AT_ONCE = 1 << 20
+"""Bytes read at a time to hash what an earlier attempt left."""
+SYNC_BYTES = 16 << 20
+"""Bytes after which the file is synced: one sync of gigabytes delays every other on the disk."""
+
+_log = get_logger("peer")
+
+
+class SnapshotReceiver:
+    """One transfer at a time; the same snapshot on a newer connection replaces the older one."""
+
+    def __init__(
+        self, scratch: Path, validator: PeerValidator, handler: PeerHandler, limits: PeerLimits
+    ) -> None:
+        self._scratch = scratch
+        self._validator = validator
+        self._handler = handler
+        self._limits = limits
+        self._current_id = b""
+        self._current: asyncio.Task[None] | None = None
+        self._installed_id = b""
+        self._installing: asyncio.Task[None] | None = None
+        self.received: Counter[int] = Counter()
+        """Snapshots installed, by sender."""
+        self.fsync_seconds = Histogram(DISK_BOUNDS)
+        """How long the syncs of received files took."""
+        self.save_seconds = Histogram(exponential(0.1, 2, 10))
+        """How long receiving and syncing whole files took."""
+
+    async def serve(self, stream: AsyncStream) -> None:
+        """A coroutine for `async_stream`."""
+        handshake = self._validator.check(stream.metadata)
+        stream.send_headers()
+        offer = _expect_offer(await stream.recv(), handshake.sender)
+        if offer.id == self._installed_id:
+            return
+        if self._installing is not None and offer.id == self._current_id:
+            await stream.send(wire.encode_resume(offer.size))
+            await shield(self._installing)
+            return
+        await self._take_over(offer)
+        task = asyncio.current_task()
+        assert task is not None
+        self._current, self._current_id = task, offer.id
+        try:
+            with timing(self.save_seconds):
+                path = await self._receive(stream, offer)
+            await self._install(offer, path)
+            self.received[handshake.sender] += 1
+        finally:
+            if self._current is task:
+                self._current = None
+
+    async def forget_unfinished(self) -> None:
+        """Remove what an earlier process received of a snapshot and never completed.
+
+        To be called once the member has caught up: until then the sender may continue it.
+        """
+        if self._current is None and self._installing is None:
+            await off_loop(_remove_all, self._scratch)
+
+    async def close(self) -> None:
+        """Stop; what was received so far stays."""
+        tasks = [task for task in (self._current, self._installing) if task is not None]
+        for task in tasks:
+            task.cancel()
+        await asyncio.gather(*tasks, return_exceptions=True)
+
+    async def _take_over(self, offer: wire.Offer) -> None:
+        if self._installing is not None:
+            raise RpcError(Code.UNAVAILABLE, "peer: a snapshot is being installed")
+        while (current := self._current) is not None:
+            if offer.id != self._current_id:
+                raise RpcError(Code.UNAVAILABLE, "peer: another snapshot is being received")
+            # The sender has given up its former connection, even if it still looks open here.
+            current.cancel()
+            await asyncio.wait([current])
+
+    async def _receive(self, stream: AsyncStream, offer: wire.Offer) -> Path:
+        """The complete, verified and synced file."""
+        path = self._scratch / f"{offer.id.hex()}{SUFFIX}"
+        partial = _Partial(path)
+        try:
+            await off_loop(partial.open, offer.size, self._limits.max_snapshot_bytes)
+            await stream.send(wire.encode_resume(partial.size))
+            await self._receive_chunks(stream, partial, offer.size)
+            with timing(self.fsync_seconds):
+                await off_loop(sync_file, partial.descriptor)
+        except RpcError as error:
+            if error.code == Code.ABORTED:  # the digest is wrong, so every part is suspect
+                await off_loop(_remove, path)
+            raise
+        finally:
+            partial.close()
+        return path
+
+    async def _receive_chunks(self, stream: AsyncStream, partial: _Partial, size: int) -> None:
+        told = partial.size
+        async for message in stream:
+            try:
+                part = wire.decode_transfer(message)
+            except wire.WireError as error:
+                raise RpcError(Code.INVALID_ARGUMENT, f"peer: {error}") from error
+            if isinstance(part, wire.Chunk):
+                if part.offset != partial.size or part.offset + len(part.data) > size:
+                    raise RpcError(Code.DATA_LOSS, f"peer: chunk at {part.offset} is misplaced")
+                await off_loop(partial.append, part.data)
+                if partial.size - told >= self._limits.progress_bytes:
+                    told = partial.size
+                    await stream.send(wire.encode_progress(told))
+            elif isinstance(part, wire.Digest):
+                partial.verify(part.sha256, size)
+                return
+            else:
+                raise RpcError(Code.INVALID_ARGUMENT, "peer: a snapshot has one offer")
+        raise RpcError(Code.DATA_LOSS, "peer: snapshot ended early")
+
+    async def _install(self, offer: wire.Offer, path: Path) -> None:
+        """Have the member install the file; continues if the connection is lost."""
+        fields = peer_fields(self._handler.name_of, offer.message.sender)
+        _log.info("received a snapshot", size=offer.size, **fields)
+        self._installing = asyncio.get_running_loop().create_task(
+            self._run_install(offer, path), name="peer-install-snapshot"
+        )
+        await shield(self._installing)
+
+    async def _run_install(self, offer: wire.Offer, path: Path) -> None:
+        try:
+            await self._handler.snapshot_received(offer.message, path)
+            self._installed_id = offer.id
+        except Exception as error:
+            _log.error("installing a snapshot failed", error=str(error))
+            raise
+        finally:
+            await off_loop(_remove, path)
+            self._installing = None
+
+
+def _expect_offer(message: bytes | None, sender: int) -> wire.Offer:
+    try:
+        offer = wire.decode_transfer(message or b"")
+    except wire.WireError as error:
+        raise RpcError(Code.INVALID_ARGUMENT, f"peer: {error}") from error
+    if not isinstance(offer, wire.Offer) or not _is_snapshot(offer.message, sender):
+        raise RpcError(Code.INVALID_ARGUMENT, "peer: a snapshot begins with its offer")
+    return offer
+
+
+def _is_snapshot(message: Message, sender: int) -> bool:
+    return message.kind is MessageKind.SNAPSHOT and message.sender == sender
+
+
+class _Partial:
+    """A file being received: its length and the digest so far."""
+
+    def __init__(self, path: Path) -> None:
+        self._path = path
+        self.descriptor = -1
+        self.size = 0
+        self._digest = hashlib.sha256()
+
+    def open(self, whole: int, max_bytes: int) -> None:
+        """Resume the partial file, and delete other files. Raises RpcError without space."""
+        path, directory = self._path, self._path.parent
+        directory.mkdir(parents=True, exist_ok=True)
+        for other in directory.glob(f"*{SUFFIX}"):
+            if other != path:
+                other.unlink(missing_ok=True)
+        size = path.stat().st_size if path.exists() else 0
+        if size > whole:
+            path.unlink()
+            size = 0
+        if whole > max_bytes or whole - size > shutil.disk_usage(directory).free:
+            raise RpcError(Code.RESOURCE_EXHAUSTED, f"peer: no room for {whole} bytes")
+        self.descriptor = os.open(path, os.O_RDWR | os.O_CREAT, 0o600)
+        for offset in range(0, size, READ_AT_ONCE):
+            self._digest.update(os.pread(self.descriptor, min(READ_AT_ONCE, size - offset), offset))
+        self.size = size
+
+    def close(self) -> None:
+        """Close the file if it was opened."""
+        if self.descriptor >= 0:
+            os.close(self.descriptor)
+
+    def append(self, data: bytes) -> None:
+        """Add a verified chunk. Raises RpcError when the disk is full."""
+        written = 0
+        try:
+            while written < len(data):
+                position = self.size + written
+                written += os.pwrite(self.descriptor, memoryview(data)[written:], position)
+            if (self.size + written) // SYNC_BYTES > self.size // SYNC_BYTES:
+                sync_data(self.descriptor)
+        except OSError as error:
+            os.ftruncate(self.descriptor, self.size)
+            raise RpcError(Code.RESOURCE_EXHAUSTED, f"peer: snapshot: {error}") from error
+        self.size += written
+        self._digest.update(data)
+
+    def verify(self, sha256: bytes, size: int) -> None:
+        """Check that the file is whole. Raises RpcError."""
+        if self.size != size:
+            raise RpcError(Code.DATA_LOSS, f"peer: snapshot has {self.size} of {size} bytes")
+        if self._digest.digest() != sha256:
+            raise RpcError(Code.ABORTED, "peer: snapshot does not match its digest")
+
+
+def _remove_all(directory: Path) -> None:
+    for path in directory.glob(f"*{SUFFIX}"):
+        _remove(path)
+
+
+def _remove(path: Path) -> None:
+    path.unlink(missing_ok=True)

@@ -1,0 +1,196 @@
+"""Sends one snapshot to one peer, and resumes after lost connections."""
+
+from __future__ import annotations
+
+import asyncio
+import hashlib
+from contextlib import closing
+from typing import TYPE_CHECKING, BinaryIO
+
+from pykvd.cluster.peer import wire
+from pykvd.cluster.peer.blocking import off_loop
+from pykvd.cluster.peer.channel import Channel
+from pykvd.cluster.peer.outbound import REFUSALS
+from pykvd.common.errors import Code, RpcError
+from pykvd.common.logs import get_logger
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+    from hashlib import _Hash as Hash
+
+    from pykvd.cluster.peer.content import Content
+    from pykvd.cluster.peer.outbound import Peer
+    from pykvd.cluster.peer.state import PeerContext
+    from pykvd.net.transport.client_call import Call
+    from pykvd.raft import Message
+
+FINAL = REFUSALS | {Code.RESOURCE_EXHAUSTED, Code.UNIMPLEMENTED}
+"""Errors after which a retry is useless."""
+HASHED_AT_ONCE = 1 << 20
+"""Bytes read at a time when hashing the part that the receiver has."""
+
+_log = get_logger("peer")
+
+
+class SnapshotSender:
+    """Sends one snapshot; `run` retries until it is installed or no longer needed."""
+
+    def __init__(
+        self, context: PeerContext, peer: Peer, message: Message, content: Content
+    ) -> None:
+        self._context = context
+        self._limits = context.limits
+        self._peer = peer
+        self._message = message
+        self._content = content
+        self._attempts_left = self._limits.snapshot_attempts
+        self._confirmed = 0
+
+    async def run(self) -> None:
+        """Send it. Raises RpcError when it was given up, OSError when it cannot be read."""
+        totals = self._peer.totals
+        try:
+            offer = self._make_offer()
+            totals.snapshot_size = offer.size
+            await self._send(offer)
+        finally:
+            totals.snapshot_sent = totals.snapshot_size = 0
+
+    def _make_offer(self) -> wire.Offer:
+        """The snapshot's id; equal content has the same one, so that a later call can resume."""
+        snapshot = self._message.snapshot
+        assert snapshot is not None
+        state = (self._message.sender, snapshot.index, snapshot.term)
+        digest = hashlib.sha256(repr((state, self._content.identity)).encode()).digest()
+        return wire.Offer(digest[: wire.SNAPSHOT_ID_BYTES], self._content.size, self._message)
+
+    async def _send(self, offer: wire.Offer) -> None:
+        while True:
+            before = self._confirmed
+            try:
+                await self._attempt(offer)
+            except (RpcError, OSError, ValueError, TimeoutError) as error:
+                advanced = self._confirmed > before
+                self._attempts_left = (
+                    self._limits.snapshot_attempts if advanced else self._attempts_left - 1
+                )
+                final = isinstance(error, RpcError) and error.code in FINAL
+                if final or not self._attempts_left or self._peer.closed:
+                    raise
+                # Attempts without progress are logged once, when the snapshot is given up.
+                if advanced:
+                    self._note(error)
+            else:
+                return
+            await asyncio.sleep(self._limits.backoff_min * self._context.rng.uniform(1.0, 2.0))
+
+    def _note(self, error: Exception) -> None:
+        _log.warn(
+            "sending a snapshot was interrupted",
+            **self._peer.fields(),
+            confirmed_bytes=self._confirmed,
+            error=str(error) or "no answer",
+        )
+
+    async def _attempt(self, offer: wire.Offer) -> None:
+        """Send over a separate connection, so that heartbeats do not wait behind the file."""
+        urls = self._peer.urls
+        if not urls:
+            raise RpcError(Code.UNAVAILABLE, "peer has no URLs")
+        url = urls[self._attempts_left % len(urls)]
+        channel = await Channel.connect(url, self._limits, self._context.tls)
+        try:
+            metadata = self._context.handshake(self._peer.member_id).metadata()
+            transfer = _Transfer(channel, channel.open(wire.SNAPSHOT, metadata), self._confirm)
+            transfer.send(wire.encode_offer(offer))
+            patience = self._limits.snapshot_stall_timeout
+            await transfer.until(lambda: transfer.resume is not None, patience)
+            if transfer.resume is not None:
+                with closing(self._content.open()) as file:
+                    await self._send_file(file, offer.size, transfer.resume, transfer)
+            # Installing may take the receiver a while; only the connection limits it.
+            await transfer.until(lambda: False, None)
+        finally:
+            await channel.wait_closed()
+
+    async def _send_file(self, file: BinaryIO, size: int, offset: int, transfer: _Transfer) -> None:
+        patience = self._limits.snapshot_stall_timeout
+        digest = hashlib.sha256()
+        await off_loop(_hash_prefix, digest, file, offset)
+        while offset < size:
+            if self._peer.closed:
+                raise RpcError(Code.CANCELLED, "peer was removed")
+            want = min(self._limits.chunk_bytes, size - offset)
+            data = await off_loop(_read_chunk, digest, file, want)
+            transfer.send(wire.encode_chunk(offset, data))
+            offset += want
+            await transfer.until(lambda: not transfer.congested, patience)
+        transfer.send(wire.encode_digest(digest.digest()), last=True)
+
+    def _confirm(self, offset: int) -> None:
+        self._confirmed = self._peer.totals.snapshot_sent = offset
+
+
+class _Transfer:
+    """The stream of one transfer."""
+
+    def __init__(self, channel: Channel, call: Call, confirm: Callable[[int], None]) -> None:
+        self._channel = channel
+        self._call = call
+        self._confirm = confirm
+        self._changed = asyncio.Event()
+        self.resume: int | None = None
+        """The offset to send from; None before the answer, or if the receiver has everything."""
+        call.changed = self._on_change
+
+    @property
+    def congested(self) -> bool:
+        """Whether enough data is queued."""
+        return self._call.congested
+
+    def send(self, message: bytes, *, last: bool = False) -> None:
+        """Queue a message."""
+        self._channel.send(self._call, message, last=last)
+
+    async def until(self, condition: Callable[[], bool], patience: float | None) -> None:
+        """Wait for the condition or a good end.
+
+        Raises RpcError for a bad end, TimeoutError when nothing happens for `patience` seconds.
+        """
+        call = self._call
+        while call.code is None and not condition():
+            self._changed.clear()
+            async with asyncio.timeout(patience):
+                await self._changed.wait()
+        if call.code:  # refused, failed or cut
+            raise RpcError(call.code, call.text)
+
+    def _on_change(self) -> None:
+        self._changed.set()
+        while self._call.messages:
+            message = self._channel.take(self._call)
+            try:
+                self._progress(wire.decode_offset(message))
+            except wire.WireError as error:
+                self._channel.cancel(self._call, str(error), Code.INTERNAL)
+                return
+
+    def _progress(self, offset: int) -> None:
+        """Take the offset to resume from, or a report of progress."""
+        if self.resume is None:
+            self.resume = offset
+        self._confirm(offset)
+
+
+def _hash_prefix(digest: Hash, file: BinaryIO, size: int) -> None:
+    """Hash the part that the receiver has."""
+    for offset in range(0, size, HASHED_AT_ONCE):
+        _read_chunk(digest, file, min(HASHED_AT_ONCE, size - offset))
+
+
+def _read_chunk(digest: Hash, file: BinaryIO, size: int) -> bytes:
+    data = file.read(size)
+    if len(data) != size:
+        raise OSError("the snapshot ends before its size")
+    digest.update(data)
+    return data

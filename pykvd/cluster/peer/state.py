@@ -1,0 +1,56 @@
+"""What the senders to peers are given, and what they report."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import TYPE_CHECKING
+
+if TYPE_CHECKING:
+    import random
+    from collections.abc import Callable
+
+    from pykvd.cluster.peer import wire
+    from pykvd.cluster.peer.limits import PeerLimits
+    from pykvd.net.tls import TlsClient
+
+
+@dataclass(frozen=True, slots=True)
+class PeerContext:
+    """What all peers of a network share."""
+
+    limits: PeerLimits
+    rng: random.Random
+    handshake: Callable[[int], wire.Handshake]
+    """The greeting for the member with this id."""
+    unreachable: Callable[[int], None]
+    removed: Callable[[], None]
+    """Called when a peer reports that this member was removed."""
+    name_of: Callable[[int], str]
+    """The name of a member in log lines."""
+    tls: TlsClient | None = None
+    """For `https` URLs."""
+
+
+@dataclass(slots=True)
+class PeerStatistics:
+    """The state of one peer, with totals since it was added."""
+
+    connected_since: float | None = None
+    """The loop's time since when the peer accepts our messages; None if it does not."""
+    rejected: str = ""
+    """Why the peer refuses us, if it does."""
+    error: str = ""
+    """The last error."""
+    connections: int = 0
+    messages_sent: int = 0
+    batches_sent: int = 0
+    bytes_sent: int = 0
+    messages_dropped: int = 0
+    queued_messages: int = 0
+    queued_bytes: int = 0
+    snapshot_sent: int = 0
+    """Confirmed bytes of the snapshot that is being sent."""
+    snapshot_size: int = 0
+    """Size of that snapshot; 0 if there is none."""
+    snapshots_sent: int = 0
+    snapshots_failed: int = 0

@@ -1,0 +1,1 @@
+"""Small modules that server, client and command line share."""

@@ -1,0 +1,77 @@
+"""Runs all checks and sums them up."""
+
+from dataclasses import dataclass
+
+from pykvd.common.doctor.checks import CHECKS, Finding, Severity
+from pykvd.common.doctor.facts import Facts
+
+
+@dataclass(frozen=True)
+class Verdict:
+    """The findings with the names of their checks, worst first.
+
+    `tolerates` is how many more voters may fail, None if unknown. `complete` says whether all
+    members that are up were examined.
+    """
+
+    summary: str
+    leader: str
+    tolerates: int | None
+    complete: bool
+    findings: list[tuple[str, Finding]]
+
+    @property
+    def status(self) -> Severity:
+        """The worst severity; notes do not count."""
+        worst = max((finding.severity for _, finding in self.findings), default=Severity.OK)
+        return Severity.OK if worst == Severity.NOTE else worst
+
+    def value(self) -> dict[str, object]:
+        """The verdict as JSON."""
+        return {
+            "status": self.status.name.lower(),
+            "summary": self.summary,
+            "leader": self.leader,
+            "tolerates": self.tolerates,
+            "complete": self.complete,
+            "findings": [
+                {"check": check, **finding._asdict(), "severity": finding.severity.name.lower()}
+                for check, finding in self.findings
+            ],
+        }
+
+
+def judge(facts: Facts) -> Verdict:
+    """The verdict on a cluster."""
+    findings = [(check.__name__, finding) for check in CHECKS for finding in check(facts)]
+    findings.sort(key=lambda pair: -pair[1].severity)
+    up = [each for each in facts.members if facts.is_up(each)]
+    leader, tolerates = _leader(facts), _tolerates(facts)
+    led = any(each.has_leader for each in facts.answering)
+    parts = [f"{leader} leads" if leader else "there is a leader" if led else "no leader"]
+    parts.append(f"{len(up)} of {len(facts.members)} members {'is' if len(up) == 1 else 'are'} up")
+    if led and tolerates is not None:
+        counted = {0: "no failure", 1: "1 more failure"}.get(tolerates)
+        parts.append(f"the cluster survives {counted or f'{tolerates} more failures'}")
+    summary = "; ".join(parts) if up else "the cluster cannot be reached"
+    complete = facts.listed and all(each.answers for each in up)
+    return Verdict(summary, leader, tolerates, complete, findings)
+
+
+def _leader(facts: Facts) -> str:
+    """The leader's name according to the member with the highest term."""
+    knowing = [each for each in facts.members if each.leader]
+    if not knowing:
+        return ""
+    leader = max(knowing, key=lambda each: each.status.raftTerm if each.status else 0).leader
+    return next((each.name for each in facts.members if leader == each.member.ID), f"{leader:x}")
+
+
+def _tolerates(facts: Facts) -> int | None:
+    if not facts.listed:
+        return None  # metrics do not say which peers are learners
+    voters = [each for each in facts.members if not each.member.isLearner]
+    if any(facts.is_up(each) and not each.answers for each in voters):
+        return None  # a hung member stays connected for a while
+    working = [each for each in voters if each.has_leader]
+    return max(0, len(working) - (len(voters) // 2 + 1))

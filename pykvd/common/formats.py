@@ -1,0 +1,30 @@
+"""Numbers of the formats in which pykvd writes its files.
+
+A change that older versions would misread raises the number: a new kind of record, command or
+table, or a new meaning of an old one. Files without one are of version 0.1.0, whose format is 1.
+
+These are the newest formats that this release reads. Log, store and snapshots are written in the
+format that has the number of the cluster's feature level (`pykvd.common.levels`).
+"""
+
+LOG = 2
+"""In the head of every segment."""
+STORE = 2
+"""In the store's table `meta`."""
+SNAPSHOT = 2
+"""Also there, because a snapshot file is a copy of the store with a digest behind it."""
+BACKUP = 2
+"""In the name and the head of every object of an archive."""
+
+
+class NewerFormatError(Exception):
+    """A file needs a newer pykvd. It is undamaged, and nothing was changed."""
+
+    def __init__(self, place: object, version: int, known: int, what: str = "") -> None:
+        """`what` is an unknown part; if it is given, `version` is a lower bound."""
+        number = f"{version} or later" if what else str(version)
+        super().__init__(
+            f"{place} was written by a newer pykvd, version {number} of its format"
+            f"{f' ({what})' if what else ''}, and this one knows version {known}: the data are "
+            "whole and unchanged; start the newer pykvd again"
+        )

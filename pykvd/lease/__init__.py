@@ -1,1 +1,0 @@
-"""Leases: their keys are deleted when the holder stops renewing them."""

@@ -1,0 +1,1 @@
+"""The wire protocols: HTTP/2 with gRPC, HTTP/1.1 and TLS."""

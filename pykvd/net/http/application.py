@@ -1,0 +1,151 @@
+"""Finds the handler of a request, after checking host names, CORS and the path."""
+
+from __future__ import annotations
+
+import html
+import posixpath
+from collections.abc import Callable, Mapping, Sequence
+from typing import Final
+from urllib.parse import quote
+
+from pykvd.net.http.exchange import Exchange
+from pykvd.net.http.message import Head, Headers, Response, not_found, text_response
+
+Handler = Callable[[Exchange], None]
+"""Begins the answer of an exchange, which may be finished later."""
+
+ANY: Final = "*"
+_ALLOWED: Final = (
+    ("Access-Control-Allow-Headers", "accept, content-type, authorization"),
+    ("Access-Control-Allow-Methods", "POST, GET, OPTIONS, PUT, DELETE"),
+)
+
+_HARMLESS: Final = frozenset({"GET", "HEAD", "OPTIONS"})
+_FOREIGN: Final = "Pages of this origin may not call the server; --cors names those that may.\n"
+
+
+class Application:
+    """The handlers of a listener, by path.
+
+    `routes` maps whole paths, and prefixes that end in a slash, to handlers; the longest prefix
+    wins. `cors` are the origins that may read answers, None for a listener without CORS; `hosts`
+    are the names by which plain HTTP may address the server (against DNS rebinding). Browsers
+    that ask for `/` are redirected to `home`, if that is one of the routes.
+    """
+
+    def __init__(
+        self,
+        routes: Mapping[str, Handler],
+        *,
+        cors: Sequence[str] | None = None,
+        hosts: Sequence[str] = (ANY,),
+        home: str = "",
+    ) -> None:
+        self._home = home
+        self._routes = dict(routes)
+        self._prefixes = sorted((path for path in routes if path.endswith("/")), key=len)[::-1]
+        self._origins = None if cors is None else frozenset(cors or (ANY,))
+        self._hosts = frozenset(hosts) if hosts and ANY not in hosts else None
+
+    def __call__(self, exchange: Exchange) -> None:
+        """Answer the request, or call the path's handler."""
+        head = exchange.head
+        if self._hosts and not exchange.secure and host_of(head) not in self._hosts:
+            exchange.respond(misdirected(head))
+            return
+        if self._origins is not None:
+            exchange.add_headers(self._cors_headers(head))
+            if self._is_foreign(head):
+                exchange.respond(text_response(403, _FOREIGN))
+                return
+            if head.method == "OPTIONS":
+                exchange.respond(Response(200))
+                return
+        handler = self._routes.get(head.path) or self._find(head.path)
+        if handler is not None:
+            handler(exchange)
+        else:
+            exchange.respond(self._elsewhere(head))
+
+    def _is_foreign(self, head: Head) -> bool:
+        """Whether a page that may not read the answers asks for a change.
+
+        Browsers send some requests before they look at the CORS headers, which then is too late.
+        """
+        origin = head.headers.get("origin")
+        if origin is None or head.method in _HARMLESS:
+            return False
+        assert self._origins is not None
+        own = origin.partition("://")[2] == head.headers.get("host")
+        return not (own or ANY in self._origins or origin in self._origins)
+
+    def _cors_headers(self, head: Head) -> Headers:
+        assert self._origins is not None
+        if ANY in self._origins:
+            return _CORS_ANY
+        origin = head.headers.get("origin", "")
+        if origin not in self._origins:
+            return ()
+        return (*_ALLOWED, ("Access-Control-Allow-Origin", origin))
+
+    def _find(self, path: str) -> Handler | None:
+        """The handler of the longest prefix; None for a path that is not in clean form."""
+        if _clean(path) != path:
+            return None
+        for prefix in self._prefixes:
+            if path.startswith(prefix):
+                return self._routes[prefix]
+        return None
+
+    def _elsewhere(self, head: Head) -> Response:
+        """The redirection for a path without a handler: its clean form, a prefix, or none."""
+        path = _clean(head.path)
+        is_browser = head.method == "GET" and "text/html" in head.headers.get("accept", "")
+        if path == "/" and is_browser and self._home in self._routes:
+            return _moved(head, self._home)
+        if path == head.path and path + "/" not in self._routes:
+            return not_found()
+        if path + "/" in self._routes and path not in self._routes:
+            path += "/"
+        return _moved(head, path)
+
+
+_CORS_ANY: Final = (*_ALLOWED, ("Access-Control-Allow-Origin", ANY))
+
+
+def _clean(path: str) -> str:
+    """The path without double slashes and dot segments, its last slash kept."""
+    if not path.startswith("/"):
+        return path
+    clean = posixpath.normpath("/" + path.lstrip("/"))
+    return clean + "/" if path.endswith(("/", "/.", "/..")) and clean != "/" else clean
+
+
+def _moved(head: Head, path: str) -> Response:
+    """A redirection that keeps method and body: by 301 clients would repeat a POST as a GET."""
+    location = quote(path) + (f"?{head.query}" if head.query else "")
+    headers: Headers = (("Location", location),)
+    if head.method not in {"GET", "HEAD"}:
+        return Response(307, headers)
+    body = f'<a href="{html.escape(location)}">Temporary Redirect</a>.\n\n'
+    return Response(307, (("Content-Type", "text/html; charset=utf-8"), *headers), body.encode())
+
+
+def host_of(head: Head) -> str:
+    """The host that a request names, without its port and brackets."""
+    host = head.headers.get("host", "")
+    if host.startswith("["):
+        return host[1:].partition("]")[0]
+    return host.rpartition(":")[0] if ":" in host else host
+
+
+def misdirected(head: Head) -> Response:
+    """The answer to a request for an unknown host name."""
+    host = host_of(head)
+    return text_response(
+        421,
+        f"\nThe request names the host {host!r}, which this server does not answer to.\n\n"
+        "Without TLS, a page in a browser could reach this server under a name of its own (DNS "
+        "rebinding, CVE-2018-5702).\n"
+        f"Use TLS, or start the server with --host-whitelist {host!r} to allow this name.\n",
+    )

@@ -1,0 +1,362 @@
+"""One socket that speaks HTTP/1.1: requests are answered one after the other, in order."""
+
+from __future__ import annotations
+
+import asyncio
+from typing import TYPE_CHECKING, Protocol, cast
+
+from pykvd.net.http.exchange import Exchange, Site
+from pykvd.net.http.message import Head, Headers, Response, render_head
+from pykvd.net.http.parser import BadRequestError, RequestParser
+from pykvd.net.transport.scheduler import SLICE_S
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Mapping
+
+    from pykvd.net.transport.budget import MemoryBudget
+    from pykvd.net.transport.scheduler import Scheduler
+
+_CONTINUE = b"HTTP/1.1 100 Continue\r\n\r\n"
+_BODILESS = frozenset({204, 304})
+
+
+class ConnectionOwner(Site, Protocol):
+    """The server, as one of its connections needs it."""
+
+    draining: bool
+    budget: MemoryBudget
+    scheduler: Scheduler
+    time: Callable[[], float]
+
+    def admit(self, connection: HttpConnection) -> None:
+        """Count a connection in."""
+
+    def forget(self, connection: HttpConnection) -> None:
+        """A connection is gone."""
+
+
+class HttpConnection(asyncio.Protocol):
+    """The state of one socket.
+
+    Invariant: while `_exchange` is set no further request is begun; input that comes early waits in
+    the parser, and above a bound in the kernel.
+    """
+
+    def __init__(self, server: ConnectionOwner, peer: str) -> None:
+        self.congested = False
+        self.peer = peer
+        #: The headers of the last request, which show the connection's user.
+        self.metadata: Mapping[str, str] = {}
+        self.common_name = ""
+        self.secure = False
+        self._server = server
+        self._limits = server.limits
+        self._parser = RequestParser(server.limits)
+        self._transport: asyncio.Transport
+        self._exchange: Exchange | None = None
+        self._keep_alive = True
+        self._closing = False
+        self._answered = False
+        self._half_closed = False
+        self._serving = False
+        self._reading_paused = False
+        self.noted = False
+        self._kept = 0
+        self._deadline: float | None = None
+        self._expected: tuple[bool, bool] | None = None
+        self._unsent_before = 0
+
+    @property
+    def unsent(self) -> int:
+        """Bytes that the kernel has not taken."""
+        return self._transport.get_write_buffer_size()
+
+    # asyncio.Protocol.
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        """Take the socket."""
+        self._transport = cast("asyncio.Transport", transport)
+        self._transport.set_write_buffer_limits(
+            high=self._limits.high_water, low=self._limits.low_water
+        )
+        self.secure = transport.get_extra_info("ssl_object") is not None
+        self._server.admit(self)
+        self._watch_input()
+
+    def data_received(self, data: bytes) -> None:
+        """Feed the parser and serve what is complete."""
+        if self._closing:
+            return
+        self._parser.feed(data)
+        self._serve()
+        if (
+            self._busy or self._serving
+        ) and self._parser.buffered > self._limits.max_pipelined_bytes:
+            self._reading_paused = True
+            self._transport.pause_reading()
+        if self.noted or not self._parser.idle or self.congested:
+            self._server.budget.note(self)
+
+    @property
+    def held(self) -> int:
+        """Bytes of an incomplete request, and of answers that the client has not read."""
+        if self._closing:
+            return 0
+        return self._parser.held + self.unsent + self._kept
+
+    def let_go(self, reason: str) -> None:
+        """Refuse an incomplete request; cut a client that does not read its answer."""
+        if self._busy:
+            self.cut()
+        else:
+            self._refuse(BadRequestError(503, reason))
+
+    def eof_received(self) -> bool:
+        """The client sends nothing more: answer its requests, but end streams."""
+        self._half_closed = True
+        exchange = self._exchange
+        if not (self._busy or self._serving) or self._closing or self.secure:
+            return False
+        if exchange is not None and exchange.started:
+            exchange.gone()
+            return False
+        self._set_deadline(self._limits.half_closed_timeout)
+        return True
+
+    def pause_writing(self) -> None:
+        """The client reads slowly."""
+        self.congested = True
+        self._server.budget.note(self)
+        self._unsent_before = self.unsent
+        self._set_deadline(self._limits.write_timeout)
+
+    def resume_writing(self) -> None:
+        """The client has caught up."""
+        self.congested = False
+        if self._closing:
+            return
+        if self._exchange is None:
+            self._expected = None
+            self._resume_reading()
+            self._serve()
+            return
+        if not self._half_closed:
+            self._deadline = None
+        if self._exchange.on_writable is not None:
+            self._exchange.on_writable()
+
+    def connection_lost(self, exc: Exception | None) -> None:
+        """The socket is closed: abandon the current answer."""
+        del exc
+        self._closing = True
+        self._server.budget.forget(self)
+        self._server.forget(self)
+        exchange, self._exchange = self._exchange, None
+        if exchange is not None:
+            exchange.gone()
+
+    # Requests.
+
+    def _serve(self) -> None:
+        """Begin the next requests, as long as their answers come at once.
+
+        Clients take turns when the server is busy. None is begun while the client does not read its
+        answers.
+        """
+        if self._serving:
+            return
+        self._serving = True
+        scheduler = self._server.scheduler
+        if not scheduler.busy:
+            started = scheduler.clock()
+            self._take_turn(started + SLICE_S)
+            scheduler.spend(scheduler.clock() - started)
+        if self._serving:
+            scheduler.submit(self, self._take_turn)
+
+    def _take_turn(self, until: float) -> bool:
+        """Serve waiting requests (`scheduler.Job`)."""
+        while not self._busy and not self._closing and self._serve_one():
+            if not self._busy and self._server.scheduler.clock() > until:
+                return True
+        self._serving = False
+        if not self._busy:
+            self._resume_reading()
+        return False
+
+    @property
+    def _busy(self) -> bool:
+        return self._exchange is not None or self.congested
+
+    def _serve_one(self) -> bool:
+        try:
+            request = self._parser.next()
+        except BadRequestError as error:
+            self._refuse(error)
+            return False
+        if request is None:
+            if self._half_closed:
+                self._close()
+                return False
+            if self._parser.take_continue():
+                self._transport.write(_CONTINUE)
+            self._watch_input()
+            return False
+        self._handle(*request)
+        return True
+
+    def _handle(self, head: Head, body: bytes) -> None:
+        self._answered = True
+        self.metadata = head.headers
+        self._expected = None
+        self._deadline = None
+        last = self._server.draining or (self._half_closed and self._parser.idle)
+        self._keep_alive = head.keep_alive and not last
+        self._exchange = Exchange(self, head, body)
+        self._server.serve(self._exchange)
+
+    def _refuse(self, error: BadRequestError) -> None:
+        """Answer an invalid request, if the client speaks HTTP at all, and close."""
+        if error.head is None and not self._answered and not self._parser.speaks_http:
+            self.cut()
+            return
+        self._keep_alive = False
+        response = self._server.refusal(error.status, error.message, error.head)
+        self._write_response(response)
+        self._close()
+
+    # Answers, for the exchange.
+
+    def answer(self, response: Response, extra: Headers) -> None:
+        """Send a whole answer, with `extra` headers first, and continue with the next request."""
+        exchange = self._exchange
+        assert exchange is not None
+        self._write_response(response, extra, head_only=exchange.head.method == "HEAD")
+        self._finish()
+
+    def _write_response(
+        self, response: Response, extra: Headers = (), *, head_only: bool = False
+    ) -> None:
+        status, headers, body = response
+        data = render_head(status, extra + headers) + self._common_headers()
+        if status in _BODILESS:
+            data += b"\r\n"
+        else:
+            data += b"Content-Length: %d\r\n\r\n" % len(body)
+        self._transport.write(data if head_only else data + body)
+
+    def hold(self, size: int) -> None:
+        """As `Exchange.hold`."""
+        self._kept = size
+        self._server.budget.note(self)
+
+    def begin(self, status: int, headers: Headers) -> None:
+        """Send the head of a long answer."""
+        assert self._exchange is not None
+        if self._exchange.head.version == "1.0":
+            self._keep_alive = False  # the body ends with the connection
+        self._transport.write(render_head(status, headers) + self._common_headers() + b"\r\n")
+
+    def send(self, data: bytes) -> None:
+        """Send a part of a long answer."""
+        self._transport.write(data)
+
+    def end(self, last: bytes) -> None:
+        """End a long answer and continue with the next request."""
+        if last:
+            self._transport.write(last)
+        self._finish()
+
+    def _common_headers(self) -> bytes:
+        text = f"Date: {self._server.date}\r\n"
+        if not self._keep_alive:
+            text += "Connection: close\r\n"
+        elif self._exchange is not None and self._exchange.head.version == "1.0":
+            text += "Connection: keep-alive\r\n"
+        return text.encode()
+
+    def _finish(self) -> None:
+        self._exchange = None
+        self._kept = 0
+        if not self._keep_alive or self._server.draining:
+            self._close()
+            return
+        if self.congested:
+            return
+        self._resume_reading()
+        if not self._parser.idle or self._half_closed:
+            self._serve()
+        else:
+            self._expected = None
+            self._set_deadline(self._limits.idle_timeout)
+
+    def _resume_reading(self) -> None:
+        if self._reading_paused:
+            self._reading_paused = False
+            self._transport.resume_reading()
+
+    # The end.
+
+    def _close(self) -> None:
+        """Close once the client has got the answer, or after `linger` in any case.
+
+        Our side is closed first, and further input is read and dropped: closing a socket with
+        unread input resets it, and the client might lose the answer.
+        """
+        self._closing = True
+        if self._half_closed or not self._transport.can_write_eof():
+            self._transport.close()
+            self._set_deadline(self._limits.write_timeout)
+            return
+        self._resume_reading()
+        self._transport.write_eof()
+        self._set_deadline(self._limits.linger if not self.unsent else self._limits.write_timeout)
+
+    @property
+    def answering(self) -> bool:
+        """Whether a request waits for its answer."""
+        return self._exchange is not None and not self._exchange.done
+
+    def cut(self) -> None:
+        """Close the socket at once, dropping unsent data."""
+        self._closing = True
+        self._transport.abort()
+
+    def drain(self) -> None:
+        """Close now if idle, else after the current answer: the server stops."""
+        if self._exchange is None:
+            if not self._closing:
+                self._close()
+        elif self._exchange.on_drain is not None:
+            self._exchange.on_drain()
+
+    # Time.
+
+    def _watch_input(self) -> None:
+        """Set the time limit for the next input: a request, its headers or its body."""
+        state = (self._parser.idle, self._parser.in_body)
+        if state == self._expected and not state[0]:
+            return  # more bytes of the same part do not extend the limit
+        self._expected = state
+        idle, in_body = state
+        limits = self._limits
+        if idle:
+            self._set_deadline(limits.idle_timeout if self._answered else limits.head_timeout)
+        else:
+            self._set_deadline(limits.body_timeout if in_body else limits.head_timeout)
+
+    def _set_deadline(self, seconds: float) -> None:
+        self._deadline = self._server.time() + seconds
+
+    def tick(self, now: float) -> None:
+        """Enforce the time limits of the client."""
+        if self._deadline is None or now < self._deadline:
+            return
+        unsent = self.unsent
+        if unsent and unsent < self._unsent_before:
+            self._unsent_before = unsent  # slow, but still reading
+            self._set_deadline(self._limits.write_timeout)
+        elif self._exchange or self._closing or unsent or self._parser.idle:
+            self.cut()
+        else:
+            self._refuse(BadRequestError(408, "the request came too slowly"))

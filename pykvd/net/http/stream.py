@@ -1,0 +1,211 @@
+"""Requests on HTTP/2 that are not gRPC calls, as from browsers over TLS and `curl --http2`.
+
+The same application answers them as those of HTTP/1.1; `pykvd.net.transport` handles frames,
+windows and header compression.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+from pykvd.net.http.exchange import Exchange
+from pykvd.net.http.message import Head, body_too_large, decode_path
+from pykvd.net.transport import frames, grpc
+from pykvd.net.transport.frames import ErrorCode
+from pykvd.net.transport.stream import Http2Stream
+
+if TYPE_CHECKING:
+    from pykvd.net.http.exchange import Site
+    from pykvd.net.http.message import Headers, Response
+    from pykvd.net.transport.connection import ServerConnection
+    from pykvd.net.transport.request import RequestHead
+
+_MAX_BLOCK_BYTES: Final = 16_384
+#: Bodies above the limit are read up to this many times of it.
+_PATIENCE: Final = 16
+_BODILESS: Final = frozenset({204, 304})
+
+
+class HttpStream(Http2Stream):
+    """One request and its answer; `head.target` is the HTTP server."""
+
+    __slots__ = ("_body", "_exchange", "_kept", "_received", "_request", "_server", "congested")
+
+    def __init__(
+        self, connection: ServerConnection, stream_id: int, head: RequestHead, timeout: str | None
+    ) -> None:
+        super().__init__(connection, stream_id)
+        self.congested = False
+        self._server: Site = head.target
+        self._request = _make_head(head, timeout)
+        self._body = bytearray()
+        self._received = self._kept = 0
+        self._exchange: Exchange | None = None
+
+    # For the exchange.
+
+    @property
+    def peer(self) -> str:
+        """The client's address."""
+        return self.connection.peer
+
+    @property
+    def secure(self) -> bool:
+        """Whether the request came through TLS."""
+        return self.connection.secure
+
+    @property
+    def unsent(self) -> int:
+        """Bytes held back by the client's windows or a full socket."""
+        return self.queued_bytes
+
+    def answer(self, response: Response, extra: Headers) -> None:
+        """Send a whole answer."""
+        status, headers, body = response
+        if status not in _BODILESS:
+            headers = (*headers, ("Content-Length", str(len(body))))
+        if not body or self._request.method == "HEAD":
+            self._send_head(status, extra + headers, end=True)
+        elif self._send_head(status, extra + headers, end=False):
+            self.send_data(b"", body)
+            self.send_trailers(b"")
+
+    def hold(self, size: int) -> None:
+        """As `Exchange.hold`."""
+        self.connection.queued_bytes += size - self._kept
+        self._kept = size
+
+    def begin(self, status: int, headers: Headers) -> None:
+        """Send the head of a long answer."""
+        self._send_head(status, headers, end=False)
+
+    def send(self, data: bytes) -> None:
+        """Send a part of a long answer."""
+        self.send_data(b"", data)
+        if self.queued_bytes > self._server.limits.high_water:
+            self.congested = True
+
+    def end(self, last: bytes) -> None:
+        """End a long answer."""
+        del last
+        self.hold(0)
+        self.send_trailers(b"")
+
+    def cut(self) -> None:
+        """Abort the answer."""
+        self.hold(0)
+        if not self.released:
+            self.connection.reset_stream(self, ErrorCode.INTERNAL_ERROR)
+
+    def _send_head(self, status: int, headers: Headers, *, end: bool) -> bool:
+        """Send the response's head; returns False if it is too large."""
+        block = grpc.literal_field(b":status", b"%d" % status)
+        for name, value in (*headers, ("Date", self._server.date)):
+            block += grpc.literal_field(name.lower().encode(), value.encode("latin-1", "replace"))
+        if len(block) > _MAX_BLOCK_BYTES:
+            self.cut()
+            return False
+        self.connection.append_headers(self.stream_id, block, end_stream=end)
+        if end:
+            self.connection.finish_stream(self)
+        return True
+
+    def _end(self) -> None:
+        """END_STREAM on an empty DATA frame: there are no trailers."""
+        self.connection.append(
+            frames.frame_header(0, frames.DATA, frames.END_STREAM, self.stream_id)
+        )
+        self.connection.finish_stream(self)
+
+    # Called by the connection.
+
+    def data_received(self, buffer: bytes, start: int, stop: int, ended: bool) -> None:
+        """Gather the body; serve the request when it is complete.
+
+        A body that is too large is read to its end, within limits, before it is refused: clients
+        treat the early end of a stream as a failure of the connection.
+        """
+        if self._exchange is not None:
+            return
+        size = stop - start
+        connection = self.connection
+        held = connection.buffered_request_bytes + size
+        self._received += size
+        limit = self._server.limits.max_body_bytes
+        if self._received <= limit and held <= connection.limits.max_buffered_request_bytes:
+            self._body += memoryview(buffer)[start:stop]
+            connection.buffered_request_bytes = held
+            if ended and self._length_differs():
+                connection.fault_stream(self, ErrorCode.PROTOCOL_ERROR)
+            elif ended:
+                self._server.serve(self._make_exchange(bytes(self._body)))
+            return
+        self._let_go_of_body()
+        self._received = max(self._received, limit + 1)
+        if ended or self._received > _PATIENCE * limit:
+            refusal = self._server.refusal(413, body_too_large(limit), self._request)
+            self._make_exchange(b"").respond(refusal)
+
+    def _length_differs(self) -> bool:
+        """Whether the body's length differs from that in the headers (RFC 9113 8.1.1)."""
+        length = self._request.headers.get("content-length")
+        return length is not None and length.lstrip("0") != str(self._received).lstrip("0")
+
+    def _make_exchange(self, body: bytes) -> Exchange:
+        self._let_go_of_body()
+        self._exchange = exchange = Exchange(self, self._request, body)
+        return exchange
+
+    def _let_go_of_body(self) -> None:
+        self.connection.buffered_request_bytes -= len(self._body)
+        self._body.clear()
+
+    @property
+    def held(self) -> int:
+        """As `Http2Stream.held`, with the beginning of a body and what the handler holds."""
+        return super().held + len(self._body) + self._kept
+
+    def give_up(self, reason: str) -> None:
+        """Refuse a request that is not complete; cut an answer."""
+        if self._exchange is None:
+            refusal = self._server.refusal(503, reason, self._request)
+            self._make_exchange(b"").respond(refusal)
+        else:
+            self.connection.reset_stream(self, ErrorCode.ENHANCE_YOUR_CALM)
+            self.aborted()
+
+    def output_drained(self) -> None:
+        """Notify a handler that waits until it can send again."""
+        if self.congested and self.queued_bytes <= self._server.limits.low_water:
+            self.congested = False
+            if self._exchange is not None and self._exchange.on_writable is not None:
+                self._exchange.on_writable()
+
+    def server_stops(self) -> bool:
+        """As `Http2Stream.server_stops`."""
+        exchange = self._exchange
+        if exchange is not None and exchange.on_drain is not None:
+            exchange.on_drain()
+        return exchange is None or not exchange.done
+
+    def deadline_passed(self) -> None:
+        """Deadlines of such requests are the handler's concern."""
+
+    def aborted(self) -> None:
+        """Reset by the client, or connection lost."""
+        self._let_go_of_body()
+        self.hold(0)
+        if self._exchange is not None:
+            self._exchange.gone()
+
+
+def _make_head(head: RequestHead, timeout: str | None) -> Head:
+    headers: dict[str, str] = {}
+    for name, value, _ in head.fields:
+        name = "host" if name == ":authority" else name
+        if name[0] != ":":
+            headers[name] = f"{headers[name]}, {value}" if name in headers else value
+    if timeout is not None:
+        headers["grpc-timeout"] = timeout
+    path, query = decode_path(head.path)
+    return Head(head.method, head.path, path, query, headers, "2")

@@ -1,0 +1,81 @@
+"""Addresses to listen on, with the wildcards and the errors of Go's net package."""
+
+import errno
+import socket
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager, suppress
+
+from pykvd.common.logs import get_logger
+from pykvd.common.oserrors import reason
+from pykvd.config.urls import URL
+
+_log = get_logger("server")
+
+
+def other_wildcard(host: str, port: int, beside: Iterable[URL] = ()) -> str:
+    """The wildcard of the other IP family if `host` is a wildcard: as in etcd, either means both.
+
+    Empty for other hosts, and if a URL in `beside` has the same port and may need that family.
+    """
+    for family, other in ((socket.AF_INET, "::"), (socket.AF_INET6, "0.0.0.0")):  # noqa: S104
+        with suppress(OSError, ValueError):
+            if not any(socket.inet_pton(family, host)):
+                shared = port and any(url.port == port and url.host != host for url in beside)
+                return "" if shared else other
+    return ""
+
+
+@contextmanager
+def if_available(host: str, port: int) -> Iterator[None]:
+    """Suppress the error of binding `other_wildcard`: the machine may lack that family."""
+    try:
+        yield
+    except OSError as error:
+        if error.errno == errno.EADDRINUSE:
+            _log.warn("listening on one IP family only", host=host, port=port, error=_reason(error))
+
+
+def check_free(urls: Iterable[URL]) -> None:
+    """Raise OSError for an address that cannot be bound, before the start does anything else.
+
+    Ports that the system picks, and unix sockets, are only checked when they are opened.
+    """
+    for url in urls:
+        if not url.is_unix and url.port:
+            _try(url)
+
+
+def by_address(urls: Iterable[URL]) -> list[list[URL]]:
+    """Group URLs by socket: as in etcd, plain and TLS URLs may share one."""
+    found: dict[str, list[URL]] = {}
+    for url in urls:
+        found.setdefault(url.address, []).append(url)
+    return list(found.values())
+
+
+def _try(url: URL) -> None:
+    try:
+        found = socket.getaddrinfo(url.host, url.port, type=socket.SOCK_STREAM)
+        for family, kind, _, _, address in found:
+            with socket.socket(family, kind) as probe:
+                probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+                if family == socket.AF_INET6:
+                    probe.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 1)
+                probe.bind(address)
+                probe.listen(1)
+    except OSError as error:
+        raise listen_error(url, error) from None
+
+
+def listen_error(url: URL, error: OSError) -> OSError:
+    """The error of binding `url`, in Go's words."""
+    if url.is_unix:
+        return OSError(f"listen unix {url.socket_path}: bind: {_reason(error)}")
+    host = f"[{url.host}]" if ":" in url.host else url.host
+    return OSError(f"listen tcp {host}:{url.port}: bind: {_reason(error)}")
+
+
+def _reason(error: OSError) -> str:
+    """The system's error text, in lower case as in Go."""
+    # uvloop and asyncio add their own text around it.
+    return reason(error).rpartition(": ")[2]

@@ -1,0 +1,22 @@
+"""TLS of the listeners and of the connections between members.
+
+`configured` turns a server's options into a `TlsServer` and a `TlsClient` (`endpoints`): contexts
+that reload changed files, and the rules for certificates (`certificate`, `revocation`,
+`addresses`). `layer` is TLS on a socket; `accepting` and `dialling` run its handshakes.
+"""
+
+from pykvd.net.tls.accepting import Acceptor, Handshakes
+from pykvd.net.tls.dialling import Dialler
+from pykvd.net.tls.endpoints import TlsClient, TlsServer
+from pykvd.net.tls.errors import TlsError
+from pykvd.net.tls.settings import TlsSettings
+
+__all__ = [
+    "Acceptor",
+    "Dialler",
+    "Handshakes",
+    "TlsClient",
+    "TlsError",
+    "TlsServer",
+    "TlsSettings",
+]

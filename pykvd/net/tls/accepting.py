@@ -1,0 +1,245 @@
+"""The server side of handshakes, limited in number, time and work per turn of the loop."""
+
+from __future__ import annotations
+
+import asyncio
+from collections import deque
+from dataclasses import dataclass
+from typing import TYPE_CHECKING
+
+from pykvd.common.logs import get_logger
+from pykvd.net.tls.addresses import check_names
+from pykvd.net.tls.errors import TlsError, reason
+from pykvd.net.tls.layer import TlsLayer
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from pykvd.net.tls.certificate import PeerCertificate
+    from pykvd.net.tls.endpoints import TlsServer
+
+STEPS_A_TURN = 4
+"""Steps of handshakes in one turn of the loop. Each may take a millisecond for a signature, during
+which established connections wait."""
+LOGGED_A_SECOND = 20
+"""Rejections that are logged; further ones are only counted."""
+EOF = "EOF"
+
+_log = get_logger("tls")
+
+
+@dataclass(slots=True)
+class _Open:
+    """A handshake in progress."""
+
+    deadline: float
+    step: Callable[[], None]
+    queued: bool = False
+    look_up: asyncio.Task[None] | None = None
+
+
+class Handshakes:
+    """The handshakes in progress at a server, on all its listeners.
+
+    Above the limit the oldest handshake is dropped. Real ones take milliseconds, so a flood of
+    stalled handshakes drops only stalled ones.
+    """
+
+    def __init__(self, limit: int, timeout: float) -> None:
+        """`timeout`: seconds from the connection to the end of the handshake."""
+        self._limit = limit
+        self._timeout = timeout
+        self._open: dict[TlsLayer, _Open] = {}
+        self._dropped: set[TlsLayer] = set()
+        self._gone = asyncio.Event()
+        self._queue: deque[TlsLayer] = deque()
+        self._timer: asyncio.TimerHandle | None = None
+        self._closed = False
+
+    def __len__(self) -> int:
+        return len(self._open)
+
+    def begin(self, layer: TlsLayer, step: Callable[[], None]) -> None:
+        """Add a connection; `step` continues its handshake."""
+        if self._closed:
+            self._end(layer, "server stopped")
+            return
+        if len(self._open) >= self._limit:
+            self._end(next(iter(self._open)), "too many TLS handshakes at a time")
+        loop = asyncio.get_running_loop()
+        self._open[layer] = _Open(loop.time() + self._timeout, step)
+        if self._timer is None:
+            self._timer = loop.call_later(self._timeout, self._expire)
+
+    def queue(self, layer: TlsLayer) -> None:
+        """Queue the connection's next step."""
+        entry = self._open.get(layer)
+        if entry is None or entry.queued or entry.look_up:
+            return
+        entry.queued = True
+        if not self._queue:
+            asyncio.get_running_loop().call_soon(self._work)
+        self._queue.append(layer)
+
+    def wait_for(self, layer: TlsLayer, task: asyncio.Task[None]) -> None:
+        """Run a check of the connection in a task, which ends with the handshake."""
+        self._open[layer].look_up = task
+
+    def done(self, layer: TlsLayer) -> None:
+        """Remove a connection whose handshake has ended."""
+        entry = self._open.pop(layer, None)
+        if entry is not None and entry.look_up is not None:
+            entry.look_up.cancel()
+
+    def lost(self, layer: TlsLayer) -> None:
+        """Remove a connection that was closed during its handshake."""
+        self.done(layer)
+        self._dropped.discard(layer)
+        if not self._dropped:
+            self._gone.set()
+
+    def close(self) -> None:
+        """Drop all handshakes in progress, and all new connections."""
+        self._closed = True
+        for layer in list(self._open):
+            self._end(layer, "server stopped")
+        if self._timer is not None:
+            self._timer.cancel()
+
+    async def wait_closed(self) -> None:
+        """Wait, after `close`, until all sockets are closed."""
+        if self._dropped:
+            self._gone.clear()
+            await self._gone.wait()
+
+    def _work(self) -> None:
+        turn = [self._queue.popleft() for _ in range(min(STEPS_A_TURN, len(self._queue)))]
+        if self._queue:
+            asyncio.get_running_loop().call_soon(self._work)
+        for layer in turn:
+            entry = self._open.get(layer)
+            if entry is not None:
+                entry.queued = False
+                entry.step()
+
+    def _expire(self) -> None:
+        """Drop handshakes whose time is over; the oldest come first, as all have the same time."""
+        self._timer = None
+        loop = asyncio.get_running_loop()
+        now = loop.time()
+        for layer, entry in list(self._open.items()):
+            if entry.deadline > now:
+                self._timer = loop.call_at(entry.deadline, self._expire)
+                return
+            self._end(layer, "i/o timeout")
+
+    def _end(self, layer: TlsLayer, why: str) -> None:
+        self.done(layer)
+        self._dropped.add(layer)
+        layer.drop(TlsError(why))
+
+
+class Acceptor:
+    """Makes TLS connections of one listener's sockets. `make` is the factory of `create_server`."""
+
+    def __init__(
+        self, tls: TlsServer, make_protocol: Callable[[], asyncio.Protocol], handshakes: Handshakes
+    ) -> None:
+        """`make_protocol` makes the protocol of each accepted connection."""
+        self._tls = tls
+        self._make_protocol = make_protocol
+        self._handshakes = handshakes
+        self._journal = _Journal(f"rejected connection on {tls.kind} endpoint")
+
+    def make(self) -> TlsLayer:
+        """The protocol for a new socket."""
+        return TlsLayer(self)
+
+    # Handshaker.
+
+    def connected(self, layer: TlsLayer) -> None:
+        """Begin."""
+        self._handshakes.begin(layer, lambda: self._step(layer))
+        try:
+            layer.wrap(self._tls.context(), server_side=True)
+        except TlsError as error:
+            self._refuse(layer, error)
+
+    def readable(self, layer: TlsLayer) -> None:
+        """Continue, alternating with other handshakes."""
+        self._handshakes.queue(layer)
+
+    def lost(self, layer: TlsLayer, error: Exception | None) -> None:
+        """The client left or took too long, as port checks do."""
+        self._handshakes.lost(layer)
+        if not layer.refused:
+            self._journal.note(layer, reason(error) if error else EOF)
+
+    def _step(self, layer: TlsLayer) -> None:
+        try:
+            if not layer.step():
+                return
+            certificate = layer.certificate = self._tls.check(layer.ssl_object)
+            address = str(layer.peername[0]) if isinstance(layer.peername, tuple) else ""
+            names = self._tls.names_to_look_up(certificate, address)
+        except TlsError as error:
+            self._refuse(layer, error)
+            return
+        if names:
+            layer.pause_reading()
+            task = asyncio.get_running_loop().create_task(self._look_up(layer, names, address))
+            self._handshakes.wait_for(layer, task)
+        else:
+            self._let_in(layer, certificate)
+
+    async def _look_up(self, layer: TlsLayer, names: tuple[str, ...], address: str) -> None:
+        try:
+            await check_names(names, address)
+        except TlsError as error:
+            self._refuse(layer, error)
+        else:
+            layer.resume_reading()
+            self._let_in(layer, layer.certificate)
+
+    def _let_in(self, layer: TlsLayer, certificate: PeerCertificate | None) -> None:
+        self._handshakes.done(layer)
+        if certificate is not None and self._tls.settings.client_cert_auth:
+            layer.common_name = certificate.common_name
+        layer.attach(self._make_protocol())
+
+    def _refuse(self, layer: TlsLayer, error: TlsError) -> None:
+        self._journal.note(layer, str(error))
+        layer.refuse()
+
+
+class _Journal:
+    """Logs rejections, in a limited number."""
+
+    def __init__(self, text: str) -> None:
+        self._text = text
+        self._second = 0
+        self._count = 0
+        self._suppressed = 0
+
+    def note(self, layer: TlsLayer, error: str) -> None:
+        """Write one line, in etcd's words."""
+        second = int(asyncio.get_running_loop().time())
+        if second != self._second:
+            self._second, self._count = second, 0
+        self._count += 1
+        if self._count > LOGGED_A_SECOND:
+            self._suppressed += 1
+            return
+        fields: dict[str, object] = {"remote_addr": _remote(layer)}
+        if layer.certificate is not None:
+            fields["ip_addresses"] = layer.certificate.ip_addresses
+            fields["dns_names"] = layer.certificate.dns_names
+        if self._suppressed:
+            fields["not_logged_before"], self._suppressed = self._suppressed, 0
+        write = _log.debug if error == EOF else _log.warn
+        write(self._text, **fields, error=error)
+
+
+def _remote(layer: TlsLayer) -> str:
+    peer = layer.peername
+    return f"{peer[0]}:{peer[1]}" if isinstance(peer, tuple) else "@"

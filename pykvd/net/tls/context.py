@@ -1,0 +1,112 @@
+"""Makes `ssl.SSLContext`s from settings: versions, suites, certificates, authorities."""
+
+from __future__ import annotations
+
+import ssl
+from typing import TYPE_CHECKING
+
+from pykvd.common.keyusage import accept_usage_like_go
+from pykvd.common.pem import CERTIFICATE, PRIVATE_KEY, pem_fault
+from pykvd.net.tls.ciphers import openssl_names
+from pykvd.net.tls.errors import TlsError
+from pykvd.net.tls.reloading import read_bytes
+
+if TYPE_CHECKING:
+    from pykvd.net.tls.settings import TlsSettings
+
+_VERSIONS = {"TLS1.2": ssl.TLSVersion.TLSv1_2, "TLS1.3": ssl.TLSVersion.TLSv1_3}
+_NO_PEM = "tls: failed to find any PEM data in"
+
+
+def server_context(settings: TlsSettings) -> ssl.SSLContext:
+    """Make the context of a listener. Raises TlsError.
+
+    Sessions are never resumed, so that each handshake verifies the client again; connections last
+    long enough.
+    """
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    _set_versions(context, settings)
+    context.options |= ssl.OP_NO_TICKET | ssl.OP_NO_RENEGOTIATION
+    context.num_tickets = 0
+    load_key_pair(context, settings.cert_file, settings.key_file)
+    if settings.verifies_clients:
+        context.verify_mode = ssl.CERT_REQUIRED
+        _trust(context, settings.trusted_ca_file, ssl.Purpose.CLIENT_AUTH)
+    context.set_alpn_protocols(["h2", "http/1.1"])
+    return context
+
+
+def client_context(settings: TlsSettings) -> ssl.SSLContext:
+    """Make the context of a client. Raises TlsError."""
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    _set_versions(context, settings)
+    context.options |= ssl.OP_NO_RENEGOTIATION
+    context.hostname_checks_common_name = False
+    certificate, key = client_key_pair(settings)
+    if certificate:
+        load_key_pair(context, certificate, key)
+    if settings.self_signed:
+        context.check_hostname = False
+        context.verify_mode = ssl.CERT_NONE
+    else:
+        _trust(context, settings.trusted_ca_file, ssl.Purpose.SERVER_AUTH)
+    context.set_alpn_protocols(["h2"])
+    return context
+
+
+def client_key_pair(settings: TlsSettings) -> tuple[str, str]:
+    """The certificate and key files of a client; empty if there are none."""
+    if settings.client_cert_file:
+        return settings.client_cert_file, settings.client_key_file
+    return settings.cert_file, settings.key_file
+
+
+def load_key_pair(context: ssl.SSLContext, certificate: str, key: str) -> None:
+    """Load a chain and its key. Raises TlsError, which begins with Go's text if there is one."""
+    if fault := pem_fault(read_bytes(certificate), CERTIFICATE):
+        raise TlsError(f"{_NO_PEM} certificate input ({certificate}: {fault})")
+    data = read_bytes(key)
+    if fault := pem_fault(data, PRIVATE_KEY):
+        raise TlsError(f"{_NO_PEM} key input ({key}: {fault})")
+    if b"ENCRYPTED" in data:
+        raise TlsError(f"tls: {key} is encrypted: decrypt it with `openssl pkey -in {key}`")
+    try:
+        # With a password given OpenSSL does not prompt for one on the terminal.
+        context.load_cert_chain(certificate, key, password="")
+    except ssl.SSLError as error:
+        if error.reason == "KEY_VALUES_MISMATCH":
+            raise TlsError("tls: private key does not match public key") from None
+        raise TlsError(f"tls: {certificate} and {key} cannot be used: {error}") from None
+    except (OSError, ValueError) as error:
+        raise TlsError(f"tls: {certificate} and {key} cannot be used: {error}") from None
+
+
+def _trust(context: ssl.SSLContext, path: str, purpose: ssl.Purpose) -> None:
+    """Trust the authorities in a file, also intermediate ones as in Go, or else the system's."""
+    context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
+    accept_usage_like_go(context)
+    if not path:
+        context.load_default_certs(purpose)
+        return
+    data = read_bytes(path)
+    if fault := pem_fault(data, CERTIFICATE):
+        raise TlsError(f"tls: {path} has no certificate: {fault}")
+    try:
+        context.load_verify_locations(cadata=data.decode("ascii", "ignore"))
+    except (OSError, ValueError) as error:
+        raise TlsError(f"tls: {path} cannot be used: {error}") from None
+
+
+def _set_versions(context: ssl.SSLContext, settings: TlsSettings) -> None:
+    suites = openssl_names(settings.cipher_suites)
+    context.minimum_version = _VERSIONS[settings.min_version]
+    if settings.max_version:
+        context.maximum_version = _VERSIONS[settings.max_version]
+    if suites:
+        try:
+            context.set_ciphers(":".join(suites))
+        except ssl.SSLError:
+            raise TlsError("tls: none of the cipher suites is supported here") from None
+    elif settings.cipher_suites:
+        # Only suites of TLS 1.3 are given, so earlier versions cannot be used.
+        context.minimum_version = ssl.TLSVersion.TLSv1_3

@@ -1,0 +1,67 @@
+"""Budgets for requests that cost the server more than the client.
+
+These are early pings (counted as by grpc-go), streams opened and reset (CVE-2023-44487, and streams
+that the client makes the server reset, CVE-2025-8671), and frames without content.
+"""
+
+from pykvd.net.transport.frames import ErrorCode, Http2ConnectionError
+from pykvd.net.transport.limits import Limits
+
+
+class AbuseGuard:
+    """The budgets of one connection.
+
+    An exceeded budget raises Http2ConnectionError(ENHANCE_YOUR_CALM).
+    """
+
+    __slots__ = (
+        "_last_ping_at",
+        "_limits",
+        "_ping_strikes",
+        "_resets_left",
+        "_resets_refilled_at",
+        "data_sent",
+        "idle_frames",
+    )
+
+    def __init__(self, limits: Limits, now: float) -> None:
+        self._limits = limits
+        self._ping_strikes = 0
+        self._last_ping_at: float | None = None
+        self._resets_left = float(limits.reset_burst)
+        self._resets_refilled_at = now
+        self.idle_frames = 0
+        """Frames without content since the last one with some; the connection resets it to 0."""
+        self.data_sent = False
+        """Set when HEADERS or DATA are sent: allows the next ping, and forgets earlier ones."""
+
+    def count_idle_frame(self) -> None:
+        """Count a frame without content."""
+        self.idle_frames += 1
+        if self.idle_frames > self._limits.max_idle_frames:
+            raise Http2ConnectionError(ErrorCode.ENHANCE_YOUR_CALM, "too many frames without work")
+
+    def count_reset(self, now: float) -> None:
+        """Count a stream that the client reset, or that was reset for its error."""
+        limits = self._limits
+        refill = (now - self._resets_refilled_at) * limits.resets_per_second
+        self._resets_refilled_at = now
+        self._resets_left = min(float(limits.reset_burst), self._resets_left + refill) - 1.0
+        if self._resets_left < 0.0:
+            raise Http2ConnectionError(ErrorCode.ENHANCE_YOUR_CALM, "too many stream resets")
+
+    def count_ping(self, now: float, *, streams_open: bool) -> None:
+        """Count a PING if it came too soon after the last one, without data sent in between."""
+        limits = self._limits
+        previous = self._last_ping_at
+        self._last_ping_at = now
+        if self.data_sent:
+            self.data_sent = False
+            self._ping_strikes = 0
+            return
+        least = limits.keepalive_min_time if streams_open else limits.keepalive_min_time_idle
+        if previous is None or now - previous >= least:
+            return
+        self._ping_strikes += 1
+        if self._ping_strikes > limits.ping_strikes:
+            raise Http2ConnectionError(ErrorCode.ENHANCE_YOUR_CALM, "too_many_pings")

@@ -1,0 +1,467 @@
+"""gRPC calls on HTTP/2 streams: the implementations of `Call` and `Stream`.
+
+`UnaryCall` answers the usual case (one DATA frame in, one reply that fits the windows) without any
+intermediate object; everything else goes through the queue of `Http2Stream`. A handler's exception
+never leaves this module.
+"""
+
+from __future__ import annotations
+
+import logging
+from struct import Struct
+from typing import TYPE_CHECKING, Final
+
+from pykvd.common.status import Code, RpcError
+from pykvd.net.transport import frames, grpc
+from pykvd.net.transport.frames import ErrorCode
+from pykvd.net.transport.request import OVERDUE
+from pykvd.net.transport.stream import Http2Stream
+
+if TYPE_CHECKING:
+    from collections import deque
+    from collections.abc import Callable, Mapping
+
+    from pykvd.net.transport.connection import ServerConnection
+    from pykvd.net.transport.deadlines import Slot
+    from pykvd.net.transport.request import RequestHead
+    from pykvd.net.transport.service import EndListener
+
+INTERNAL_TEXT: Final = "internal error"
+#: Seconds; the deadline of a shorter timeout has passed before the request is read, so such calls
+#: never begin.
+INSTANT_S: Final = 1e-6
+
+_logger = logging.getLogger("pykvd.transport")
+
+_unpack_prefix: Final = grpc.unpack_prefix
+_pack_uint32: Final = Struct(">L").pack
+
+# All bytes before the message: the HEADERS frame with RESPONSE_BLOCK, the header of the DATA frame,
+# and the message prefix.
+_HEAD_START: Final = frames.frame_header(
+    len(grpc.RESPONSE_BLOCK), frames.HEADERS, frames.END_HEADERS, 0
+)[:5]
+_pack_reply_head: Final = Struct(f">5sL{len(grpc.RESPONSE_BLOCK)}sHBHLBL").pack
+_TRAILER_START: Final = frames.frame_header(
+    len(grpc.OK_TRAILER_BLOCK), frames.HEADERS, frames.END_HEADERS | frames.END_STREAM, 0
+)[:5]
+_RESPONSE_BLOCK: Final = grpc.RESPONSE_BLOCK
+_OK_TRAILER_BLOCK: Final = grpc.OK_TRAILER_BLOCK
+
+
+class GrpcStream(Http2Stream):
+    """The common part of unary and streaming calls: deadline, message assembly, status.
+
+    `done` is set once the outcome is decided; trailers may still be queued after messages.
+    """
+
+    __slots__ = (
+        "_headers_sent",
+        "_partial",
+        "_request",
+        "deadline",
+        "done",
+        "head",
+        "on_done",
+        "on_end",
+        "slot",
+    )
+
+    def __init__(
+        self, connection: ServerConnection, stream_id: int, head: RequestHead, timeout: str | None
+    ) -> None:
+        # Http2Stream's fields, and those of unary calls, are set here: this runs for every call.
+        self.connection = connection
+        self.stream_id = stream_id
+        self.send_window = connection.initial_send_window
+        self.receive_window = connection.stream_window
+        self.remote_closed = connection.opening_ended
+        self.reading_paused = self.released = False
+        self.queue = None
+        self.queued_bytes = 0
+        self.trailers = None
+        connection.streams[stream_id] = self
+
+        self.head = head
+        head.counts.started += 1
+        self.done = self._headers_sent = False
+        self.on_done: Callable[[], None] | None = None
+        self.on_end: EndListener | None = None
+        self._request: bytes | None = None
+        self._partial: bytearray | None = None
+        self.slot: Slot | None = None
+        if timeout is None:
+            self.deadline: float | None = None
+        else:
+            self._start_deadline(timeout)
+
+    def _start_deadline(self, timeout: str) -> None:
+        try:
+            seconds = grpc.parse_timeout(timeout)
+        except ValueError:
+            self.deadline = None
+            self._end_with(
+                Code.INTERNAL, f"malformed grpc-timeout: {grpc.received_text(timeout)!r}"
+            )
+            return
+        connection = self.connection
+        self.deadline = connection.now + seconds
+        if seconds < INSTANT_S:
+            self._end_with(*OVERDUE)
+        else:
+            connection.deadlines.add(self, self.deadline, connection.now)
+
+    @property
+    def metadata(self) -> Mapping[str, str | bytes]:
+        """As `Call.metadata`."""
+        return self.head.metadata
+
+    @property
+    def peer(self) -> str:
+        """As `Call.peer`."""
+        return self.connection.peer
+
+    @property
+    def common_name(self) -> str:
+        """As `Call.common_name`."""
+        return self.connection.common_name
+
+    def deadline_passed(self) -> None:
+        """The client has stopped waiting."""
+        if self.done:
+            # The answer is queued but the client's window is full, so it will be too late. Clients
+            # that repeat calls after DEADLINE_EXCEEDED also repeat cancelled ones.
+            if not self.released:
+                known = self.head.overdue == OVERDUE
+                code = ErrorCode.CANCEL if known else ErrorCode.INTERNAL_ERROR
+                self.connection.reset_stream(self, code)
+            return
+        self._end_with(*self.head.overdue)
+        self._abandoned()
+
+    def aborted(self) -> None:
+        """Reset by the client, or connection lost."""
+        self._forget()
+        if not self.done:
+            self.done = True
+            self._note_end(Code.CANCELLED)
+            self._abandoned()
+
+    def _note_end(self, code: int) -> None:
+        self.head.counts.ended(code)
+
+    def _abandoned(self) -> None:
+        """Notify the service that the call was ended for it."""
+        raise NotImplementedError
+
+    def _forget(self) -> None:
+        if self.slot is not None:
+            self.slot.pop(self, None)
+            self.slot = None
+        if self._partial is not None:
+            self.connection.buffered_request_bytes -= len(self._partial)
+            self._partial = None
+
+    def _end_with(self, code: int, text: str) -> None:
+        """Decide the outcome and send it: trailers, or a trailers-only response."""
+        self.done = True
+        self._note_end(code)
+        if self.released:
+            return
+        if self._headers_sent:
+            self.send_trailers(grpc.trailer_block(code, text))
+        else:
+            self.send_trailers(grpc.trailers_only_block(code, text))
+        if self.released:
+            self._forget()
+
+    @property
+    def held(self) -> int:
+        """As `Http2Stream.held`, with the beginning of a message."""
+        return super().held + len(self._partial or b"")
+
+    def give_up(self, reason: str) -> None:
+        """End the call, if necessary in the middle of a message."""
+        self.drop_queue()
+        if self.done:
+            self.send_trailers(grpc.trailer_block(Code.RESOURCE_EXHAUSTED, reason))
+            self._forget()
+        else:
+            self._end_with(Code.RESOURCE_EXHAUSTED, reason)
+            self._abandoned()
+
+    def output_drained(self) -> None:
+        """Nothing to do for a unary call."""
+
+    def _guarded(self, function: Callable[..., object], *arguments: object) -> None:
+        """Run the service's code; an exception becomes the call's status."""
+        try:
+            function(*arguments)
+        except RpcError as error:
+            self._fail_from_handler(error.code, error.message)
+        except Exception:
+            _logger.exception("handler of %s failed", self.head.path)
+            self._fail_from_handler(Code.UNKNOWN, INTERNAL_TEXT)
+
+    def _fail_from_handler(self, code: int, text: str) -> None:
+        if not self.done:
+            self._end_with(code, text)
+
+    # Message assembly.
+
+    def data_received(self, buffer: bytes, start: int, stop: int, ended: bool) -> None:
+        """Cut the byte stream into messages."""
+        if self.done:
+            return
+        try:
+            self._assemble(buffer, start, stop)
+            if ended and not self.done:
+                self._check_nothing_left()
+                self._input_ended()
+        except RpcError as error:
+            self._reject_input(error)
+
+    def _check_nothing_left(self) -> None:
+        if self._partial:
+            raise RpcError(Code.INTERNAL, "grpc: unexpected EOF in a message")
+
+    def _assemble(self, buffer: bytes, start: int, stop: int) -> None:
+        connection = self.connection
+        source: bytes | bytearray = buffer
+        partial = self._partial
+        if partial:
+            connection.buffered_request_bytes += stop - start
+            partial += memoryview(buffer)[start:stop]
+            source, start, stop = partial, 0, len(partial)
+        limit = connection.max_message_bytes
+        while stop - start >= grpc.PREFIX_BYTES:
+            compressed, size = _unpack_prefix(source, start)
+            if size > limit:
+                raise grpc.message_too_large(size, limit)
+            if compressed > 1:
+                raise RpcError(
+                    Code.INTERNAL, f"grpc: received unexpected payload format {compressed}"
+                )
+            first = start + grpc.PREFIX_BYTES
+            if first + size > stop:
+                break
+            start = first + size
+            message = bytes(memoryview(source)[first:start])
+            if compressed:
+                message = grpc.decompress(message, self.head.encoding, limit)
+            self._message(message)
+            if self.done:
+                return
+        self._keep(source, start, stop)
+
+    def _keep(self, source: bytes | bytearray, start: int, stop: int) -> None:
+        """Keep the incomplete rest for the next frame."""
+        connection = self.connection
+        if isinstance(source, bytearray):
+            if start:
+                del source[:start]
+                connection.buffered_request_bytes -= start
+        elif start < stop:
+            self._partial = bytearray(memoryview(source)[start:stop])
+            connection.buffered_request_bytes += stop - start
+        if connection.buffered_request_bytes > connection.limits.max_buffered_request_bytes:
+            raise RpcError(
+                Code.RESOURCE_EXHAUSTED, "grpc: too many incomplete messages on the connection"
+            )
+
+    def _message(self, message: bytes) -> None:
+        raise NotImplementedError
+
+    def _input_ended(self) -> None:
+        raise NotImplementedError
+
+    def _reject_input(self, error: RpcError) -> None:
+        """Answer invalid data with an error, and notify the service if it has begun the call."""
+        if not self.done:
+            self._end_with(error.code, error.message)
+
+
+class UnaryCall(GrpcStream):
+    """A unary call (see `service.Call`)."""
+
+    __slots__ = ()
+
+    def whole_message(self, buffer: bytes, start: int, stop: int) -> None:
+        """Handle the usual case: the whole request is one message in one frame."""
+        if self.done or stop - start > self.connection.max_message_bytes:
+            super().whole_message(buffer, start, stop)
+        else:
+            self._dispatch(buffer[start:stop])
+
+    def data_received(self, buffer: bytes, start: int, stop: int, ended: bool) -> None:
+        """Handle a request in one frame, or assemble it from several."""
+        if ended and self._partial is None and self._request is None and stop - start >= 5:
+            compressed, size = _unpack_prefix(buffer, start)
+            if (
+                size == stop - start - 5
+                and not compressed
+                and size <= self.connection.max_message_bytes
+                and not self.done
+            ):
+                self._dispatch(buffer[start + 5 : stop])
+                return
+        super().data_received(buffer, start, stop, ended)
+
+    @property
+    def held(self) -> int:
+        """As `GrpcStream.held`, with a message that waits for the request's end."""
+        return super().held + len(self._request or b"")
+
+    def _message(self, message: bytes) -> None:
+        if self._request is not None:
+            raise RpcError(Code.INTERNAL, "grpc: second message in a unary request")
+        self._request = message
+        # It has to wait for END_STREAM, so it counts as an incomplete message.
+        self.connection.buffered_request_bytes += len(message)
+
+    def _input_ended(self) -> None:
+        if self._request is None:
+            raise RpcError(Code.INTERNAL, "grpc: no message in a unary request")
+        request = self._request
+        self._drop_request()
+        self._dispatch(request)
+
+    def _note_end(self, code: int) -> None:
+        super()._note_end(code)
+        if self.on_end is not None:
+            self.on_end(self, code, 0)
+
+    def _drop_request(self) -> None:
+        if self._request is not None:
+            self.connection.buffered_request_bytes -= len(self._request)
+            self._request = None
+
+    def _forget(self) -> None:
+        self._drop_request()
+        super()._forget()
+
+    def _dispatch(self, message: bytes) -> None:
+        try:
+            reply = self.head.target(self, message)
+        except RpcError as error:
+            self.fail(error.code, error.message)
+        except Exception:
+            _logger.exception("handler of %s failed", self.head.path)
+            self.fail(Code.UNKNOWN, INTERNAL_TEXT)
+        else:
+            if reply is not None:
+                self.reply(reply)
+
+    def reply(self, message: bytes) -> None:
+        """As `Call.reply`."""
+        if self.done:
+            return
+        self.done = True
+        self.head.counts.ok += 1
+        connection = self.connection
+        length = len(message)
+        if self.on_end is not None:
+            self.on_end(self, 0, length)
+        size = length + 5
+        if (
+            size > self.send_window
+            or size > connection.send_window
+            or size > connection.max_frame_size
+            or not connection.writable
+            or not self.remote_closed
+            or connection.encoder_table.update_due
+        ):
+            self._reply_slowly(message)
+            return
+        stream_id = self.stream_id
+        connection.append_response(
+            self,
+            size,
+            _pack_reply_head(
+                _HEAD_START,
+                stream_id,
+                _RESPONSE_BLOCK,
+                size >> 8,
+                size & 255,
+                0,
+                stream_id,
+                0,
+                length,
+            ),
+            message,
+            _TRAILER_START + _pack_uint32(stream_id) + _OK_TRAILER_BLOCK,
+        )
+        if self.slot is not None:
+            self.slot.pop(self, None)
+
+    def reply_in_pieces(self, pieces: deque[bytes | memoryview], size: int) -> None:
+        """As `reply`, with one message of `size` bytes in pieces, which are not joined here.
+
+        None of them is empty, and the call empties the deque as it sends.
+        """
+        if self.done:
+            return
+        self.done = True
+        self.head.counts.ok += 1
+        if self.on_end is not None:
+            self.on_end(self, 0, size)
+        if self.released:
+            return
+        self.send_header_block(grpc.RESPONSE_BLOCK)
+        pieces.appendleft(b"\x00" + _pack_uint32(size))
+        self.send_pieces(pieces, size + grpc.PREFIX_BYTES)
+        self.send_trailers(grpc.OK_TRAILER_BLOCK)
+
+    def _reply_slowly(self, message: bytes) -> None:
+        """Reply by way of the queue, if the three prepared frames cannot be used now."""
+        self._send_reply(grpc.RESPONSE_BLOCK, b"\x00" + _pack_uint32(len(message)), message)
+
+    def _send_reply(self, headers: bytes, prefix: bytes, message: bytes) -> None:
+        if self.released:
+            return
+        self.send_header_block(headers)
+        self.send_data(prefix, message)
+        self.send_trailers(grpc.OK_TRAILER_BLOCK)
+        if self.released:
+            self._forget()
+
+    def output_drained(self) -> None:
+        """Release the deadline slot as soon as everything is sent."""
+        if self.released:
+            self._forget()
+
+    def server_stops(self) -> bool:
+        """As `Http2Stream.server_stops`: a unary call ends by itself."""
+        return not self.done
+
+    def fail(self, code: int, message: str) -> None:
+        """As `Call.fail`."""
+        if not self.done:
+            self._end_with(code, message)
+
+    def _abandoned(self) -> None:
+        if self.on_done is not None:
+            callback, self.on_done = self.on_done, None
+            self._guarded(callback)
+
+
+class Refusal(Http2Stream):
+    """A request that is answered because of its headers alone.
+
+    `head.target` is the whole response block.
+    """
+
+    __slots__ = ()
+
+    def __init__(
+        self, connection: ServerConnection, stream_id: int, head: RequestHead, timeout: str | None
+    ) -> None:
+        super().__init__(connection, stream_id)
+        del timeout
+        self.send_trailers(head.target)
+
+    def data_received(self, buffer: bytes, start: int, stop: int, ended: bool) -> None:
+        """Do nothing: the request is answered."""
+
+    def aborted(self) -> None:
+        """Do nothing: the request is answered."""

@@ -1,0 +1,49 @@
+"""Calls with compressed answers, because their requests have `grpc-encoding: gzip`.
+
+etcd answers in the encoding of the request since 3.5. They are always timed, which costs little
+beside compressing.
+"""
+
+from collections import deque
+
+from pykvd.net.transport import grpc
+from pykvd.net.transport.timed import TimedStreamCall, TimedUnaryCall
+
+
+class GzipUnaryCall(TimedUnaryCall):
+    """A unary call with a compressed reply."""
+
+    __slots__ = ()
+
+    def reply(self, message: bytes) -> None:
+        """As `Call.reply`."""
+        if not self.done:
+            self.done = True
+            self.observe()
+            self.head.counts.ok += 1
+            if self.on_end is not None:
+                self.on_end(self, 0, len(message))
+            self._send_reply(grpc.GZIP_RESPONSE_BLOCK, *grpc.compress(message))
+
+    def reply_in_pieces(self, pieces: deque[bytes | memoryview], size: int) -> None:
+        """As `UnaryCall.reply_in_pieces`."""
+        del size
+        GzipUnaryCall.reply(self, b"".join(pieces))
+
+
+class GzipStreamCall(TimedStreamCall):
+    """A streaming call that sends compressed messages."""
+
+    __slots__ = ()
+
+    def send_headers(self) -> None:
+        """As `Stream.send_headers`."""
+        self._send_headers(grpc.GZIP_RESPONSE_BLOCK)
+
+    def send(self, message: bytes) -> None:
+        """As `Stream.send`."""
+        super().send_shared(b"".join(grpc.compress(message)))
+
+    def send_shared(self, framed: bytes) -> None:
+        """As `Stream.send_shared`."""
+        self.send(framed[grpc.PREFIX_BYTES :])

@@ -1,0 +1,205 @@
+"""The frames that carry no requests: windows, settings, pings, resets (RFC 9113 6).
+
+`ServerConnection` adds requests and their data to them.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+from pykvd.net.transport import frames
+from pykvd.net.transport.frames import ErrorCode, Http2ConnectionError
+from pykvd.net.transport.sender import BANDWIDTH_PING, DRAIN_PING, FrameSender
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from pykvd.net.transport.limits import Limits
+    from pykvd.net.transport.stream import Http2Stream
+
+MAX_SENT_FRAME_SIZE: Final = 64 << 10
+"""The largest payload that is sent, even if the peer accepts more: streams alternate by frames."""
+
+
+class ControlFrames(FrameSender):
+    """The part of a connection that both sides use to control it.
+
+    An error of the peer raises Http2ConnectionError, or resets its stream.
+    """
+
+    __slots__ = ("_stream_floor", "_window_floor", "now", "receive_window", "stream_window")
+
+    def __init__(self, limits: Limits, wake: Callable[[], None], now: float) -> None:
+        super().__init__(limits, wake, now)
+        self.now = now
+        self.receive_window = limits.connection_window_bytes
+        self.stream_window = limits.stream_window_bytes
+        # Below these the windows are opened again.
+        self._window_floor = limits.connection_window_bytes >> 1
+        self._stream_floor = limits.stream_window_bytes >> 1
+
+    def on_control(
+        self, data: bytes, start: int, stop: int, kind: int, flags: int, stream_id: int
+    ) -> None:
+        """Process a frame that is neither HEADERS nor DATA; its payload is `data[start:stop]`."""
+        if kind == frames.WINDOW_UPDATE:
+            self._on_window_update(data, start, stop, stream_id)
+        elif kind == frames.RST_STREAM:
+            self._on_rst_stream(start, stop, stream_id)
+        elif kind == frames.PING:
+            self._on_ping(data[start:stop], flags, stream_id)
+        elif kind == frames.SETTINGS:
+            self._on_settings(data[start:stop], flags, stream_id)
+        elif kind == frames.GOAWAY:
+            if stream_id or stop - start < 8:
+                raise Http2ConnectionError(ErrorCode.PROTOCOL_ERROR, "bad GOAWAY")
+            # The peer will open no more streams; the existing ones continue.
+            self.guard.count_idle_frame()
+        elif kind == frames.PRIORITY:
+            # RFC 9113 5.3.2: deprecated; only checked.
+            self.guard.count_idle_frame()
+            if not stream_id:
+                raise Http2ConnectionError(ErrorCode.PROTOCOL_ERROR, "PRIORITY on stream 0")
+            if stop - start != 5:
+                raise Http2ConnectionError(ErrorCode.FRAME_SIZE_ERROR, "PRIORITY length")
+            check_dependency(data, start, stream_id)
+        elif kind in (frames.PUSH_PROMISE, frames.CONTINUATION):
+            raise Http2ConnectionError(ErrorCode.PROTOCOL_ERROR, f"unexpected frame of type {kind}")
+        else:
+            self.guard.count_idle_frame()  # 5.5: unknown types are ignored
+
+    # Windows.
+
+    def replenish_connection(self) -> None:
+        """Return the whole connection window.
+
+        This is done at once, so that a slow stream does not block the others. The stream windows
+        and `max_buffered_request_bytes` bound the memory.
+        """
+        full = self.limits.connection_window_bytes
+        self.append(frames.window_update_frame(0, full - self.receive_window))
+        self.receive_window = full
+
+    def replenish_stream(self, stream: Http2Stream) -> None:
+        """Return a stream's window when half of it is used, unless reading is paused."""
+        window = stream.receive_window
+        if window < 0:
+            self.fault_stream(stream, ErrorCode.FLOW_CONTROL_ERROR)
+        elif window <= self._stream_floor and not stream.released and stream.may_send_more():
+            self.append(frames.window_update_frame(stream.stream_id, self.stream_window - window))
+            stream.receive_window = self.stream_window
+
+    def _on_window_update(self, data: bytes, start: int, stop: int, stream_id: int) -> None:
+        if stop - start != 4:
+            raise Http2ConnectionError(ErrorCode.FRAME_SIZE_ERROR, "WINDOW_UPDATE length")
+        self.guard.count_idle_frame()
+        increment = frames.read_uint32(data, start) & frames.MAX_WINDOW
+        if not stream_id:
+            self.send_window += increment
+            self._ack_window += increment
+            if not increment or self.send_window > frames.MAX_WINDOW:
+                code = ErrorCode.FLOW_CONTROL_ERROR if increment else ErrorCode.PROTOCOL_ERROR
+                raise Http2ConnectionError(code, f"WINDOW_UPDATE of {increment}")
+            return
+        stream = self.streams.get(stream_id)
+        if stream is None:
+            self._check_not_idle(stream_id)
+            return
+        stream.send_window += increment
+        if not increment:
+            self.fault_stream(stream, ErrorCode.PROTOCOL_ERROR)
+        elif stream.send_window > frames.MAX_WINDOW:
+            self.fault_stream(stream, ErrorCode.FLOW_CONTROL_ERROR)
+        elif stream.queue:
+            self.schedule(stream)
+
+    def _check_not_idle(self, stream_id: int) -> None:
+        if stream_id > self.last_stream_id or not stream_id & 1:
+            raise Http2ConnectionError(
+                ErrorCode.PROTOCOL_ERROR, f"frame on idle stream {stream_id}"
+            )
+
+    # Streams, pings and settings.
+
+    def _on_rst_stream(self, start: int, stop: int, stream_id: int) -> None:
+        if stop - start != 4:
+            raise Http2ConnectionError(ErrorCode.FRAME_SIZE_ERROR, "RST_STREAM length")
+        self._check_not_idle(stream_id)
+        stream = self.streams.get(stream_id)
+        if stream is None:
+            self.guard.count_idle_frame()
+            return
+        self.guard.count_reset(self.now)
+        self._release(stream)
+        stream.aborted()
+
+    def _on_ping(self, opaque: bytes, flags: int, stream_id: int) -> None:
+        if stream_id:
+            raise Http2ConnectionError(ErrorCode.PROTOCOL_ERROR, "PING on a stream")
+        if len(opaque) != 8:
+            raise Http2ConnectionError(ErrorCode.FRAME_SIZE_ERROR, "PING length")
+        if flags & frames.ACK:
+            self.guard.count_idle_frame()
+            if opaque == DRAIN_PING and self._drain_ping_at is not None:
+                self._finish_drain()
+            return
+        self.guard.count_ping(self.now, streams_open=bool(self.streams))
+        self._acknowledge_bandwidth()
+        if opaque == BANDWIDTH_PING:
+            self._ack_due = True
+        else:
+            self.append(frames.ping_frame(opaque, ack=True))
+
+    def _on_settings(self, payload: bytes, flags: int, stream_id: int) -> None:
+        """Apply the peer's SETTINGS (6.5.2) and acknowledge them."""
+        self.guard.count_idle_frame()
+        if stream_id:
+            raise Http2ConnectionError(ErrorCode.PROTOCOL_ERROR, "SETTINGS on a stream")
+        if len(payload) % 6 or (flags & frames.ACK and payload):
+            raise Http2ConnectionError(ErrorCode.FRAME_SIZE_ERROR, "SETTINGS length")
+        if flags & frames.ACK:
+            return
+        for key, value in frames.iter_settings(payload):
+            if key == frames.SETTINGS_INITIAL_WINDOW_SIZE:
+                self._set_initial_window(value)
+            elif key == frames.SETTINGS_HEADER_TABLE_SIZE:
+                self.encoder_table.allow(value)
+            elif key == frames.SETTINGS_MAX_FRAME_SIZE:
+                if not frames.MIN_MAX_FRAME_SIZE <= value <= frames.MAX_MAX_FRAME_SIZE:
+                    raise Http2ConnectionError(ErrorCode.PROTOCOL_ERROR, "SETTINGS_MAX_FRAME_SIZE")
+                self.max_frame_size = min(value, MAX_SENT_FRAME_SIZE)
+            elif key == frames.SETTINGS_ENABLE_PUSH and value > 1:
+                raise Http2ConnectionError(ErrorCode.PROTOCOL_ERROR, "SETTINGS_ENABLE_PUSH")
+        self.append(frames.SETTINGS_ACK)
+
+    def _set_initial_window(self, value: int) -> None:
+        """A new initial window moves the windows of all open streams (6.9.2).
+
+        They may become negative.
+        """
+        if value > frames.MAX_WINDOW:
+            raise Http2ConnectionError(ErrorCode.FLOW_CONTROL_ERROR, "SETTINGS_INITIAL_WINDOW_SIZE")
+        change = value - self.initial_send_window
+        self.initial_send_window = value
+        for stream in self.streams.values():
+            stream.send_window += change
+            if stream.send_window > frames.MAX_WINDOW:
+                raise Http2ConnectionError(ErrorCode.FLOW_CONTROL_ERROR, "stream window overflow")
+            if stream.queue:
+                self.schedule(stream)
+
+    def fault_stream(self, stream: Http2Stream, code: ErrorCode) -> None:
+        """Reset a stream after an error of the peer."""
+        if stream.released:
+            return
+        self.reset_stream(stream, code)
+        stream.aborted()
+        self.guard.count_reset(self.now)
+
+
+def check_dependency(data: bytes, start: int, stream_id: int) -> None:
+    """Refuse a stream that depends on itself (RFC 7540 5.3.1)."""
+    if frames.read_uint32(data, start) & frames.MAX_STREAM_ID == stream_id:
+        raise Http2ConnectionError(
+            ErrorCode.PROTOCOL_ERROR, f"stream {stream_id} depends on itself"
+        )

@@ -1,0 +1,312 @@
+"""Runs `ServerConnection` on asyncio, with one Protocol object per socket.
+
+The first bytes determine the protocol: an HTTP/2 preface starts a ServerConnection; a TLS handshake
+goes to the acceptor of a port that allows both; anything else goes to the server's HTTP/1.1
+protocol, or the socket is closed.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import socket
+from typing import TYPE_CHECKING, Protocol, cast
+
+from pykvd.net.transport.frames import CLIENT_PREFACE, ErrorCode
+from pykvd.net.transport.pacing import Pacing, needs_pacing
+from pykvd.net.transport.scheduler import SLICE_S
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+    from logging import Logger
+
+    from pykvd.net.tls import Acceptor
+    from pykvd.net.transport.budget import MemoryBudget
+    from pykvd.net.transport.connection import ServerConnection
+    from pykvd.net.transport.limits import Limits
+    from pykvd.net.transport.scheduler import Scheduler
+    from pykvd.net.transport.statistics import Counters
+
+# The shortest beginning of the preface that no HTTP/1.1 request shares ("PRI " could be a method).
+_HTTP2_MARK = CLIENT_PREFACE[:14]
+#: A record of a handshake (RFC 8446 5.1).
+_TLS_MARK = b"\x16"
+_TCP_USER_TIMEOUT = getattr(socket, "TCP_USER_TIMEOUT", None)
+
+
+class SocketOwner(Protocol):
+    """The server, as the driver of a socket uses it."""
+
+    limits: Limits
+    counters: Counters
+    budget: MemoryBudget
+    scheduler: Scheduler
+    logger: Logger
+    time: Callable[[], float]
+
+    def make_connection(self, protocol: Http2Protocol, peer: str) -> ServerConnection:
+        """Make the protocol state for a new socket."""
+
+    def admit(self, protocol: Http2Protocol) -> bool:
+        """Register a new connection; returns False if it must be closed."""
+
+    def forget(self, protocol: Http2Protocol) -> None:
+        """Remove a closed connection."""
+
+    def wake(self, protocol: Http2Protocol) -> None:
+        """Flush the connection in the next turn of the loop."""
+
+    def call_later(self, delay: float, callback: Callable[[], None]) -> asyncio.TimerHandle:
+        """Start a timer on the server's loop."""
+
+    def hand_over(
+        self, transport: asyncio.Transport, data: bytes, peer: str, acceptor: Acceptor | None
+    ) -> None:
+        """Pass the socket of a client without HTTP/2 to another protocol, with its first bytes."""
+
+
+class Http2Protocol(asyncio.Protocol):
+    """The driver of one socket."""
+
+    def __init__(self, server: SocketOwner, acceptor: Acceptor | None = None) -> None:
+        """`acceptor` takes the socket if the client begins a TLS handshake."""
+        self._server = server
+        self._acceptor = acceptor
+        self._transport: asyncio.Transport
+        self._connection: ServerConnection
+        self._head = b""
+        self._speaking = False
+        self._lost = False
+        #: Whether input waits for its turn in the scheduler.
+        self._waiting = False
+        #: The part of it that the connection does not have yet.
+        self._rest = b""
+        #: Reading stops while input waits and more has come, and while the client does not read.
+        self._backed_up = self._reading_paused = False
+        self._pacing: Pacing | None = None
+        self._cut_handle: asyncio.TimerHandle | None = None
+        self.noted = False
+
+    @property
+    def connection(self) -> ServerConnection:
+        """The protocol state behind this socket."""
+        return self._connection
+
+    # asyncio.Protocol.
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        """Set socket options and make the connection's state."""
+        self._transport = cast("asyncio.Transport", transport)
+        server = self._server
+        limits = server.limits
+        self._transport.set_write_buffer_limits(
+            high=limits.socket_buffer_bytes, low=limits.socket_buffer_bytes // 4
+        )
+        _set_socket_options(transport.get_extra_info("socket"), limits.keepalive_timeout)
+        self._connection = server.make_connection(self, _describe_peer(transport))
+        self._connection.secure = transport.get_extra_info("ssl_object") is not None
+        self._connection.common_name = transport.get_extra_info("common_name", "")
+        if not server.admit(self):
+            self._transport.abort()
+
+    def data_received(self, data: bytes) -> None:
+        """Pass data to the connection and send its output in one write."""
+        if not self._speaking:
+            data = self._decide(data)
+            if not data:
+                return
+        self._server.counters.bytes_received += len(data)
+        if self._waiting:
+            self._rest += data
+            self._backed_up = True
+            self._transport.pause_reading()
+            return
+        scheduler = self._server.scheduler
+        if scheduler.busy or (scheduler.held and self._connection.peer in scheduler.held):
+            self._rest = data
+        else:
+            started = scheduler.clock()
+            self._handle(data, started + SLICE_S)
+            scheduler.spend(scheduler.clock() - started)
+            if not self._connection.interrupted:
+                return
+        self._waiting = True
+        scheduler.submit(self._connection, self._take_turn)
+
+    def _handle(self, data: bytes, until: float) -> None:
+        connection = self._connection
+        server = self._server
+        connection.dirty = True  # no wake-up for output that leaves right below
+        try:
+            connection.receive(data, server.time(), until)
+        except Exception:
+            server.logger.exception("internal error on the connection of %s", connection.peer)
+            connection.terminate(ErrorCode.INTERNAL_ERROR, "internal error")
+        self.flush()
+
+    def _take_turn(self, until: float) -> bool:
+        """Handle waiting input (`scheduler.Job`)."""
+        if self._lost:
+            return False
+        data, self._rest = self._rest, b""
+        self._handle(data, until)
+        self._waiting = self._connection.interrupted
+        if self._backed_up and not self._waiting and not self._lost:
+            self._backed_up = False
+            if not self._reading_paused:
+                self._transport.resume_reading()
+        return self._waiting
+
+    def eof_received(self) -> bool:
+        """Close: gRPC connections need both directions."""
+        if self._waiting:
+            # The last messages of a stream count even if their sender has left.
+            self._take_turn(self._server.scheduler.clock() + SLICE_S)
+        return False
+
+    def pause_writing(self) -> None:
+        """The socket is full."""
+        self._connection.set_writable(False)
+
+    def resume_writing(self) -> None:
+        """The socket has room."""
+        self._connection.set_writable(True)
+        if self._reading_paused:
+            self._reading_paused = False
+            if not self._backed_up:
+                self._transport.resume_reading()
+
+    def connection_lost(self, exc: Exception | None) -> None:
+        """All calls of the connection end."""
+        del exc
+        if self._cut_handle is not None:
+            self._cut_handle.cancel()
+        self._let_go()
+
+    # Called by the server.
+
+    def flush(self) -> None:
+        """Write all pending output.
+
+        More may be pending afterwards (`dirty`), for the next turn of the loop.
+        """
+        if self._lost:
+            return
+        connection = self._connection
+        transport = self._transport
+        if connection.buffered_request_bytes or self._pacing is not None:
+            self._pace()
+        out = connection.take_output()
+        if out:
+            data = out[0] if len(out) == 1 else b"".join(out)
+            self._server.counters.bytes_sent += len(data)
+            transport.write(data)
+        if connection.queued_bytes or connection.buffered_request_bytes or self.noted:
+            self._server.budget.note(self)
+        if connection.closing:
+            self._begin_close()
+        elif connection.dirty:
+            self._server.wake(self)
+        elif not connection.writable:
+            self._relieve()
+
+    def _pace(self) -> None:
+        if self._pacing is None and needs_pacing(self._connection):
+            self._pacing = Pacing(self._connection)
+        if self._pacing is not None and not self._pacing.update():
+            self._pacing = None
+
+    def cut(self) -> None:
+        """Close the socket at once, dropping unsent data."""
+        self._transport.abort()
+
+    @property
+    def held(self) -> int:
+        """Bytes of unfinished requests and unread replies, including the socket's buffer."""
+        if self._lost or self._connection.closing:
+            return 0
+        return self._connection.held + self._transport.get_write_buffer_size()
+
+    def let_go(self, reason: str) -> None:
+        """End the calls that use memory, and the connection if its client does not read."""
+        self._connection.let_go(reason)
+        if not self._connection.writable:
+            self._connection.terminate(ErrorCode.ENHANCE_YOUR_CALM, reason)
+
+    def _relieve(self) -> None:
+        """Stop reading requests while far too much output is unsent.
+
+        This is only done while the socket is full: then sending depends on the kernel, and not on a
+        WINDOW_UPDATE that would have to be read.
+        """
+        waiting = self._connection.queued_bytes + self._transport.get_write_buffer_size()
+        if not self._reading_paused and waiting > self._server.limits.stalled_output_bytes:
+            self._reading_paused = True
+            self._transport.pause_reading()
+
+    def _let_go(self) -> None:
+        """End the calls and send nothing more: the socket is closed or has another protocol."""
+        self._lost = True
+        self._connection.dirty = True  # and so is never flushed again
+        self._connection.close()
+        self._server.budget.forget(self)
+        self._server.forget(self)
+
+    def _begin_close(self) -> None:
+        """Close once the peer has got the output, or after `linger` in any case.
+
+        Our side is closed first, and further input is read and dropped: closing a socket with
+        unread input resets it, and the peer might lose the GOAWAY.
+        """
+        linger = self._connection.linger
+        if not linger:
+            self.cut()
+        elif self._cut_handle is None:
+            self._cut_handle = self._server.call_later(linger, self.cut)
+            if self._transport.can_write_eof():
+                self._transport.write_eof()
+            else:
+                self._transport.close()
+
+    def _decide(self, data: bytes) -> bytes:
+        """Determine the protocol: HTTP/2, TLS or HTTP/1.1.
+
+        Returns the received bytes for HTTP/2; empty if more are needed or another protocol has
+        them.
+        """
+        data = self._head + data
+        if _HTTP2_MARK.startswith(data):
+            self._head = data
+            return b""
+        self._head = b""
+        if not data.startswith(_HTTP2_MARK):
+            self._let_go()
+            acceptor = self._acceptor if data.startswith(_TLS_MARK) else None
+            self._server.hand_over(self._transport, data, self._connection.peer, acceptor)
+            return b""
+        if not self._server.limits.http2:
+            self.cut()
+            return b""
+        self._speaking = True
+        return data
+
+
+def _describe_peer(transport: asyncio.BaseTransport) -> str:
+    address = transport.get_extra_info("peername")
+    if isinstance(address, tuple):
+        host, port = address[:2]
+        return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
+    # Clients of a unix socket seldom have a name; the descriptor tells their connections apart.
+    sock = transport.get_extra_info("socket")
+    return f"unix:{address or (sock.fileno() if sock else '')}"
+
+
+def _set_socket_options(sock: socket.socket | None, keepalive_timeout: float) -> None:
+    """Turn off Nagle's delay.
+
+    Also have unacknowledged output end a dead connection as soon as an unanswered ping would.
+    """
+    if sock is None or sock.family == socket.AF_UNIX:
+        return
+    sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+    if _TCP_USER_TIMEOUT is not None and keepalive_timeout:
+        sock.setsockopt(socket.IPPROTO_TCP, _TCP_USER_TIMEOUT, int(keepalive_timeout * 1000))

@@ -1,0 +1,122 @@
+"""Shares the loop's time among the clients whose input waits.
+
+Input is handled as it arrives until it has taken `SLICE_S`. Further input then waits for the next
+iteration of the loop, where clients take turns by the time that they have used. So timers and other
+listeners, such as the one for Raft, run at least once a slice, however many connections are busy.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Mapping
+from time import monotonic
+from typing import Final, Protocol
+
+from pykvd.common.fairqueue import Client, FairQueue, client_of
+
+#: Seconds for all clients in one iteration of the loop; a request that has begun is finished.
+SLICE_S: Final = 0.005
+#: Seconds for one client while others wait.
+TURN_S: Final = 0.001
+
+Job = Callable[[float], bool]
+"""Works until the given time on the scheduler's clock; returns whether work is left."""
+
+
+class Sender(Protocol):
+    """A connection or a call; the attributes are those of `Caller`."""
+
+    @property
+    def metadata(self) -> Mapping[str, str | bytes]:
+        """For a connection, that of a recent request."""
+
+    @property
+    def peer(self) -> str:
+        """As `Caller.peer`."""
+
+    @property
+    def common_name(self) -> str:
+        """As `Caller.common_name`."""
+
+
+def _by_address(sender: Sender) -> Client:
+    return client_of(sender.peer)
+
+
+class Scheduler:
+    """Runs the jobs that could not run at once. Several listeners may share one."""
+
+    def __init__(self, clock: Callable[[], float] = monotonic) -> None:
+        self.clock = clock
+        #: Whether new input has to wait.
+        self.busy = False
+        #: The connections, by address, whose input waits until they are released, and their jobs.
+        self.held: dict[str, list[tuple[Client, Job]]] = {}
+        #: Finds the client of a connection; a server that knows users replaces it.
+        self.identify: Callable[[Sender], Client] = _by_address
+        #: Called by `hold`, for connections that other processes read.
+        self.on_hold: list[Callable[[str, bool], None]] = []
+        self._spent = 0.0
+        self._armed = self._paused = False
+        self._jobs: FairQueue[Job] = FairQueue()
+
+    def spend(self, seconds: float) -> None:
+        """Count the time of input that was handled at once."""
+        self._spent += seconds
+        if self._spent > SLICE_S:
+            self._arm()
+        elif self._spent > SLICE_S / 8:
+            # The count restarts with each iteration, but for little input that is not worth a call.
+            self._run_soon()
+
+    def submit(self, sender: Sender, job: Job) -> None:
+        """Run a job in the turns of its client until no work is left."""
+        self._jobs.push(self.identify(sender), job)
+        self._arm()
+
+    def hold(self, peer: str, held: bool) -> None:
+        """Stop or resume handling the input of the connection at this address."""
+        if held:
+            self.held.setdefault(peer, [])
+        else:
+            for client, job in self.held.pop(peer, []):
+                self._jobs.push(client, job)
+                self._arm()
+        for listener in self.on_hold:
+            listener(peer, held)
+
+    def pause(self, paused: bool) -> None:
+        """Stop or resume handling all input."""
+        self._paused = paused
+        self._arm()
+
+    def _arm(self) -> None:
+        self.busy = True
+        self._run_soon()
+
+    def _run_soon(self) -> None:
+        if not (self._armed or self._paused):
+            self._armed = True
+            asyncio.get_running_loop().call_soon(self._run)
+
+    def _run(self) -> None:
+        try:
+            self._run_slice()
+        finally:
+            self._armed, self.busy, self._spent = False, self._paused, 0.0
+            if self._jobs:
+                self._arm()
+
+    def _run_slice(self) -> None:
+        jobs, now = self._jobs, self.clock()
+        end = now + SLICE_S
+        while jobs and now < end and not self._paused:
+            client, job = jobs.pop()
+            if client.connection in self.held:
+                self.held[client.connection].append((client, job))
+                continue
+            started = now
+            if job(now + TURN_S if jobs else end):
+                jobs.push(client, job)
+            now = self.clock()
+            jobs.charge(client, now - started)

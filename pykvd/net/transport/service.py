@@ -1,0 +1,164 @@
+"""The interface between the transport and the services.
+
+A service names its methods by full path (`/etcdserverpb.KV/Put`) and gives one plain callable for
+each. A unary handler gets a `Call` and the request bytes; a stream handler gets a `Stream` and
+returns a `StreamReceiver` for the client's messages. Everything runs on the loop's thread and must
+not block. Calls do not have tasks; `async_stream` is for the few methods that are easier to write
+as a coroutine.
+
+`Call` and `Stream` are Protocols, so a gateway or a test can have its own.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from typing import TYPE_CHECKING, Protocol
+
+if TYPE_CHECKING:
+    import asyncio
+
+    from pykvd.net.transport.request import RequestHead
+
+
+class Caller(Protocol):
+    """What is known of the client of a call."""
+
+    @property
+    def metadata(self) -> Mapping[str, str | bytes]:
+        """Request metadata by lower-case name; for a repeated name the first value.
+
+        Text is decoded as latin-1 (gRPC specifies ASCII; `encode("latin-1")` gives the original
+        bytes); names that end in `-bin` map to bytes. gRPC's own headers (`grpc-*`, `te`) are left
+        out.
+        """
+
+    @property
+    def deadline(self) -> float | None:
+        """When the client stops waiting, on the loop's clock (seconds), or None."""
+
+    @property
+    def peer(self) -> str:
+        """The client's address: `127.0.0.1:4242`, `[::1]:4242` or `unix:<path or number>`."""
+
+    @property
+    def common_name(self) -> str:
+        """Subject common name of the client's verified certificate; empty without one."""
+
+
+class Call(Caller, Protocol):
+    """One unary call in progress."""
+
+    on_done: Callable[[], None] | None
+    """Called once if the call ends without the handler's `reply` or `fail`.
+
+    That is if it is cancelled, times out, or the connection is lost.
+    """
+
+    on_end: EndListener | None
+    """Called once when the call ends in any way."""
+
+    @property
+    def done(self) -> bool:
+        """Whether the call is answered, cancelled, timed out, or its connection lost."""
+
+    def reply(self, message: bytes) -> None:
+        """Answer OK with one message. Does nothing when done."""
+
+    def fail(self, code: int, message: str) -> None:
+        """Answer with a status other than OK. Does nothing when done."""
+
+
+class Stream(Caller, Protocol):
+    """One streaming call of any kind. Methods do nothing once it is finished or closed."""
+
+    @property
+    def done(self) -> bool:
+        """Whether `finish` was called, or the client, its deadline or the network ended it."""
+
+    @property
+    def buffered(self) -> int:
+        """Bytes queued here because of the client's windows or a full socket.
+
+        Other unsent bytes are in the connection's socket buffer, which `Limits.socket_buffer_bytes`
+        bounds for all streams together.
+        """
+
+    @property
+    def congested(self) -> bool:
+        """Whether `buffered` has passed the high-water mark and `writable` was not called yet."""
+
+    def send_headers(self) -> None:
+        """Send the response headers now instead of with the first message."""
+
+    def send(self, message: bytes) -> None:
+        """Queue one message."""
+
+    def send_shared(self, framed: bytes) -> None:
+        """Queue one message that already has its five-byte gRPC prefix (see `frame_message`).
+
+        Many streams may share the same object; it is never copied or changed.
+        """
+
+    def finish(self, code: int = 0, message: str = "") -> None:
+        """End the call with this status after everything queued."""
+
+    def pause_reading(self) -> None:
+        """Pause reading: stop returning receive window to the client.
+
+        Messages within the present window still arrive.
+        """
+
+    def resume_reading(self) -> None:
+        """Resume reading."""
+
+
+class StreamReceiver(Protocol):
+    """Gets the client's messages and the end of one stream.
+
+    Its methods are called on the loop's thread, never after `closed` or `finish`.
+    """
+
+    def message_received(self, message: bytes) -> None:
+        """One complete request message.
+
+        May raise RpcError, which finishes the stream; `closed` follows.
+        """
+
+    def half_closed(self) -> None:
+        """The client will send no more messages."""
+
+    def closed(self) -> None:
+        """The stream was cancelled, timed out or lost, or a method of this class raised.
+
+        Called once, and not after `finish`.
+        """
+
+    def writable(self) -> None:
+        """`buffered` fell to `Limits.stream_low_water` after a time above `stream_high_water`."""
+
+
+class Http(Protocol):
+    """Serves clients without gRPC."""
+
+    @property
+    def connections(self) -> int:
+        """The number of its sockets, which count against `Limits.max_connections`."""
+
+    def make_protocol(self, peer: str) -> asyncio.Protocol:
+        """Make the protocol for a socket without HTTP/2; `peer` as in `Call`."""
+
+    def open_stream(self, head: RequestHead) -> None:
+        """Set `open` and `target` of a request on HTTP/2 that is not a gRPC call."""
+
+
+EndListener = Callable[[Call, int, int], None]
+"""Takes a call that has ended, its status code, and the size of its reply."""
+
+UnaryHandler = Callable[[Call, bytes], bytes | None]
+"""Returns the reply, or None if it will call `call.reply` or `call.fail` later.
+
+May raise RpcError.
+"""
+
+StreamHandler = Callable[[Stream], StreamReceiver]
+"""Starts one streaming call; may raise RpcError."""

@@ -1,0 +1,63 @@
+"""Calls with a measured duration, for `--metrics=extensive`."""
+
+from __future__ import annotations
+
+from time import perf_counter
+from typing import TYPE_CHECKING
+
+from pykvd.net.transport.calls import UnaryCall
+from pykvd.net.transport.stream_calls import StreamCall
+
+if TYPE_CHECKING:
+    from collections import deque
+
+    from pykvd.net.transport.connection import ServerConnection
+    from pykvd.net.transport.request import RequestHead
+
+
+class TimedUnaryCall(UnaryCall):
+    """A unary call, timed from its headers to its reply."""
+
+    __slots__ = ("_begun",)
+
+    def __init__(
+        self, connection: ServerConnection, stream_id: int, head: RequestHead, timeout: str | None
+    ) -> None:
+        self._begun = perf_counter()
+        super().__init__(connection, stream_id, head, timeout)
+
+    def observe(self) -> None:
+        """The reply is about to be sent."""
+        self.head.counts.seconds.observe(perf_counter() - self._begun)
+
+    def reply(self, message: bytes) -> None:
+        """As `Call.reply`."""
+        if not self.done:
+            self.observe()
+        super().reply(message)
+
+    def reply_in_pieces(self, pieces: deque[bytes | memoryview], size: int) -> None:
+        """As `UnaryCall.reply_in_pieces`."""
+        if not self.done:
+            self.observe()
+        super().reply_in_pieces(pieces, size)
+
+    def _note_end(self, code: int) -> None:
+        self.observe()
+        super()._note_end(code)
+
+
+class TimedStreamCall(StreamCall):
+    """A streaming call, timed from its headers to its end."""
+
+    __slots__ = ("_begun",)
+
+    def __init__(
+        self, connection: ServerConnection, stream_id: int, head: RequestHead, timeout: str | None
+    ) -> None:
+        self._begun = perf_counter()
+        super().__init__(connection, stream_id, head, timeout)
+
+    def _note_end(self, code: int) -> None:
+        self.head.counts.seconds.observe(perf_counter() - self._begun)
+        super()._note_end(code)

@@ -1,0 +1,77 @@
+"""Converts snapshot files between pykvd's and etcd's format."""
+
+import os
+import tempfile
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from pathlib import Path
+
+from pykvd.common.oserrors import reason
+from pykvd.common.system import sync_file
+from pykvd.server.offline.snapshot_file import (
+    RestoreError,
+    check_digest,
+    digest_of,
+    opened,
+    opened_etcd,
+)
+from pykvd.store.etcdfiles.conversion import QUOTAS_LEFT_OUT, fill_store, write_database
+from pykvd.store.etcdfiles.database import is_etcd
+from pykvd.store.mvcc.environment import fsync_directory
+from pykvd.store.mvcc.tables import META_TABLE, QUOTA_KEY
+
+Progress = Callable[[int, int], object]
+"""Called with the number of bytes done, and of all bytes."""
+
+
+def format_of(path: Path) -> str:
+    """The format of a snapshot: `pykvd` or `etcd`."""
+    return "etcd" if is_etcd(path) else "pykvd"
+
+
+def convert_snapshot(
+    source: Path,
+    target: Path,
+    progress: Progress,
+    *,
+    replace: bool = False,
+    warn: Callable[[str], object] = lambda _: None,
+) -> str:
+    """Write `source` to the file `target` in the other format, and return its name.
+
+    Without `replace` the target must not exist. It is written atomically. Raises RestoreError.
+    `warn` gets a text about what the other format cannot hold.
+    """
+    size = check_digest(source)
+    if not replace and os.path.lexists(target):
+        raise RestoreError(f"{target} exists")
+    to_ours = is_etcd(source)
+    with _appearing(target) as part:
+        if to_ours:
+            with opened_etcd(source) as database:
+                fill_store(database, part.parent, lambda done: progress(done, size))
+        else:
+            # This checks that it is a complete store; the conversion opens it again.
+            with opened(source, size, readonly=True) as environment:
+                if any(key.startswith(QUOTA_KEY) for key, _ in environment.table(META_TABLE)):
+                    warn(QUOTAS_LEFT_OUT)
+            with part.open("xb", buffering=1 << 20) as file:
+                write_database(source, file, lambda done: progress(done, size))
+    return format_of(target)
+
+
+@contextmanager
+def _appearing(target: Path) -> Iterator[Path]:
+    """A temporary file to write to; it gets its digest and its name after success."""
+    try:
+        with tempfile.TemporaryDirectory(prefix=f".{target.name}-", dir=target.parent) as scratch:
+            part = Path(scratch) / "data.mdb"
+            yield part
+            with part.open("r+b") as file:
+                file.write(digest_of(file, part.stat().st_size))
+                file.flush()
+                sync_file(file.fileno())
+            part.rename(target)
+            fsync_directory(target.parent)
+    except OSError as error:
+        raise RestoreError(f"write {target}: {reason(error)}") from None

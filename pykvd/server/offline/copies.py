@@ -1,0 +1,21 @@
+"""Restores the snapshot that `migrate-from` starts from."""
+
+from pathlib import Path
+
+from pykvd.server.offline.filling import Progress, RestoreReport, fill_from_snapshot
+from pykvd.server.offline.restore import Target, make_member
+from pykvd.server.offline.snapshot_file import opened, revision_of
+from pykvd.store.apply.filling import FILLING, FILLING_KEY
+from pykvd.store.mvcc.tables import META_TABLE
+
+
+def restore_copy(snapshot: Path, target: Target, report: RestoreReport, progress: Progress) -> None:
+    """As `restore`, for a member whose leases are frozen from its first start on."""
+
+    def fill(store: Path) -> None:
+        fill_from_snapshot(snapshot, store, progress, skip_hash_check=False)
+        with opened(store, (store / "data.mdb").stat().st_size) as environment:
+            state = FILLING.pack(0, revision_of(environment))
+            environment.write([], [], {(META_TABLE, FILLING_KEY): state})
+
+    make_member(target, fill, source=str(snapshot), report=report)

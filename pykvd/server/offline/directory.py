@@ -1,0 +1,124 @@
+"""Locks a stopped member's directory, so that no server starts on it."""
+
+import time
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass
+from pathlib import Path
+
+import lmdb
+
+from pykvd.common.oserrors import opening
+from pykvd.server.offline.snapshot_file import RestoreError, opened
+from pykvd.store.mvcc.environment import latest
+from pykvd.store.wal import DataDirLock, DataDirLocked
+from pykvd.store.wal.lock import LOCK_NAME
+
+DATA_FILE = "data.mdb"
+
+
+class OfflineError(Exception):
+    """The directory cannot be worked on; the text says why, in one line."""
+
+
+class MissingError(OfflineError):
+    """There is no member's directory at the path."""
+
+
+class InUseError(OfflineError):
+    """Another process, probably a server, is using the directory."""
+
+
+@dataclass(frozen=True, slots=True)
+class MemberDirectory:
+    """The paths of a member's parts; `store` is the directory of the newest complete data file."""
+
+    path: Path
+    wal: Path
+    store: Path | None
+
+
+@dataclass(frozen=True, slots=True)
+class Defragmented:
+    """Sizes in bytes of the data file and of its used part; `took` in nanoseconds."""
+
+    path: Path
+    size_before: int
+    used_before: int
+    size: int
+    used: int
+    took: int
+
+
+@contextmanager
+def stopped_member(data_dir: Path, wal_dir: Path | None = None) -> Iterator[MemberDirectory]:
+    """Lock the directory of a member; raises OfflineError if it is in use or has no member."""
+    member = data_dir / "member"
+    if not member.is_dir():
+        raise MissingError(f"stat {member}: no such file or directory")
+    try:
+        lock = DataDirLock(member)
+    except DataDirLocked as error:
+        raise InUseError(f"{error}; stop the server first") from None
+    except OSError as error:
+        raise OfflineError(opening(error)) from None
+    with lock:
+        db = member / "db"
+        yield MemberDirectory(
+            member, wal_dir or member / "wal", latest(db) if db.is_dir() else None
+        )
+
+
+@contextmanager
+def unused(path: Path) -> Iterator[Path]:
+    """Lock the member to which a data file belongs, if there is one; raises InUseError.
+
+    The value is `data_file(path)`.
+    """
+    file = data_file(path)
+    member = next((each for each in file.absolute().parents if (each / LOCK_NAME).is_file()), None)
+    if member is None:
+        yield file
+        return
+    try:
+        lock = DataDirLock(member)
+    except DataDirLocked as error:
+        raise InUseError(f"{error}; stop the server first") from None
+    with lock:
+        yield file
+
+
+def data_file(path: Path) -> Path:
+    """The same path, or pykvd's file for `member/snap/db`, where etcd has its own."""
+    db = path.parent.parent / "db"
+    if path.parts[-2:] == ("snap", "db") and not path.exists() and db.is_dir():
+        store = latest(db)
+        return store / DATA_FILE if store else path
+    return path
+
+
+def defragment(
+    member: MemberDirectory, started: Callable[[Path, int, int], object]
+) -> Defragmented:
+    """Rewrite the data file without its free pages.
+
+    `started` is called first with the data file, its size and its used part. The old file is
+    removed after the new one has replaced it, so that a crash always leaves a complete one. Raises
+    OfflineError.
+    """
+    if member.store is None or not (member.store / DATA_FILE).is_file():
+        raise MissingError(f"stat {member.path / 'db'}: no such file or directory")
+    file = member.store / DATA_FILE
+    try:
+        with opened(member.store, file.stat().st_size) as environment:
+            size_before, used_before = environment.sizes()
+            started(file, size_before, used_before)
+            began = time.monotonic_ns()
+            successor = environment.successor(environment.copy_to)
+            environment.remove()
+    except (RestoreError, lmdb.Error, OSError) as error:
+        raise OfflineError(f"{file}: {error}") from None
+    size, used = successor.sizes()
+    successor.close()
+    took = time.monotonic_ns() - began
+    return Defragmented(successor.path / DATA_FILE, size_before, used_before, size, used, took)

@@ -1,0 +1,163 @@
+"""Fills a new store from a snapshot file, or from the directory of a stopped etcd."""
+
+from collections.abc import Callable
+from pathlib import Path
+from typing import Protocol
+
+from pykvd.common.oserrors import opening, reason
+from pykvd.common.system import sync_file
+from pykvd.server.offline.snapshot_file import (
+    DIGEST_BYTES,
+    RestoreError,
+    digest_of,
+    mismatch,
+    opened_etcd,
+    parts_of,
+)
+from pykvd.server.offline.v2_import import V2ImportError, import_v2
+from pykvd.store.datadir.storage import APPLIED
+from pykvd.store.etcdfiles.conversion import fill_store
+from pykvd.store.etcdfiles.database import EtcdDatabase, is_etcd
+from pykvd.store.etcdfiles.log import LogError, LogTail, read_tail
+from pykvd.store.etcdfiles.replay import replay
+from pykvd.store.mvcc.environment import fsync_directory
+from pykvd.store.mvcc.tables import APPLIED_KEY, META_TABLE
+
+_WAY_OUT = (
+    "way out: use the data directory of another member, or only what the database holds: "
+    "`pykvctl snapshot restore {database} --skip-hash-check`"
+)
+
+
+class RestoreReport(Protocol):
+    """Called with progress messages."""
+
+    def __call__(self, message: str, **fields: object) -> object:
+        """Report one message."""
+
+
+Progress = Callable[[int, int], object]
+"""Called with the number of bytes done, and of all bytes."""
+
+
+def fill_from_snapshot(
+    snapshot: Path, directory: Path, progress: Progress, *, skip_hash_check: bool
+) -> None:
+    """Make the store in `directory` from a snapshot, whose digest is checked.
+
+    Raises RestoreError, OSError.
+    """
+    try:
+        source = snapshot.open("rb")
+    except OSError as error:
+        raise RestoreError(f"open {snapshot}: {reason(error)}") from None
+    with source:
+        size, digest = parts_of(source)
+        if size + len(digest) < DIGEST_BYTES:
+            raise RestoreError(f"seek {snapshot}: invalid argument")
+        if not digest and not skip_hash_check:
+            raise RestoreError("snapshot missing hash but --skip-hash-check=false")
+        if is_etcd(snapshot):
+            found = digest if skip_hash_check else digest_of(source, size)
+        else:
+            with (directory / "data.mdb").open("xb") as copy:
+                found = digest_of(source, size, copy.write)
+                copy.flush()
+                sync_file(copy.fileno())
+        if digest and not skip_hash_check and found != digest:
+            raise RestoreError(mismatch(digest, found))
+    if is_etcd(snapshot):
+        with opened_etcd(snapshot) as database:
+            _copy(database, size, directory, progress)
+    fsync_directory(directory)
+
+
+def fill_from_member(
+    data_dir: Path,
+    wal_dir: Path | None,
+    directory: Path,
+    progress: Progress,
+    report: RestoreReport,
+    *,
+    skip_v2: bool = False,
+    alone: bool = True,
+) -> None:
+    """Make the store in `directory` from a stopped etcd's database and newer log entries.
+
+    Entries that the member did not know were committed are applied too: another member may have
+    acknowledged them. v2 keys are converted unless `skip_v2`; `alone` says that the new cluster has
+    one member. Raises RestoreError, OSError.
+    """
+    snap, wal = data_dir / "member" / "snap", wal_dir or data_dir / "member" / "wal"
+    file = snap / "db"
+    _check_kind(data_dir, file)
+    with opened_etcd(file) as database:
+        # etcd 3.6 and newer, which record their storage version, have no v2 API.
+        skip_v2 = skip_v2 or bool(database.storage_version)
+        tail = _read_log(wal, database, file)
+        is_followed = tail.start == index_of(database)
+        if is_followed:
+            _copy(database, file.stat().st_size, directory, progress)
+    if not is_followed:
+        # A crash came before a received snapshot replaced the database.
+        start, file = tail.start, snap / f"{tail.start:016x}.snap.db"
+        if not file.is_file():
+            raise RestoreError(f"{wal} continues after entry {start}, for which {file} is missing")
+        with opened_etcd(file) as database:
+            tail = _read_log(wal, database, file)
+            _copy(database, file.stat().st_size, directory, progress)
+    changes = replay(directory, tail.entries)
+    report(
+        "applied the log beyond the database",
+        database=str(file),
+        database_index=tail.start,
+        last_term=tail.term,
+        last_index=tail.last,
+        changes=changes,
+        not_known_to_be_committed=tail.last - max(tail.commit, tail.start),
+    )
+    if not skip_v2:
+        _add_v2(snap, wal, tail, directory, report, alone=alone)
+    fsync_directory(directory)
+
+
+def _add_v2(
+    snap: Path, wal: Path, tail: LogTail, directory: Path, report: RestoreReport, *, alone: bool
+) -> None:
+    try:
+        counts = import_v2(snap, wal, tail, directory, alone=alone)
+    except V2ImportError as error:
+        raise RestoreError(
+            f"the keys of the v2 API cannot be converted: {error}\n"
+            "way out: use the data directory of another member, or leave them behind with --skip-v2"
+        ) from None
+    if any(counts):
+        report("converted the v2 data: start the server with --enable-v2", **counts._asdict())
+
+
+def index_of(database: EtcdDatabase) -> int:
+    """The last log entry in a database."""
+    index: int = APPLIED.unpack(dict(database.table(META_TABLE))[APPLIED_KEY])[0]
+    return index
+
+
+def _copy(database: EtcdDatabase, size: int, directory: Path, progress: Progress) -> None:
+    fill_store(database, directory, lambda done: progress(min(done, size - 1), size))
+    progress(size, size)
+
+
+def _read_log(wal: Path, database: EtcdDatabase, file: Path) -> LogTail:
+    try:
+        return read_tail(wal, index_of(database))
+    except LogError as error:
+        raise RestoreError(f"{error}\n{_WAY_OUT.format(database=file)}") from None
+    except OSError as error:
+        raise RestoreError(f"{opening(error)}; where is its log? (--from-wal-dir)") from None
+
+
+def _check_kind(data_dir: Path, database: Path) -> None:
+    if database.is_file():
+        return
+    if (data_dir / "member" / "db").is_dir():
+        raise RestoreError(f"{data_dir} is a data directory of pykvd: a server can start on it")
+    raise RestoreError(f"{data_dir} is not a data directory of etcd: it has no member/snap/db")

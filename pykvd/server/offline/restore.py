@@ -1,0 +1,257 @@
+"""Makes a member's directory from a snapshot of pykvd or etcd, or from that of a stopped etcd.
+
+Each member of the new cluster is restored from the same file. Everything of the old cluster is kept
+except its members: keys with their history, leases, users, roles and alarms. Texts of errors are
+etcd's.
+"""
+
+import os
+import tempfile
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, contextmanager
+from dataclasses import dataclass
+from pathlib import Path
+
+from pykvd.config.urls import parse_members, parse_urls
+from pykvd.config.values import quote
+from pykvd.server.bootstrap import BootstrapError, check_named, new_cluster
+from pykvd.server.offline.filling import (
+    Progress,
+    RestoreReport,
+    fill_from_member,
+    fill_from_snapshot,
+)
+from pykvd.server.offline.snapshot_file import (
+    RestoreError,
+    SnapshotHash,
+    SnapshotStatus,
+    opened,
+    revision_of,
+    snapshot_hash,
+    snapshot_status,
+)
+from pykvd.server.peer_urls import look_up, same_places
+from pykvd.store.datadir.directory import ASIDE, Directory, State
+from pykvd.store.datadir.storage import Bootstrap, bootstrap_again
+from pykvd.store.mvcc.environment import Environment, fsync_directory
+from pykvd.store.mvcc.store import COMPACT_KEY
+from pykvd.store.mvcc.tables import META_TABLE
+
+__all__ = [
+    "RestoreError",
+    "SnapshotHash",
+    "SnapshotStatus",
+    "Target",
+    "UsageError",
+    "make_member",
+    "opened",
+    "restore",
+    "snapshot_hash",
+    "snapshot_status",
+]
+
+_REVISION_MAX = (1 << 63) - 1
+
+
+class UsageError(RestoreError):
+    """Options that contradict each other."""
+
+
+@dataclass(frozen=True, kw_only=True)
+class Target:
+    """The member to make, its new cluster, and the directories."""
+
+    name: str = "default"
+    initial_cluster: str = "default=http://localhost:2380"
+    initial_cluster_token: str = "etcd-cluster"  # noqa: S105  # no secret
+    initial_advertise_peer_urls: str = "http://localhost:2380"
+    data_dir: Path
+    wal_dir: Path | None = None
+
+    @property
+    def wal(self) -> Path:
+        """The directory of the log."""
+        return self.wal_dir or self.data_dir / "member" / "wal"
+
+
+def _silent(message: str, **fields: object) -> None:
+    """Ignore progress."""
+
+
+def restore(
+    snapshot: Path,
+    target: Target,
+    *,
+    from_wal_dir: Path | None = None,
+    skip_hash_check: bool = False,
+    skip_v2: bool = False,
+    bump_revision: int = 0,
+    mark_compacted: bool = False,
+    report: RestoreReport = _silent,
+    progress: Progress = lambda _done, _total: None,
+) -> Bootstrap:
+    """Make the data directory of one member of a new cluster; returns what it was founded with.
+
+    `snapshot` is a file, or the data directory of a stopped etcd; then `from_wal_dir` is the
+    directory of its log, if that is separate, and `skip_v2` leaves its v2 keys behind.
+
+    `bump_revision` is added to the newest revision, and everything up to there counts as compacted.
+    Clients of the old cluster may have seen revisions that the snapshot does not have; this way
+    their watches are cancelled instead of missing events. It requires `mark_compacted`.
+
+    The directory is created atomically. Raises RestoreError, OSError.
+    """
+
+    def fill(store: Path) -> None:
+        if snapshot.is_dir():
+            alone = len(parse_members(target.initial_cluster)) == 1
+            fill_from_member(
+                snapshot, from_wal_dir, store, progress, report, skip_v2=skip_v2, alone=alone
+            )
+        else:
+            fill_from_snapshot(snapshot, store, progress, skip_hash_check=skip_hash_check)
+
+    return make_member(
+        target,
+        fill,
+        source=str(snapshot),
+        bump_revision=bump_revision,
+        mark_compacted=mark_compacted,
+        report=report,
+    )
+
+
+def make_member(
+    target: Target,
+    fill: Callable[[Path], None],
+    *,
+    source: str,
+    bump_revision: int = 0,
+    mark_compacted: bool = False,
+    report: RestoreReport = _silent,
+) -> Bootstrap:
+    """Make the data directory of a member; `fill` makes the store in a given directory.
+
+    `source` is the name of the data's origin for `report`; the rest is as for `restore`.
+    """
+    if mark_compacted != (bump_revision > 0):
+        raise UsageError("--mark-compacted required if --revision-bump > 0")
+    bootstrap = _bootstrap(target)
+    _check_vacant(target)
+    place = {
+        "path": source,
+        "wal_dir": str(target.wal),
+        "data_dir": str(target.data_dir),
+        "snap_dir": str(target.data_dir / "member" / "db"),
+    }
+    report("restoring snapshot", **place)
+    with _appearing(target) as (member_dir, wal_dir):
+        store = member_dir / "db" / "1"
+        fill(store)
+        with opened(store, (store / "data.mdb").stat().st_size) as environment:
+            report("Trimming membership information from the backend...")
+            if bump_revision:
+                _bump(environment, bump_revision, report)
+        bootstrap_again(Directory(member_dir, wal_dir), bootstrap, sync=True)
+        for member in bootstrap.members:
+            report(
+                "added member",
+                cluster_id=f"{bootstrap.identity.cluster_id:x}",
+                local_member_id=f"{bootstrap.identity.member_id:x}",
+                added_peer_id=f"{member.id:x}",
+                added_peer_peer_urls=list(member.peer_urls),
+                added_peer_is_learner=member.is_learner,
+            )
+    report("restored snapshot", **place)
+    return bootstrap
+
+
+def _bootstrap(target: Target) -> Bootstrap:
+    try:
+        advertised = parse_urls(target.initial_advertise_peer_urls)
+        named = parse_members(target.initial_cluster)
+        own = named.get(target.name, ())
+        same = same_places(own, advertised, {})
+        addresses = {} if same or not own else look_up([*own, *advertised])
+        check_named(target.name, named, advertised, addresses)
+    except (ValueError, BootstrapError) as error:
+        raise RestoreError(str(error)) from None
+    return new_cluster(target.name, named, target.initial_cluster_token)
+
+
+def _check_vacant(target: Target) -> None:
+    """Refuse existing directories as etcd does, but for those from which data were set aside."""
+    data_dir, wal_dir = target.data_dir, target.wal_dir
+    free = Directory.of(data_dir, wal_dir).examine().state is State.EMPTY
+    taken = os.path.lexists(data_dir) and not (data_dir.is_dir() and not any(data_dir.iterdir()))
+    if taken and not (free and any(data_dir.glob(f"member.{ASIDE}*"))):
+        raise RestoreError(f"data-dir {quote(str(data_dir))} not empty or could not be read")
+    if wal_dir and os.path.lexists(wal_dir) and not (free and any(wal_dir.glob(f"{ASIDE}*"))):
+        raise RestoreError(f"wal-dir {quote(str(wal_dir))} exists")
+
+
+@contextmanager
+def _appearing(target: Target) -> Iterator[tuple[Path, Path]]:
+    """Temporary directories for `member` and the log; they get their names after success.
+
+    A kill between the two renames leaves an incomplete member, which cannot be started.
+    """
+    member_dir = target.data_dir / "member"
+    with ExitStack() as scratch:
+        new_member = scratch.enter_context(_scratch_near(target.data_dir)) / "member"
+        (new_member / "db" / "1").mkdir(parents=True, mode=0o700)
+        apart = not target.wal.is_relative_to(member_dir)
+        if apart:
+            new_wal = scratch.enter_context(_scratch_near(target.wal)) / "wal"
+        else:
+            new_wal = new_member / target.wal.relative_to(member_dir)
+        yield new_member, new_wal
+        fsync_directory(new_member)
+        target.data_dir.mkdir(parents=True, exist_ok=True, mode=0o700)
+        moves = _log_moves(new_wal, target.wal) if apart else {}
+        for source, place in moves.items():
+            _move(source, place)
+        try:
+            _move(new_member, member_dir)
+        except OSError:
+            for source, place in moves.items():
+                place.rename(source)
+            raise
+    fsync_directory(target.data_dir.parent)
+
+
+@contextmanager
+def _scratch_near(path: Path) -> Iterator[Path]:
+    """A temporary directory on the same disk as `path`, so that it can be renamed to that."""
+    near = next(each for each in (path, *path.absolute().parents) if each.is_dir())
+    with tempfile.TemporaryDirectory(prefix=f".{path.name}-", dir=near) as scratch:
+        yield Path(scratch)
+
+
+def _log_moves(source: Path, target: Path) -> dict[Path, Path]:
+    """What to rename to what; an existing directory stays, because a disk may be mounted there."""
+    if not target.exists():
+        return {source: target}
+    return {path: target / path.name for path in source.iterdir()}
+
+
+def _move(source: Path, target: Path) -> None:
+    target.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
+    source.rename(target)
+    fsync_directory(target.parent)
+
+
+def _bump(environment: Environment, amount: int, report: RestoreReport) -> None:
+    """Compact at a later revision, and raise the store's own revision to it."""
+    revision = revision_of(environment)
+    bumped = revision + amount
+    if bumped > _REVISION_MAX:
+        raise UsageError(f"revision {revision} cannot be bumped by {amount}")
+    report(
+        "bumping latest revision",
+        latest_revision=revision,
+        bump_amount=amount,
+        new_latest_revision=bumped,
+    )
+    environment.write([], [], {(META_TABLE, COMPACT_KEY): str(bumped).encode()})
+    report("marking revision compacted", revision=bumped)

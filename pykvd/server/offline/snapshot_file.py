@@ -1,0 +1,235 @@
+"""Opens, checks and describes snapshot and data files of pykvd and etcd.
+
+A snapshot file is the store's data file followed by its SHA-256, as Maintenance.Snapshot streams it
+and clients save it. Texts of errors are etcd's.
+"""
+
+import os
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass
+from fcntl import LOCK_NB, LOCK_SH, flock
+from hashlib import sha256
+from pathlib import Path
+from typing import BinaryIO
+
+import lmdb
+
+from pykvd.common import formats
+from pykvd.common.formats import NewerFormatError
+from pykvd.common.oserrors import reason
+from pykvd.common.version import STORAGE_VERSION
+from pykvd.store.etcdfiles.bolt.pages import BoltError
+from pykvd.store.etcdfiles.database import EtcdDatabase, is_etcd
+from pykvd.store.mvcc.environment import Environment, data_file
+from pykvd.store.mvcc.errors import StoreDamagedError
+from pykvd.store.mvcc.hash import hash_all, hash_kv
+from pykvd.store.mvcc.pages import check_pages
+from pykvd.store.mvcc.reading import StoreFile
+from pykvd.store.mvcc.record import MAIN_SHIFT, TOMBSTONE, key_of
+from pykvd.store.mvcc.store import COMPACT_KEY
+from pykvd.store.mvcc.tables import APPLIED_KEY, META_TABLE, SNAPSHOT_KEY
+
+DIGEST_BYTES = sha256().digest_size
+#: The size of a data file is a multiple of this; the remainder is the digest.
+_SECTOR = 512
+_CHUNK = 1 << 20
+_WAY_OUT = "way out: take another snapshot, or the data directory of another member"
+
+
+class RestoreError(Exception):
+    """The file cannot be used, or does not have what was requested."""
+
+
+@dataclass(frozen=True)
+class SnapshotStatus:
+    """The content of a snapshot file."""
+
+    hash: int
+    """CRC-32C over all tables, as Maintenance.Hash or, of etcd's files, `etcdutl` computes it."""
+    revision: int
+    total_keys: int
+    """Keys that are live at `revision`."""
+    total_size: int
+    """Bytes of the data file, without the digest."""
+    version: str = STORAGE_VERSION
+    """Of the storage; empty in files of etcd before 3.6."""
+
+
+@dataclass(frozen=True)
+class SnapshotHash:
+    """Hash of the keys and their history, as Maintenance.HashKV computes it."""
+
+    hash: int
+    revision: int
+    compact_revision: int
+    """-1 before the first compaction."""
+
+
+def snapshot_status(path: Path) -> SnapshotStatus:
+    """Read a snapshot file, or the bare data file of a stopped member.
+
+    Raises RestoreError if the file is not a store, is cut short or does not match its digest.
+    """
+    size = check_digest(path)
+    with opened_file(path, size) as store:
+        if isinstance(store, Environment):
+            content, version = hash_all(store), STORAGE_VERSION
+        else:
+            content, version = store.hash(), store.storage_version
+        return SnapshotStatus(content, revision_of(store), _count_keys(store), size, version)
+
+
+def check_digest(path: Path) -> int:
+    """The size of the data in a file; raises RestoreError if its digest does not match."""
+    try:
+        file = path.open("rb")
+    except OSError as error:
+        raise RestoreError(f"stat {path}: {reason(error)}") from None
+    with file:
+        size, digest = parts_of(file)
+        if digest and (found := digest_of(file, size)) != digest:
+            altered = mismatch(digest, found)
+            raise RestoreError(f"snapshot file integrity check failed. 1 errors found.\n{altered}")
+    return size
+
+
+def snapshot_hash(path: Path, revision: int = 0) -> SnapshotHash:
+    """Hash a snapshot file, or the bare data file of a stopped member, up to a revision.
+
+    0 stands for the newest one. Raises RestoreError.
+    """
+    with opened_snapshot(path) as store:
+        at, compacted = readable_revision(store, revision), _compacted(store)
+        return SnapshotHash(hash_kv(store, at, compacted), at, compacted)
+
+
+def readable_revision(store: StoreFile, revision: int) -> int:
+    """Resolve `revision`, where 0 means the newest; raises RestoreError if it cannot be read."""
+    newest = revision_of(store)
+    if revision > newest:
+        raise RestoreError("mvcc: required revision is a future revision")
+    if 0 < revision < _compacted(store):
+        raise RestoreError("mvcc: required revision has been compacted")
+    return revision or newest
+
+
+def parts_of(file: BinaryIO) -> tuple[int, bytes]:
+    """The size of the data, and the digest after it, which is empty for a bare data file."""
+    size = os.fstat(file.fileno()).st_size
+    if size % _SECTOR != DIGEST_BYTES:
+        return size, b""
+    file.seek(-DIGEST_BYTES, os.SEEK_END)
+    return size - DIGEST_BYTES, file.read()
+
+
+def digest_of(
+    file: BinaryIO, size: int, consume: Callable[[bytes], object] = lambda _: None
+) -> bytes:
+    """Hash the first `size` bytes with SHA-256, and pass them to `consume`."""
+    digest = sha256()
+    file.seek(0)
+    while size and (piece := file.read(min(size, _CHUNK))):
+        digest.update(piece)
+        consume(piece)
+        size -= len(piece)
+    return digest.digest()
+
+
+def mismatch(expected: bytes, found: bytes) -> str:
+    """The error of a wrong digest, in etcd's words."""
+
+    def bytes_of(digest: bytes) -> str:
+        return " ".join(map(str, digest))
+
+    return f"expected sha256 [{bytes_of(expected)}], got [{bytes_of(found)}]"
+
+
+@contextmanager
+def opened(path: Path, size: int, *, readonly: bool = False) -> Iterator[Environment]:
+    """Open a data file or its directory; raises RestoreError if it is not a complete store."""
+    invalid = RestoreError("invalid database")
+    try:
+        check_pages(data_file(path), size)
+        environment = Environment(path, readonly=readonly)
+    except (lmdb.Error, StoreDamagedError):
+        raise invalid from None
+    except NewerFormatError as error:
+        raise RestoreError(str(error)) from None
+    try:
+        meta = dict(environment.table(META_TABLE))
+        number = meta.get(SNAPSHOT_KEY, b"1")
+        if APPLIED_KEY not in meta or not number.isdigit():
+            raise invalid
+        if int(number) > formats.SNAPSHOT:
+            raise RestoreError(str(NewerFormatError(path, int(number), formats.SNAPSHOT)))
+        yield environment
+    finally:
+        environment.close()
+
+
+@contextmanager
+def opened_snapshot(path: Path) -> Iterator[Environment | EtcdDatabase]:
+    """Open a snapshot file or a bare data file, without checking its digest."""
+    try:
+        with path.open("rb") as file:
+            size, _ = parts_of(file)
+    except OSError as error:
+        raise RestoreError(f"stat {path}: {reason(error)}") from None
+    with opened_file(path, size) as store:
+        yield store
+
+
+@contextmanager
+def opened_file(path: Path, size: int) -> Iterator[Environment | EtcdDatabase]:
+    """Open a snapshot or data file of pykvd or etcd for reading; raises RestoreError for damage."""
+    if is_etcd(path):
+        with opened_etcd(path) as database:
+            yield database
+    else:
+        with opened(path, size, readonly=True) as environment:
+            yield environment
+
+
+@contextmanager
+def opened_etcd(path: Path) -> Iterator[EtcdDatabase]:
+    """Open a file of etcd; damage that is found until the end raises RestoreError.
+
+    So does a database in use, because etcd overwrites free pages.
+    """
+    with path.open("rb") as file:
+        try:
+            flock(file, LOCK_SH | LOCK_NB)
+        except BlockingIOError:
+            raise RestoreError(
+                f"{path} is in use by a running etcd: stop it, or take a snapshot of it with "
+                "`pykvctl snapshot save`"
+            ) from None
+        try:
+            database = EtcdDatabase(path)
+            try:
+                yield database
+            finally:
+                database.close()
+        except BoltError as error:
+            raise RestoreError(f"{path} is damaged: {error}\n{_WAY_OUT}") from None
+
+
+def revision_of(environment: StoreFile) -> int:
+    """The newest revision of a store."""
+    return max(environment.newest() >> MAIN_SHIFT, _compacted(environment), 1)
+
+
+def _compacted(environment: StoreFile) -> int:
+    """The oldest revision that can be read; -1 before the first compaction."""
+    return int(dict(environment.table(META_TABLE)).get(COMPACT_KEY, b"-1"))
+
+
+def _count_keys(environment: StoreFile) -> int:
+    live: set[bytes] = set()
+    for record_id, framed in environment.scan(0, environment.newest()):
+        if record_id & TOMBSTONE:
+            live.discard(key_of(framed))
+        else:
+            live.add(key_of(framed))
+    return len(live)

@@ -1,0 +1,303 @@
+"""Checks a data file record by record: their encoding, and the rules between records.
+
+LMDB has no checksums and trusts its pages, so a damaged file may crash the process that reads it.
+`check_store` therefore runs this module in a separate process (`python -m
+pykvd.server.offline.store_check FILE`), which prints one JSON object.
+"""
+
+import json
+import struct
+import subprocess
+import sys
+from collections.abc import Callable, Iterator
+from dataclasses import asdict, dataclass, field
+from itertools import islice
+from mmap import ACCESS_READ, mmap
+from pathlib import Path
+from struct import Struct
+from typing import NamedTuple
+
+import lmdb
+from google.protobuf.message import DecodeError
+
+from pykvd.common.corruption import ANY_WAY_OUT
+from pykvd.common.formats import NewerFormatError
+from pykvd.common.interpreter import module_command
+from pykvd.common.oserrors import reason
+from pykvd.common.protowire import KEY_VALUE, read_varint
+from pykvd.pb.auth_pb2 import Role, User
+from pykvd.pb.kv_pb2 import KeyValue
+from pykvd.raft import ConfState
+from pykvd.raft.errors import MessageDecodeError
+from pykvd.server.offline.findings import Finding, Severity
+from pykvd.server.offline.snapshot_file import RestoreError, opened_snapshot
+from pykvd.store.auth.store import entry_key
+from pykvd.store.datadir.storage import APPLIED, CONF_STATE_KEY
+from pykvd.store.etcdfiles.database import is_etcd
+from pykvd.store.membership import Member
+from pykvd.store.mvcc.backend import DIGEST_KEY, stored_seal
+from pykvd.store.mvcc.digest import Digest, Recount
+from pykvd.store.mvcc.environment import Environment
+from pykvd.store.mvcc.errors import StoreDamagedError
+from pykvd.store.mvcc.pages import check_pages
+from pykvd.store.mvcc.reading import StoreFile
+from pykvd.store.mvcc.record import (
+    FRESH,
+    ID_BYTES,
+    LEASED,
+    MAIN_SHIFT,
+    SUB_SHIFT,
+    TOMBSTONE,
+    parse,
+)
+from pykvd.store.mvcc.seal import Seal, total
+from pykvd.store.mvcc.store import COMPACT_KEY
+from pykvd.store.mvcc.table_seal import TABLES_DIFFER, sealed_entries, stored_table_seal
+from pykvd.store.mvcc.tables import (
+    ALARM,
+    ALARM_TABLE,
+    APPLIED_KEY,
+    LEASE,
+    LEASE_ID,
+    LEASE_TABLE,
+    MEMBER_TABLE,
+    META_TABLE,
+    ROLE_TABLE,
+    TIME_TABLE,
+    USER_TABLE,
+)
+
+#: Most findings to report.
+FINDINGS_MAX = 20
+
+_TIME = Struct(">Q")
+_SUB_MASK = (1 << MAIN_SHIFT) - 1
+
+
+@dataclass
+class StoreReport:
+    """The content and the problems of a store. Revisions are those of the records."""
+
+    revision: int = 1
+    compact_revision: int = -1
+    records: int = 0
+    keys: int = 0
+    leases: int = 0
+    members: int = 0
+    applied_index: int = 0
+    applied_term: int = 0
+    problems: list[tuple[int, str]] = field(default_factory=list)
+    """The offset in bytes, or -1 if it is unknown, and the problem there."""
+
+
+class Problem(NamedTuple):
+    """A problem, and the affected record's bytes if there is one."""
+
+    text: str
+    stored: bytes = b""
+
+
+def check_store(file: Path) -> tuple[StoreReport, list[Finding]]:
+    """Check a data file in a separate process."""
+    try:
+        if not is_etcd(file):
+            check_pages(file)
+            Environment(file, readonly=True).close()
+    except NewerFormatError as error:
+        return StoreReport(), [Finding(Severity.NEWER, str(file), -1, str(error))]
+    except lmdb.Error:
+        pass  # the child reports the problem
+    except StoreDamagedError as error:
+        finding = Finding(Severity.DAMAGE, str(file), error.offset, error.reason, ANY_WAY_OUT)
+        return StoreReport(), [finding]
+    except OSError as error:
+        return StoreReport(), [Finding(Severity.DAMAGE, str(file), -1, reason(error), ANY_WAY_OUT)]
+    command = module_command("pykvd.server.offline.store_check", str(file))
+    child = subprocess.run(command, capture_output=True, check=False)
+    if child.returncode:
+        how = f"signal {-child.returncode}" if child.returncode < 0 else "an error"
+        last = child.stderr.decode("utf-8", "replace").strip().rpartition("\n")[2]
+        text = f"reading it ends in {how}: its pages are damaged" + (f" ({last})" if last else "")
+        return StoreReport(), [Finding(Severity.DAMAGE, str(file), -1, text, ANY_WAY_OUT)]
+    report = StoreReport(**json.loads(child.stdout))
+    return report, [
+        Finding(Severity.DAMAGE, str(file), offset, text, ANY_WAY_OUT)
+        for offset, text in report.problems
+    ]
+
+
+def examine(file: Path) -> StoreReport:
+    """Check a data file in this process."""
+    report = StoreReport()
+    try:
+        with opened_snapshot(file) as environment:
+            problems = _problems(environment, report)
+            found = list(islice(problems, FINDINGS_MAX))
+            if next(problems, None) is not None:
+                found.append(Problem("and more of the kind"))
+        report.problems = [(_offset(file, each.stored), each.text) for each in found]
+    except (RestoreError, lmdb.Error, OSError) as error:
+        report.problems.append((-1, f"it is not a complete store: {error}"))
+    return report
+
+
+def _offset(file: Path, stored: bytes) -> int:
+    """The offset of bytes in the file; -1 if they are missing, or also in an old page."""
+    if not stored:
+        return -1
+    with file.open("rb") as opened_file, mmap(opened_file.fileno(), 0, access=ACCESS_READ) as data:
+        first = data.find(stored)
+        return first if data.find(stored, first + 1) < 0 else -1
+
+
+def _problems(environment: StoreFile, report: StoreReport) -> Iterator[Problem]:
+    yield from map(Problem, _check_meta(environment, report))
+    leases: set[int] = set()
+    yield from map(Problem, _check_tables(environment, report, leases))
+    chains = _Chains(report.compact_revision)
+    meta = dict(environment.table(META_TABLE))
+    recorded = meta.get(DIGEST_KEY)
+    digest = Digest.decode(recorded) if recorded else Digest()
+    recount = Recount(digest, report.compact_revision)
+    record_id, seal = 0, Seal()
+    for record_id, framed in environment.scan(0, (1 << 96) - 1):
+        report.records += 1
+        for text in chains.check(record_id, framed):
+            yield Problem(text, record_id.to_bytes(ID_BYTES, "big") + framed)
+        recount.add([record_id], [framed])
+        seal = seal.changed([record_id], [framed])
+    report.keys = len(chains.live)
+    report.revision = max(record_id >> MAIN_SHIFT, report.compact_revision, 1)
+    for key, version in chains.live.items():
+        if version.lease and version.lease not in leases:
+            yield Problem(f"key {key!r} has lease {version.lease:x}, which does not exist")
+    if difference := recount.difference:
+        yield Problem(difference)
+    elif stored_seal(meta, report.records) not in (None, seal):
+        yield Problem("stored records differ from their checksum")
+    found = total(sealed_entries(environment.table))
+    if stored_table_seal(meta, found.records) not in (None, found):
+        yield Problem(TABLES_DIFFER)
+
+
+def _check_meta(environment: StoreFile, report: StoreReport) -> Iterator[str]:
+    meta = dict(environment.table(META_TABLE))
+    try:
+        report.applied_index, report.applied_term = APPLIED.unpack(meta[APPLIED_KEY])
+        if COMPACT_KEY in meta:
+            report.compact_revision = int(meta[COMPACT_KEY])
+        conf_state = ConfState.decode(meta[CONF_STATE_KEY])
+    except (KeyError, ValueError, struct.error, MessageDecodeError) as error:
+        yield f"table meta cannot be read: {error!r}"
+        return
+    known = {int.from_bytes(key, "big") for key, _ in environment.table(MEMBER_TABLE)}
+    for member in conf_state.members():
+        if member not in known:
+            yield f"member {member:x} takes part in consensus, but is not in table member"
+
+
+def _check_tables(environment: StoreFile, report: StoreReport, leases: set[int]) -> Iterator[str]:
+    """The small tables; ids of leases are added to `leases`."""
+
+    def read_lease(key: bytes, value: bytes) -> None:
+        LEASE.unpack(value)
+        leases.add(LEASE_ID.unpack(key)[0])
+
+    def read_named(kind: type[User] | type[Role], key: bytes, value: bytes) -> None:
+        if entry_key(kind.FromString(value).name) != key:
+            raise ValueError("the stored name does not match the record's key")
+
+    def read_member(key: bytes, value: bytes) -> None:
+        if Member.decode(value).id != int.from_bytes(key, "big"):
+            raise ValueError("the stored member does not match the record's key")
+
+    readers: dict[str, Callable[[bytes, bytes], object]] = {
+        LEASE_TABLE: read_lease,
+        MEMBER_TABLE: read_member,
+        ALARM_TABLE: lambda key, _: ALARM.unpack(key),
+        USER_TABLE: lambda key, value: read_named(User, key, value),
+        ROLE_TABLE: lambda key, value: read_named(Role, key, value),
+        TIME_TABLE: lambda key, value: (_TIME.unpack(key), _TIME.unpack(value)),
+    }
+    for table, read in readers.items():
+        for key, value in environment.table(table):
+            try:
+                read(key, value)
+            except (ValueError, KeyError, TypeError, struct.error, DecodeError) as error:
+                yield f"table {table}, key {key.hex()}: {error}"
+    report.leases = len(leases)
+    report.members = len(environment.table(MEMBER_TABLE))
+
+
+class _Version(NamedTuple):
+    """The last version of a key, with which the next is compared."""
+
+    number: int
+    create: int
+    lease: int
+
+
+class _Chains:
+    """Checks the versions of every key; `live` has the newest version of existing keys.
+
+    A store keeps the newest version of each key at or below the compacted revision, and all later
+    ones. So above that revision no version may be missing.
+    """
+
+    def __init__(self, compact_revision: int) -> None:
+        self.live: dict[bytes, _Version] = {}
+        self._compacted = compact_revision
+
+    def check(self, record_id: int, framed: bytes) -> Iterator[str]:
+        """Find the problem of the next record, if any."""
+        place = f"record {record_id >> MAIN_SHIFT}.{(record_id & _SUB_MASK) >> SUB_SHIFT}"
+        try:
+            kv = _parse(framed)
+        except (ValueError, IndexError, DecodeError) as error:
+            yield f"{place} cannot be parsed: {error}"
+            return
+        before = self.live.get(kv.key)
+        complaint = self._complaint(record_id, kv, before)
+        if complaint:
+            yield f"{place} of key {kv.key!r}: {complaint}"
+        if record_id & TOMBSTONE:
+            self.live.pop(kv.key, None)
+        else:
+            self.live[kv.key] = _Version(kv.version, kv.create_revision, kv.lease)
+
+    def _complaint(self, record_id: int, kv: KeyValue, before: _Version | None) -> str:
+        main = record_id >> MAIN_SHIFT
+        missing = before is None and main > self._compacted
+        if record_id & TOMBSTONE:
+            return "it deletes a key that does not exist" if missing else ""
+        fresh = kv.version == 1 and kv.create_revision == main
+        if kv.mod_revision != main:
+            return f"its mod_revision is {kv.mod_revision}"
+        if fresh != bool(record_id & FRESH) or (kv.lease != 0) != bool(record_id & LEASED):
+            return "its flags do not fit its content"
+        if fresh:
+            return "it creates a key that exists" if before is not None else ""
+        if missing:
+            return f"version {kv.version - 1} before it is missing"
+        if before is None:
+            return ""
+        if (kv.version, kv.create_revision) != (before.number + 1, before.create):
+            return f"version {kv.version} follows version {before.number}"
+        return ""
+
+
+def _parse(framed: bytes) -> KeyValue:
+    """Parse a record; raises ValueError if its framing is wrong."""
+    if framed[:1] != KEY_VALUE:
+        raise ValueError("it is not framed as a KeyValue")
+    length, start = read_varint(framed, 1)
+    if start + length != len(framed):
+        raise ValueError(f"its length is {len(framed) - start}, not {length}")
+    kv = parse(framed)
+    if not kv.key:
+        raise ValueError("it has no key")
+    return kv
+
+
+if __name__ == "__main__":
+    print(json.dumps(asdict(examine(Path(sys.argv[1])))))  # noqa: T201

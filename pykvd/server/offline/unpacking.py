@@ -1,0 +1,213 @@
+"""Turns a snapshot that is compressed, archived or in a stream into a plain file.
+
+The content decides what a file is, not its name. Each layer (`.tar.gz` has two) is unpacked to a
+temporary file, because both databases are read through a memory map.
+"""
+
+import bz2
+import gzip
+import lzma
+import re
+import sys
+import tarfile
+import tempfile
+import zipfile
+import zlib
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import AbstractContextManager, ExitStack, contextmanager
+from functools import partial
+from io import BufferedIOBase
+from pathlib import Path
+from typing import IO
+
+from pykvd.common.oserrors import reason
+from pykvd.server.offline.snapshot_file import DIGEST_BYTES, RestoreError
+from pykvd.store.etcdfiles.bolt.pages import BoltError
+from pykvd.store.etcdfiles.bolt.reader import is_bolt, open_map, read_meta
+from pykvd.store.etcdfiles.database import is_etcd
+from pykvd.store.mvcc.errors import StoreDamagedError
+from pykvd.store.mvcc.pages import check_pages
+
+Reader = IO[bytes] | BufferedIOBase
+
+_LAYERS_MAX = 4
+_HEAD_BYTES = 512
+_CHUNK = 1 << 20
+_LMDB = re.compile(rb".{16}\xde\xc0\xef\xbe", re.DOTALL)
+_PAGE = re.compile(
+    rb"(?:\xef\xbb\xbf)?\s*(?:(<!doctype html|<html)|(<[?\w])|\{\s*\")", re.IGNORECASE
+)
+
+
+class _ArchiveError(Exception):
+    """An archive is intact, but does not hold exactly one snapshot."""
+
+
+@contextmanager
+def unpacked(source: Path | IO[bytes], name: str, scratch: Path, limit: int) -> Iterator[Path]:
+    """The plain snapshot in a file or stream: the file itself, or a temporary one in `scratch`.
+
+    No temporary file gets more than `limit` bytes. Raises RestoreError, which calls the source
+    `name`, also for an empty file and for the error page of a failed download.
+    """
+    with ExitStack() as stack:
+        temporary: list[Path] = []
+
+        def copy(reader: Reader) -> Path:
+            try:
+                folder = tempfile.TemporaryDirectory(prefix=".snapshot-", dir=scratch)
+            except OSError as error:
+                raise _unwritable(name, scratch, error) from None
+            temporary.append(Path(stack.enter_context(folder)) / "snapshot")
+            _copy(reader, temporary[-1], name, limit)
+            if len(temporary) > 1:
+                temporary.pop(0).unlink()
+            return temporary[-1]
+
+        file = source if isinstance(source, Path) else copy(source)
+        for _ in range(_LAYERS_MAX + 1):
+            kind = _kind_of(file, name)
+            if not kind:
+                break
+            with _naming_errors(name, kind), _FORMATS[kind][1](file) as reader:
+                file = copy(reader)
+        else:
+            raise RestoreError(f"{name} is packed more than {_LAYERS_MAX} times")
+        yield file
+
+
+def _kind_of(file: Path, name: str) -> str:
+    """The format in which a file is packed; empty if it is not."""
+    try:
+        with file.open("rb") as opened:
+            head = opened.read(_HEAD_BYTES)
+    except OSError:
+        return ""  # each command reports this in etcd's words
+    if not head:
+        raise RestoreError(f"{name} is empty")
+    if page := _PAGE.match(head):
+        kind = "an HTML" if page[1] else "an XML" if page[2] else "a JSON"
+        text = " ".join(re.findall(r"[!-~]+", head.decode("ascii", "ignore")))[:200]
+        raise RestoreError(f"{name} is {kind} page, perhaps of a failed download: {text}")
+    return next((kind for kind, (magic, _) in _FORMATS.items() if re.match(magic, head)), "")
+
+
+def _is_snapshot(head: bytes) -> bool:
+    return is_bolt(head) or bool(_LMDB.match(head))
+
+
+def _copy(reader: Reader, target: Path, name: str, limit: int) -> None:
+    size = 0
+    target.touch(0o600)
+    while piece := reader.read(_CHUNK):
+        size += len(piece)
+        if size > limit:
+            raise RestoreError(f"{name} unpacks to more than {limit} bytes (--max-unpacked-bytes)")
+        try:
+            with target.open("ab") as file:
+                file.write(piece)
+        except OSError as error:
+            raise _unwritable(name, target.parent.parent, error) from None
+
+
+def _unwritable(name: str, scratch: Path, error: OSError) -> RestoreError:
+    return RestoreError(f"cannot unpack {name} in {scratch}: {reason(error)}")
+
+
+@contextmanager
+def _naming_errors(name: str, kind: str) -> Iterator[None]:
+    try:
+        yield
+    except _ArchiveError as error:
+        raise RestoreError(f"{name} is a {kind} archive {error}") from None
+    except EOFError:
+        raise RestoreError(f"{name} is cut short: its {kind} data end early") from None
+    except (tarfile.TarError, zipfile.BadZipFile) as error:
+        raise RestoreError(f"{name} is a {kind} archive, cut short or corrupt: {error}") from None
+    except (OSError, ValueError, RuntimeError, zlib.error, lzma.LZMAError) as error:
+        raise RestoreError(f"{name} has {kind} data that cannot be unpacked: {error}") from None
+
+
+@contextmanager
+def _open_zstd(file: Path) -> Iterator[Reader]:
+    if sys.version_info >= (3, 14):
+        from compression import zstd  # noqa: PLC0415
+    else:
+        from backports import zstd  # noqa: PLC0415
+    try:
+        with zstd.open(file) as reader:
+            yield reader
+    except zstd.ZstdError as error:
+        raise ValueError(error) from None
+
+
+@contextmanager
+def _open_zip(file: Path) -> Iterator[Reader]:
+    with zipfile.ZipFile(file) as archive:
+        files = (each for each in archive.infolist() if not each.is_dir())
+        with _choose({each.filename: partial(archive.open, each) for each in files}) as reader:
+            yield reader
+
+
+@contextmanager
+def _open_tar(file: Path) -> Iterator[Reader]:
+    def open_member(member: tarfile.TarInfo) -> IO[bytes]:
+        reader = archive.extractfile(member)
+        assert reader is not None
+        return reader
+
+    with tarfile.open(file, "r:") as archive:
+        files = (each for each in archive if each.isfile())
+        with _choose({each.name: partial(open_member, each) for each in files}) as reader:
+            yield reader
+
+
+def _choose(members: Mapping[str, Callable[[], IO[bytes]]]) -> IO[bytes]:
+    """Open an archive's only file, or its only snapshot: backups often hold certificates too."""
+
+    def is_snapshot(name: str) -> bool:
+        with members[name]() as reader:
+            return _is_snapshot(reader.read(_HEAD_BYTES))
+
+    if any(name.endswith(".wal") for name in members):
+        # Its database alone would lack the newest changes.
+        raise _ArchiveError("of a data directory: unpack it, and use the directory")
+    found = list(members) if len(members) == 1 else list(filter(is_snapshot, members))
+    if not found:
+        raise _ArchiveError("without a snapshot")
+    if len(found) > 1:
+        names = ", ".join(map(repr, found[:5]))
+        raise _ArchiveError(f"with {len(found)} snapshots: unpack one of them ({names})")
+    return members[found[0]]()
+
+
+#: How the files of each format start, and how they are opened.
+_FORMATS: dict[str, tuple[bytes, Callable[[Path], AbstractContextManager[Reader]]]] = {
+    "tar": (rb"(?s).{257}ustar", _open_tar),
+    "gzip": (rb"\x1f\x8b", gzip.GzipFile),
+    "zip": (rb"PK(\x03\x04|\x05\x06)", _open_zip),
+    # `pzstd` starts with a skippable frame.
+    "zstd": (rb"\x28\xb5\x2f\xfd|[\x50-\x5f]\x2a\x4d\x18", _open_zstd),
+    "xz": (rb"\xfd7zXZ\x00", lzma.LZMAFile),
+    "bzip2": (rb"BZh[1-9]", bz2.BZ2File),
+}
+
+
+def missing_end(file: Path) -> str:
+    """What is missing at the end of a snapshot; empty if it is not cut short."""
+    try:
+        size = file.stat().st_size
+        if is_etcd(file):
+            with open_map(file) as data:
+                read_meta(data)
+        else:
+            with file.open("rb") as opened:
+                if not _is_snapshot(opened.read(_HEAD_BYTES)):
+                    return ""
+            check_pages(file)
+    except (BoltError, StoreDamagedError) as error:
+        is_cut = "cut short" in str(error) or size < _HEAD_BYTES
+        return f"it ends after {size} bytes, inside the database" if is_cut else ""
+    except OSError:
+        return ""
+    return "it ends inside its checksum" if 0 < size % _HEAD_BYTES < DIGEST_BYTES else ""

@@ -1,0 +1,121 @@
+"""A worker process: `pykvd.server.workers.processes` gives it the descriptor of its channel."""
+
+from __future__ import annotations
+
+import asyncio
+import gc
+import os
+import pickle
+import signal
+import socket
+import sys
+from typing import TYPE_CHECKING
+
+import uvloop
+
+from pykvd.common.logs import open_log
+from pykvd.common.version import VERSION
+from pykvd.net.transport import Server
+from pykvd.net.transport.budget import MemoryBudget
+from pykvd.net.transport.scheduler import Scheduler
+from pykvd.server.workers import channel as kind
+from pykvd.server.workers.front import Front
+from pykvd.server.workers.http_relay import HttpRelay
+
+if TYPE_CHECKING:
+    from pykvd.net.transport.statistics import Counters
+    from pykvd.server.workers.setup import Setup
+
+#: How often the counters are sent to the main process, in seconds.
+COUNT_S = 1.0
+#: As the server's own: what stays is made at the start.
+GC_THRESHOLDS = (50_000, 20, 1000)
+
+
+class Worker:
+    """One listener whose calls the main process answers."""
+
+    def __init__(self) -> None:
+        self._loop = asyncio.get_running_loop()
+        self._begun: asyncio.Future[Setup] = self._loop.create_future()
+        self._draining: asyncio.Future[float] = self._loop.create_future()
+        self._scheduler = Scheduler()
+        self._front = Front(
+            {
+                kind.SETUP: lambda _, __, payload: self._begun.set_result(pickle.loads(payload)),  # noqa: S301 - of our parent
+                kind.DRAIN: lambda _, extra, __: self._draining.set_result(extra / 1000),
+                kind.HOLD: lambda _, held, peer: self._scheduler.hold(peer.decode(), bool(held)),
+            },
+            # The main process is gone: end at once, so that clients connect to another member.
+            lambda: os._exit(0),
+        )
+        self._channel = self._front.channel
+        # Requests wait at their connections, where clients take turns, and not in the channel.
+        self._channel.on_congestion = self._scheduler.pause
+
+    async def run(self, descriptor: int) -> None:
+        """Serve until the main process asks to stop."""
+        connection = socket.socket(fileno=descriptor)
+        await self._loop.create_unix_connection(lambda: self._channel, sock=connection)
+        setup = await self._begun
+        with open_log(*setup.log):
+            server = self._make_server(setup)
+            await _listen(server, setup)
+            gc.freeze()
+            self._channel.send(kind.READY)
+            self._count(server.counters, -1)
+            await server.drain(await self._draining)
+            self._channel.send(kind.COUNTERS, 0, 0, pickle.dumps(server.counters))
+            self._channel.flush()
+
+    def _make_server(self, setup: Setup) -> Server:
+        server = Server(
+            unary=self._front.unary(setup.unary),
+            streams=self._front.streams(setup.streams),
+            limits=setup.limits,
+            http=HttpRelay(setup.http) if setup.http else None,
+            timed=setup.timed,
+            budget=MemoryBudget(setup.memory),
+            overdue=setup.overdue,
+            scheduler=self._scheduler,
+        )
+        server.counters.copy_from(setup.counters)
+        return server
+
+    def _count(self, counters: Counters, sent: int) -> None:
+        """Tell the counters if anything has happened."""
+        received = counters.bytes_received + counters.connections_accepted
+        if received != sent:
+            self._channel.send(kind.COUNTERS, 0, 0, pickle.dumps(counters))
+        self._loop.call_later(COUNT_S, self._count, counters, received)
+
+
+async def _listen(server: Server, setup: Setup) -> None:
+    tls = None
+    if setup.tls:
+        from pykvd.net.tls import TlsServer  # noqa: PLC0415 - most servers do without
+
+        tls = TlsServer(setup.tls, "client")
+    for descriptor, secure, plain in setup.addresses:
+        sock = socket.socket(fileno=descriptor)
+        await server.listen_socket(sock, tls=tls if secure else None, plain=plain)
+
+
+def main() -> None:
+    """Run until the channel ends; signals are for the main process, which tells its workers."""
+    for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
+        signal.signal(number, signal.SIG_IGN)
+    descriptor, version = sys.argv[1:]
+    if version != VERSION:
+        # The channel is not the same in all versions.
+        sys.exit(f"pykvd {version} runs, but {VERSION} is installed by now: restart the server")
+    gc.set_threshold(*GC_THRESHOLDS)
+    uvloop.run(_run(int(descriptor)))
+
+
+async def _run(descriptor: int) -> None:
+    await Worker().run(descriptor)
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,247 @@
+"""A worker's end of the channel: the handlers of its listener."""
+
+from __future__ import annotations
+
+import asyncio
+import pickle
+from functools import partial
+from typing import TYPE_CHECKING, TypeAlias, cast
+
+from pykvd.common.methods import RANGE
+from pykvd.server.workers import channel as kind
+from pykvd.server.workers.link import Head
+from pykvd.server.workers.read_cache import ReadCache, key_to_copy
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterable, Mapping
+
+    from pykvd.net.transport import (
+        Call,
+        Stream,
+        StreamHandler,
+        StreamReceiver,
+        UnaryHandler,
+    )
+    from pykvd.net.transport.calls import GrpcStream
+    from pykvd.net.transport.request import RequestHead
+
+#: Heads that the main process is to remember for one worker.
+MAX_HEADS = 4096
+#: After so many bytes that a client has taken the main process is notified. It stops sending at a
+#: far larger number of unread bytes.
+CONSUMED_BYTES = 32 << 10
+#: How long reads go to the main process after it refused to let copies be read, in seconds.
+REFUSED_S = 1.0
+_LAST_NUMBER = (1 << 32) - 1
+
+
+_Read: TypeAlias = "tuple[Call, bytes, bytes]"
+"""A Range of one key: its call, its request and the key."""
+
+
+class Front:
+    """Sends calls to the main process and answers to their clients; reads copies where it may."""
+
+    def __init__(self, others: Mapping[int, kind.Handler], lost: Callable[[], None]) -> None:
+        """`others` take what is not about clients; `lost` is as `Channel` has it."""
+        self._loop = asyncio.get_running_loop()
+        self._heads: dict[RequestHead, int] = {}
+        self._number = 0
+        self._calls: dict[int, Call] = {}
+        self._streams: dict[int, _Receiver] = {}
+        self._message = b""
+        self._copies = ReadCache()
+        #: Reads for the next question, and those that wait for the answer to the last one.
+        self._reads: list[_Read] = []
+        self._asked: list[_Read] = []
+        self._armed = False
+        self._refused_until = 0.0
+        handlers: dict[int, kind.Handler] = {
+            kind.REPLY: self._reply,
+            kind.FAILURE: self._fail,
+            kind.HEADERS: lambda number, _, __: self._with(number, lambda one: one.send_headers()),
+            kind.MESSAGE: self._new_message,
+            kind.OWN_MESSAGE: self._own_message,
+            kind.AGAIN: lambda number, _, __: self._deliver(number),
+            kind.FINISH: self._finish,
+            kind.PAUSE: lambda number, _, __: self._with(number, lambda one: one.pause_reading()),
+            kind.RESUME: lambda number, _, __: self._with(number, lambda one: one.resume_reading()),
+            kind.ANSWER: self._answer,
+            kind.REFUSAL: self._refuse,
+            kind.COPIED: self._copied,
+            kind.TOO_LARGE: lambda _, epoch, key: self._copies.put(key, None, epoch),
+            **others,
+        }
+        self.channel = kind.Channel(handlers, lost)
+        self.tell = self.channel.send
+
+    def unary(self, paths: Iterable[str]) -> dict[str, UnaryHandler]:
+        """Handlers of unary methods."""
+        return {path: self._range if path == RANGE.path else self._relay for path in paths}
+
+    def streams(self, paths: Iterable[str]) -> dict[str, StreamHandler]:
+        """Handlers of streaming methods."""
+        return dict.fromkeys(paths, self._open)
+
+    def _next(self) -> int:
+        self._number = self._number % _LAST_NUMBER + 1
+        return self._number
+
+    def _head(self, call: Call | Stream) -> int:
+        """The number by which the main process knows the call's headers."""
+        head = cast("GrpcStream", call).head
+        number = self._heads.get(head)
+        if number is None:
+            if len(self._heads) >= MAX_HEADS:
+                self._heads.clear()
+                self.tell(kind.FORGET_HEADS)
+            number = self._heads[head] = self._next()
+            known = Head(head.path, dict(call.metadata), call.peer, call.common_name)
+            self.tell(kind.HEAD, number, 0, pickle.dumps(known))
+        return number
+
+    # Unary calls
+
+    def _relay(self, call: Call, request: bytes) -> None:
+        head = self._head(call)
+        number = self._next()
+        self._calls[number] = call
+        call.on_done = partial(self._gone, number)
+        self.tell(kind.CALL, number, head, request)
+
+    def _gone(self, number: int) -> None:
+        self._calls.pop(number, None)
+        self.tell(kind.GONE, number)
+
+    def _reply(self, number: int, _extra: int, response: bytes) -> None:
+        call = self._calls.pop(number, None)
+        if call is not None:
+            call.reply(response)
+
+    def _fail(self, number: int, code: int, text: bytes) -> None:
+        call = self._calls.pop(number, None)
+        if call is not None:
+            call.fail(code, text.decode())
+
+    # Ranges of one key
+
+    def _range(self, call: Call, request: bytes) -> None:
+        key = key_to_copy(request) if self._loop.time() >= self._refused_until else None
+        if key is not None and key not in self._copies:
+            self.tell(kind.COPY, 0, 0, key)
+        elif key is None or self._copies.get(key) is None:
+            self._relay(call, request)
+            return
+        self._reads.append((call, request, key))
+        self._ask_soon()
+
+    def _ask_soon(self) -> None:
+        """Put one question for all reads of this turn, when the last one is answered."""
+        if self._reads and not self._armed and not self._asked:
+            self._armed = True
+            self._loop.call_soon(self._ask)
+
+    def _ask(self) -> None:
+        self._armed = False
+        self._asked, self._reads = self._reads, []
+        self.tell(kind.ASK, 0, len(self._asked))
+
+    def _answer(self, _number: int, allowed: int, header: bytes) -> None:
+        reads, self._asked = self._asked, []
+        if not allowed:
+            self._drop_copies()
+            self._refused_until = self._loop.time() + REFUSED_S
+        get = self._copies.get
+        for call, request, key in reads:
+            answer = get(key)
+            if answer is not None:
+                call.reply(header + answer)
+            elif not call.done:
+                self._relay(call, request)
+        self._ask_soon()
+
+    def _refuse(self, _number: int, code: int, text: bytes) -> None:
+        reads, self._asked = self._asked, []
+        for call, _, _ in reads:
+            call.fail(code, text.decode())
+        self._ask_soon()
+
+    def _copied(self, size: int, epoch: int, payload: bytes) -> None:
+        self._copies.put(payload[:size], payload[size:], epoch)
+        if self._copies.full:
+            self._drop_copies()
+
+    def _drop_copies(self) -> None:
+        self.tell(kind.DROP_COPIES, 0, self._copies.clear())
+
+    # Streams
+
+    def _open(self, stream: Stream) -> StreamReceiver:
+        head = self._head(stream)
+        number = self._next()
+        receiver = self._streams[number] = _Receiver(self, stream, number)
+        self.tell(kind.STREAM, number, head)
+        return receiver
+
+    def forget(self, number: int) -> None:
+        """The client of a stream is gone."""
+        if self._streams.pop(number, None):
+            self.tell(kind.GONE, number)
+
+    def _with(self, number: int, step: Callable[[Stream], None]) -> None:
+        if receiver := self._streams.get(number):
+            step(receiver.stream)
+
+    def _new_message(self, number: int, _extra: int, framed: bytes) -> None:
+        self._message = framed
+        self._deliver(number)
+
+    def _deliver(self, number: int) -> None:
+        if receiver := self._streams.get(number):
+            receiver.stream.send_shared(self._message)
+            receiver.sent(len(self._message))
+
+    def _own_message(self, number: int, _extra: int, message: bytes) -> None:
+        if receiver := self._streams.get(number):
+            receiver.stream.send(message)
+            receiver.sent(len(message))
+
+    def _finish(self, number: int, code: int, text: bytes) -> None:
+        if receiver := self._streams.pop(number, None):
+            receiver.stream.finish(code, text.decode())
+
+
+class _Receiver:
+    """Forwards the events of a client's stream to the main process (`transport.StreamReceiver`)."""
+
+    __slots__ = ("_front", "_number", "_taken", "stream")
+
+    def __init__(self, front: Front, stream: Stream, number: int) -> None:
+        self._front = front
+        self.stream = stream
+        self._number = number
+        #: Bytes that were sent and not yet reported to the main process.
+        self._taken = 0
+
+    def sent(self, size: int) -> None:
+        """So many bytes have gone to the client's connection."""
+        self._taken += size
+        if self._taken >= CONSUMED_BYTES and not self.stream.congested:
+            self.writable()
+
+    def writable(self) -> None:
+        """The client's connection has taken enough of what was sent."""
+        taken, self._taken = self._taken, 0
+        self._front.tell(kind.CONSUMED, self._number, taken)
+
+    def message_received(self, message: bytes) -> None:
+        """Pass a message on."""
+        self._front.tell(kind.REQUEST, self._number, 0, message)
+
+    def half_closed(self) -> None:
+        """There will be no more."""
+        self._front.tell(kind.LAST, self._number)
+
+    def closed(self) -> None:
+        """The client is gone."""
+        self._front.forget(self._number)

@@ -1,0 +1,251 @@
+"""The main process's end of a channel: runs a worker's calls through the member's handlers."""
+
+from __future__ import annotations
+
+import pickle
+from functools import partial
+from typing import TYPE_CHECKING, NamedTuple
+
+from pykvd.api.v3.calls import LocalCall, LocalStream
+from pykvd.common.status import RpcError
+from pykvd.server.workers import channel as kind
+from pykvd.server.workers.read_cache import CachedKeys
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Mapping
+
+    from pykvd.api.v3.calls import ClientEvent
+    from pykvd.api.v3.services import Services
+    from pykvd.cluster.node.node import Node
+    from pykvd.net.transport.statistics import Counters
+    from pykvd.store.mvcc.index import Index
+    from pykvd.store.mvcc.store import Events
+
+
+class Head(NamedTuple):
+    """What calls have in common that came with the same headers on one connection (a `Caller`)."""
+
+    path: str
+    metadata: Mapping[str, str | bytes]
+    peer: str
+    common_name: str
+    deadline: float | None = None
+    """The worker watches the clock."""
+
+
+class Link:
+    """One worker as the main process sees it.
+
+    `counters` are kept up to date with its listener's; `ready` is called when it serves.
+    """
+
+    def __init__(
+        self, node: Node, services: Services, counters: Counters, ready: Callable[[], None]
+    ) -> None:
+        self._node = node
+        self._services = services
+        self.counters = counters
+        self._heads: dict[int, Head] = {}
+        self._calls: dict[int, LocalCall] = {}
+        self._streams: dict[int, RelayedStream] = {}
+        self._copied = CachedKeys()
+        #: Of the store when the copies were made: another one has other keys.
+        self._index: Index | None = node.store.index
+        self._message = b""
+        self.channel = kind.Channel(
+            {
+                kind.HEAD: self._head,
+                kind.FORGET_HEADS: lambda *_: self._heads.clear(),
+                kind.CALL: self._call,
+                kind.STREAM: self._stream,
+                kind.REQUEST: self._request,
+                kind.LAST: self._last,
+                kind.CONSUMED: self._consumed,
+                kind.GONE: self._gone,
+                kind.COPY: self._copy,
+                kind.ASK: self._ask,
+                kind.DROP_COPIES: lambda _, epoch, __: self._copied.clear(epoch),
+                kind.COUNTERS: self._count,
+                kind.READY: lambda *_: ready(),
+            },
+            self._ended,
+        )
+
+    def _head(self, number: int, _extra: int, payload: bytes) -> None:
+        self._heads[number] = pickle.loads(payload)  # noqa: S301 - of a process of our own
+
+    def _count(self, _number: int, _extra: int, payload: bytes) -> None:
+        self.counters.copy_from(pickle.loads(payload))  # noqa: S301 - of a process of our own
+
+    # Calls
+
+    def _call(self, number: int, extra: int, payload: bytes) -> None:
+        head = self._heads[extra]
+        call = LocalCall(head, partial(self._answer, number))
+        call.run(self._services.unary[head.path], payload)
+        if not call.done:
+            self._calls[number] = call
+
+    def _answer(self, number: int, answer: bytes | RpcError) -> None:
+        self._calls.pop(number, None)
+        if isinstance(answer, RpcError):
+            self.channel.send(kind.FAILURE, number, answer.code, answer.message.encode())
+        else:
+            self.channel.send(kind.REPLY, number, 0, answer)
+
+    def _gone(self, number: int, _extra: int, _payload: bytes) -> None:
+        if call := self._calls.pop(number, None):
+            call.abandon()
+        elif stream := self._streams.pop(number, None):
+            stream.cancel()
+
+    # Streams
+
+    def _stream(self, number: int, extra: int, _payload: bytes) -> None:
+        head = self._heads[extra]
+        stream = RelayedStream(head, number, self)
+        self._streams[number] = stream
+        stream.start(self._services.streams[head.path])
+
+    def _request(self, number: int, _extra: int, payload: bytes) -> None:
+        if stream := self._streams.get(number):
+            stream.request(payload, last=False)
+
+    def _last(self, number: int, _extra: int, _payload: bytes) -> None:
+        if stream := self._streams.get(number):
+            stream.half_close()
+
+    def _consumed(self, number: int, extra: int, _payload: bytes) -> None:
+        if stream := self._streams.get(number):
+            stream.consumed(extra)
+
+    def message(self, number: int, framed: bytes) -> None:
+        """Send a message; one that goes to many streams in a row crosses the channel once."""
+        if framed is self._message:
+            self.channel.send(kind.AGAIN, number)
+        else:
+            self._message = framed
+            self.channel.send(kind.MESSAGE, number, 0, framed)
+
+    def finished(self, number: int, end: RpcError | None) -> None:
+        """A stream is over, with OK or an error."""
+        self._streams.pop(number, None)
+        code, text = (end.code, end.message) if end else (0, "")
+        self.channel.send(kind.FINISH, number, code, text.encode())
+
+    # Copies
+
+    def _copy(self, _number: int, _extra: int, key: bytes) -> None:
+        # While auth is on every read is judged where the rights are.
+        if not self._node.auth.enabled:
+            self._send_copy(key, self._copied.add(key, self._node.store.get(key)))
+
+    def changed(self, events: Events) -> None:
+        """Send new copies of keys that have changed; after a long write all copies are void."""
+        if not isinstance(events, list):
+            self._copied.clear(0)
+            self._index = None
+            return
+        for key, copy in self._copied.changes(events):
+            self._send_copy(key, copy)
+
+    def _send_copy(self, key: bytes, copy: bytes | None) -> None:
+        if copy is None:
+            self.channel.send(kind.TOO_LARGE, 0, self._copied.epoch, key)
+        else:
+            self.channel.send(kind.COPIED, len(key), self._copied.epoch, key + copy)
+
+    def _ask(self, number: int, extra: int, _payload: bytes) -> None:
+        if self._node.can_read:
+            self._allow(number, extra)
+            return
+        if self._node.is_learner or not self._node.leader:
+            self._deny(number)
+            return
+        query = _Question(partial(self._allow, number, extra), partial(self._refuse, number))
+        try:
+            self._node.read_later(query, lambda: b"")
+        except RpcError as error:
+            self._refuse(number, error.code, error.message)
+
+    def _allow(self, number: int, reads: int) -> None:
+        """The state is recent enough: let the worker read its copies, if they are of this state."""
+        store = self._node.store
+        if self._node.auth.enabled or self._index is not store.index:
+            self._deny(number)
+            return
+        store.ranges += reads
+        self.channel.send(kind.ANSWER, number, 1, self._node.header(store.revision))
+
+    def _deny(self, number: int) -> None:
+        """Have the worker send its reads here, and drop its copies."""
+        self._copied.clear(0)
+        self._index = self._node.store.index
+        self.channel.send(kind.ANSWER, number, 0)
+
+    def _refuse(self, number: int, code: int, text: str) -> None:
+        """The reads cannot be answered by anyone here."""
+        self.channel.send(kind.REFUSAL, number, code, text.encode())
+
+    # The end
+
+    def _ended(self) -> None:
+        """The worker is gone, and with it its clients."""
+        calls, streams = list(self._calls.values()), list(self._streams.values())
+        self._calls.clear()
+        self._streams.clear()
+        for call in calls:
+            call.abandon()
+        for stream in streams:
+            stream.cancel()
+        self._copied.clear(0)
+
+
+class RelayedStream(LocalStream):
+    """A stream whose client is connected to a worker."""
+
+    __slots__ = ("_link", "_number")
+
+    def __init__(self, head: Head, number: int, link: Link) -> None:
+        super().__init__(head, self._heard)
+        self._number = number
+        self._link = link
+
+    def _heard(self, heard: ClientEvent) -> None:
+        if isinstance(heard, bytes):
+            self._link.channel.send(kind.OWN_MESSAGE, self._number, 0, heard)
+        else:
+            self._link.finished(self._number, heard)
+
+    def send_headers(self) -> None:
+        """As `Stream.send_headers`."""
+        self._link.channel.send(kind.HEADERS, self._number)
+
+    def send_shared(self, framed: bytes) -> None:
+        """As `Stream.send_shared`: as it is."""
+        if not self.done:
+            self.count(len(framed))
+            self._link.message(self._number, framed)
+
+    def pause_reading(self) -> None:
+        """As `Stream.pause_reading`."""
+        super().pause_reading()
+        self._link.channel.send(kind.PAUSE, self._number)
+
+    def resume_reading(self) -> None:
+        """As `Stream.resume_reading`."""
+        super().resume_reading()
+        self._link.channel.send(kind.RESUME, self._number)
+
+
+class _Question:
+    """Waits until local state is recent enough (`node.Responder`)."""
+
+    done = False
+
+    def __init__(self, allow: Callable[[], None], refuse: Callable[[int, str], None]) -> None:
+        self._allow = allow
+        self.fail = refuse
+
+    def reply(self, _message: bytes) -> None:
+        self._allow()

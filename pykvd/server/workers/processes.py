@@ -1,0 +1,247 @@
+"""The worker processes of a server: started, replaced when one dies, and ended."""
+
+from __future__ import annotations
+
+import asyncio
+import pickle
+import shutil
+import socket
+import tempfile
+from contextlib import suppress
+from pathlib import Path
+from typing import TYPE_CHECKING, NamedTuple
+
+from pykvd.common.interpreter import module_command
+from pykvd.common.logs import get_logger
+from pykvd.common.version import VERSION
+from pykvd.net.listening import check_free, if_available, listen_error, other_wildcard
+from pykvd.net.transport.statistics import Counters
+from pykvd.server.workers import channel as kind
+from pykvd.server.workers.http_relay import RelayedConnection
+from pykvd.server.workers.link import Link
+from pykvd.server.workers.setup import Address, Setup
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+
+    from pykvd.api.v3.services import Services
+    from pykvd.cluster.node.node import Node
+    from pykvd.config import Config
+    from pykvd.config.urls import URL
+    from pykvd.net.tls import TlsServer
+    from pykvd.net.transport import Http, Limits
+    from pykvd.store.mvcc.store import Events
+
+#: Connections that wait in the kernel while a worker is busy, or is being replaced.
+BACKLOG = 1024
+#: A worker that has lived shorter is replaced after so long, seconds.
+RESTART_S = 1.0
+#: What a worker has beyond the time that its calls get at the end, seconds.
+LEAVE_S = 2.0
+
+_log = get_logger("workers")
+
+
+class Parts(NamedTuple):
+    """Of the member: what the workers serve, and how its own listener is set up."""
+
+    node: Node
+    services: Services
+    http: Http | None
+    limits: Limits
+    tls: TlsServer | None
+    memory: int
+    counters: list[Counters]
+
+
+class Workers:
+    """`config.workers` processes that listen at all TCP addresses for clients.
+
+    Each has sockets of its own, among which the kernel spreads new connections. They are open here
+    too: where a worker dies its clients lose their connections, and new ones wait for the next.
+    """
+
+    def __init__(self, config: Config, parts: Parts) -> None:
+        self._config = config
+        self._parts = parts
+        self._loop = asyncio.get_running_loop()
+        self._sockets: list[list[tuple[socket.socket, Address]]] = [
+            [] for _ in range(config.workers)
+        ]
+        self._links: dict[int, Link] = {}
+        self._tasks: list[asyncio.Task[None]] = []
+        self._directory = ""
+        self._relay_listener: asyncio.Server | None = None
+        self._stopping = False
+
+    # Start
+
+    def listen(self, urls: Sequence[URL]) -> tuple[str, int]:
+        """Bind the one address of `urls` for every worker; returns it. Raises OSError."""
+        url = urls[0]
+        if not self._config.socket_reuse_port:
+            # Sockets that share a port would share it with those of another server, too.
+            check_free([url])
+        secure = any(each.is_secure for each in urls)
+        plain = not all(each.is_secure for each in urls)
+        other = other_wildcard(url.host, url.port or 0, self._config.listen_urls)
+        found: list[tuple[str, int]] = []
+        for sockets in self._sockets:
+            try:
+                bound = _bind(url.host, found[0][1] if found else (url.port or 0))
+            except OSError as error:
+                raise listen_error(url, error) from None
+            found += [one.getsockname()[:2] for one in bound]
+            if other:
+                with if_available(other, found[0][1]):
+                    bound += _bind(other, found[0][1])
+            sockets += [(one, Address(one.fileno(), secure, plain)) for one in bound]
+        return found[0]
+
+    async def start(self) -> None:
+        """Start the workers; returns when all serve. Raises OSError."""
+        if self._parts.http:
+            await self._listen_for_relays(self._parts.http)
+        self._parts.node.applier.listeners.append(self._changed)
+        self._parts.node.scheduler.on_hold.append(self._hold)
+        serving = [self._loop.create_future() for _ in self._sockets]
+        for slot, ready in enumerate(serving):
+            self._tasks.append(self._loop.create_task(self._keep(slot, ready)))
+        await asyncio.gather(*serving)
+        _log.info("workers take the clients' connections", workers=len(serving))
+
+    def _changed(self, _revision: int, events: Events) -> None:
+        for link in self._links.values():
+            link.changed(events)
+
+    def _hold(self, peer: str, held: bool) -> None:
+        for link in self._links.values():
+            link.channel.send(kind.HOLD, 0, held, peer.encode())
+
+    async def _listen_for_relays(self, http: Http) -> None:
+        # Only this user may enter the directory, and so reach the socket.
+        self._directory = await asyncio.to_thread(tempfile.mkdtemp, prefix="pykvd-workers-")
+        path = str(Path(self._directory) / "http")
+        self._relay_listener = await self._loop.create_unix_server(
+            lambda: RelayedConnection(http), path
+        )
+
+    async def _keep(self, slot: int, ready: asyncio.Future[None]) -> None:
+        """Have a worker run in this place until the server stops."""
+        counters = Counters()
+        self._parts.counters.append(counters)
+        while not self._stopping:
+            begun = self._loop.time()
+            try:
+                reason = await self._live(slot, counters, ready)
+            except OSError as error:
+                reason = str(error)
+            if not ready.done():
+                ready.set_exception(OSError(f"cannot start a worker: {reason}"))
+                return
+            if self._stopping:
+                return
+            _log.error(
+                "a worker has ended, and its clients lose their connections; starting another",
+                reason=reason,
+            )
+            if self._loop.time() - begun < RESTART_S:
+                await asyncio.sleep(RESTART_S)
+
+    async def _live(self, slot: int, counters: Counters, ready: asyncio.Future[None]) -> str:
+        """Run one worker; returns how it ended. Raises OSError where it cannot be started."""
+        link = self._links[slot] = Link(
+            self._parts.node,
+            self._parts.services,
+            counters,
+            lambda: None if ready.done() else ready.set_result(None),
+        )
+        ours, theirs = socket.socketpair()
+        try:
+            with theirs:
+                await self._loop.create_unix_connection(lambda: link.channel, sock=ours)
+                link.channel.send(kind.SETUP, 0, 0, pickle.dumps(self._setup(slot, counters)))
+                inherited = [theirs.fileno(), *(one.fileno() for one, _ in self._sockets[slot])]
+                command = module_command("pykvd.server.workers", str(theirs.fileno()), VERSION)
+                process = await asyncio.create_subprocess_exec(
+                    *command, pass_fds=inherited, stdin=asyncio.subprocess.DEVNULL
+                )
+            try:
+                return f"process {process.pid} ended with {await process.wait()}"
+            finally:
+                await _end(process)
+        finally:
+            del self._links[slot]
+            link.channel.close()
+
+    def _setup(self, slot: int, counters: Counters) -> Setup:
+        config, parts = self._config, self._parts
+        return Setup(
+            log=(config.log_level, config.log_format, config.log_outputs),
+            addresses=[address for _, address in self._sockets[slot]],
+            unary=list(parts.services.unary),
+            streams=list(parts.services.streams),
+            overdue=parts.services.overdue,
+            timed=config.metrics == "extensive",
+            limits=parts.limits,
+            memory=parts.memory // len(self._sockets),
+            tls=parts.tls.settings if parts.tls else None,
+            http=str(Path(self._directory) / "http") if self._directory else "",
+            counters=counters,
+        )
+
+    # Stop
+
+    async def drain(self, seconds: float) -> None:
+        """Have the workers send their clients away; calls may take so long to end."""
+        self._stopping = True
+        for link in self._links.values():
+            link.channel.send(kind.DRAIN, 0, int(seconds * 1000))
+        if self._tasks:
+            await asyncio.wait(self._tasks, timeout=seconds + LEAVE_S)
+
+    async def close(self) -> None:
+        """End what is left."""
+        self._stopping = True
+        for task in self._tasks:
+            task.cancel()
+        await asyncio.gather(*self._tasks, return_exceptions=True)
+        for sockets in self._sockets:
+            for one, _ in sockets:
+                one.close()
+        if self._relay_listener:
+            self._relay_listener.close()
+        if self._directory:
+            await asyncio.to_thread(shutil.rmtree, self._directory, ignore_errors=True)
+
+
+async def _end(process: asyncio.subprocess.Process) -> None:
+    """Make sure that a process is gone."""
+    if process.returncode is None:
+        with suppress(ProcessLookupError):
+            process.kill()
+        await process.wait()
+
+
+def _bind(host: str, port: int) -> list[socket.socket]:
+    """Listening sockets at all addresses of a host, which share the port with others like them."""
+    bound: list[socket.socket] = []
+    try:
+        for family, kind, protocol, _, address in dict.fromkeys(
+            socket.getaddrinfo(host, port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE)
+        ):
+            one = socket.socket(family, kind, protocol)
+            bound.append(one)
+            if family == socket.AF_INET6:
+                one.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 1)
+            one.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+            one.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)
+            one.setblocking(False)
+            one.bind((address[0], port, *address[2:]))
+            one.listen(BACKLOG)
+            port = one.getsockname()[1]
+    except BaseException:
+        for one in bound:
+            one.close()
+        raise
+    return bound

@@ -1,0 +1,112 @@
+"""Copies of single keys, by which a worker answers the Ranges of them itself.
+
+A worker asks for a copy when a client reads a key. From then on the main process sends every change
+of that key. Records arrive in the order in which they were sent. So once the main process has
+confirmed that the worker may read, the worker has received all changes applied before that: one
+confirmation serves all reads of a turn, and they are linearizable. All copies are dropped when they
+take too much memory, and when the store is replaced. The worker counts these drops as epochs, to
+ignore copies that were sent before the last one.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from google.protobuf.message import DecodeError
+
+from pykvd.common.protowire import RANGE_COUNT_ONE
+from pykvd.store.mvcc.decoding import decode_range
+from pykvd.store.mvcc.record import TOMBSTONE
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Iterator
+
+    from pykvd.store.mvcc.store import Event
+
+#: Larger records are not copied.
+RECORD_BYTES = 16 << 10
+#: What the copies of one worker may take, with the cost of each beside its bytes.
+TOTAL_BYTES = 64 << 20
+COPY_OVERHEAD = 250
+
+
+def key_to_copy(payload: bytes) -> bytes | None:
+    """The key of a linearizable RangeRequest for one key's newest record; None for any other."""
+    if len(payload) > RECORD_BYTES:
+        return None
+    try:
+        request = decode_range(payload)
+    except DecodeError:
+        return None
+    if request.options is not None or request.revision or request.serializable:
+        return None
+    return request.key or None
+
+
+class CachedKeys:
+    """At the main process: the keys of which one worker has copies."""
+
+    def __init__(self) -> None:
+        self.epoch = 1
+        self._keys: set[bytes] = set()
+
+    def add(self, key: bytes, framed: bytes | None) -> bytes | None:
+        """Follow a key, with its record if it lives; returns the copy, None if it is too large."""
+        if framed and len(framed) > RECORD_BYTES:
+            return None
+        self._keys.add(key)
+        return framed + RANGE_COUNT_ONE if framed else b""
+
+    def changes(self, events: Iterable[Event]) -> Iterator[tuple[bytes, bytes | None]]:
+        """Keys whose copies are out of date, and the new ones; None as with `add`."""
+        keys = self._keys
+        for event in events:
+            key = event.key
+            if key in keys:
+                copy = self.add(key, None if event.record_id & TOMBSTONE else event.framed)
+                if copy is None:
+                    keys.discard(key)
+                yield key, copy
+
+    def clear(self, epoch: int) -> None:
+        """All copies are void; those of the worker's `epoch` count from now on, of 0 none do."""
+        self.epoch = epoch
+        self._keys.clear()
+
+
+class ReadCache:
+    """At a worker: RangeResponses without their headers, by key.
+
+    None stands for one that is too large: the main process has to be asked.
+    """
+
+    def __init__(self, total_bytes: int = TOTAL_BYTES) -> None:
+        self.epoch = 1
+        self._total = total_bytes
+        self._held = 0
+        self._copies: dict[bytes, bytes | None] = {}
+        self.get = self._copies.get
+
+    def __contains__(self, key: bytes) -> bool:
+        return key in self._copies
+
+    @property
+    def full(self) -> bool:
+        """Whether they take too much."""
+        return self._held > self._total
+
+    def put(self, key: bytes, copy: bytes | None, epoch: int) -> None:
+        """Take a copy that was made in `epoch`."""
+        if epoch == self.epoch:
+            before = self._copies.get(key)
+            if before is None and key not in self._copies:
+                self._held += len(key) + COPY_OVERHEAD
+            self._held += len(copy or b"") - len(before or b"")
+            self._copies[key] = copy
+
+    def clear(self) -> int:
+        """Drop all; returns the epoch that begins."""
+        self._copies.clear()
+        self._held = 0
+        self.epoch = self.epoch % 0xFFFFFFFF + 1
+        return self.epoch

@@ -1,0 +1,42 @@
+"""What a worker has to know to begin."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, NamedTuple
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping, Sequence
+
+    from pykvd.net.tls.settings import TlsSettings
+    from pykvd.net.transport import Limits
+    from pykvd.net.transport.statistics import Counters
+
+
+class Address(NamedTuple):
+    """A listening socket, by its descriptor, and what is spoken there."""
+
+    descriptor: int
+    secure: bool
+    plain: bool
+
+
+class Setup(NamedTuple):
+    """Sent by the main process, pickled."""
+
+    log: tuple[str, str, Sequence[str]]
+    """Level, format and outputs."""
+    addresses: Sequence[Address]
+    unary: Sequence[str]
+    """Paths of unary methods."""
+    streams: Sequence[str]
+    """Paths of streaming methods."""
+    overdue: Mapping[str, tuple[int, str]]
+    timed: bool
+    limits: Limits
+    memory: int
+    """Bytes that its connections may hold."""
+    tls: TlsSettings | None
+    http: str
+    """Path of the unix socket for connections that speak HTTP/1.1; empty if they are refused."""
+    counters: Counters
+    """Of the worker before: totals only ever grow."""

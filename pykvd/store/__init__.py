@@ -1,0 +1,1 @@
+"""The replicated state, how commands change it, and its files."""

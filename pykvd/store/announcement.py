@@ -1,0 +1,94 @@
+"""What a member tells its peers about its feature level and its cluster's identity. Pure.
+
+Both decide whether two members may exchange Raft messages at all (docs/adr/0013-feature-levels.md).
+"""
+
+from typing import NamedTuple
+
+from pykvd.common.levels import Level
+
+_LEFT_OVER = (
+    "one of the two has the data of an earlier cluster with the same IDs. Stop the member that is "
+    "left over, move its data directory away, and let it join as a new member"
+)
+
+
+class Announcement(NamedTuple):
+    """A member's state as it tells it to one peer. The defaults stand for 0.1.0 and 0.2.0."""
+
+    level: int = Level.BASE
+    """The agreed level, as far as it has applied the log."""
+    highest: int = Level.BASE
+    """The highest level that it can apply."""
+    holds: bool = False
+    """Whether it runs with --hold-level."""
+    identity: str = ""
+    """Of its cluster; empty in a new member, and in a cluster of 0.2.0 until its level rises."""
+    started: bool = False
+    """Whether its store on disk has its own name: then it has taken part in a cluster."""
+    peer_started: bool = False
+    """Whether the peer has published its name in this member's cluster."""
+    former: tuple[str, ...] = ()
+    """The identities that its cluster had before --force-new-cluster; not sent."""
+
+    @property
+    def is_silent(self) -> bool:
+        """Whether the member is of a release that announces nothing."""
+        return self.highest == Level.BASE
+
+    @property
+    def has_data(self) -> bool:
+        """Whether its cluster may have acknowledged a write."""
+        return bool(self.identity) or self.started or self.is_silent
+
+
+def is_foreign(own: Announcement, other: Announcement) -> bool:
+    """Whether `other` is of a cluster that has no history in common with ours."""
+    return bool(own.identity and other.identity) and other.identity not in (
+        own.identity,
+        *own.former,
+    )
+
+
+def refusal(receiver: Announcement, sender: Announcement) -> str:
+    """Why two members must not exchange messages, for the log of both; empty if they may."""
+    for role, old, new in (("sender", sender, receiver), ("receiver", receiver, sender)):
+        if old.highest < new.level:
+            return (
+                f"pykvd: the {role} is too old for this cluster, which is at feature level "
+                f"{new.level}: its release can apply level {old.highest}. Upgrade it"
+            )
+    if receiver.identity and sender.identity and receiver.identity != sender.identity:
+        return (
+            f"pykvd: cluster identity mismatch, {sender.identity} calls {receiver.identity}: "
+            + _LEFT_OVER
+        )
+    if _disagree(receiver, sender) or _disagree(sender, receiver):
+        return f"pykvd: the members disagree on who has been in the cluster: {_LEFT_OVER}"
+    return ""
+
+
+def _disagree(identified: Announcement, other: Announcement) -> bool:
+    """Whether a member without an identity cannot be one that only lags behind `identified`."""
+    if not identified.identity or other.identity or other.is_silent:
+        return False
+    if other.started:
+        return not identified.peer_started
+    # From level 2 on a member publishes its name only when the identity is on its disk.
+    return identified.peer_started and identified.level >= Level.V0_3
+
+
+def holds_back(member: Announcement | None, level: int) -> str:
+    """Why a member keeps the cluster from rising to `level`; empty if it does not.
+
+    None stands for a member that is not connected: it may come back as any release.
+    """
+    if member is None:
+        return "not connected"
+    if member.is_silent:
+        return "release 0.2.0 or older"
+    if member.highest < level:
+        return f"its release can apply level {member.highest}"
+    if member.holds:
+        return "--hold-level"
+    return "" if member.has_data else "still starting"

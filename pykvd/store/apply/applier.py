@@ -1,0 +1,472 @@
+"""Applies committed commands to the state machine.
+
+Synchronous and deterministic: the same entries give the same store, leases and alarms on every
+member. A command that is refused raises RpcError and has changed nothing.
+
+A command that is longer than a step of the store (`pykvd.common.steps`) can be run a step at a
+time. Its revision appears with its last change, and its result does not depend on the length of the
+steps.
+"""
+
+from collections.abc import Callable
+from functools import partial
+
+from pykvd.common.errors import Failure
+from pykvd.common.levels import Level
+from pykvd.common.protowire import LEASE_ID_FIELD, LEASE_TTL_FIELD, varint
+from pykvd.common.steps import Budget, Work, finish, in_order, joined
+from pykvd.pb import rpc_pb2 as rpc
+from pykvd.pb.pykvd_pb2 import LevelRequest
+from pykvd.store.apply import txn
+from pykvd.store.apply.auth_commands import AuthCommands
+from pykvd.store.apply.cluster_state import NO_MEMBER, ClusterState
+from pykvd.store.apply.commands import Command, Request
+from pykvd.store.apply.filling import Filling
+from pykvd.store.apply.header import HeaderEncoder
+from pykvd.store.apply.permissions import Permissions
+from pykvd.store.apply.quota_check import QuotaCheck
+from pykvd.store.apply.quotas import Quotas
+from pykvd.store.apply.validate import puts_of
+from pykvd.store.apply.writes import Writer
+from pykvd.store.auth.identity import Identity
+from pykvd.store.auth.store import AuthStore
+from pykvd.store.auth.tokens import DEFAULT_TTL, SimpleTokens, Tokens
+from pykvd.store.lessor import MAX_TTL, Lessor
+from pykvd.store.membership import Member, MemberChange, Membership
+from pykvd.store.mvcc.errors import CompactedError, FutureRevisionError
+from pykvd.store.mvcc.operations import CONVERTERS, DeleteOp, PutOp, TxnOp
+from pykvd.store.mvcc.store import Events, Store
+from pykvd.store.mvcc.tables import (
+    ALARM,
+    ALARM_TABLE,
+    LEASE,
+    LEASE_ID,
+    LEASE_TABLE,
+    MEMBER_TABLE,
+    META_TABLE,
+    REMOVED_TABLE,
+)
+from pykvd.store.mvcc.timeline import TABLE, Entry, Timeline
+
+#: The serialized response, or the remaining steps of the command, which return it.
+Outcome = bytes | Work[bytes]
+Handler = Callable[..., Outcome]
+
+#: A write with more changes is large. All members must agree on this: it is part of level 2.
+LARGE_CHANGES = 10_000
+_DOWNGRADE_KEY = b"downgrade"
+
+
+class Applier:
+    """The state machine.
+
+    `clock` gives monotonic seconds, for leases. After every change of keys each of `listeners` is
+    called with the revision and its events, after every compaction `compacted()`.
+    """
+
+    def __init__(
+        self,
+        store: Store,
+        header: HeaderEncoder,
+        *,
+        min_lease_ttl: int,
+        max_learners: int = 1,
+        clock: Callable[[], float],
+        tokens: Tokens | None = None,
+    ) -> None:
+        self.store = store
+        self.lessor = Lessor()
+        self.alarms: set[tuple[int, int]] = set()
+        self.membership = Membership(max_learners)
+        self.cluster = ClusterState(store.backend.set)
+        self.auth = AuthStore(store.backend.set)
+        self.tokens: Tokens = tokens or SimpleTokens(DEFAULT_TTL, clock)
+        self.permissions = permissions = Permissions(self.auth, self.lessor)
+        self.auth_commands = AuthCommands(self.auth, self.tokens)
+        self.timeline = Timeline()
+        self.header = header
+        self.listeners: list[Callable[[int, Events], None]] = []
+        self.compacted: Callable[[], None] = lambda: None
+        self.large_changes = LARGE_CHANGES
+        #: Called after the last change of a large write, which pauses until it returns True.
+        self.may_show: Callable[[], bool] = lambda: True
+        #: The changes that the write in progress will make, where that is known before.
+        self._expected = 0
+        self._clock = clock
+        self._min_lease_ttl = min_lease_ttl
+        self._writer = Writer(store, self.lessor)
+        self.quotas = Quotas(store, header)
+        self._quota_check = QuotaCheck(store, self.quotas)
+        self.filling = Filling(
+            store,
+            self.lessor,
+            self.cluster,
+            header,
+            clock=clock,
+            end_write=self._end,
+            compact=self._compact,
+            check_quotas=self._quota_check.events,
+        )
+        self._alarmed = self._space_exceeded = self._corrupt = False
+        #: The version of an announced downgrade, or empty.
+        self.downgrade_target = ""
+        self._handlers: dict[Command, Handler] = {
+            Command.PUT: self._put,
+            Command.DELETE_RANGE: self._delete_range,
+            Command.TXN: self._txn,
+            Command.COMPACT: self._compact,
+            Command.LEASE_GRANT: self._lease_grant,
+            Command.LEASE_REVOKE: self._lease_revoke,
+            Command.LEASE_CHECKPOINT: self._lease_checkpoint,
+            Command.ALARM: self._alarm,
+            Command.PUBLISH: self._publish,
+            Command.DOWNGRADE: self._downgrade,
+            Command.LEVEL: self._raise_level,
+            Command.FILL: lambda request: self._begin(self.filling.fill(request)),
+            Command.QUOTA_SET: self.quotas.set,
+            Command.QUOTA_DELETE: self.quotas.delete,
+            Command.QUOTA_COUNT: self.quotas.count,
+        }
+        self._run_auth: dict[Command, Handler] = {
+            command: partial(self.auth_commands.apply, command)
+            for command in Command
+            if command not in self._handlers
+        }
+        self._checks: dict[Command, Callable[..., None]] = {
+            Command.PUT: permissions.check_put,
+            Command.DELETE_RANGE: permissions.check_delete,
+            Command.TXN: permissions.check_txn,
+            Command.LEASE_REVOKE: permissions.check_revoke,
+            Command.QUOTA_SET: self._check_admin,
+            Command.QUOTA_DELETE: self._check_admin,
+        }
+
+    def load(self) -> None:
+        """Fill leases, alarms and members from the tables of a store that is loaded."""
+        backend = self.store.backend
+        self.lessor.leases.clear()
+        self.alarms.clear()
+        self.membership.members.clear()
+        for key, value in backend.table(LEASE_TABLE):
+            ttl, remaining = LEASE.unpack(value)
+            self.lessor.grant(LEASE_ID.unpack(key)[0], ttl, 0.0, remaining)
+        for name, lease_id in self.store.lease_of.items():
+            if lease_id in self.lessor.leases:
+                self.lessor.attach(lease_id, name)
+        for key, _ in backend.table(ALARM_TABLE):
+            self.alarms.add(ALARM.unpack(key))
+        self._alarms_changed()
+        meta = dict(backend.table(META_TABLE))
+        self.downgrade_target = meta.get(_DOWNGRADE_KEY, b"").decode()
+        self.auth.load(backend.table)
+        # A snapshot does not say which passwords changed, so drop every token.
+        self.tokens.forget_all()
+        self.timeline.load(backend.table(TABLE))
+        for _, value in backend.table(MEMBER_TABLE):
+            member = Member.decode(value)
+            self.membership.members[member.id] = member
+        self.membership.removed = {
+            int.from_bytes(key, "big") for key, _ in backend.table(REMOVED_TABLE)
+        }
+        self.cluster.load(meta)
+        self.filling.load(meta)
+        self.quotas.load(meta)
+
+    def wrap(self, wrapper: Callable[[Command, Handler], Handler]) -> None:
+        """Replace the handler of every command with what `wrapper` returns for it."""
+        self._handlers = {each: wrapper(each, run) for each, run in self._handlers.items()}
+        self._run_auth = {each: wrapper(each, run) for each, run in self._run_auth.items()}
+
+    def apply(self, command: Command, request: Request, caller: Identity | None = None) -> bytes:
+        """Run one command for `caller`; returns the serialized response. Raises RpcError."""
+        outcome = self.start(command, request, caller)
+        return outcome if isinstance(outcome, bytes) else finish(outcome)
+
+    def start(self, command: Command, request: Request, caller: Identity | None = None) -> Outcome:
+        """As `apply`, but of a long command it runs one step and returns the others.
+
+        They may raise RpcError too, and must all be run before the next command starts.
+        """
+        if type(request) in CONVERTERS:
+            request = CONVERTERS[type(request)](request)
+        handler = self._handlers.get(command)
+        if handler is None:
+            body = self._run_auth[command](request, caller)
+            assert isinstance(body, bytes)
+            return self.header(self.store.revision) + body
+        if self._alarmed:
+            self._check_alarms(command, request)
+        if self.auth.enabled and command in self._checks:
+            self._checks[command](caller, request)
+        if self.filling.active and command is not Command.FILL:
+            return self.filling.run_other(command, request, caller, handler)
+        return handler(request)
+
+    def _begin(self, work: Work[bytes]) -> Outcome:
+        """Run the first step of a command."""
+        try:
+            next(work)
+        except StopIteration as end:
+            response: bytes = end.value
+            return response
+        self.store.suspended = True
+        return self._resumed(work)
+
+    def _resumed(self, work: Work[bytes]) -> Work[bytes]:
+        while True:
+            yield
+            self.store.suspended = False
+            try:
+                next(work)
+            except StopIteration as end:
+                response: bytes = end.value
+                return response
+            self.store.suspended = True
+
+    def _check_admin(self, caller: Identity | None, _request: Request) -> None:
+        self.auth.check_admin(caller)
+
+    def _check_alarms(self, command: Command, request: Request) -> None:
+        """Raise if an alarm forbids the command; this is checked before permissions."""
+        if self._corrupt and command not in (Command.ALARM, Command.PUBLISH, Command.LEVEL):
+            raise Failure.CORRUPT.error()
+        if not self._space_exceeded:
+            return
+        grows = command in (Command.PUT, Command.LEASE_GRANT)
+        if isinstance(request, TxnOp):
+            grows = bool(puts_of(request.success + request.failure))
+        if grows:
+            raise Failure.NO_SPACE.error()
+
+    def _end(self) -> None:
+        events = self.store.end()
+        if events:
+            for listener in self.listeners:
+                listener(self.store.revision, events)
+
+    def changed(self, time_ns: int, before: int) -> None:
+        """Note, now and then, that the revision was `before` until a batch made at `time_ns`."""
+        if self.timeline.is_due(time_ns):
+            self._save_times(self.timeline.note(time_ns, before))
+            self._save_times(self.timeline.forget(0))
+
+    def _save_times(self, entries: list[Entry]) -> None:
+        for key, value in entries:
+            self.store.backend.set(TABLE, key, value)
+
+    # Keys
+
+    def _put(self, request: PutOp) -> bytes:
+        store = self.store
+        if request.lease or request.ignore_value or request.ignore_lease:
+            self._writer.check_put(request)
+        if self.quotas.by_prefix:
+            self._quota_check.put(request)
+        store.begin()
+        previous = self._writer.put(request)
+        self._end()
+        return self.header(store.revision) + previous
+
+    def _delete_range(self, request: DeleteOp) -> Outcome:
+        if request.range_end:
+            budget = Budget(self.store.step)
+            return self._begin(self._written(self._writer.delete_range(request, budget), budget))
+        self.store.begin()
+        body = self._writer.delete_key(request)
+        self._end()
+        return self.header(self.store.revision) + body
+
+    def _written(self, changes: Work[list[bytes]], budget: Budget) -> Work[bytes]:
+        """Make changes in one revision; they return the response after its header."""
+        self.store.begin()
+        pieces = yield from changes
+        pieces.insert(0, self.header(self.store.newest))
+        response = yield from joined(pieces, budget)
+        yield from self._show()
+        return response
+
+    @property
+    def in_large_write(self) -> bool:
+        """Whether the write in progress is known to be large (`cluster/node/large_writes.py`)."""
+        is_large = max(self.store.changes, self._expected) > self.large_changes
+        return is_large and self.cluster.level >= Level.V0_3 and not self.filling.active
+
+    def _show(self) -> Work[None]:
+        """End a write that was made in steps."""
+        while self.in_large_write and not self.may_show():
+            yield
+        self._expected = 0
+        self._end()
+
+    def _txn(self, request: TxnOp) -> Outcome:
+        if not txn.is_brief(self.store, request):
+            budget = Budget(self.store.step)
+            return self._begin(self._written(self._txn_in_steps(request, budget), budget))
+        planned = txn.plan(self.store, request)
+        txn.check_plan(self.store, planned, self._writer)
+        if self.quotas.by_prefix:
+            finish(self._quota_check.operations(planned.ops, Budget(self.store.step)))
+        self.store.begin()
+        body = txn.run(self.store, planned, self._writer)
+        self._end()
+        return self.header(self.store.revision) + body
+
+    def _txn_in_steps(self, request: TxnOp, budget: Budget) -> Work[list[bytes]]:
+        planned = yield from txn.plan_in_steps(self.store, request, budget)
+        txn.check_plan(self.store, planned, self._writer)
+        if self.quotas.by_prefix:
+            yield from self._quota_check.operations(txn.operations_of(planned), budget)
+        return (yield from txn.run_in_steps(self.store, planned, self._writer, budget))
+
+    def read_txn(self, request: TxnOp) -> bytes | None:
+        """Run a transaction that only reads, outside the log.
+
+        Returns None if it takes more than a step: `read_in_steps` is for those.
+        """
+        store = self.store
+        if store.suspended:
+            return None
+        if txn.is_brief(store, request):
+            planned = txn.plan(store, request)
+            txn.check_plan(store, planned, self._writer)
+            return self.header(store.revision) + txn.run(store, planned, self._writer)
+        try:
+            next(self._txn_in_steps(request, Budget(store.step)))
+        except StopIteration as end:
+            return b"".join([self.header(store.revision), *end.value])
+        return None
+
+    def _compact(self, request: rpc.CompactionRequest) -> bytes:
+        try:
+            self.store.compact(request.revision)
+        except FutureRevisionError:
+            raise Failure.FUTURE_REVISION.error() from None
+        except CompactedError:
+            raise Failure.COMPACTED.error() from None
+        self._save_times(self.timeline.forget(request.revision))
+        self.compacted()
+        return self.header(self.store.revision)
+
+    # Leases
+
+    def _lease_grant(self, request: rpc.LeaseGrantRequest) -> bytes:
+        if request.TTL > MAX_TTL:
+            raise Failure.LEASE_TTL_TOO_LARGE.error()
+        if request.ID in self.lessor.leases:
+            raise Failure.LEASE_EXISTS.error()
+        ttl = max(request.TTL, self._min_lease_ttl)
+        self.lessor.grant(request.ID, ttl, self._clock())
+        self._save_lease(request.ID)
+        identity = LEASE_ID_FIELD + varint(request.ID) + LEASE_TTL_FIELD + varint(ttl)
+        return self.header(self.store.revision) + identity
+
+    def _save_lease(self, lease_id: int) -> None:
+        lease = self.lessor.leases[lease_id]
+        value = LEASE.pack(lease.ttl, lease.remaining)
+        self.store.backend.set(LEASE_TABLE, LEASE_ID.pack(lease_id), value)
+
+    def _lease_revoke(self, request: rpc.LeaseRevokeRequest) -> Outcome:
+        if request.ID not in self.lessor.leases:
+            raise Failure.LEASE_NOT_FOUND.error()
+        return self._begin(self._revoke(request.ID))
+
+    def _revoke(self, lease_id: int) -> Work[bytes]:
+        """Delete the keys of a lease in order. The lease keeps them all until it goes with them."""
+        store, keys = self.store, self.lessor.leases[lease_id].keys
+        if keys:
+            budget = Budget(store.step)
+            store.begin()
+            self._expected = len(keys)
+            for some in in_order(keys, store.step):
+                if store.accounts is not None:
+                    yield from store.accounts.prepare(some, budget)
+                store.delete(*some)
+                if budget.spend(len(some) or store.step, sum(map(len, some))):
+                    yield
+            yield from self._show()
+        self.lessor.revoke(lease_id)
+        store.backend.set(LEASE_TABLE, LEASE_ID.pack(lease_id), None)
+        return self.header(store.revision)
+
+    def _lease_checkpoint(self, request: rpc.LeaseCheckpointRequest) -> Outcome:
+        return self._begin(self._record_leases(request, Budget(self.store.step)))
+
+    def _record_leases(self, request: rpc.LeaseCheckpointRequest, budget: Budget) -> Work[bytes]:
+        for checkpoint in request.checkpoints:
+            if checkpoint.ID in self.lessor.leases:
+                self.lessor.checkpoint(checkpoint.ID, checkpoint.remaining_TTL, self._clock())
+                self._save_lease(checkpoint.ID)
+            if budget.spend(1):
+                yield
+        return b""
+
+    # Alarms and members
+
+    def _alarm(self, request: rpc.AlarmRequest) -> bytes:
+        alarm = (request.memberID, request.alarm)
+        match request.action:
+            case rpc.AlarmRequest.GET:
+                wanted = (each for each in self.alarms if request.alarm in (rpc.NONE, each[1]))
+                shown = sorted(wanted)
+            case rpc.AlarmRequest.ACTIVATE if request.alarm != rpc.NONE:
+                self.alarms.add(alarm)
+                self.store.backend.set(ALARM_TABLE, ALARM.pack(*alarm), b"")
+                shown = [alarm]
+            case rpc.AlarmRequest.DEACTIVATE if alarm in self.alarms:
+                self.alarms.remove(alarm)
+                self.store.backend.set(ALARM_TABLE, ALARM.pack(*alarm), None)
+                shown = [alarm]
+            case _:
+                shown = []
+        self._alarms_changed()
+        members = [rpc.AlarmMember(memberID=each, alarm=kind) for each, kind in shown]  # type: ignore[arg-type]  # open enum
+        body = rpc.AlarmResponse(alarms=members).SerializeToString()
+        return self.header(self.store.revision) + body
+
+    def _alarms_changed(self) -> None:
+        kinds = {kind for _, kind in self.alarms}
+        self._space_exceeded = rpc.NOSPACE in kinds
+        self._corrupt = rpc.CORRUPT in kinds
+        self._alarmed = self._space_exceeded or self._corrupt
+
+    def _downgrade(self, request: rpc.DowngradeRequest) -> bytes:
+        """Announce a downgrade to a version, or cancel it."""
+        wanted = request.version if request.action == rpc.DowngradeRequest.ENABLE else ""
+        if wanted and self.downgrade_target:
+            raise Failure.DOWNGRADE_IN_PROGRESS.error()
+        self.downgrade_target = wanted
+        self.store.backend.set(META_TABLE, _DOWNGRADE_KEY, wanted.encode() or None)
+        return self.header(self.store.revision)
+
+    def _raise_level(self, request: LevelRequest) -> bytes:
+        response = self.cluster.raise_level(request)
+        self.filling.follow_level()
+        return response
+
+    def _publish(self, request: rpc.Member) -> bytes:
+        member = self.membership.members.get(request.ID)
+        if request.ID == NO_MEMBER:
+            is_new = not any(each.started for each in self.membership.members.values())
+            self.cluster.offer_identity(request, is_new=is_new)
+        elif member is not None:
+            member = member.published(request.name, request.clientURLs)
+            self.membership.members[member.id] = member
+            self._save_member(member)
+        return b""
+
+    def change_member(self, change: MemberChange) -> Failure | None:
+        """Make a membership change, or return why it cannot be made now."""
+        refusal = self.membership.refusal(change)
+        if refusal is not None:
+            return refusal
+        member = self.membership.apply(change)
+        if member is not None:
+            self._save_member(member)
+            return None
+        key = change.member.id.to_bytes(8, "big")
+        self.store.backend.set(MEMBER_TABLE, key, None)
+        self.store.backend.set(REMOVED_TABLE, key, b"")
+        return None
+
+    def _save_member(self, member: Member) -> None:
+        self.store.backend.set(MEMBER_TABLE, member.id.to_bytes(8, "big"), member.encode())

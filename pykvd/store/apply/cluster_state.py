@@ -1,0 +1,64 @@
+"""The cluster's feature level and identity: replicated state, kept in the store's table `meta`."""
+
+from collections.abc import Callable, Mapping
+from typing import Final
+
+from pykvd.common import formats
+from pykvd.common.formats import NewerFormatError
+from pykvd.common.levels import HIGHEST, Level
+from pykvd.pb import pykvd_pb2 as pb
+from pykvd.pb import rpc_pb2 as rpc
+from pykvd.store.mvcc.tables import FORMAT_KEY, IDENTITY_KEY, META_TABLE, SNAPSHOT_KEY
+
+#: The member id of a PUBLISH that carries an identity. 0.1.0 and 0.2.0 ignore unknown members, so
+#: a new cluster can have an identity before it knows the releases of all its members.
+NO_MEMBER: Final = 0
+
+
+def identity_request(identity: str, *, replaces: bool = False) -> rpc.Member:
+    """The PUBLISH that offers a new cluster an identity, or `replaces` the one it has."""
+    return rpc.Member(ID=NO_MEMBER, name=identity, isLearner=replaces)
+
+
+class ClusterState:
+    """`save` writes an entry of a table; `changed` is called after every change."""
+
+    def __init__(self, save: Callable[[str, bytes, bytes | None], None]) -> None:
+        self._save = save
+        self.level = Level.BASE
+        #: 32 hex digits, or empty.
+        self.identity = ""
+        #: The identities that --force-new-cluster has replaced.
+        self.former: tuple[str, ...] = ()
+        self.changed: Callable[[], None] = lambda: None
+
+    def load(self, meta: Mapping[bytes, bytes]) -> None:
+        """Read the table `meta`."""
+        self.level = Level(int(meta.get(FORMAT_KEY, b"1")))
+        self.identity, *former = meta.get(IDENTITY_KEY, b"").decode().split(" ")
+        self.former = tuple(former)
+        self.changed()
+
+    def offer_identity(self, request: rpc.Member, *, is_new: bool) -> None:
+        """Apply an `identity_request`; of those in a cluster that `is_new` the first one counts."""
+        if request.isLearner or (is_new and not self.identity):
+            self._identify(request.name)
+            self.changed()
+
+    def raise_level(self, request: pb.LevelRequest) -> bytes:
+        """Apply a LEVEL command. Raises NewerFormatError for a level of a later release."""
+        if request.level > HIGHEST:
+            raise NewerFormatError("the log", request.level, formats.LOG)
+        if request.level > self.level:
+            self.level = Level(request.level)
+            for key in (FORMAT_KEY, SNAPSHOT_KEY):
+                self._save(META_TABLE, key, b"%d" % self.level)
+            if not self.identity:
+                self._identify(request.identity)
+            self.changed()
+        return b""
+
+    def _identify(self, identity: str) -> None:
+        self.former = tuple(filter(None, (self.identity, *self.former)))
+        self.identity = identity
+        self._save(META_TABLE, IDENTITY_KEY, " ".join((identity, *self.former)).encode())

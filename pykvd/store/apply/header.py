@@ -1,0 +1,47 @@
+"""Response headers, encoded once and shared."""
+
+from pykvd.common.protowire import (
+    HEADER_CLUSTER_ID,
+    HEADER_MEMBER_ID,
+    HEADER_RAFT_TERM,
+    HEADER_REVISION,
+    RESPONSE_HEADER,
+    varint,
+)
+
+
+class HeaderEncoder:
+    """Makes `ResponseHeader` as field 1 of a response; remembers the last one."""
+
+    def __init__(self, cluster_id: int, member_id: int) -> None:
+        self._identity = (
+            HEADER_CLUSTER_ID + varint(cluster_id) + HEADER_MEMBER_ID + varint(member_id)
+        )
+        self._term = b""
+        self._revision = -1
+        self._last = b""
+        # The bytes before the revision, by its length.
+        self._head = b""
+        self._width = -1
+        self.term = 0
+
+    def set_term(self, term: int) -> None:
+        """Use a new raft term from now on."""
+        self.term = term
+        self._term = HEADER_RAFT_TERM + varint(term) if term else b""
+        self._revision = self._width = -1
+
+    def __call__(self, revision: int) -> bytes:
+        """The framed header with this store revision (0 leaves it out)."""
+        if revision != self._revision:
+            self._revision = revision
+            text = varint(revision) if revision else b""
+            if len(text) != self._width:
+                self._fit(len(text))
+            self._last = self._head + text + self._term
+        return self._last
+
+    def _fit(self, width: int) -> None:
+        self._width = width
+        before = self._identity + (HEADER_REVISION if width else b"")
+        self._head = RESPONSE_HEADER + varint(len(before) + width + len(self._term)) + before

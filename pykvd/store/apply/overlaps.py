@@ -1,0 +1,124 @@
+"""Finds keys that a transaction would put twice, or put and delete.
+
+Keys are sorted and searched, never compared in pairs, and the keys of a nested transaction are
+merged with those of its parent, the smaller set into the larger. So the work grows only a little
+faster than the number of operations, however they are nested.
+"""
+
+from bisect import bisect_left, bisect_right
+from collections.abc import Iterable
+
+from sortedcontainers import SortedSet
+
+from pykvd.common.errors import Failure
+from pykvd.store.mvcc.operations import DeleteOp, Op, PutOp, TxnOp
+
+
+def check_overlaps(ops: list[Op], single_keys: bool) -> None:
+    """Refuse a key that one branch of a transaction puts twice, or puts and deletes.
+
+    Ranges are taken literally, as etcd takes them: a range_end of one zero byte covers nothing
+    here, and a nested deletion does not clash with a put of an earlier sibling. `single_keys` is
+    the attribute of the transaction.
+    """
+    if single_keys:
+        _check_single_keys(ops)
+    elif len(ops) > 1 or (ops and isinstance(ops[0], TxnOp)):
+        _touched_by(ops)
+
+
+def _check_single_keys(ops: list[Op]) -> None:
+    puts: set[bytes] = set()
+    for op in ops:
+        if isinstance(op, PutOp):
+            if op.key in puts:
+                raise Failure.DUPLICATE_KEY.error()
+            puts.add(op.key)
+    for op in ops:
+        if isinstance(op, DeleteOp) and op.key in puts:
+            raise Failure.DUPLICATE_KEY.error()
+
+
+class _Ranges:
+    """A union of key ranges; `bounds` are the start and end of each, ascending."""
+
+    __slots__ = ("bounds",)
+
+    def __init__(self) -> None:
+        self.bounds: list[bytes] = []
+
+    def add(self, start: bytes, end: bytes) -> None:
+        """Add the keys from `start` on, before `end`."""
+        if start >= end:
+            return
+        bounds = self.bounds
+        first, last = bisect_left(bounds, start), bisect_right(bounds, end)
+        # An odd position is inside a range, whose bound on that side stays.
+        bounds[first:last] = [start][first & 1 :] + [end][last & 1 :]
+
+    def hold(self, key: bytes) -> bool:
+        """Whether a key is in one of the ranges."""
+        return bool(bisect_right(self.bounds, key) & 1)
+
+    def pairs(self) -> Iterable[tuple[bytes, bytes]]:
+        """Start and end of each range."""
+        return zip(self.bounds[::2], self.bounds[1::2], strict=True)
+
+
+class _Touched:
+    """The keys that a list of operations puts, and those that it deletes."""
+
+    __slots__ = ("deletes", "puts")
+
+    def __init__(self) -> None:
+        self.puts: SortedSet[bytes] = SortedSet()
+        self.deletes = _Ranges()
+
+    def check(self, other: "_Touched") -> None:
+        """Refuse keys that both put, or that one puts and the other deletes."""
+        few, many = sorted((self.puts, other.puts), key=len)
+        if any(key in many for key in few) or self._deletes_any(other.puts):
+            raise Failure.DUPLICATE_KEY.error()
+
+    def _deletes_any(self, puts: "SortedSet[bytes]") -> bool:
+        if len(puts) < len(self.deletes.bounds):
+            return any(self.deletes.hold(key) for key in puts)
+        return any(
+            puts.bisect_left(start) < puts.bisect_left(end) for start, end in self.deletes.pairs()
+        )
+
+    def merge(self, other: "_Touched") -> None:
+        """Merge the keys of `other` into this one; `other` must not be used afterwards."""
+        if len(self.puts) < len(other.puts):
+            self.puts, other.puts = other.puts, self.puts
+        self.puts.update(other.puts)
+        if len(self.deletes.bounds) < len(other.deletes.bounds):
+            self.deletes, other.deletes = other.deletes, self.deletes
+        for start, end in other.deletes.pairs():
+            self.deletes.add(start, end)
+
+
+def _touched_by(ops: list[Op]) -> _Touched:
+    touched, own = _Touched(), _Touched()
+    nested: list[TxnOp] = []
+    count = 0
+    for op in ops:
+        if isinstance(op, PutOp):
+            own.puts.add(op.key)
+            count += 1
+        elif isinstance(op, DeleteOp):
+            touched.deletes.add(op.key, op.range_end or op.key + b"\0")
+        elif isinstance(op, TxnOp):
+            nested.append(op)
+    if len(own.puts) < count:
+        raise Failure.DUPLICATE_KEY.error()
+    for request in nested:
+        branches = _touched_by(request.success), _touched_by(request.failure)
+        # Only one of the branches will run: they may touch the same keys.
+        for branch in branches:
+            touched.check(branch)
+        for branch in branches:
+            touched.merge(branch)
+    touched.check(own)
+    touched.merge(own)
+    return touched

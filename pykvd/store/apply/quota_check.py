@@ -1,0 +1,120 @@
+"""Checks a write against the quotas before it changes anything.
+
+A write counts as a whole, by its net effect. It exceeds a limit if it increases the use and leaves
+it above the limit, so a write that shrinks a prefix passes however full that is.
+"""
+
+from collections.abc import Iterable, Iterator
+
+from sortedcontainers import SortedDict
+
+from pykvd.common.errors import Failure
+from pykvd.common.keyrange import FROM_KEY, prefix_end
+from pykvd.common.steps import Budget, Work
+from pykvd.pb.kv_pb2 import Event
+from pykvd.store.apply.quotas import LOOKUP_ITEMS, PrefixQuota, Quotas
+from pykvd.store.mvcc.operations import DeleteOp, Op, PutOp
+from pykvd.store.mvcc.store import Store
+
+#: A start and an exclusive end, which may be FROM_KEY.
+_Range = tuple[bytes, bytes]
+
+
+class QuotaCheck:
+    """Each check raises NO_SPACE for a write beyond a quota that does not only warn."""
+
+    def __init__(self, store: Store, quotas: Quotas) -> None:
+        self._store = store
+        self._quotas = quotas
+
+    def put(self, request: PutOp) -> None:
+        """Check a Put."""
+        key = request.key
+        if not request.ignore_value and (covering := list(self._quotas.covering(key))):
+            old = self._store.size_of(key)
+            growth = len(key) + len(request.value) - old, int(not old)
+            self._conclude([each for each in covering if max(_excess(each, *growth)) > 0])
+
+    def operations(self, ops: Iterable[Op], budget: Budget) -> Work[None]:
+        """Check the operations that a transaction will run, in their order."""
+        sizes: SortedDict[bytes, int] = SortedDict()
+        deleted: list[_Range] = []
+        for op in ops:
+            if isinstance(op, PutOp) and not op.ignore_value:
+                sizes[op.key] = len(op.key) + len(op.value)
+            elif isinstance(op, DeleteOp):
+                start, end = op.key, op.range_end or op.key + b"\0"
+                deleted.append((start, end))
+                for key in list(sizes.irange(start, _bound(end), (True, False))):
+                    del sizes[key]
+            if budget.spend(1):
+                yield
+        yield from self._check(sizes, sorted(deleted), budget)
+
+    def events(self, events: Iterable[Event], budget: Budget) -> Work[None]:
+        """Check the changes of a FILL."""
+        sizes: dict[bytes, int] = {}
+        for event in events if self._quotas.by_prefix else ():
+            key = event.kv.key
+            sizes[key] = 0 if event.type == Event.DELETE else len(key) + len(event.kv.value)
+            if budget.spend(1, sizes[key]):
+                yield
+        yield from self._check(sizes, [], budget)
+
+    def _check(self, sizes: dict[bytes, int], deleted: list[_Range], budget: Budget) -> Work[None]:
+        """`sizes` are those of keys after the write, 0 if deleted; others in `deleted` go."""
+        growths: dict[PrefixQuota, tuple[int, int]] = {}
+        for key, new in sizes.items():
+            covering = list(self._quotas.covering(key))
+            old = self._store.size_of(key) if covering else 0
+            for quota in covering:
+                size, keys = growths.get(quota, (0, 0))
+                growths[quota] = size + new - old, keys + bool(new) - bool(old)
+            if budget.spend(LOOKUP_ITEMS, old):
+                yield
+        exceeded = []
+        for quota, growth in growths.items():
+            size, keys = _excess(quota, *growth)
+            # A deleted range may be huge: read only as much of it as makes up for the excess.
+            for key in self._keys_in(deleted, quota.prefix):
+                if max(size, keys) <= 0:
+                    break
+                freed = 0 if key in sizes else self._store.size_of(key)
+                size, keys = size - freed, keys - bool(freed)
+                if budget.spend(LOOKUP_ITEMS, freed):
+                    yield
+            if max(size, keys) > 0:
+                exceeded.append(quota)
+        self._conclude(exceeded)
+
+    def _keys_in(self, ranges: list[_Range], prefix: bytes) -> Iterator[bytes]:
+        """The live keys with a prefix in sorted ranges, which may overlap; each key once."""
+        keys, reached, last = self._store.index.keys, prefix, _bound(prefix_end(prefix))
+        for start, end in ranges:
+            ends = [each for each in (_bound(end), last) if each is not None]
+            yield from keys(max(start, reached), min(ends, default=FROM_KEY))
+            if end == FROM_KEY:
+                break
+            reached = max(reached, end)
+
+    def _conclude(self, exceeded: list[PrefixQuota]) -> None:
+        refusing = [each for each in exceeded if not each.warn]
+        for quota in refusing or exceeded:
+            quota.exceeded += 1
+            self._quotas.on_exceeded(quota)
+        if refusing:
+            raise Failure.NO_SPACE.error()
+
+
+def _excess(quota: PrefixQuota, size: int, keys: int) -> tuple[int, int]:
+    """By how many bytes and keys a growth is too large; 0 or less where it fits."""
+    if quota.uncounted:
+        return 0, 0
+    return (
+        min(size, quota.used_bytes + size - quota.max_bytes) if quota.max_bytes else 0,
+        min(keys, quota.used_keys + keys - quota.max_keys) if quota.max_keys else 0,
+    )
+
+
+def _bound(end: bytes) -> bytes | None:
+    return None if end == FROM_KEY else end

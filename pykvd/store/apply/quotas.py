@@ -1,0 +1,214 @@
+"""Quotas for key prefixes: their limits, their use, and the commands that change them.
+
+The use of a prefix is the number of its live keys, and the bytes of these keys and their values.
+It is replicated state: the store reports every change of a key, and the sums are committed with
+the records. The keys that exist when a quota is created are counted in key order by QUOTA_COUNT
+commands, so that other writes continue in between and all members enforce it from the same entry.
+"""
+
+from bisect import bisect_right
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from dataclasses import dataclass
+from typing import Final
+
+from pykvd.common.errors import Code, RpcError
+from pykvd.common.gotext.quoting import quote
+from pykvd.common.keyrange import prefix_end
+from pykvd.common.steps import Budget, Work
+from pykvd.pb import quota_pb2 as pb
+from pykvd.store.apply.header import HeaderEncoder
+from pykvd.store.mvcc.store import Store
+from pykvd.store.mvcc.tables import META_TABLE, QUOTA_KEY, QUOTA_LIMITS, QUOTA_USE, QUOTA_USE_KEY
+
+MAX_QUOTAS: Final = 1000
+MAX_PREFIX_BYTES: Final = 256
+#: One command counts keys until it has reached either of these.
+COUNT_KEYS: Final = 1000
+COUNT_BYTES: Final = 4 << 20
+#: Looking up the size of a key costs about as much as this many items of a step.
+LOOKUP_ITEMS: Final = 3
+
+
+@dataclass(slots=True, eq=False)
+class PrefixQuota:
+    """The limits of a prefix, 0 for none, and its use."""
+
+    prefix: bytes
+    max_bytes: int = 0
+    max_keys: int = 0
+    warn: bool = False
+    used_bytes: int = 0
+    used_keys: int = 0
+    uncounted: bytes = b""
+    """The keys from this one on are not part of the use yet; empty once all are."""
+    parent: "PrefixQuota | None" = None
+    """The quota of the longest prefix that contains this one."""
+    exceeded: int = 0
+    """Writes beyond the limits since this member loaded the quota."""
+
+    def message(self) -> pb.Quota:
+        """The quota as the API shows it."""
+        return pb.Quota(
+            prefix=self.prefix,
+            max_bytes=self.max_bytes,
+            max_keys=self.max_keys,
+            warn=self.warn,
+            used_bytes=self.used_bytes,
+            used_keys=self.used_keys,
+            counting=bool(self.uncounted),
+        )
+
+
+def validate(request: pb.QuotaSetRequest) -> None:
+    """Raise RpcError for a request that is invalid in any state."""
+    if len(request.prefix) > MAX_PREFIX_BYTES:
+        text = f"its prefix has more than {MAX_PREFIX_BYTES} bytes"
+    elif min(request.max_bytes, request.max_keys) < 0:
+        text = "a limit is negative"
+    elif not (request.max_bytes or request.max_keys):
+        text = "it limits neither bytes nor keys"
+    else:
+        return
+    raise RpcError(Code.INVALID_ARGUMENT, f"pykvd: invalid quota: {text}")
+
+
+class Quotas:
+    """All quotas. `on_exceeded` is called for each write beyond one, refused or not."""
+
+    def __init__(self, store: Store, header: HeaderEncoder) -> None:
+        self._store = store
+        self._header = header
+        #: In the order of the prefixes.
+        self.by_prefix: dict[bytes, PrefixQuota] = {}
+        self._prefixes: list[bytes] = []
+        #: The quotas whose keys are still being counted, in the same order.
+        self.counting: list[PrefixQuota] = []
+        #: From `prepare` until `change`.
+        self._sizes: dict[bytes, int] = {}
+        #: The simulation counts fewer keys a command.
+        self.count_keys = COUNT_KEYS
+        self.on_exceeded: Callable[[PrefixQuota], None] = lambda _: None
+
+    def load(self, meta: Mapping[bytes, bytes]) -> None:
+        """Read the table `meta` of a store that is loaded."""
+        self.by_prefix = {}
+        for name, value in meta.items():
+            if name.startswith(QUOTA_KEY):
+                prefix = name.removeprefix(QUOTA_KEY)
+                quota = self.by_prefix[prefix] = PrefixQuota(prefix, *QUOTA_LIMITS.unpack(value))
+                self._load_use(quota, meta.get(QUOTA_USE_KEY + prefix))
+        self._arrange()
+
+    def _load_use(self, quota: PrefixQuota, stored: bytes | None) -> None:
+        if stored is None:  # restored from a backup, which has only the limits
+            quota.uncounted = quota.prefix or b"\0"
+            while quota.uncounted:
+                self._count_next(quota)
+        else:
+            quota.used_bytes, quota.used_keys = QUOTA_USE.unpack_from(stored)
+            quota.uncounted = stored[QUOTA_USE.size :]
+
+    def _arrange(self) -> None:
+        """Rebuild what is derived from the set of quotas."""
+        self.by_prefix = dict(sorted(self.by_prefix.items()))
+        self._prefixes = list(self.by_prefix)
+        self.counting = [each for each in self.by_prefix.values() if each.uncounted]
+        previous = None
+        for quota in self.by_prefix.values():
+            quota.parent, previous = _innermost(previous, quota.prefix), quota
+        self._store.accounts = self if self.by_prefix else None
+
+    def covering(self, key: bytes) -> Iterator[PrefixQuota]:
+        """The quotas whose prefix a key has, the longest prefix first."""
+        place = bisect_right(self._prefixes, key)
+        quota = _innermost(self.by_prefix[self._prefixes[place - 1]], key) if place else None
+        while quota:
+            yield quota
+            quota = quota.parent
+
+    def prepare(self, keys: list[bytes], budget: Budget) -> Work[None]:
+        """Read the sizes of keys that are deleted next; their values may be large (Accounts)."""
+        for key in keys:
+            if any(self.covering(key)):
+                size = self._sizes[key] = self._store.size_of(key)
+                if budget.spend(LOOKUP_ITEMS, size):
+                    yield
+
+    def change(self, keys: Sequence[bytes], value: bytes | None) -> None:
+        """Update the use before the keys get a value, or with None are deleted (Accounts)."""
+        changed: dict[PrefixQuota, None] = {}
+        for key in keys:
+            old = self._sizes.pop(key, -1)
+            new = 0 if value is None else len(key) + len(value)
+            for quota in self.covering(key):
+                if not quota.uncounted or key < quota.uncounted:
+                    old = self._store.size_of(key) if old < 0 else old
+                    quota.used_bytes += new - old
+                    quota.used_keys += bool(new) - bool(old)
+                    changed[quota] = None
+        for quota in changed:
+            self._save_use(quota)
+
+    def _save_use(self, quota: PrefixQuota) -> None:
+        value = QUOTA_USE.pack(quota.used_bytes, quota.used_keys) + quota.uncounted
+        self._store.backend.set(META_TABLE, QUOTA_USE_KEY + quota.prefix, value)
+
+    # Commands
+
+    def set(self, request: pb.QuotaSetRequest) -> bytes:
+        """Apply a QUOTA_SET that `validate` has accepted. Raises RpcError."""
+        prefix = request.prefix
+        quota = self.by_prefix.get(prefix) or self._create(prefix)
+        limits = request.max_bytes, request.max_keys, request.warn
+        quota.max_bytes, quota.max_keys, quota.warn = limits
+        self._store.backend.set(META_TABLE, QUOTA_KEY + prefix, QUOTA_LIMITS.pack(*limits))
+        body = pb.QuotaSetResponse(quota=quota.message()).SerializeToString()
+        return self._header(self._store.revision) + body
+
+    def _create(self, prefix: bytes) -> PrefixQuota:
+        if len(self.by_prefix) >= MAX_QUOTAS:
+            text = f"pykvd: too many quotas: at most {MAX_QUOTAS} are allowed"
+            raise RpcError(Code.FAILED_PRECONDITION, text)
+        quota = self.by_prefix[prefix] = PrefixQuota(prefix, uncounted=prefix or b"\0")
+        self._count_next(quota)
+        self._arrange()
+        return quota
+
+    def delete(self, request: pb.QuotaDeleteRequest) -> bytes:
+        """Apply a QUOTA_DELETE. Raises RpcError."""
+        prefix = request.prefix
+        if self.by_prefix.pop(prefix, None) is None:
+            shown = quote(prefix[:MAX_PREFIX_BYTES])
+            raise RpcError(Code.NOT_FOUND, f"pykvd: the prefix {shown} has no quota")
+        for name in (QUOTA_KEY, QUOTA_USE_KEY):
+            self._store.backend.set(META_TABLE, name + prefix, None)
+        self._arrange()
+        return self._header(self._store.revision)
+
+    def count(self, _request: pb.QuotaCountRequest) -> bytes:
+        """Apply a QUOTA_COUNT: count some keys of the first quota that needs it, if any."""
+        if self.counting:
+            self._count_next(self.counting[0])
+            if not self.counting[0].uncounted:
+                del self.counting[0]
+        return b""
+
+    def _count_next(self, quota: PrefixQuota) -> None:
+        keys = size = 0
+        start, quota.uncounted = quota.uncounted, b""
+        for key in self._store.index.keys(start, prefix_end(quota.prefix)):
+            if keys >= self.count_keys or size >= COUNT_BYTES:
+                quota.uncounted = key
+                break
+            keys += 1
+            size += self._store.size_of(key)
+        quota.used_keys += keys
+        quota.used_bytes += size
+        self._save_use(quota)
+
+
+def _innermost(quota: PrefixQuota | None, key: bytes) -> PrefixQuota | None:
+    """The first of a quota and its ancestors whose prefix the key has."""
+    while quota and not key.startswith(quota.prefix):
+        quota = quota.parent
+    return quota

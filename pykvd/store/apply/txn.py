@@ -1,0 +1,218 @@
+"""Runs transactions (api of etcd 3.6, KV.Txn).
+
+A transaction runs in three phases, so that it cannot fail half way: first all comparisons at all
+levels are evaluated on the state before it, then the chosen operations are checked, then they run.
+A brief one runs at once. Any other yields whenever its budget is spent (`pykvd.common.steps`); no
+other write runs in between.
+"""
+
+from collections.abc import Generator
+from typing import Final
+
+from pykvd.common.errors import Failure
+from pykvd.common.keyrange import FROM_KEY
+from pykvd.common.protowire import (
+    RESPONSE_DELETE,
+    RESPONSE_HEADER,
+    RESPONSE_PUT,
+    RESPONSE_RANGE,
+    RESPONSE_TXN,
+    TXN_SUCCEEDED,
+    delimited,
+)
+from pykvd.common.steps import Budget, Work
+from pykvd.pb.rpc_pb2 import Compare
+from pykvd.store.apply.writes import Writer
+from pykvd.store.mvcc.comparisons import holds, holds_in_steps
+from pykvd.store.mvcc.operations import DeleteOp, Op, PutOp, RangeOp, TxnOp
+from pykvd.store.mvcc.reads import (
+    check_revision,
+    encode_range,
+    encode_totals,
+    op_header,
+    op_prefix,
+    put_response,
+)
+from pykvd.store.mvcc.store import Store
+
+#: etcd leaves the header of an inner transaction present and empty.
+_EMPTY_HEADER: Final = delimited(RESPONSE_HEADER, b"")
+#: Comparisons and operations of a brief transaction; each may read a value of the largest size.
+_BRIEF: Final = 8
+#: What a comparison or an operation costs apart from its bytes, in items of a budget.
+_OP: Final = 4
+_VALUE: Final = int(Compare.VALUE)
+
+
+class Plan:
+    """A transaction whose branch is decided; `nested` are the plans of its inner transactions."""
+
+    __slots__ = ("nested", "ops", "succeeded")
+
+    def __init__(self, succeeded: bool, ops: list[Op], nested: list["Plan"]) -> None:
+        self.succeeded = succeeded
+        self.ops = ops
+        self.nested = nested
+
+
+def is_brief(store: Store, request: TxnOp) -> bool:
+    """Whether a transaction fits a step in any state, so that `plan` and `run` may be used."""
+    left = (_BRIEF if store.step > _BRIEF else store.step) - len(request.compare)  # noqa: FURB136
+    return request.single_keys and len(request.success) <= left and len(request.failure) <= left
+
+
+def plan(store: Store, request: TxnOp) -> Plan:
+    """Evaluate every comparison of a brief transaction on the present state."""
+    for compare in request.compare:
+        if not holds(store, compare):
+            return Plan(False, request.failure, [])
+    return Plan(True, request.success, [])
+
+
+def plan_in_steps(store: Store, request: TxnOp, budget: Budget) -> Work[Plan]:
+    """As `plan`, for any transaction."""
+    succeeded = True
+    for compare in request.compare:
+        if compare.range_end:
+            succeeded = yield from _pausing(holds_in_steps(store, compare, store.revision))
+        else:
+            succeeded = holds(store, compare)
+        size = store.size_of(compare.key) if compare.target == _VALUE else 0
+        if budget.spend(_OP, 2 * size):
+            yield
+        if not succeeded:
+            break
+    planned = Plan(succeeded, request.success if succeeded else request.failure, [])
+    for op in planned.ops:
+        if isinstance(op, TxnOp):
+            inner = yield from plan_in_steps(store, op, budget)
+            planned.nested.append(inner)
+    if budget.spend(1):
+        yield
+    return planned
+
+
+def _pausing(steps: Generator[list[bytes], None, bool]) -> Work[bool]:
+    while True:
+        try:
+            next(steps)
+        except StopIteration as end:
+            return bool(end.value)
+        yield
+
+
+def operations_of(planned: Plan) -> list[Op]:
+    """The operations that will run, in their order, with inner transactions resolved."""
+    nested = iter(planned.nested)
+    ops: list[Op] = []
+    for op in planned.ops:
+        ops += operations_of(next(nested)) if isinstance(op, TxnOp) else [op]
+    return ops
+
+
+def check_plan(
+    store: Store, planned: Plan, writer: Writer, deleted_from: bytes | None = None
+) -> bytes | None:
+    """Raise the API's error if one of the operations that will run would fail.
+
+    By then all keys from `deleted_from` on are deleted. Returns the same bound after these
+    operations.
+    """
+    inner = 0
+    for op in planned.ops:
+        if isinstance(op, PutOp):
+            if op.lease or op.ignore_value or op.ignore_lease:
+                writer.check_put_in_txn(op)
+                _check_kept(op, deleted_from)
+        elif isinstance(op, RangeOp):
+            if op.revision:
+                check_revision(store, op.revision)
+        elif isinstance(op, DeleteOp):
+            if op.range_end == FROM_KEY and (deleted_from is None or op.key < deleted_from):
+                deleted_from = op.key
+        else:
+            deleted_from = check_plan(store, planned.nested[inner], writer, deleted_from)
+            inner += 1
+    return deleted_from
+
+
+def _check_kept(put: PutOp, deleted_from: bytes | None) -> None:
+    """Refuse a put that keeps the value or lease of a key deleted before it in the transaction."""
+    keeps = put.ignore_value or put.ignore_lease
+    if keeps and deleted_from is not None and deleted_from <= put.key:
+        raise Failure.KEY_NOT_FOUND.error()
+
+
+def run(store: Store, planned: Plan, writer: Writer) -> bytes:
+    """Run the operations of a brief transaction; returns the TxnResponse without its header."""
+    pieces = [TXN_SUCCEEDED if planned.succeeded else b""]
+    for op in planned.ops:
+        pieces.append(_run_on_key(store, op, writer))  # noqa: PERF401 - faster for so few
+    return b"".join(pieces)
+
+
+def _run_on_key(store: Store, op: Op, writer: Writer) -> bytes:
+    """Run an operation without a range; returns its field of the TxnResponse."""
+    body: bytes | None
+    if isinstance(op, PutOp):
+        previous = writer.put(op)
+        if not previous:
+            return put_response(store.newest)
+        tag, body = RESPONSE_PUT, op_header(store.newest) + previous
+    elif isinstance(op, RangeOp):
+        tag, body = RESPONSE_RANGE, encode_range(store, op_header(store.newest), op)
+        assert body is not None
+    else:
+        assert isinstance(op, DeleteOp)
+        deleted = writer.delete_key(op)
+        tag, body = RESPONSE_DELETE, op_header(store.newest) + deleted
+    return op_prefix(tag, len(body)) + body
+
+
+def run_in_steps(store: Store, planned: Plan, writer: Writer, budget: Budget) -> Work[list[bytes]]:
+    """As `run`, for any transaction; returns the response in pieces."""
+    nested = iter(planned.nested)
+    pieces = [TXN_SUCCEEDED if planned.succeeded else b""]
+    for op in planned.ops:
+        if isinstance(op, TxnOp):
+            body = yield from run_in_steps(store, next(nested), writer, budget)
+            pieces += _framed(RESPONSE_TXN, _EMPTY_HEADER, body)
+            size = 0
+        elif isinstance(op, RangeOp) and op.range_end:
+            body = yield from _read_range(store, op, budget)
+            pieces += _framed(RESPONSE_RANGE, op_header(store.newest), body)
+            size = len(body[0])
+        elif isinstance(op, DeleteOp) and op.range_end:
+            body = yield from writer.delete_range(op, budget)
+            pieces += _framed(RESPONSE_DELETE, op_header(store.newest), body)
+            size = 0
+        else:
+            # A put may copy the value that it keeps.
+            before = store.backend.uncommitted_bytes
+            pieces.append(_run_on_key(store, op, writer))
+            size = 2 * len(pieces[-1]) + store.backend.uncommitted_bytes - before
+        if budget.spend(_OP, size):
+            yield
+    return pieces
+
+
+def _framed(tag: bytes, header: bytes, body: list[bytes]) -> list[bytes]:
+    return [op_prefix(tag, len(header) + sum(map(len, body))), header, *body]
+
+
+def _read_range(store: Store, op: RangeOp, budget: Budget) -> Work[list[bytes]]:
+    """The fields of a RangeResponse after its header, in pieces."""
+    response = encode_range(store, b"", op)
+    if response is not None:
+        # It may have examined more keys than it returns.
+        budget.left -= min(budget.step, store.index.count(op.key, op.range_end))
+        return [response]
+    steps = store.steps(op.message, op.revision if op.revision > 0 else store.newest)
+    pieces: list[bytes] = []
+    while True:
+        yield
+        try:
+            pieces.append(b"".join(next(steps)))
+        except StopIteration as end:
+            more, count = end.value
+            return [*pieces, encode_totals(more, count)]

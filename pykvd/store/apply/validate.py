@@ -1,0 +1,124 @@
+"""Validation of KV requests before they are proposed: fields, operation counts, overlaps."""
+
+from collections.abc import Iterable
+from typing import Final
+
+from pykvd.common.errors import Code, Failure, RpcError
+from pykvd.common.methods import STORE_REVISION
+from pykvd.common.nesting import MAX_NESTED_TRANSACTIONS, NESTING_TEXT
+from pykvd.pb.rpc_pb2 import TxnRequest
+from pykvd.store.apply.overlaps import check_overlaps
+from pykvd.store.mvcc.operations import DeleteOp, Op, PutOp, RangeOp, TxnOp
+from pykvd.store.mvcc.reads import check_range
+
+#: Most operations of all levels together, as a multiple of those allowed in one level. Without this
+#: limit their number could grow exponentially with the depth.
+TOGETHER: Final = 100
+
+
+def check_put(request: PutOp) -> None:
+    """Raise the API's error for a malformed Put."""
+    if not request.key:
+        raise Failure.EMPTY_KEY.error()
+    if request.ignore_value and request.value:
+        raise Failure.VALUE_PROVIDED.error()
+    if request.ignore_lease and request.lease:
+        raise Failure.LEASE_PROVIDED.error()
+
+
+def check_txn(request: TxnOp, max_ops: int) -> None:
+    """Raise the API's error for a malformed Txn: counts, nesting, fields, duplicate keys.
+
+    A nested transaction may have as many operations as its parent's longest list leaves of
+    `max_ops`, as in etcd; those of all levels together are bounded too.
+    """
+    _check_fields(request, max_ops, MAX_NESTED_TRANSACTIONS, TOGETHER * max_ops)
+    if len(request.success) > 1 or len(request.failure) > 1 or not request.single_keys:
+        check_overlaps(request.success, request.single_keys)
+        check_overlaps(request.failure, request.single_keys)
+
+
+def check_counts(request: TxnRequest, max_ops: int) -> None:
+    """Refuse too many operations as `check_txn` does, but before they are decoded."""
+    left, waiting = TOGETHER * max_ops, [(request, max_ops)]
+    while waiting:
+        each, most = waiting.pop()
+        count = max(len(each.compare), len(each.success), len(each.failure))
+        left -= count
+        if count > most or left < 0:
+            raise Failure.TOO_MANY_OPS.error()
+        for ops in (each.success, each.failure):
+            waiting += [(op.request_txn, most - count) for op in ops if op.HasField("request_txn")]
+
+
+def _check_fields(request: TxnOp, max_ops: int, levels: int, left: int) -> int:
+    """Check one transaction and those in it, which may nest `levels` deep.
+
+    At most `left` operations are allowed; returns how many are left after these.
+    """
+    count = max(len(request.compare), len(request.success), len(request.failure))
+    left -= count
+    if count > max_ops or left < 0:
+        raise Failure.TOO_MANY_OPS.error()
+    for compare in request.compare:
+        if not compare.key:
+            raise Failure.EMPTY_KEY.error()
+    for op in request.success + request.failure:
+        if isinstance(op, PutOp):
+            check_put(op)
+        elif isinstance(op, RangeOp):
+            check_range(op)
+        elif isinstance(op, DeleteOp):
+            if not op.key:
+                raise Failure.EMPTY_KEY.error()
+        elif op is None:
+            raise Failure.KEY_NOT_FOUND.error()
+        elif not levels:
+            raise RpcError(Code.INVALID_ARGUMENT, NESTING_TEXT)
+        else:
+            left = _check_fields(op, max_ops - count, levels - 1, left)
+    return left
+
+
+def compares_store_revision(request: TxnOp) -> bool:
+    """Whether a checked transaction, or one in it, has the comparison that 0.1.0 takes as true."""
+    return any(compare.target == STORE_REVISION for compare in request.compare) or any(
+        isinstance(op, TxnOp) and compares_store_revision(op)
+        for op in request.success + request.failure
+    )
+
+
+def is_read_only(request: TxnOp) -> bool:
+    """Whether the transaction can skip the log: every operation of both branches is a Range."""
+    for op in request.success + request.failure:  # noqa: SIM110 - `all` takes twice the time
+        if not isinstance(op, RangeOp):
+            return False
+    return True
+
+
+def is_serializable(request: TxnOp) -> bool:
+    """Whether a read-only transaction needs no read barrier.
+
+    A transaction without a Range does need one: nothing in it allows an old answer (etcd gives
+    one).
+    """
+    ops = request.success + request.failure
+    for op in ops:
+        if not (isinstance(op, RangeOp) and op.serializable):
+            return False
+    return bool(ops)
+
+
+def puts_of(ops: Iterable[Op]) -> list[PutOp]:
+    """Every put of a branch, nested transactions included."""
+    puts: list[PutOp] = []
+    _add_puts(ops, puts)
+    return puts
+
+
+def _add_puts(ops: Iterable[Op], puts: list[PutOp]) -> None:
+    for op in ops:
+        if isinstance(op, PutOp):
+            puts.append(op)
+        elif isinstance(op, TxnOp):
+            _add_puts(op.success + op.failure, puts)

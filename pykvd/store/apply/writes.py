@@ -1,0 +1,106 @@
+"""Puts and deletes keys in the store and in the lessor together."""
+
+from pykvd.common.errors import Failure
+from pykvd.common.protowire import DELETE_DELETED, DELETE_PREV_KVS, varint
+from pykvd.common.steps import ITEM_BYTES, Budget, Work
+from pykvd.store.lessor import Lessor
+from pykvd.store.mvcc.index import Resume, ids_of
+from pykvd.store.mvcc.operations import DeleteOp, PutOp
+from pykvd.store.mvcc.record import parse
+from pykvd.store.mvcc.store import Store
+
+
+class Writer:
+    """Changes keys and keeps the leases' key sets in step. Store.begin() must have been called."""
+
+    def __init__(self, store: Store, lessor: Lessor) -> None:
+        self._store = store
+        self._lessor = lessor
+
+    def check_put(self, request: PutOp) -> None:
+        """Raise if the lease, or the key whose value or lease is kept, does not exist."""
+        self.check_lease(request.lease)
+        self._check_key(request)
+
+    def check_put_in_txn(self, request: PutOp) -> None:
+        """The same checks in the order that transactions have them (etcd up to 3.6)."""
+        self._check_key(request)
+        self.check_lease(request.lease)
+
+    def check_lease(self, lease: int) -> None:
+        """Raise if the lease of a put does not exist; 0 is none."""
+        if lease and lease not in self._lessor.leases:
+            raise Failure.LEASE_NOT_FOUND.error()
+
+    def _check_key(self, request: PutOp) -> None:
+        keeps = request.ignore_value or request.ignore_lease
+        if keeps and request.key not in self._store.index.live:
+            raise Failure.KEY_NOT_FOUND.error()
+
+    def put(self, request: PutOp) -> bytes:
+        """Put; returns the framed `PutResponse.prev_kv` if it was requested and exists."""
+        store, key = self._store, request.key
+        value, lease = request.value, request.lease
+        previous = b""
+        if request.prev_kv or request.ignore_value:
+            previous = store.get(key) or b""
+        if request.ignore_value:
+            value = parse(previous).value
+        if request.ignore_lease:
+            lease = store.lease_of.get(key, 0)
+        self.write(key, value, lease)
+        return previous if request.prev_kv else b""
+
+    def write(self, key: bytes, value: bytes, lease: int) -> None:
+        """Put a key with this lease, or with none."""
+        held = self._store.lease_of.get(key, 0)
+        self._store.put(key, value, lease)
+        if held != lease:
+            if held:
+                self._lessor.detach(held, key)
+            if lease:
+                self._lessor.attach(lease, key)
+
+    def delete_key(self, request: DeleteOp) -> bytes:
+        """Delete without a range; returns the fields of DeleteRangeResponse after its header."""
+        store, key = self._store, request.key
+        if key not in store.index.live:
+            return b""
+        previous = store.get(key) if request.prev_kv else None
+        self.delete([key])
+        return DELETE_DELETED + varint(1) + (DELETE_PREV_KVS + previous[1:] if previous else b"")
+
+    def delete_range(self, request: DeleteOp, budget: Budget) -> Work[list[bytes]]:
+        """As `delete_key` for a range, in steps; returns the fields in pieces."""
+        pieces, count = [b""], 0
+        rest: Resume | None = request.key, request.range_end
+        while rest is not None:
+            keys, rest = self._store.index.first_keys(rest[0], rest[1], budget.step)
+            if not keys:
+                break
+            if request.prev_kv:
+                yield from self._read_previous(keys, pieces, budget)
+            if self._store.accounts is not None:
+                yield from self._store.accounts.prepare(keys, budget)
+            self.delete(keys)
+            count += len(keys)
+            if budget.spend(len(keys), sum(map(len, keys))):
+                yield
+        if count:
+            pieces[0] = DELETE_DELETED + varint(count)
+        return pieces
+
+    def _read_previous(self, keys: list[bytes], pieces: list[bytes], budget: Budget) -> Work[None]:
+        """Add the records of live keys to `pieces`, as `DeleteRangeResponse.prev_kvs`."""
+        ids = ids_of(map(self._store.index.live.__getitem__, keys))
+        while ids:
+            records = self._store.backend.get_some(ids, budget.step * ITEM_BYTES)
+            del ids[: len(records)]
+            pieces.append(b"".join([DELETE_PREV_KVS + framed[1:] for framed in records]))
+            if budget.spend(len(records), 2 * len(pieces[-1])):
+                yield
+
+    def delete(self, keys: list[bytes]) -> None:
+        """Delete live keys."""
+        for key, lease in self._store.delete(*keys):
+            self._lessor.detach(lease, key)

@@ -1,0 +1,35 @@
+"""The archive of a cluster: its objects, their names and their format.
+
+`names`, `line` and `catalog` find out from a listing what can be restored, `labels` which times can
+be trusted, `retention` what may be removed. `container` and `changes` are the formats of objects;
+`stores` and `object_store` read and write them. This package does not use a server:
+`pykvd.cluster.maintenance.archiver` fills an archive, `pykvd.backup` lists and restores.
+"""
+
+from pykvd.common import formats
+
+FORMAT = formats.BACKUP
+#: In the table `meta` of a restored store: the number of the history that it replaces, in hex.
+PARENT_KEY = b"backup_parent"
+
+
+class ArchiveError(Exception):
+    """The archive cannot be used, or does not have what was requested; the text says why."""
+
+
+class NewerArchiveError(ArchiveError):
+    """A newer pykvd wrote the archive or an object in it, which is whole."""
+
+    def __init__(self, name: object, version: int) -> None:
+        super().__init__(
+            f"{name} was written by a newer pykvd, version {version} of its format, and this one "
+            f"knows version {FORMAT}: use a newer one"
+        )
+
+
+class StoreError(ArchiveError):
+    """An operation on the archive's place failed, perhaps only for now."""
+
+
+class MissingError(ArchiveError):
+    """An object that was listed is no longer there."""

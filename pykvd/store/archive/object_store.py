@@ -1,0 +1,238 @@
+"""Buckets of S3, Google Cloud Storage and Azure as the place of an archive, by way of `obstore`."""
+
+import os
+import re
+import time
+from collections.abc import Iterable, Iterator, Sequence
+from contextlib import contextmanager, suppress
+from datetime import timedelta
+from pathlib import Path
+from typing import Any
+
+from pykvd.common.oserrors import reason
+from pykvd.store.archive import ArchiveError, MissingError, StoreError
+from pykvd.store.archive.names import History
+from pykvd.store.archive.stores import Data
+
+#: A part of an upload: ten thousand of them, which is S3's bound, make 80 GB.
+PART_BYTES = 8 << 20
+PARTS_AT_ONCE = 2
+#: Bytes of a download that are received at once; a dropped connection loses no more.
+RECEIVED_BYTES = 64 << 10
+#: A request fails after this long without an answer, or without further bytes of it.
+STALL_TIMEOUT = timedelta(seconds=60)
+#: The library cannot see the progress of an upload: this is the limit for more than SMALL_BYTES.
+UPLOAD_TIMEOUT = timedelta(minutes=10)
+SMALL_BYTES = 1 << 20
+#: The limit of the library's own retries; the archiver tries again later.
+RETRY_TIMEOUT = timedelta(seconds=20)
+#: The pauses, in seconds, before attempts to resume a download that bring no progress.
+RESUME_PAUSES_S = (0.0, 1.0, 2.0, 4.0, 8.0, 15.0)
+#: After this many refused deletions in a row the later, younger objects count as locked too.
+LOCKED_MAX = 20
+_NO_TIMEOUT = timedelta(days=7)
+#: Variables that name another server than the provider's own.
+_ENDPOINTS = (
+    *("AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL", "AWS_ENDPOINT"),
+    *("GOOGLE_BASE_URL", "AZURE_STORAGE_ENDPOINT", "AZURE_ENDPOINT"),
+)
+_OPTIONS = (
+    *("timeout", "read_timeout", "connect_timeout", "pool_idle_timeout", "allow_http"),
+    *("proxy_url", "proxy_ca_certificate", "proxy_excludes", "allow_invalid_certificates"),
+)
+_LOCKED = re.compile(
+    r"AccessDenied|403 Forbidden|ObjectLocked|WORM|[Rr]etentionPolicyNotMet|BlobImmutable"
+)
+_NO_CHECKSUMS = re.compile(r"NotImplemented|not implemented|[Uu]nsupported.*checksum")
+#: The innermost cause in the library's dump of an error.
+_CAUSE = re.compile(
+    r'InvalidCertificate\(\s*(?:Other\(\s*OtherError\(\s*)?(\w+)|(?:message|error): "(.+)"'
+)
+
+
+class ObjectStore:
+    """A bucket, or a path in one. The library finds the credentials by itself."""
+
+    def __init__(self, url: str) -> None:
+        """Raise ArchiveError if the library is missing or does not understand the URL."""
+        try:
+            import obstore.exceptions  # noqa: PLC0415 - an extra
+            import obstore.store  # noqa: PLC0415
+        except ImportError:
+            raise ArchiveError(f"{url} needs the package obstore: pip install obstore") from None
+        self._library: Any = obstore
+        self._errors = (obstore.exceptions.BaseError, OSError)
+        self._url = url
+        scheme = url.partition(":")[0].lower()
+        self._provider = {"s3": "AWS", "s3a": "AWS", "gs": "GOOGLE"}.get(scheme, "AZURE")
+        optional = os.environ.get("AWS_REQUEST_CHECKSUM_CALCULATION", "").lower() == "when_required"
+        self._connect(checksums=self._provider == "AWS" and not optional)
+
+    def _connect(self, *, checksums: bool) -> None:
+        """Make the clients. A bucket with Object Lock takes only uploads with `checksums`."""
+        self._checksums = checksums
+        self._store = self._client(timeout=_NO_TIMEOUT, read_timeout=STALL_TIMEOUT)
+        self._uploads = self._client(timeout=UPLOAD_TIMEOUT)
+
+    def _client(self, **defaults: timedelta) -> Any:
+        """A client with these options, unless variables such as AWS_TIMEOUT set others."""
+        options: dict[str, object] = dict(defaults)
+        if any(os.environ.get(name, "").lower().startswith("http://") for name in _ENDPOINTS):
+            options["allow_http"] = True
+        # The library ignores these variables as soon as it is given any option.
+        for name in _OPTIONS:
+            if value := os.environ.get(f"{self._provider}_{name.upper()}"):
+                options[name] = value
+        if self._provider == "AWS" and (bundle := os.environ.get("AWS_CA_BUNDLE")):
+            options["root_certificate"] = _read_bundle(bundle)
+        config = {"checksum_algorithm": "SHA256"} if self._checksums else {}
+        retries = {"max_retries": 3, "retry_timeout": RETRY_TIMEOUT}
+        try:
+            return self._library.store.from_url(
+                self._url, client_options=options, retry_config=retries, **config
+            )
+        except (*self._errors, ValueError) as error:
+            raise ArchiveError(f"{self._url}: {_explain(error)}") from None
+
+    def list(self, directory: str = "", after: str = "") -> Iterator[tuple[str, int]]:
+        """The objects, but for foreign keys such as `a//b`, for which the library fails a page."""
+        with self._failing("list"):
+            try:
+                found = self._list(directory, after)
+            except self._library.exceptions.InvalidPathError:
+                if directory:
+                    raise
+                directories = self._library.list_with_delimiter(self._store)["common_prefixes"]
+                histories = filter(History.parse, directories)
+                found = [item for each in histories for item in self._list(each, "")]
+        yield from found
+
+    def _list(self, directory: str, after: str) -> Sequence[tuple[str, int]]:
+        # Our names begin with a digit, and a second slash sorts before "0".
+        offset = f"{directory}/{after or 0}" if directory else "0"
+        pages = self._library.list(self._store, directory or None, offset=offset, chunk_size=1000)
+        return [(each["path"], each["size"]) for page in pages for each in page]
+
+    def read(self, path: str) -> Iterator[bytes]:
+        """Download an object; after an interruption, the range from there on."""
+        done, size, pauses = 0, None, iter(RESUME_PAUSES_S)
+        with self._failing(f"read {path} of"):
+            while size is None or done < size:
+                try:
+                    options = {"range": {"offset": done}} if done else None
+                    answer = self._library.get(self._store, path, options=options)
+                    size = answer.meta["size"]
+                    for piece in answer.stream(min_chunk_size=RECEIVED_BYTES):
+                        done, pauses = done + len(piece), iter(RESUME_PAUSES_S)
+                        yield bytes(piece)
+                    break
+                except FileNotFoundError:
+                    raise MissingError(f"{path} is missing") from None
+                except self._errors:
+                    pause = next(pauses, None)
+                    if pause is None or size is None:
+                        raise
+                    time.sleep(pause)
+
+    def write(self, path: str, pieces: Iterable[Data]) -> int:
+        """Upload an object, in parts if it is large."""
+        size = 0
+
+        def counted() -> Iterator[Data]:
+            nonlocal size
+            for piece in pieces:
+                size += len(piece)
+                yield piece
+
+        content = _joined_if_small(counted())
+        store = self._store if size <= SMALL_BYTES else self._uploads
+        with self._failing("write to"):
+            try:
+                self._library.put(
+                    store, path, content, chunk_size=PART_BYTES, max_concurrency=PARTS_AT_ONCE
+                )
+            except self._errors as error:
+                if self._checksums and _NO_CHECKSUMS.search(str(error)):
+                    self._connect(checksums=False)  # for the next attempt
+                raise
+        return size
+
+    def delete(self, paths: Sequence[str]) -> Sequence[str]:
+        """Remove objects; returns those that the store refuses to remove."""
+        with self._failing("delete in"):
+            with suppress(FileNotFoundError):
+                if self._delete(paths):
+                    return ()
+            locked, in_a_row = [], 0
+            for path in paths:
+                with suppress(FileNotFoundError):
+                    if in_a_row < LOCKED_MAX and self._delete([path]):
+                        in_a_row = 0
+                    else:
+                        in_a_row += 1
+                        locked.append(path)
+            return locked
+
+    def _delete(self, paths: Sequence[str]) -> bool:
+        """Remove objects; False if one of them is locked."""
+        try:
+            self._library.delete(self._store, [*paths])
+        except self._errors as error:
+            if not _LOCKED.search(_explain(error)):
+                raise
+            return False
+        return True
+
+    @contextmanager
+    def _failing(self, what: str) -> Iterator[None]:
+        try:
+            yield
+        except self._errors as error:
+            raise StoreError(f"{what} {self._url}: {_explain(error)}") from None
+
+
+def _read_bundle(path: str) -> bytes:
+    try:
+        bundle = Path(path).read_bytes()
+    except OSError as error:
+        raise ArchiveError(f"read AWS_CA_BUNDLE {path}: {reason(error)}") from None
+    if b"-----BEGIN CERTIFICATE-----" not in bundle:
+        raise ArchiveError(f"AWS_CA_BUNDLE {path} has no certificate in PEM")
+    return bundle
+
+
+def _joined_if_small(pieces: Iterator[Data]) -> bytes | Iterator[Data]:
+    """Join short data for a single request; return an iterator for an upload in parts."""
+    head: list[Data] = []
+    size = 0
+    for piece in pieces:
+        head.append(piece)
+        size += len(piece)
+        if size > PART_BYTES:
+            return _chain(head, pieces)
+    return b"".join(head)
+
+
+def _chain(head: list[Data], rest: Iterator[Data]) -> Iterator[Data]:
+    yield b"".join(head)
+    head.clear()
+    yield from rest
+
+
+def _explain(error: BaseException) -> str:
+    """An error in a line, with the code and message of the store's answer, or else its cause.
+
+    The rest of the answer is left out: it may repeat the request with its token.
+    """
+    text, _, dump = str(error).partition("\n\nDebug source:")
+    parts = [re.split(r"\n|:? <\?xml|:? <Error", text, maxsplit=1)[0].strip()]
+    parts += re.findall(r"<(?:Code|Message)>([^<\n]{1,300})", text)
+    if causes := _CAUSE.findall(dump):
+        certificate, cause = causes[-1]
+        if certificate == "UnknownIssuer":
+            cause = "its certificate is signed by an unknown CA; for S3 name it in AWS_CA_BUNDLE"
+        elif certificate:
+            cause = f"its certificate is invalid: {certificate}"
+        if cause not in parts[0]:
+            parts.append(cause)
+    return ": ".join(filter(None, parts)) or type(error).__name__

@@ -1,0 +1,84 @@
+"""Lists, reads, writes and removes the objects of an archive."""
+
+import time
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from pathlib import Path
+from urllib.parse import unquote
+
+from pykvd.config.backup import check_place
+from pykvd.store.archive import ArchiveError, NewerArchiveError, StoreError
+from pykvd.store.archive.catalog import Catalog
+from pykvd.store.archive.container import pack, read_keys, unpack
+from pykvd.store.archive.history import Archived
+from pykvd.store.archive.names import Name
+from pykvd.store.archive.object_store import ObjectStore
+from pykvd.store.archive.stores import DirectoryStore, Store
+
+
+class BadObjectError(ArchiveError):
+    """The object `name` is missing, damaged, or encrypted with an unknown key."""
+
+    def __init__(self, name: Name, text: str) -> None:
+        super().__init__(text)
+        self.name = name
+
+
+class Archive:
+    """A store and the keys of its objects, the first for new ones. All calls block."""
+
+    def __init__(
+        self, store: Store, keys: Sequence[bytes] = (), time_ns: Callable[[], int] | None = None
+    ) -> None:
+        self._store = store
+        self._keys = keys
+        self._time_ns = time_ns or time.time_ns
+
+    @classmethod
+    def open(cls, place: str, key_file: str | Path = "") -> "Archive":
+        """Open a directory or URL; nothing is contacted yet. Raises ArchiveError."""
+        return cls(open_store(place), read_keys(Path(key_file)) if key_file else ())
+
+    def catalog(self, since: Name | None = None) -> Catalog:
+        """List all objects, or a history's from one object's revision on. Raises StoreError."""
+        part = (str(since.history), f"{since.last:020d}") if since else ("", "")
+        return Catalog(list(self._store.list(*part)), self._time_ns())
+
+    def read(self, name: Name) -> Iterator[bytes]:
+        """Read an object; it is complete only once the iterator ends.
+
+        Raises BadObjectError, StoreError, NewerArchiveError.
+        """
+        path = str(name)
+        try:
+            yield from unpack(self._store.read(path), path, self._keys)
+        except (StoreError, NewerArchiveError):
+            raise
+        except ArchiveError as error:
+            raise BadObjectError(name, str(error)) from None
+
+    def write(self, name: Name, content: Iterable[bytes], *, compress: bool = True) -> int:
+        """Write an object; returns its size. Raises StoreError."""
+        path, key = str(name), self._keys[0] if self._keys else None
+        packed = pack(content, path, key, compress=compress, version=name.history.format)
+        return self._store.write(path, packed)
+
+    def remove(self, objects: Sequence[Archived]) -> list[Archived]:
+        """Remove objects; returns those that are gone, not locked ones. Raises StoreError."""
+        locked = set(self._store.delete([str(each.name) for each in objects]) if objects else ())
+        return [each for each in objects if str(each.name) not in locked]
+
+
+def open_store(place: str) -> Store:
+    """The store at a directory or URL; nothing is contacted yet. Raises ArchiveError."""
+    try:
+        check_place(place)
+    except ValueError as error:
+        raise ArchiveError(str(error)) from None
+    scheme, separator, rest = place.partition("://")
+    if not separator:
+        return DirectoryStore(Path(place))
+    if scheme.lower() == "file":
+        if not rest.startswith("/"):
+            raise ArchiveError(f"{place}: a file URL has three slashes, as file:///backups")
+        return DirectoryStore(Path(unquote(rest)))
+    return ObjectStore(place)

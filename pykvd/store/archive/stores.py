@@ -1,0 +1,152 @@
+"""The interface of the places of archives, and the one for directories.
+
+All calls block, and are made from a thread or a command. Each raises StoreError for errors that may
+be temporary.
+"""
+
+import os
+import secrets
+import stat
+import time
+from collections.abc import Iterable, Iterator, Sequence
+from contextlib import contextmanager, suppress
+from pathlib import Path
+from typing import Protocol
+
+from pykvd.common.oserrors import reason
+from pykvd.common.system import sync_file
+from pykvd.store.archive import MissingError, StoreError
+from pykvd.store.archive.names import History
+from pykvd.store.mvcc.environment import fsync_directory
+
+READ_BYTES = 1 << 20
+#: In a listing: the size of a history's directory that this user may not read.
+UNREADABLE = -1
+#: Unfinished files of a directory; never listed.
+_PART = ".part"
+#: Seconds without a write after which such a file is abandoned.
+_PART_SECONDS = 86_400
+
+Data = bytes | memoryview
+"""Bytes to write, which need not be copied."""
+
+
+class Store(Protocol):
+    """Objects by path; writes are atomic."""
+
+    def list(self, directory: str = "", after: str = "") -> Iterator[tuple[str, int]]:
+        """Paths and sizes in bytes, in any order: all, or a directory's names above `after`."""
+
+    def read(self, path: str) -> Iterator[bytes]:
+        """The content of an object, in pieces. Raises MissingError."""
+
+    def write(self, path: str, pieces: Iterable[Data]) -> int:
+        """Write an object; returns its size."""
+
+    def delete(self, paths: Sequence[str]) -> Sequence[str]:
+        """Remove objects in order, ignoring missing ones; returns those that are locked."""
+
+
+class DirectoryStore:
+    """A directory, which may be on a network file system.
+
+    Users that may write to it get access to what is written there, and no others.
+    """
+
+    def __init__(self, root: Path) -> None:
+        self._root = root
+
+    def list(self, directory: str = "", after: str = "") -> Iterator[tuple[str, int]]:
+        """The files of histories; none if the directory does not exist."""
+        with self._failing("list"):
+            for each in [directory] if directory else self._histories():
+                try:
+                    yield from self._files(each, after)
+                except FileNotFoundError:  # another member removed it
+                    continue
+                except PermissionError:
+                    if directory:
+                        raise
+                    yield f"{each}/", UNREADABLE
+
+    def _histories(self) -> Sequence[str]:
+        names = os.listdir(self._root) if os.path.lexists(self._root) else ()
+        return [each for each in names if History.parse(each) and (self._root / each).is_dir()]
+
+    def _files(self, directory: str, after: str) -> Iterator[tuple[str, int]]:
+        with os.scandir(self._root / directory) as entries:
+            for entry in entries:
+                if entry.name.endswith(_PART):
+                    with suppress(OSError):
+                        if entry.stat().st_mtime < time.time() - _PART_SECONDS:
+                            os.unlink(entry.path)  # a killed writer left it
+                elif entry.name > after:
+                    with suppress(FileNotFoundError):  # another member removed it
+                        yield f"{directory}/{entry.name}", entry.stat().st_size
+
+    def read(self, path: str) -> Iterator[bytes]:
+        """Read a file."""
+        with self._failing(f"read {path} of"):
+            try:
+                file = (self._root / path).open("rb")
+            except FileNotFoundError:
+                raise MissingError(f"{path} is missing") from None
+            with file:
+                while piece := file.read(READ_BYTES):
+                    yield piece
+
+    def write(self, path: str, pieces: Iterable[Data]) -> int:
+        """Write to a temporary file, sync, and rename it."""
+        target = self._root / path
+        part = target.with_name(f".{target.name}.{secrets.token_hex(4)}{_PART}")
+        size = 0
+        with self._failing("write to"):
+            mode = self._make_directory(target.parent)
+            try:
+                with part.open("xb") as file:
+                    with suppress(OSError):  # some file systems have no modes
+                        os.fchmod(file.fileno(), mode & 0o644)
+                    for piece in pieces:
+                        size += file.write(piece)
+                    file.flush()
+                    sync_file(file.fileno())
+                part.rename(target)
+            except BaseException:
+                part.unlink(missing_ok=True)
+                raise
+            fsync_directory(target.parent)
+        return size
+
+    def _make_directory(self, directory: Path) -> int:
+        """Make a history's directory for the users that may write the root; returns its mode."""
+        with suppress(FileExistsError):
+            self._root.mkdir(parents=True, mode=0o755)
+        root = self._root.stat().st_mode
+        mode = stat.S_IRWXU | root & (stat.S_ISGID | stat.S_ISVTX)
+        mode |= stat.S_IRWXG if root & (stat.S_IWGRP | stat.S_IWOTH) else 0
+        mode |= stat.S_IRWXO if root & stat.S_IWOTH else 0
+        with suppress(FileExistsError):
+            directory.mkdir(mode=stat.S_IRWXU)
+            fsync_directory(self._root)
+        present = stat.S_IMODE(directory.stat().st_mode)
+        if mode & ~present:
+            with suppress(OSError):  # it is another user's
+                directory.chmod(mode | present)
+        return mode | present
+
+    def delete(self, paths: Sequence[str]) -> Sequence[str]:
+        """Remove files, then empty directories."""
+        with self._failing("delete in"):
+            for path in paths:
+                (self._root / path).unlink(missing_ok=True)
+            for parent in {(self._root / path).parent for path in paths}:
+                with suppress(OSError):  # not empty
+                    parent.rmdir()
+        return ()
+
+    @contextmanager
+    def _failing(self, what: str) -> Iterator[None]:
+        try:
+            yield
+        except OSError as error:
+            raise StoreError(f"{what} {self._root}: {reason(error)}") from None

@@ -1,0 +1,173 @@
+"""Login tokens, which clients send instead of their password. Each member keeps its own."""
+
+from collections.abc import Callable
+from string import ascii_letters
+from typing import Protocol
+
+from pykvd.common.errors import Failure
+from pykvd.store.auth.identity import Identity
+
+PREFIX_LETTERS = 16
+#: Seconds that a simple token is valid if `--auth-token-ttl` is 0 (etcd's rule).
+DEFAULT_TTL = 300
+#: Expired tokens are only removed once there are more tokens than this.
+SWEEP_FROM = 1024
+#: Most tokens kept per user; a further login drops one that the same user has not used lately.
+MAX_PER_USER = 1 << 14
+_INDEX_DIGITS = len(str((1 << 64) - 1))
+
+
+class Tokens(Protocol):
+    """Issues and checks tokens."""
+
+    def find(self, token: str, revision: int) -> Identity | None:
+        """The user of the token, None if it is invalid; `revision` is the auth store's."""
+
+    def awaits(self, token: str) -> int:
+        """The log index that must be applied before the token can be checked, or 0."""
+
+    def assign(self, user: str, prefix: str, index: int) -> str:
+        """Record the login at `index` of the log; returns the token if this makes it."""
+
+    def issue(self, user: str, revision: int) -> str:
+        """Make a token for a login, if `assign` does not. Slow: call it in a thread. May raise."""
+
+    def forget_user(self, user: str) -> None:
+        """Drop the tokens of a user that was removed or has a new password."""
+
+    def forget_all(self) -> None:
+        """Drop all tokens: auth was turned off."""
+
+
+class NoTokens:
+    """Issues no tokens and accepts none (`--auth-token=''`)."""
+
+    def find(self, token: str, revision: int) -> Identity | None:  # noqa: ARG002
+        """Return None: no token is valid."""
+        return None
+
+    def awaits(self, token: str) -> int:  # noqa: ARG002
+        """Return 0: there is nothing to wait for."""
+        return 0
+
+    def assign(self, user: str, prefix: str, index: int) -> str:  # noqa: ARG002
+        """Make no token."""
+        return ""
+
+    def issue(self, user: str, revision: int) -> str:  # noqa: ARG002
+        """Refuse the login."""
+        raise Failure.AUTH_FAILED.error()
+
+    def forget_user(self, user: str) -> None:
+        """Do nothing: there are no tokens."""
+
+    def forget_all(self) -> None:
+        """Do nothing: there are no tokens."""
+
+
+class _Entry:
+    __slots__ = ("expiry", "identity", "used")
+
+    def __init__(self, identity: Identity, expiry: float) -> None:
+        self.identity = identity
+        self.expiry = expiry
+        self.used = False
+
+
+class SimpleTokens:
+    """Random tokens, in memory: 16 letters, a dot, and the log's index of the login.
+
+    Every member records each login when it applies it, so a token is valid on all of them. A token
+    expires `ttl` seconds after its last use on this member. If a user has MAX_PER_USER tokens, a
+    new login replaces one that was not used lately.
+
+    Look-ups use Python's string hashes, which are keyed per process, so their timing reveals
+    nothing about existing tokens.
+    """
+
+    def __init__(self, ttl: int, clock: Callable[[], float]) -> None:
+        self._ttl = ttl if ttl > 0 else DEFAULT_TTL
+        self._clock = clock
+        self._entries: dict[str, _Entry] = {}
+        # By user; the first ones are the next to be dropped.
+        self._of: dict[str, dict[str, None]] = {}
+        self._sweep_at = SWEEP_FROM
+
+    def find(self, token: str, revision: int) -> Identity | None:
+        """Return the user of the token, and renew the token."""
+        entry = self._entries.get(token)
+        if entry is None:
+            return None
+        now = self._clock()
+        if entry.expiry < now:
+            self._drop(token)
+            return None
+        entry.expiry = now + self._ttl
+        entry.used = True
+        if entry.identity.revision != revision:
+            entry.identity = Identity(entry.identity.user, revision)
+        return entry.identity
+
+    def awaits(self, token: str) -> int:
+        """The index in the token; 0 if the token is known or malformed."""
+        return 0 if token in self._entries else index_of(token)
+
+    def assign(self, user: str, prefix: str, index: int) -> str:
+        """Make and keep the token."""
+        token = f"{prefix}.{index}"
+        now = self._clock()
+        if len(self._entries) >= self._sweep_at:
+            self._sweep(now)
+        mine = self._of.setdefault(user, {})
+        if len(mine) >= MAX_PER_USER:
+            self._make_room(mine)
+        self._entries[token] = _Entry(Identity(user, 0), now + self._ttl)
+        mine[token] = None
+        return token
+
+    def _make_room(self, mine: dict[str, None]) -> None:
+        """Drop the user's first token without a use since the last such check."""
+        while self._entries[token := next(iter(mine))].used:
+            self._entries[token].used = False
+            del mine[token]
+            mine[token] = None
+        self._drop(token)
+
+    def _drop(self, token: str) -> None:
+        user = self._entries.pop(token).identity.user
+        del self._of[user][token]
+        if not self._of[user]:
+            del self._of[user]
+
+    def _sweep(self, now: float) -> None:
+        for token in [token for token, entry in self._entries.items() if entry.expiry < now]:
+            self._drop(token)
+        self._sweep_at = max(SWEEP_FROM, 2 * len(self._entries))
+
+    def issue(self, user: str, revision: int) -> str:  # noqa: ARG002
+        """Never called: `assign` makes the token."""
+        return ""
+
+    def forget_user(self, user: str) -> None:
+        """Drop the user's tokens."""
+        for token in self._of.pop(user, ()):
+            del self._entries[token]
+
+    def forget_all(self) -> None:
+        """Drop all tokens."""
+        self._entries.clear()
+        self._of.clear()
+
+
+def index_of(token: str) -> int:
+    """The log index in a simple token; 0 if it is malformed."""
+    _, dot, digits = token.partition(".")
+    # int() would also take signs, underscores and digits of other scripts.
+    if not dot or not digits.isascii() or not digits.isdecimal() or len(digits) > _INDEX_DIGITS:
+        return 0
+    return int(digits)
+
+
+def make_prefix(choice: Callable[[str], str]) -> str:
+    """The random part of a simple token; `choice` picks a letter unpredictably."""
+    return "".join(choice(ascii_letters) for _ in range(PREFIX_LETTERS))

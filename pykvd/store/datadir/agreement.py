@@ -1,0 +1,68 @@
+"""Checks that a log and a store belong together, and that the end of the log is not missing.
+
+The log has every entry on disk before the store gets it, with one exception: a crash after
+installing another member's snapshot, before the log was marked. In any other case a store that is
+ahead of its log proves that the end of the log is lost, and perhaps acknowledged writes with it.
+"""
+
+from typing import NamedTuple
+
+from pykvd.store.wal import Replay, ReplayError
+
+#: (index, term) of an entry.
+EntryId = tuple[int, int]
+
+
+class MismatchError(Exception):
+    """The log and the store are from different members or times; the text has the details."""
+
+
+class StoreFacts(NamedTuple):
+    """What a store records about its origin and state."""
+
+    applied: EntryId
+    """The last entry that it holds."""
+    foundation: EntryId
+    """The (index, term) that members were founded with."""
+    installed: EntryId | None
+    """Its last entry when it was received from another member, if it was."""
+    cluster_id: int | None
+    """None in stores that do not record it."""
+    may_be_received: bool
+    """Whether it may have been received from another member without recording that."""
+
+
+def check_together(replay: Replay, log_cluster_id: int, store: StoreFacts) -> None:
+    """Check a log against its store, before anything is changed.
+
+    Raises MismatchError, and ReplayError where the end of the log is missing.
+    """
+    if store.cluster_id is not None and store.cluster_id != log_cluster_id:
+        raise MismatchError(
+            f"the log is of cluster {log_cluster_id:x}, the store of cluster {store.cluster_id:x}"
+        )
+    index, term = store.applied
+    mark = replay.snapshot
+    if index < mark.index:
+        raise MismatchError(
+            f"the store is at entry {index}, but the log begins behind entry {mark.index}: "
+            "the store is an old one"
+        )
+    # Founding wrote the commit index before the mark, and a crash may have come between the two.
+    committed = replay.hard_state.commit
+    if committed > max(replay.last_index, store.foundation[0]):
+        raise ReplayError(
+            f"the log ends with entry {replay.last_index}, but entry {committed} was committed"
+        )
+    if store.applied in (store.foundation, store.installed) or store.may_be_received:
+        return
+    if index > replay.last_index:
+        raise ReplayError(
+            f"the log ends with entry {replay.last_index}, but the store holds entry {index}"
+        )
+    held = mark.term if index == mark.index else replay.entries[index - mark.index - 1].term
+    if held != term:
+        raise MismatchError(
+            f"entry {index} is of term {held} in the log and of term {term} in the store: "
+            "the log is an old one"
+        )

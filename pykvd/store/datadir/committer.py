@@ -1,0 +1,130 @@
+"""Commits applied changes to the store's file, and releases the log behind them."""
+
+import asyncio
+from collections import deque
+from collections.abc import Callable
+
+from pykvd.common.errors import Failure
+from pykvd.store.datadir.storage import APPLIED
+from pykvd.store.mvcc.backend import Backend
+from pykvd.store.mvcc.tables import APPLIED_KEY, META_TABLE
+
+#: Bytes of records after which the log is released in any case. An entry is a batch of requests, so
+#: their number alone bounds neither the log's memory nor the time for reading it at a start.
+RELEASE_BYTES = 32 << 20
+
+
+class Committer:
+    """Commits the backend's pending batch every `interval` seconds or `limit` records.
+
+    The applied index travels in the same transaction. `advanced(index, term)` is called after a
+    commit that lies `snapshot_count` entries or RELEASE_BYTES behind the last such call: the store
+    is the snapshot, and the log before it is not needed for recovery any more.
+    """
+
+    def __init__(
+        self,
+        backend: Backend,
+        applied: tuple[int, int],
+        *,
+        interval: float,
+        limit: int,
+        snapshot_count: int,
+        advanced: Callable[[int, int], None],
+    ) -> None:
+        self._backend = backend
+        self._interval = interval
+        self._limit = limit
+        self._snapshot_count = snapshot_count
+        self._advanced = advanced
+        self.index, self._term = applied
+        self._marked = self._stored = self.index
+        self._marked_bytes = 0
+        self._timer: asyncio.TimerHandle | None = None
+        self._wanted = False
+        self._halted = False
+        #: Whether the entry after `index` is partly applied; no commit begins until `applied`.
+        self.paused = False
+        self._waiters: deque[tuple[int, asyncio.Future[None]]] = deque()
+
+    def applied(self, index: int, term: int) -> None:
+        """Everything up to this entry is in memory; commit when it is time."""
+        self.index, self._term = index, term
+        waited, self.paused = self.paused and self._wanted, False
+        if waited or self._backend.pending_records >= self._limit:
+            self._commit()
+        elif self._timer is None:
+            loop = asyncio.get_running_loop()
+            self._timer = loop.call_later(self._interval, self._commit)
+
+    def _commit(self) -> None:
+        self.stop()
+        if self._halted:
+            return
+        if self.paused or not self._backend.idle:
+            self._wanted = True
+            return
+        self._wanted = False
+        index, term = self.index, self._term
+        self._backend.set(META_TABLE, APPLIED_KEY, APPLIED.pack(index, term))
+        self._backend.commit(lambda: self._committed(index, term))
+
+    @property
+    def reached(self) -> int:
+        """The last entry of which anything is applied."""
+        return self.index + self.paused
+
+    @property
+    def settled_index(self) -> int:
+        """The index that the store's file is at; 0 while that is changing."""
+        return self._stored if self._backend.idle else 0
+
+    def _committed(self, index: int, term: int) -> None:
+        self._stored = index
+        written = self._backend.statistics.record_bytes
+        if (
+            index - self._marked >= self._snapshot_count
+            or written - self._marked_bytes >= RELEASE_BYTES
+        ):
+            self._marked, self._marked_bytes = index, written
+            self._advanced(index, term)
+        while self._waiters and self._waiters[0][0] <= index:
+            future = self._waiters.popleft()[1]
+            if not future.done():
+                future.set_result(None)
+        if self._wanted or self._waiters:
+            self._commit()
+
+    def installed(self, index: int, term: int) -> None:
+        """The store was replaced by another member's, which is at this entry."""
+        self.stop()
+        self.index, self._term, self._marked, self._stored = index, term, index, index
+        if self._wanted or self._waiters:
+            self._commit()
+
+    async def flush(self) -> None:
+        """Wait until everything applied so far is in the store's file.
+
+        Raises RpcError if the commits have stopped.
+        """
+        if self._halted:
+            raise Failure.STOPPED.error()
+        future: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+        self._waiters.append((self.reached, future))
+        self._commit()
+        await future
+
+    def halt(self) -> None:
+        """Stop committing: the pending changes may be only part of an entry."""
+        self.stop()
+        self._halted = True
+        waiters, self._waiters = self._waiters, deque()
+        for _, future in waiters:
+            if not future.done():
+                future.set_exception(Failure.STOPPED.error())
+
+    def stop(self) -> None:
+        """Cancel the next commit; changes that are not in the store are in the log."""
+        if self._timer:
+            self._timer.cancel()
+            self._timer = None

@@ -1,0 +1,144 @@
+"""The hashes that compactions take before removing records, for HashKV and comparing members.
+
+As in etcd: until a compaction has removed anything it hashes the records up to its revision, under
+the compaction before it. So members give the same HashKV at that revision before and after
+compacting, and also after the next compaction, unless the revision deletes the last key. The last
+hashes are kept in memory.
+"""
+
+import asyncio
+from functools import partial
+from typing import NamedTuple
+
+import google_crc32c
+import lmdb
+
+from pykvd.common.logs import get_logger
+from pykvd.store.datadir.committer import Committer
+from pykvd.store.mvcc.environment import Environment
+from pykvd.store.mvcc.hash import SEED, record_key
+from pykvd.store.mvcc.record import MAIN_SHIFT, TOMBSTONE, body_of
+from pykvd.store.mvcc.store import Store
+
+#: As many as etcd remembers.
+REMEMBERED = 10
+#: A slice ends after this many bytes of records: about a millisecond of the store's thread.
+SLICE_BYTES = 1 << 20
+
+_log = get_logger("compaction")
+
+
+class CompactionHash(NamedTuple):
+    """HashKV at `revision`, under the compaction at `compact_revision`."""
+
+    revision: int
+    compact_revision: int
+    hash: int
+
+
+class CompactionHashes:
+    """The hashes of compactions since the start.
+
+    After each `batch` of records or keys it pauses for `pause` seconds.
+    """
+
+    def __init__(self, store: Store, committer: Committer, *, batch: int, pause: float) -> None:
+        self._store = store
+        self._committer = committer
+        self._batch = batch
+        self._pause = pause
+        self._hashes: dict[int, CompactionHash] = {}
+
+    def get(self, revision: int) -> CompactionHash | None:
+        """The hash that the compaction at a revision took, if it is remembered."""
+        return self._hashes.get(revision)
+
+    def newest_first(self) -> list[CompactionHash]:
+        """All remembered hashes."""
+        return list(self._hashes.values())[::-1]
+
+    async def take(self, revision: int, previous: int) -> None:
+        """Hash for the compaction at `revision` before anything is removed for it.
+
+        The records superseded at `previous`, the compaction before (-1 for none), must be removed
+        already.
+        """
+        try:
+            crc = await self._hash(revision, previous)
+        except lmdb.Error as error:
+            _log.warn("cannot hash for a compaction", compact_revision=revision, error=str(error))
+            return
+        self._hashes[revision] = CompactionHash(revision, previous, crc)
+        if len(self._hashes) > REMEMBERED:
+            del self._hashes[next(iter(self._hashes))]
+        _log.info("storing new hash", hash=crc, revision=revision, compact_revision=previous)
+
+    async def _hash(self, revision: int, previous: int) -> int:
+        skipped = await self._superseded(revision, previous)
+        await self._committer.flush()
+        crc, first, last = SEED, 0, _end(revision) - 1
+        while first <= last:
+            work = partial(
+                _extend, crc=crc, first=first, last=last, skipped=skipped, batch=self._batch
+            )
+            crc, first, count = await self._store.backend.read(work)
+            if first <= last:
+                await asyncio.sleep(self._pause * (count / self._batch))
+        return crc
+
+    async def _superseded(self, revision: int, previous: int) -> set[int]:
+        """The records up to `previous` that HashKV at `revision` leaves out (`mvcc.hash`)."""
+        index = self._store.index
+        tombstones: set[int] = set()
+        superseded: set[int] = set()
+        for position, key in enumerate(list(index.past), 1):
+            # A compaction leaves one record of a key at most.
+            first, following = self._first_two(key)
+            if first < _end(previous):
+                if first & TOMBSTONE:
+                    tombstones.add(first)
+                elif following < _end(revision):
+                    superseded.add(first)
+            if position % self._batch == 0:
+                await asyncio.sleep(self._pause)
+        if superseded and await self._keeps_any(revision):
+            return tombstones | superseded
+        return tombstones
+
+    def _first_two(self, key: bytes) -> tuple[int, int]:
+        ids, live = self._store.index.past[key], self._store.index.find(key)
+        following = ids[1:2] or (live[:1] if live else [ids[0]])
+        return ids[0], following[0]
+
+    async def _keeps_any(self, revision: int) -> bool:
+        """Whether a key exists at a revision or is deleted by it: etcd's compactions keep both."""
+        index = self._store.index
+        for position, key in enumerate([*index.live, *index.past], 1):
+            if index.id_at(key, revision) or index.deletes(key, revision):
+                return True
+            if position % self._batch == 0:
+                await asyncio.sleep(0)
+        return False
+
+
+def _end(revision: int) -> int:
+    """All ids up to a revision are below this one."""
+    return (revision + 1) << MAIN_SHIFT
+
+
+def _extend(
+    environment: Environment, *, crc: int, first: int, last: int, skipped: set[int], batch: int
+) -> tuple[int, int, int]:
+    """Hash a slice of the records from `first` to `last`.
+
+    Returns the hash, the next id, and the number of records if the slice is not the last.
+    """
+    parts: list[bytes] = []
+    size = 0
+    for position, (record_id, framed) in enumerate(environment.scan(first, last)):
+        if position == batch or size >= SLICE_BYTES:
+            return google_crc32c.extend(crc, b"".join(parts)), record_id, position
+        size += len(framed)
+        if record_id not in skipped:
+            parts += (record_key(record_id), body_of(framed))
+    return google_crc32c.extend(crc, b"".join(parts)), last + 1, 0

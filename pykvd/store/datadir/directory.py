@@ -1,0 +1,128 @@
+"""Tells whether a member's directory is empty, whole, or broken and why.
+
+Founding, starting and restoring all call `Directory.examine`, so that they agree on what is new. It
+checks which parts exist; their content is checked when they are opened.
+
+<data-dir>/member/LOCK           held while a process uses the directory
+<data-dir>/member/wal/           the write-ahead log, or --wal-dir
+<data-dir>/member/db/<n>/        the store (LMDB), the snapshot that the log continues
+<data-dir>/member/db/founding/   a store whose log is still being made
+<data-dir>/member/snapshot-*/    a copy of the store while it is sent or saved
+
+What is set aside stays on its disk, because that may be mounted at the directory itself:
+
+<data-dir>/member.set-aside-<n>/ an earlier `member`
+<wal-dir>/set-aside-<n>/         an earlier log, if it was not in `member`
+"""
+
+import shutil
+from dataclasses import dataclass, field
+from enum import Enum
+from itertools import count
+from pathlib import Path
+from typing import NamedTuple
+
+from pykvd.store.mvcc.environment import FIRST, fsync_directory, latest
+from pykvd.store.wal import Wal
+from pykvd.store.wal.filesystem import FileSystem, OsFileSystem
+
+#: The store has this name until the log exists: a member needs both.
+BOOTSTRAP_NAME = "founding"
+#: What was set aside has this name, with a number.
+ASIDE = "set-aside-"
+#: An empty file in the directory of a member that was asked to remove itself.
+LEFT = "left"
+
+
+class State(Enum):
+    """What a start can do with a directory."""
+
+    EMPTY = "empty"
+    """It has no part of a member, so a member may be founded in it."""
+    WHOLE = "whole"
+    """It has all parts."""
+    BROKEN = "broken"
+    """A part is missing, so it is unsafe to found a member in it or to start from it."""
+
+
+class Condition(NamedTuple):
+    """The state of a directory; `reason` says why it is broken."""
+
+    state: State
+    reason: str = ""
+
+
+@dataclass(frozen=True)
+class Directory:
+    """Where the parts of a member are. `log_files` is the disk that the log is on."""
+
+    member: Path
+    wal: Path
+    log_files: FileSystem = field(default_factory=OsFileSystem)
+
+    @classmethod
+    def of(cls, data_dir: Path, wal_dir: Path | None = None) -> "Directory":
+        """The directory that `--data-dir` and `--wal-dir` name."""
+        member = data_dir / "member"
+        return cls(member, wal_dir or member / "wal")
+
+    @property
+    def db(self) -> Path:
+        """Where the store is."""
+        return self.member / "db"
+
+    def examine(self) -> Condition:
+        """Return the state of the directory; changes nothing."""
+        has_log = Wal.exists(self.wal, self.log_files)
+        has_store = self.db.is_dir() and latest(self.db) is not None
+        if has_log and (has_store or (self.db / BOOTSTRAP_NAME).is_dir()):
+            return Condition(State.WHOLE)
+        if has_log:
+            return Condition(State.BROKEN, f"{self.wal} holds a log, but {self.db} holds no store")
+        if has_store:
+            return Condition(
+                State.BROKEN,
+                f"{self.db} holds a store, but {self.wal} holds no log: check that its disk is "
+                "mounted, and that --wal-dir is what it was",
+            )
+        return Condition(State.EMPTY)
+
+    @property
+    def has_own_log_directory(self) -> bool:
+        """Whether the log is elsewhere than the store."""
+        return not self.wal.resolve().is_relative_to(self.member.resolve())
+
+    def places_aside(self) -> tuple[Path, Path]:
+        """Unused paths to which `member` and the segments of a log elsewhere can be moved."""
+        for number in count(1):
+            name = f"{ASIDE}{number}"
+            paths = self.member.with_name(f"{self.member.name}.{name}"), self.wal / name
+            if not any(path.exists() for path in paths):
+                return paths
+        raise AssertionError
+
+    def clear(self) -> None:
+        """Remove unfinished copies of the store that an earlier process made to send or save."""
+        for path in self.member.glob("snapshot-*"):
+            shutil.rmtree(path)
+
+    def vacate_store(self) -> Path:
+        """Make the directory for the store of a member that is being founded."""
+        path = self.db / BOOTSTRAP_NAME
+        if path.exists():
+            shutil.rmtree(path)  # from a founding that was interrupted before it had a log
+        path.mkdir(parents=True, mode=0o700)
+        return path
+
+    def complete(self) -> None:
+        """Give the store its final name once the log exists; may be repeated."""
+        path = self.db / BOOTSTRAP_NAME
+        if path.is_dir() and latest(self.db) is None:
+            path.rename(self.db / FIRST)
+            fsync_directory(self.db)
+
+
+def record_leaving(member: Path) -> None:
+    """Make the file LEFT in a member's directory, durably. Raises OSError."""
+    (member / LEFT).touch(mode=0o600)
+    fsync_directory(member)

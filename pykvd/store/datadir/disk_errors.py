@@ -1,0 +1,55 @@
+"""Finds out why the store could not be written when LMDB does not say.
+
+LMDB reports a write that fits only in part as "Input/output error", though the disk is full.
+"""
+
+import errno
+import mmap
+import os
+import resource
+import tempfile
+from pathlib import Path
+
+import lmdb
+
+from pykvd.common.system import allocate
+
+#: Bytes to allocate as a test for free space: more than a failed write could leave over.
+PROBE_BYTES = 1 << 20
+
+
+class StoreFailedError(Exception):
+    """The store could not be written; the text says why."""
+
+
+def explained(error: BaseException, member: Path) -> BaseException:
+    """Return `error`, or a clearer one if the cause of an LMDB error can still be found.
+
+    `member` is the directory that has the store below it.
+    """
+    if not isinstance(error, lmdb.Error):
+        return error
+    reason = _limit(member) or _room(member)
+    return StoreFailedError(f"{reason} ({error})") if reason else error
+
+
+def _limit(member: Path) -> str:
+    """The system's "file too large" text if the store has reached RLIMIT_FSIZE, else empty."""
+    limit, _ = resource.getrlimit(resource.RLIMIT_FSIZE)
+    sizes = (path.stat().st_size for path in member.glob("db/*/data.mdb"))
+    reached = limit != resource.RLIM_INFINITY and max(sizes, default=0) + mmap.PAGESIZE > limit
+    return _words(errno.EFBIG) if reached else ""
+
+
+def _room(directory: Path) -> str:
+    """The system's error when a little space is allocated as a test; empty if that works."""
+    try:
+        with tempfile.TemporaryFile(dir=directory) as file:
+            allocate(file.fileno(), PROBE_BYTES)
+    except OSError as error:
+        return _words(error.errno or errno.EIO)
+    return ""
+
+
+def _words(number: int) -> str:
+    return os.strerror(number).lower()

@@ -1,0 +1,362 @@
+"""Opens a member's directory (`datadir.directory`), or founds a member in an empty one."""
+
+import json
+import struct
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import ExitStack, contextmanager
+from dataclasses import dataclass, replace
+from pathlib import Path
+from struct import Struct
+from typing import NamedTuple
+
+import lmdb
+from google.protobuf.message import DecodeError
+
+from pykvd.common.corruption import DamagedError
+from pykvd.common.system import check_machine
+from pykvd.raft import ConfState, HardState
+from pykvd.store.datadir.agreement import MismatchError, StoreFacts, check_together
+from pykvd.store.datadir.directory import Directory, State
+from pykvd.store.membership import Member
+from pykvd.store.mvcc.backend import Backend
+from pykvd.store.mvcc.digest import Recount
+from pykvd.store.mvcc.environment import Environment, fsync_directory, latest
+from pykvd.store.mvcc.errors import StoreDamagedError
+from pykvd.store.mvcc.pages import check_tables
+from pykvd.store.mvcc.seal import SEAL_KEY
+from pykvd.store.mvcc.store import COMPACT_KEY, Store
+from pykvd.store.mvcc.table_seal import TABLE_SEAL_KEY
+from pykvd.store.mvcc.tables import (
+    APPLIED_KEY,
+    FORMAT_KEY,
+    IDENTITY_KEY,
+    MEMBER_TABLE,
+    META_TABLE,
+    REMOVED_TABLE,
+    SNAPSHOT_KEY,
+)
+from pykvd.store.wal import (
+    SEGMENT_BYTES,
+    DataDirLock,
+    Replay,
+    ReplayError,
+    Snapshot,
+    Wal,
+    WalNotFound,
+)
+from pykvd.store.wal import HardState as HardStateRecord
+from pykvd.store.wal.filesystem import FileSystem
+
+APPLIED = Struct(">QQ")
+CONF_STATE_KEY = b"conf_state"
+#: The cluster that a store belongs to; missing in stores of version 0.1.0.
+CLUSTER = Struct(">Q")
+CLUSTER_KEY = b"cluster"
+#: The `APPLIED` of a store when it was received from another member.
+INSTALLED_KEY = b"installed"
+#: Index and term from which every founding member starts; not (0, 0), so that a member added later
+#: gets a snapshot, and with it the configuration.
+FOUNDATION = (1, 1)
+
+
+class StorageMismatchError(DamagedError):
+    """The log and the store of a directory do not belong together; the text has the details."""
+
+
+class Identity(NamedTuple):
+    """Who this member is, written once into the log's metadata."""
+
+    member_id: int
+    cluster_id: int
+
+    def encode(self) -> bytes:
+        """Encode as JSON, which can be read in a hex dump."""
+        return json.dumps({"member": self.member_id, "cluster": self.cluster_id}).encode()
+
+    @classmethod
+    def decode(cls, data: bytes) -> "Identity":
+        """Read back what `encode` wrote."""
+        fields = json.loads(data)
+        return cls(fields["member"], fields["cluster"])
+
+
+class Bootstrap(NamedTuple):
+    """What is written to an empty directory.
+
+    A founding member knows the first configuration; a joining one gets it with a snapshot.
+    """
+
+    identity: Identity
+    members: list[Member]
+    joining: bool
+    names: Mapping[str, str] = {}
+    """Names by peer URL, for log lines: the members publish theirs only later."""
+
+
+@dataclass(slots=True)
+class Storage:
+    """An open directory. `replay` is the log behind `applied`, as (index, term)."""
+
+    lock: DataDirLock
+    identity: Identity
+    wal: Wal
+    replay: Replay
+    store: Store
+    backend: Backend
+    conf_state: ConfState
+    hard_state: HardState
+    applied: tuple[int, int]
+    fresh: bool
+    scratch: Path
+    """A directory for temporary files, on the same disk."""
+    altered: str
+    """Why some records cannot be what was written; empty if that is not known."""
+
+    @property
+    def never_took_part(self) -> bool:
+        """Whether the member has neither voted nor stored anything since it was founded."""
+        bootstrapped = HardState(FOUNDATION[1], 0, FOUNDATION[0])
+        return (self.applied, self.hard_state) == (
+            FOUNDATION,
+            bootstrapped,
+        ) and not self.replay.entries
+
+    def close(self) -> None:
+        """Close the files and unlock the directory, if no node has taken them over."""
+        self.wal.close()
+        self.backend.close()
+        self.lock.release()
+
+
+def open_storage(
+    data_dir: Path,
+    wal_dir: Path | None,
+    *,
+    bootstrap: Bootstrap | None,
+    sync: bool,
+    post: Callable[[Callable[[], object]], object],
+    on_failure: Callable[[BaseException], None],
+    log_files: FileSystem | None = None,
+    segment_bytes: int = SEGMENT_BYTES,
+    make_backend: Callable[..., Backend] = Backend,
+) -> Storage:
+    """Open the directory; `founding` is written to an empty one first.
+
+    The simulation passes its own disk and store thread as `log_files` and `make_backend`. Raises
+    DataDirLocked if another process uses the directory, WalDamaged or StoreDamagedError for a
+    damaged log or store, StorageMismatchError if a part is missing or does not fit the other, and
+    NewerFormatError. Nothing has been changed then.
+    """
+    check_machine()
+    named = Directory.of(data_dir, wal_dir)
+    directory = replace(named, log_files=log_files) if log_files else named
+    directory.member.mkdir(parents=True, exist_ok=True, mode=0o700)
+    data_dir.chmod(0o700)
+    with ExitStack() as undo:
+        lock = undo.enter_context(DataDirLock(directory.member))
+        condition = directory.examine()
+        if condition.state is State.BROKEN:
+            raise StorageMismatchError(condition.reason)
+        fresh = condition.state is State.EMPTY
+        if fresh:
+            if bootstrap is None:
+                raise WalNotFound(f"{directory.wal} holds no log")
+            fill(directory, bootstrap, segment_bytes=segment_bytes, sync=sync)
+        directory.complete()
+        directory.clear()
+        file = _check_file(directory)
+        with reading(file):
+            environment = Environment.open_latest(directory.db, sync=sync)
+        backend = make_backend(environment, post=post, on_failure=on_failure)
+        undo.callback(backend.close)
+        meta = dict(backend.table(META_TABLE))
+        store = Store(backend)
+        with reading(file):
+            facts = _facts(meta)
+            recount = Recount(backend.digest, int(meta.get(COMPACT_KEY, b"-1")))
+            # This checks the records' pages, so it comes before the log may be cut.
+            store.load(seen=recount.add)
+        wal, replay = _open_log(directory, facts, segment_bytes=segment_bytes, sync=sync)
+        undo.callback(wal.close)
+        identity = Identity.decode(replay.metadata)
+        if CLUSTER_KEY not in meta:
+            backend.set(META_TABLE, CLUSTER_KEY, CLUSTER.pack(identity.cluster_id))
+        for key in (FORMAT_KEY, SNAPSHOT_KEY):
+            if key not in meta:
+                backend.set(META_TABLE, key, b"1")
+        applied = APPLIED.unpack(meta[APPLIED_KEY])
+        follow_store(wal, replay, applied)
+        state = replay.hard_state
+        undo.pop_all()
+    return Storage(
+        lock=lock,
+        identity=identity,
+        wal=wal,
+        replay=replay,
+        store=store,
+        backend=backend,
+        conf_state=ConfState.decode(meta[CONF_STATE_KEY]),
+        hard_state=HardState(state.term, state.vote, state.commit) if state else HardState(),
+        applied=applied,
+        fresh=fresh,
+        scratch=directory.member,
+        altered=recount.difference,
+    )
+
+
+def _check_file(directory: Directory) -> Path:
+    """Check the pages that opening the store reads; returns its file. Raises StoreDamagedError."""
+    newest = latest(directory.db)
+    assert newest, "the directory was examined"
+    file = newest / "data.mdb"
+    if not file.is_file():
+        raise StoreDamagedError(file, -1, "the file is missing")
+    check_tables(file)
+    return file
+
+
+@contextmanager
+def reading(file: Path) -> Iterator[None]:
+    """Raise StoreDamagedError if the content of a store's file cannot be understood."""
+    try:
+        yield
+    except (lmdb.Error, DecodeError, struct.error, LookupError, TypeError, ValueError) as error:
+        reason = f"its content cannot be read: {type(error).__name__}: {error}"
+        raise StoreDamagedError(file, -1, reason) from error
+
+
+def _facts(meta: dict[bytes, bytes]) -> StoreFacts:
+    """The content of a store's table `meta`."""
+    cluster, installed = meta.get(CLUSTER_KEY), meta.get(INSTALLED_KEY)
+    return StoreFacts(
+        applied=APPLIED.unpack(meta[APPLIED_KEY]),
+        foundation=FOUNDATION,
+        installed=APPLIED.unpack(installed) if installed else None,
+        cluster_id=CLUSTER.unpack(cluster)[0] if cluster else None,
+        # Version 0.1.0 did not mark stores that it had received.
+        may_be_received=not cluster and len(ConfState.decode(meta[CONF_STATE_KEY]).members()) > 1,
+    )
+
+
+def _open_log(
+    directory: Directory, facts: StoreFacts, *, segment_bytes: int, sync: bool
+) -> tuple[Wal, Replay]:
+    """Open the log, if it belongs to the store."""
+
+    def check(replay: Replay) -> None:
+        if not replay.metadata:
+            raise ReplayError("the log does not say which member it is of")
+        check_together(replay, Identity.decode(replay.metadata).cluster_id, facts)
+
+    try:
+        return Wal.open(
+            directory.wal,
+            segment_bytes=segment_bytes,
+            sync=sync,
+            filesystem=directory.log_files,
+            check=check,
+        )
+    except MismatchError as error:
+        raise StorageMismatchError(
+            f"{directory.wal} and {directory.db} do not belong together: {error}"
+        ) from None
+
+
+def received_marks(index: int, term: int, cluster_id: int) -> dict[tuple[str, bytes], bytes | None]:
+    """The entries of `meta` that turn another member's store into this one's."""
+    return {
+        (META_TABLE, INSTALLED_KEY): APPLIED.pack(index, term),
+        (META_TABLE, CLUSTER_KEY): CLUSTER.pack(cluster_id),
+    }
+
+
+def follow_store(wal: Wal, replay: Replay, applied: tuple[int, int]) -> None:
+    """Make the log continue from the store's (index, term) if it has other entries there.
+
+    That is after a crash between installing a snapshot and marking the log. The log's later entries
+    are from a replaced leader and must not be taken for those that the store has applied.
+    """
+    index, term = applied
+    position = index - replay.snapshot.index - 1
+    if position < 0:
+        return
+    if position < len(replay.entries) and replay.entries[position].term == term:
+        return
+    mark = Snapshot(index, term)
+    wal.commit([mark])
+    replay.feed(mark)
+
+
+def state_of(meta: Mapping[bytes, bytes]) -> tuple[tuple[int, int], ConfState]:
+    """Read a store's table `meta`: applied (index, term) and configuration."""
+    index, term = APPLIED.unpack(meta[APPLIED_KEY])
+    return (index, term), ConfState.decode(meta[CONF_STATE_KEY])
+
+
+def fill(
+    directory: Directory, bootstrap: Bootstrap, *, sync: bool, segment_bytes: int = SEGMENT_BYTES
+) -> None:
+    """Found a member in an empty directory.
+
+    The store gets its final name once the log exists, so that after a crash the directory counts
+    either as empty or as whole.
+    """
+    path = directory.vacate_store()
+    environment = Environment(path, sync=sync)
+    _write_store(environment, bootstrap)
+    environment.close()
+    _write_log(directory, bootstrap, segment_bytes=segment_bytes, sync=sync)
+    if sync:
+        for each in (path, directory.db, directory.member, directory.member.parent):
+            fsync_directory(each)
+    directory.complete()
+
+
+def bootstrap_again(directory: Directory, bootstrap: Bootstrap, *, sync: bool) -> None:
+    """Give a store without a log new members and a log; keeps its keys, leases and alarms."""
+    environment = Environment.open_latest(directory.db, sync=sync)
+    _write_store(environment, bootstrap)
+    environment.close()
+    _write_log(directory, bootstrap, sync=sync)
+
+
+def _write_store(environment: Environment, bootstrap: Bootstrap) -> None:
+    voters = () if bootstrap.joining else sorted(member.id for member in bootstrap.members)
+    # Restored data keep their feature level: they may use what it has brought.
+    number = dict(environment.table(META_TABLE)).get(FORMAT_KEY, b"1")
+    meta: dict[tuple[str, bytes], bytes | None] = {
+        (META_TABLE, APPLIED_KEY): APPLIED.pack(*_start(bootstrap)),
+        (META_TABLE, CONF_STATE_KEY): ConfState(voters=tuple(voters)).encode(),
+        (META_TABLE, CLUSTER_KEY): CLUSTER.pack(bootstrap.identity.cluster_id),
+        (META_TABLE, INSTALLED_KEY): None,
+        (META_TABLE, IDENTITY_KEY): None,
+        (META_TABLE, SEAL_KEY): None,
+        (META_TABLE, TABLE_SEAL_KEY): None,
+        (META_TABLE, FORMAT_KEY): number,
+        (META_TABLE, SNAPSHOT_KEY): number,
+    }
+    for table in (MEMBER_TABLE, REMOVED_TABLE):
+        meta |= {(table, key): None for key, _ in environment.table(table)}
+    for member in bootstrap.members:
+        meta[MEMBER_TABLE, member.id.to_bytes(8, "big")] = member.encode()
+    environment.write([], [], meta)
+
+
+def _write_log(
+    directory: Directory, bootstrap: Bootstrap, *, sync: bool, segment_bytes: int = SEGMENT_BYTES
+) -> None:
+    index, term = _start(bootstrap)
+    first = (HardStateRecord(term, 0, index), Snapshot(index, term)) if index else ()
+    Wal.create(
+        directory.wal,
+        bootstrap.identity.encode(),
+        segment_bytes=segment_bytes,
+        sync=sync,
+        filesystem=directory.log_files,
+        first=first,
+    ).close()
+
+
+def _start(bootstrap: Bootstrap) -> tuple[int, int]:
+    """The index and term that the member starts from."""
+    return (0, 0) if bootstrap.joining else FOUNDATION

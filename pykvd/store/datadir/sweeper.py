@@ -1,0 +1,130 @@
+"""Removes compacted records from the store, a slice at a time, while writes continue."""
+
+import asyncio
+import time
+
+from pykvd.common.histogram import Histogram, exponential
+from pykvd.common.logs import get_logger
+from pykvd.store.datadir.committer import Committer
+from pykvd.store.datadir.compaction_hashes import CompactionHashes
+from pykvd.store.mvcc.store import Store
+
+#: Most bytes of new records, and most removals, that wait for a commit; above them the sweep waits.
+#: A commit reads the records that it removes, and new records wait in memory until it is done.
+PENDING_BYTES_MAX = 64 << 20
+PENDING_REMOVALS_MAX = 10_000
+
+_log = get_logger("compaction")
+
+
+class Sweeper:
+    """One sweep at a time; a newer compaction starts it over.
+
+    After each `batch` of keys it pauses for `pause` seconds. If the sweep before was complete, the
+    records are hashed before any is removed.
+    """
+
+    def __init__(
+        self,
+        store: Store,
+        committer: Committer,
+        hashes: CompactionHashes,
+        *,
+        batch: int,
+        pause: float,
+    ) -> None:
+        self._store = store
+        self._committer = committer
+        self._hashes = hashes
+        # Invariant: while `_complete`, the file has no record that the compaction at `_compacted`
+        # removes.
+        self._compacted, self._complete = -1, False
+        #: The revision of the last pass over all keys.
+        self._removed = -1
+        #: Callers of `swept`, such as a physical compaction.
+        self.waiting = 0
+        self._batch = batch
+        self._pause = pause
+        self._task: asyncio.Task[None] | None = None
+        self._released = asyncio.Event()
+        store.released = self._released.set
+        #: How long each batch blocked the loop, and how long whole sweeps took, in milliseconds.
+        self.batch_milliseconds = Histogram(exponential(1, 2, 13))
+        self.milliseconds = Histogram(exponential(100, 2, 14))
+        #: When a sweep was finished last, in seconds since the epoch.
+        self.finished_at = 0.0
+
+    @property
+    def sweeping(self) -> bool:
+        """Whether records of the latest compaction are still to be removed."""
+        return self._task is not None
+
+    def start(self) -> None:
+        """Sweep for the store's latest compaction."""
+        previous = self._compacted if self._complete else None
+        self.stop()
+        self._compacted, self._complete = self._store.compact_revision, False
+        self._task = asyncio.get_running_loop().create_task(self._sweep(previous))
+
+    def resume(self) -> None:
+        """Continue a sweep that was unfinished in an earlier process, or on another member."""
+        self.stop()
+        self._compacted, self._removed = self._store.compact_revision, -1
+        self._complete = self._compacted < 0 or not self._store.index.past
+        if not self._complete:
+            self.start()
+
+    def stop(self) -> None:
+        """Stop the sweep; the next one removes what is left."""
+        if self._task:
+            self._task.cancel()
+            self._task = None
+
+    async def _sweep(self, previous: int | None) -> None:
+        started = time.monotonic()
+        revision = self._store.compact_revision
+        if previous is not None:
+            with self._store.backend.environment.scanning:
+                await self._hashes.take(revision, previous)
+        while self._store.held_before(revision):
+            self._released.clear()
+            # The archiver may always be behind the newest compaction: remove what it has passed.
+            if self._store.sweepable > self._removed:
+                await self._remove(self._store.sweepable)
+            else:
+                await self._released.wait()
+        await self._remove(revision)
+        self._task = None
+        self._complete = True
+        self.milliseconds.observe((time.monotonic() - started) * 1000)
+        self.finished_at = time.time()
+        _log.info(
+            "finished scheduled compaction",
+            compact_revision=revision,
+            took=f"{time.monotonic() - started:.6f}s",
+        )
+
+    async def _remove(self, revision: int) -> None:
+        """Remove the records that only revisions before `revision` need."""
+        backend, resumed = self._store.backend, time.monotonic()
+        with backend.environment.scanning:
+            for _ in self._store.sweep(self._batch, revision):
+                self.batch_milliseconds.observe((time.monotonic() - resumed) * 1000)
+                await asyncio.sleep(self._pause)
+                if (
+                    backend.uncommitted_bytes > PENDING_BYTES_MAX
+                    or backend.pending_removals >= PENDING_REMOVALS_MAX
+                ):
+                    await self._committer.flush()
+                resumed = time.monotonic()
+        self._removed = revision
+
+    async def swept(self) -> None:
+        """Wait until the sweep in progress has removed its records from the file."""
+        self.waiting += 1
+        try:
+            while self._task:
+                await asyncio.wait([self._task])
+        finally:
+            self.waiting -= 1
+        await self._committer.flush()

@@ -1,0 +1,202 @@
+"""Reads the entries of etcd's write-ahead log that are newer than a database.
+
+A record is framed by eight bytes: its length, and in the highest byte how many bytes of padding
+follow. Its CRC-32C continues that of the record before it, across files; each file starts with the
+CRC so far. After the last record there are zeros, or after a crash a part of an unfinished record.
+
+Files are only appended to, so they also hold entries that raft has discarded since: those at and
+after the index of a later entry, and all before a snapshot that the leader sent.
+"""
+
+import re
+from collections.abc import Iterator
+from dataclasses import dataclass, field
+from itertools import pairwise
+from mmap import mmap
+from pathlib import Path
+from struct import Struct
+
+import google_crc32c
+from google.protobuf.message import DecodeError
+
+from pykvd.pb.etcd_files_pb2 import Entry, HardState, Record, Snapshot
+from pykvd.store.etcdfiles.bolt.reader import open_map
+
+#: Kinds of records.
+_METADATA, _ENTRY, _STATE, _CRC, _SNAPSHOT = 1, 2, 3, 4, 5
+
+_FRAME = Struct("<Q")
+_LENGTH_MASK = (1 << 56) - 1
+_SECTOR = 512
+_NAME = re.compile(r"([0-9a-f]{16})-([0-9a-f]{16})\.wal")
+
+
+class LogError(ValueError):
+    """The log cannot be used; the text says where and why."""
+
+
+@dataclass
+class LogTail:
+    """The member's raft log after `start`, which is the last entry in the database."""
+
+    start: int
+    """Later than requested if the member installed another one's snapshot since."""
+    commit: int = 0
+    """The last entry that the member knew was committed."""
+    entries: list[Entry] = field(default_factory=list)
+    term: int = 0
+    """The term of the log's last entry."""
+    _received: Snapshot | None = None
+    """The leader's snapshot, until the next records show whether the member installed it."""
+
+    @property
+    def last(self) -> int:
+        """The index of the last entry."""
+        return self.start + len(self.entries)
+
+    def add(self, entry: Entry) -> None:
+        """Add an entry; it replaces an earlier one with the same index, and all after that."""
+        if self._received and entry.index == self._received.index + 1:
+            self._install(self._received)
+        self._received = None
+        if entry.index > self.last + 1:
+            raise LogError(f"entry {entry.index} follows entry {self.last}")
+        self._truncate(entry.index - 1)
+        self.term = entry.term
+        if entry.index > self.start:
+            self.entries.append(entry)
+
+    def add_state(self, state: HardState) -> None:
+        """Take the commit index; a received snapshot counts once that has reached it."""
+        self.commit = state.commit
+        if self._received and state.commit >= self._received.index:
+            self._install(self._received)
+
+    def add_snapshot(self, snapshot: Snapshot) -> None:
+        """Take the record of a snapshot; one of the member's own log changes nothing."""
+        position = snapshot.index - self.start - 1
+        matches = 0 <= position < len(self.entries) and self.entries[position].term == snapshot.term
+        if snapshot.index > self.commit and not matches:
+            self._received = snapshot
+
+    def finish(self) -> None:
+        """End the log. Raises LogError if committed entries are missing."""
+        if self._received:
+            # The leader sent a snapshot because this log does not lead to its own.
+            self._truncate(self.commit)
+        if self.commit > self.last:
+            raise LogError(
+                f"entry {self.commit} is committed, but the log ends with entry {self.last}"
+            )
+
+    def _install(self, snapshot: Snapshot) -> None:
+        self.start, self.term = max(self.start, snapshot.index), snapshot.term
+        self.entries.clear()
+        self._received = None
+
+    def _truncate(self, last: int) -> None:
+        del self.entries[max(0, last - self.start) :]
+
+
+def read_tail(directory: Path, index: int) -> LogTail:
+    """Read the entries after `index`. Raises LogError, OSError."""
+    paths = [path for path in _files(directory, index) if path.stat().st_size]
+    tail = LogTail(index)
+    reader = _Reader()
+    for path in paths:
+        with open_map(path) as data:
+            try:
+                for record in reader.records(data, is_last=path == paths[-1]):
+                    _take(record, tail)
+                if path == paths[-1]:
+                    tail.finish()
+            except (LogError, DecodeError) as error:
+                raise LogError(f"{path} at byte {reader.offset}: {error}") from None
+    return tail
+
+
+def _files(directory: Path, index: int) -> list[Path]:
+    """The log's files, from the one with the entry after `index` on."""
+    found = sorted(
+        (int(match[1], 16), int(match[2], 16), path)
+        for path in directory.iterdir()
+        if (match := _NAME.fullmatch(path.name))
+    )
+    if not found:
+        raise LogError(f"{directory} holds no log of etcd's")
+    older = [place for place, (_, first, _) in enumerate(found) if first <= index + 1]
+    if not older:
+        raise LogError(
+            f"{directory} begins with entry {found[0][1]}, but the database is at entry {index}"
+        )
+    kept = found[older[-1] :]
+    if kept[-1][0] - kept[0][0] != len(kept) - 1:
+        raise LogError(f"{directory} lacks a file between {kept[0][2].name} and {kept[-1][2].name}")
+    return [path for _, _, path in kept]
+
+
+class _Reader:
+    """Reads files in order and checks that each record continues the one before."""
+
+    def __init__(self) -> None:
+        self._crc = 0
+        self._metadata = b""
+        #: The offset in its file of the last record read.
+        self.offset = 0
+
+    def records(self, data: mmap, *, is_last: bool) -> Iterator[Record]:
+        """The records of a file, without an unfinished one at the end."""
+        following = 0
+        while following + _FRAME.size <= len(data):
+            self.offset = following
+            (frame,) = _FRAME.unpack_from(data, following)
+            if not frame:
+                return
+            start = following + _FRAME.size
+            end = start + (frame & _LENGTH_MASK)
+            padded = end + (frame >> 56 & 7 if frame >> 63 else 0)
+            record = self._read(data[start:end]) if padded <= len(data) else None
+            if record is None:
+                if is_last and (padded > len(data) or _is_torn(data, start, padded)):
+                    return
+                raise LogError("a record is damaged")
+            if record.type == _METADATA:
+                if self._metadata not in (b"", record.data):
+                    raise LogError("it belongs to another member than the files before it")
+                self._metadata = record.data
+            yield record
+            following = padded
+
+    def _read(self, data: bytes) -> Record | None:
+        """Parse a record; None if it is damaged."""
+        try:
+            record = Record.FromString(data)
+        except DecodeError:
+            return None
+        if record.type == _CRC:
+            if self._crc and record.crc != self._crc:
+                return None
+            self._crc = record.crc
+            return record
+        crc = google_crc32c.extend(self._crc, record.data)
+        if record.crc != crc:
+            return None
+        self._crc = crc
+        return record
+
+
+def _is_torn(data: mmap, start: int, end: int) -> bool:
+    """Whether a sector of a record was never written: such a record was not acknowledged."""
+    places = [start, *range(start - start % _SECTOR + _SECTOR, end, _SECTOR), end]
+    return any(not any(data[a:b]) for a, b in pairwise(places))
+
+
+def _take(record: Record, tail: LogTail) -> None:
+    if record.type == _ENTRY:
+        tail.add(Entry.FromString(record.data))
+    elif record.type == _STATE:
+        tail.add_state(HardState.FromString(record.data))
+    elif record.type == _SNAPSHOT:
+        tail.add_snapshot(Snapshot.FromString(record.data))
+    elif record.type not in (_METADATA, _CRC):
+        raise LogError(f"a record has the unknown type {record.type}")

@@ -1,0 +1,271 @@
+"""The lessor: the leases, their keys and when they expire.
+
+Pure: the time (seconds of a monotonic clock) is passed in. The leases and their keys are replicated
+state, changed only by applied commands. Only the leader knows when a lease expires: `promote`
+starts the clocks, `demote` stops them, and an expired lease is removed by a revoke that goes
+through the log like any other.
+"""
+
+from collections.abc import Iterable, Iterator
+from heapq import heapify, heappop, heappush, merge
+from itertools import islice
+from math import ceil, inf
+
+from pykvd.common.histogram import Histogram, exponential
+from pykvd.common.steps import STEP
+
+#: etcd's bound on a TTL, in seconds.
+MAX_TTL = 9_000_000_000
+#: The queue may always have this many entries of revoked leases.
+LEFTOVERS = 100
+TTL_BOUNDS = exponential(1, 2, 24)
+
+
+class Lease:
+    """One lease. `ttl` and `remaining` are seconds; remaining 0 means the whole TTL.
+
+    `remaining` is replicated and changed only through the log; `recording` counts the new values
+    that this leader has proposed and not applied yet. `due` is when the lessor checks the lease
+    next: at its expiry or before, or later to retry a revoke; infinite if no check is planned.
+    `checked_by` belongs to code that checks the keys: it has checked all but those in `fresh`,
+    which were attached since.
+    """
+
+    __slots__ = (
+        "checked_by",
+        "due",
+        "expiry",
+        "first",
+        "fresh",
+        "id",
+        "keys",
+        "last",
+        "recording",
+        "remaining",
+        "ttl",
+    )
+
+    def __init__(self, lease_id: int, ttl: int, remaining: int = 0) -> None:
+        self.id = lease_id
+        self.ttl = ttl
+        self.remaining = remaining
+        self.recording = 0
+        self.expiry = inf
+        self.due = inf
+        self.keys: set[bytes] = set()
+        self.first = self.last = b""
+        self.fresh: set[bytes] = set()
+        self.checked_by: object = None
+
+    @property
+    def recorded(self) -> bool:
+        """Whether the log has a remaining time, or will have one."""
+        return bool(self.remaining or self.recording)
+
+
+class Lessor:
+    """All leases of a member."""
+
+    def __init__(self) -> None:
+        self.leases: dict[int, Lease] = {}
+        self.primary = False
+        #: Whether no clock runs, not even on the leader.
+        self.frozen = False
+        # (due, id). A renewal only changes Lease.expiry; an entry that comes up too early is put
+        # back with the newer time. Entries that differ from their lease's `due` are outdated.
+        self._queue: list[tuple[float, int]] = []
+        #: Leases whose clocks `promote` has left to `start_clocks`, and from when those run.
+        self._unstarted: list[Lease] = []
+        self._promoted = 0.0
+        self.granted = self.revoked = self.renewed = 0
+        self.ttls = Histogram(TTL_BOUNDS)
+        """The TTLs granted since the start, in seconds."""
+
+    def grant(self, lease_id: int, ttl: int, now: float, remaining: int = 0) -> Lease:
+        """Add a lease; on the leader its clock starts at once."""
+        lease = self.leases[lease_id] = Lease(lease_id, ttl, remaining)
+        if self.primary:
+            self._start(lease, now)
+        return lease
+
+    def _start(self, lease: Lease, now: float) -> None:
+        self._run_until(lease, now + (lease.remaining or lease.ttl))
+
+    def _run_until(self, lease: Lease, expiry: float) -> None:
+        if self.frozen:
+            return
+        lease.expiry = expiry
+        if lease.expiry < lease.due:
+            self._enqueue(lease, lease.expiry)
+
+    def _enqueue(self, lease: Lease, due: float) -> None:
+        lease.due = due
+        heappush(self._queue, (due, lease.id))
+
+    def revoke(self, lease_id: int) -> None:
+        """Remove a lease. Raises KeyError if it does not exist."""
+        self.revoked += 1
+        del self.leases[lease_id]
+        if len(self._queue) > 2 * len(self.leases) + LEFTOVERS:
+            self._drop_leftovers()
+
+    def _drop_leftovers(self) -> None:
+        """Remove outdated entries from the queue, once there are many."""
+        self._queue = [(each.due, each.id) for each in self.leases.values() if each.due < inf]
+        heapify(self._queue)
+
+    def attach(self, lease_id: int, key: bytes) -> None:
+        """Attach a key to an existing lease."""
+        lease = self.leases[lease_id]
+        if not lease.keys:
+            lease.first = lease.last = key
+        elif key < lease.first:
+            lease.first = key
+        elif key > lease.last:
+            lease.last = key
+        lease.keys.add(key)
+        if lease.checked_by is not None:
+            lease.fresh.add(key)
+
+    def detach(self, lease_id: int, key: bytes) -> None:
+        """Detach a key from a lease, which may not exist any more."""
+        lease = self.leases.get(lease_id)
+        if lease:
+            lease.keys.discard(key)
+            lease.fresh.discard(key)
+
+    def renew(self, lease_id: int, now: float) -> int:
+        """Restart a lease's clock; returns its TTL, or 0 if it does not exist or has expired.
+
+        The recorded remaining time stays, and the next leader would use that shorter time.
+        """
+        lease = self.leases.get(lease_id)
+        if lease is None or lease.expiry <= now:
+            return 0
+        self._run_until(lease, now + lease.ttl)
+        self.renewed += 1
+        return lease.ttl
+
+    def checkpoint(self, lease_id: int, remaining: int, now: float) -> None:
+        """Apply a remaining TTL that the leader recorded; 0 restores the whole TTL.
+
+        A 0 comes from a renewal, perhaps one that the last leader has answered, so the clock
+        restarts.
+        """
+        lease = self.leases.get(lease_id)
+        if lease is None:
+            return
+        lease.remaining = remaining
+        if remaining:
+            lease.recording = max(0, lease.recording - 1)
+        elif self.primary:
+            self._run_until(lease, now + lease.ttl)
+
+    def promote(self, now: float, grace: float) -> None:
+        """Start to expire leases, as the leader: every lease gets its time plus a grace period.
+
+        Of many leases only some clocks are started here, the others by `start_clocks`.
+        """
+        self.primary = True
+        self._unstarted, self._promoted = list(self.leases.values()), now + grace
+        self.start_clocks()
+
+    def start_clocks(self) -> bool:
+        """Start some clocks as of the promotion; returns whether more are left."""
+        for lease in self._unstarted[-STEP:]:
+            lease.recording = 0
+            # A renewal may have started it.
+            if lease.expiry == inf and self.leases.get(lease.id) is lease:
+                self._start(lease, self._promoted)
+        del self._unstarted[-STEP:]
+        return bool(self._unstarted)
+
+    def demote(self) -> None:
+        """Stop expiring leases."""
+        self.primary = False
+        self._stop_clocks()
+
+    def freeze(self) -> None:
+        """Stop the clocks until `thaw`, whichever member leads."""
+        self.frozen = True
+        self._stop_clocks()
+
+    def thaw(self, now: float) -> None:
+        """Let the leader's clocks run again, from their start."""
+        self.frozen = False
+        if self.primary:
+            self.promote(now, 0.0)
+
+    def _stop_clocks(self) -> None:
+        self._queue, self._unstarted = [], []
+        for lease in self.leases.values():
+            lease.expiry = lease.due = inf
+
+    def expired(self, now: float, limit: int) -> list[int]:
+        """Up to `limit` leases whose time is over, in order of expiry; each is reported once.
+
+        It examines at most STEP leases more, which were renewed; `has_due` tells whether others
+        wait. A lease whose revoke fails is put back with `retry`.
+        """
+        found: list[int] = []
+        for _ in range(limit + STEP):
+            if len(found) == limit or not self.has_due(now):
+                break
+            due, lease_id = heappop(self._queue)
+            lease = self.leases.get(lease_id)
+            if lease is None or lease.due != due:
+                continue
+            if lease.expiry > due:
+                self._enqueue(lease, lease.expiry)
+            else:
+                lease.due = inf
+                found.append(lease_id)
+        return found
+
+    def has_due(self, now: float) -> bool:
+        """Whether `expired` has leases to examine."""
+        return bool(self._queue) and self._queue[0][0] <= now
+
+    def retry(self, lease_id: int, at: float) -> None:
+        """Report an expired lease again at `at`, unless it is gone by then."""
+        lease = self.leases.get(lease_id)
+        if self.primary and lease and lease.due == inf:
+            self._enqueue(lease, at)
+
+    def remaining(self, lease_id: int, now: float) -> int:
+        """Whole seconds left; may be negative for an expired lease that is not revoked yet."""
+        lease = self.leases[lease_id]
+        if lease.expiry == inf:
+            return lease.remaining or lease.ttl
+        return int((lease.expiry - now) // 1)
+
+    def by_expiry(self, step: int) -> Iterator[list[int]]:
+        """Ids of the present leases, in the order of expiry, in bounded steps.
+
+        Each step handles `step` leases; the steps that sort yield nothing yet.
+        """
+        return _by_expiry(list(self.leases.values()), step)
+
+    def to_checkpoint(
+        self, now: float, at_least: float, among: Iterable[Lease] | None = None
+    ) -> list[tuple[int, int]]:
+        """`(id, remaining)` of those of all leases, or of `among`, with over `at_least` s left.
+
+        Without the grace period of a promotion, or it would accumulate from leader to leader.
+        """
+        return [
+            (lease.id, min(lease.ttl, ceil(lease.expiry - now)))
+            for lease in (self.leases.values() if among is None else among)
+            if at_least < lease.expiry - now < inf
+        ]
+
+
+def _by_expiry(leases: list[Lease], step: int) -> Iterator[list[int]]:
+    runs = []
+    for start in range(0, len(leases), step):
+        some = enumerate(leases[start : start + step], start)
+        runs.append(sorted((lease.expiry, place) for place, lease in some))
+        yield []
+    order = merge(*runs)
+    while ids := [leases[place].id for _, place in islice(order, step)]:
+        yield ids

@@ -1,0 +1,586 @@
+"""The store's records: recent ones in memory, all in LMDB, which a thread writes in batches.
+
+The loop thread applies a command by adding records and table entries to the pending batch; every
+batch becomes one LMDB transaction that includes the applied index, so the file always has the exact
+state at some applied index. A record can be read at any time: it stays in `_recent` at least until
+its batch is committed, and longer if there is space, for watchers that lag slightly.
+
+The thread runs jobs in order: commits, copies, the switch to a defragmented file. While a copy
+runs, batches are kept in memory, so the copy has the exact state at its start and the switch loses
+nothing. Neither readers nor writers wait for it.
+"""
+
+import asyncio
+import queue
+import threading
+from bisect import bisect_left
+from collections import deque
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from contextlib import AbstractAsyncContextManager
+from itertools import islice
+from pathlib import Path
+from time import perf_counter
+from typing import TypeVar, cast
+
+from pykvd.common.histogram import timing
+from pykvd.common.steps import fitting
+from pykvd.store.mvcc.digest import Digest
+from pykvd.store.mvcc.environment import Environment
+from pykvd.store.mvcc.export import Export, ExportEndedError, exporting
+from pykvd.store.mvcc.hash import hash_all, hash_kv
+from pykvd.store.mvcc.jobs import Jobs, JobThread
+from pykvd.store.mvcc.seal import SEAL_KEY, Seal, sums, total
+from pykvd.store.mvcc.statistics import BackendStatistics
+from pykvd.store.mvcc.table_seal import (
+    SEALED_TABLES,
+    TABLES_DIFFER,
+    sealed_entries,
+    stored_table_seal,
+)
+from pykvd.store.mvcc.tables import META_TABLE
+
+T = TypeVar("T")
+
+#: Bytes of committed records kept in memory for watchers and frequent reads.
+RECENT_BYTES = 32 << 20
+#: Approximate overhead of a record in memory: dict slot, int id, bytes header.
+RECORD_OVERHEAD = 150
+#: The same for a committed batch: a list, a tuple, a place in the queue.
+BATCH_OVERHEAD = 150
+#: Committed records that are dropped from memory in one turn of the loop.
+DROPPED_TOGETHER = 10_000
+DIGEST_KEY = b"digest"
+#: Seconds between two checks of a writer that waits for the loop whether that has ended.
+LOOP_CHECK_S = 0.05
+
+
+class Batch:
+    """Changes that will share one LMDB transaction."""
+
+    __slots__ = ("deleted", "dropped", "meta", "records", "removed", "size")
+
+    def __init__(self) -> None:
+        self.records: list[int] = []
+        self.deleted: list[int] = []
+        self.meta: dict[tuple[str, bytes], bytes | None] = {}
+        #: Records removed while this batch was being committed: it must still contain them, or the
+        #: file would not have the exact state at its applied index.
+        self.removed: dict[int, bytes] = {}
+        #: Records removed before this batch was committed: they are never in the file, but the
+        #: digest includes everything written.
+        self.dropped: dict[int, bytes] = {}
+        #: Bytes of its records, once its commit has begun.
+        self.size = 0
+
+    def __bool__(self) -> bool:
+        return bool(self.records or self.deleted or self.meta)
+
+
+class Backend:
+    """Records by id, small tables, batched commits.
+
+    All methods are for the loop thread. `post` brings a completion from the writer thread back
+    to it (`loop.call_soon_threadsafe`). `on_failure` is called once, on the writer thread, when a
+    commit fails; nothing is written after that.
+    """
+
+    def __init__(
+        self,
+        environment: Environment,
+        *,
+        post: Callable[[Callable[[], object]], object],
+        on_failure: Callable[[BaseException], None],
+        recent_bytes: int = RECENT_BYTES,
+        jobs: Callable[[Callable[[BaseException], None]], Jobs] = JobThread,
+    ) -> None:
+        #: The file in use; another one after a defragmentation or an installed snapshot.
+        self.environment = environment
+        environment.exclusively = self._exclusively
+        self._closing = threading.Event()
+        self._recent_bytes = recent_bytes
+        self._post = post
+        #: The next owner of the backend may replace it.
+        self.on_failure = on_failure
+        #: Called with every change of a small table, while they are archived.
+        self.observer: Callable[[str, bytes, bytes | None], object] | None = None
+        self.statistics = BackendStatistics()
+        #: Long reads that wait or are in progress.
+        self.reading = 0
+        self._recent: dict[int, bytes] = {}
+        self._pending = Batch()
+        self._committing: Batch | None = None
+        self._commits = 0
+        self._incoming_bytes = 0
+        self._commit_job: Callable[[], None] | None = None
+        self._installing = False
+        #: The records of each committed batch that are still in `_recent`, and their cost in bytes.
+        self._committed: deque[tuple[list[int], int]] = deque()
+        self._committed_bytes = 0
+        #: Notifies a defragmentation that the loop reads the new file (or, with False, never will).
+        self._switched: queue.SimpleQueue[bool] = queue.SimpleQueue()
+        #: Bytes of the data file as of the last commit, and the same less its free pages.
+        self.size, self.size_in_use = environment.sizes()
+        #: Bytes of records that are not in the file yet.
+        self.uncommitted_bytes = 0
+        #: Reads in progress; the writer thread adds them.
+        self._exports: set[Export] = set()
+        self.digest = _load_digest(environment)
+        """The checksum of all records of the file, including removed ones; replaced with it."""
+        #: How the file's records differ from what was written, once that is known.
+        self.altered = ""
+        self._seal: Seal | None = None
+        self._jobs = jobs(self._job_failed)
+
+    @property
+    def pending_records(self) -> int:
+        """Records that wait for the next commit."""
+        return len(self._pending.records)
+
+    @property
+    def pending_removals(self) -> int:
+        """Removed records that wait for the next commit."""
+        return len(self._pending.deleted)
+
+    @property
+    def removing(self) -> bool:
+        """Whether the file still has records that were removed."""
+        return bool(self._pending.deleted or (self._committing and self._committing.deleted))
+
+    @property
+    def idle(self) -> bool:
+        """Whether a commit may begin: none is in progress, and the file is not being replaced."""
+        return self._committing is None and not self._installing
+
+    def add(self, record_id: int, framed: bytes) -> None:
+        """Add a record; ids ascend."""
+        self._recent[record_id] = framed
+        self._pending.records.append(record_id)
+        self.uncommitted_bytes += len(framed)
+
+    def add_all(self, record_ids: list[int], framed: list[bytes]) -> None:
+        """Add records; ids ascend."""
+        self._recent.update(zip(record_ids, framed, strict=True))
+        self._pending.records += record_ids
+        self.uncommitted_bytes += sum(map(len, framed))
+
+    def remove(self, record_ids: Iterable[int]) -> None:
+        """Delete records: recent ones at once, those in the file with the next commit."""
+        batch, pending = self._committing, self._pending
+        for record_id in record_ids:
+            if pending.records and record_id >= pending.records[0]:
+                pending.dropped[record_id] = self._recent[record_id]
+            elif batch and batch.records and batch.records[0] <= record_id <= batch.records[-1]:
+                # In this order, because the writer looks here for records that are missing there.
+                batch.removed[record_id] = self._recent[record_id]
+            self._recent.pop(record_id, None)
+            self._pending.deleted.append(record_id)
+
+    def set(self, table: str, key: bytes, value: bytes | None) -> None:
+        """Write (or, with None, delete) an entry of a small table with the next commit."""
+        self._pending.meta[table, key] = value
+        if self.observer:
+            self.observer(table, key, value)
+
+    def get(self, record_id: int) -> bytes:
+        """A record that the index knows."""
+        framed = self._recent.get(record_id)
+        if framed is None:
+            framed = self.environment.get(record_id)
+            if framed is None:
+                raise KeyError(record_id)
+        return framed
+
+    def head(self, record_id: int, size: int) -> bytes:
+        """At least the first `size` bytes of a record that the index knows."""
+        return self._recent.get(record_id) or self.environment.head(record_id, size)
+
+    def get_some(self, record_ids: list[int], size: int) -> list[bytes]:
+        """The first of some records that the index knows: one, and more up to `size` bytes."""
+        oldest, recent = self._oldest_recent(), self._recent
+        found: list[bytes | None]
+        if not record_ids or min(record_ids) >= oldest:
+            found = list(map(recent.get, record_ids))
+        elif max(record_ids) < oldest:
+            found = self.environment.get_some(record_ids, size)
+        else:
+            older = [record_id for record_id in record_ids if record_id < oldest]
+            stored = self.environment.get_some(older, size)
+            if len(stored) < len(older):
+                record_ids = record_ids[: record_ids.index(older[len(stored)])]
+            read = iter(stored)
+            found = [next(read) if each < oldest else recent.get(each) for each in record_ids]
+        if not all(found):  # records are never empty
+            raise KeyError("record removed by compaction")
+        records = cast(list[bytes], found)
+        del records[fitting(records, size) :]
+        return records
+
+    def _oldest_recent(self) -> int:
+        """Records below this id are only in the file."""
+        if self._committed:
+            return self._committed[0][0][0]
+        return next((records[0] for records in self._recent_batches() if records), 1 << 96)
+
+    def _recent_batches(self) -> Iterator[list[int]]:
+        """The ids of recent records, oldest first, in lists."""
+        for records, _ in self._committed:
+            yield records
+        if self._committing:
+            yield self._committing.records
+        yield self._pending.records
+
+    def slice_since(self, first: int, limit: int, size: int) -> tuple[list[int], list[bytes]]:
+        """Ids >= `first`, ascending, and their records: some of the next ones, none at the end.
+
+        They are at most `limit`, and only the last one may take them above `size` bytes.
+        """
+        oldest = self._oldest_recent()
+        if first < oldest:
+            stored_ids, stored = [], []
+            for record_id, framed in islice(self.environment.scan(first, oldest - 1), limit):
+                stored_ids.append(record_id)
+                stored.append(framed)
+                if (size := size - len(framed)) < 0:
+                    break
+            if stored:
+                return stored_ids, stored
+        ids: list[int] = []
+        for records in self._recent_batches():
+            start = (
+                bisect_left(records, first) if records and records[-1] >= first else len(records)
+            )
+            while start < len(records) and len(ids) < limit:
+                end = start + limit - len(ids)
+                # Compaction may have removed some.
+                ids += filter(self._recent.__contains__, records[start:end])
+                start = end
+            if len(ids) == limit:
+                break
+        found = list(map(self._recent.__getitem__, ids))
+        count = fitting(found, size)
+        return ids[:count], found[:count]
+
+    def commit(self, done: Callable[[], None] | None = None) -> None:
+        """Hand the pending batch to the writer; `done` runs on the loop after the commit.
+
+        Only one commit runs at a time: the caller waits for `idle`, or uses `flush`.
+        """
+        assert self.idle
+        batch, self._pending = self._pending, Batch()
+        batch.size = self.uncommitted_bytes
+        self.statistics.record_bytes += batch.size
+        self._committing = batch
+        self._commits += 1
+        self._commit_job = job = lambda: self._write(batch, done)
+        self._jobs.put(job)
+
+    def writing(self) -> tuple[int, int]:
+        """A number for the unfinished commit or installation, 0 if there is none, and bytes.
+
+        The bytes are those of the file that is being copied or read before a commit can begin.
+        """
+        job = self._commit_job
+        if job is not None and job is self._jobs.running:
+            return self._commits, 0
+        if job is not None or self._installing:
+            return -1 - self._commits, self.size + self._incoming_bytes
+        return 0, 0
+
+    def _write(self, batch: Batch, done: Callable[[], None] | None) -> None:
+        """Write a batch to the file, on the writer's thread."""
+        started, ids = perf_counter(), batch.records
+        recent, removed, dropped = self._recent, batch.removed, batch.dropped
+        written = [recent.get(each) or removed.get(each) or dropped[each] for each in ids]
+        if ids:
+            self.digest.extend(ids, written)
+            batch.meta[META_TABLE, DIGEST_KEY] = self.digest.encode()
+        records = list(zip(ids, written, strict=True))
+        if dropped:
+            records = [item for item in records if item[0] not in dropped]
+        self._reseal(records, batch)
+        self.environment.write(records, batch.deleted, batch.meta)
+        self.size, self.size_in_use = self.environment.sizes()
+        self.statistics.commit_seconds.observe(perf_counter() - started)
+        self._post(lambda: self._committed_batch(batch, done))
+
+    def _reseal(self, records: list[tuple[int, bytes]], batch: Batch) -> None:
+        """Add the seal that the file will have to the batch, if it changes."""
+        environment, seal = self.environment, self._seal
+        if seal is not None and not (records or batch.deleted):
+            return
+        if seal is None:
+            seal = stored_seal(dict(environment.table(META_TABLE)), environment.count())
+        if seal is None:
+            seal = total(environment.scan(0, 1 << 95))
+        seal = seal.changed([each[0] for each in records], [each[1] for each in records])
+        if batch.deleted:
+            seal = seal.without(total(environment.existing(sorted(set(batch.deleted)))))
+        self._seal = seal
+        batch.meta[META_TABLE, SEAL_KEY] = seal.encode(self.digest.encode())
+
+    def _committed_batch(self, batch: Batch, done: Callable[[], None] | None) -> None:
+        self._committing = None
+        self._commit_job = None
+        self.uncommitted_bytes -= batch.size
+        batch.removed.clear()
+        batch.dropped.clear()
+        self._retain(batch)
+        for export in list(self._exports):
+            export.check_growth(self.size, self.size_in_use)
+        if done:
+            done()
+
+    def _retain(self, batch: Batch) -> None:
+        """Keep the records of a committed batch in memory, and drop the oldest ones."""
+        if not batch.records:
+            return
+        cost = batch.size + RECORD_OVERHEAD * len(batch.records) + BATCH_OVERHEAD
+        records = batch.records
+        share = -(-cost * DROPPED_TOGETHER // len(records))
+        for start in range(0, len(records), DROPPED_TOGETHER):
+            part = min(share, cost)
+            self._committed.append((records[start : start + DROPPED_TOGETHER], part))
+            self._committed_bytes += part
+            cost -= part
+        self._drop_oldest()
+
+    def _drop_oldest(self) -> None:
+        """Invariant: only records that are committed leave `_recent`."""
+        dropped = 0
+        while self._committed_bytes > self._recent_bytes:
+            if dropped >= DROPPED_TOGETHER:
+                self._post(self._drop_oldest)
+                return
+            records, cost = self._committed.popleft()
+            self._committed_bytes -= cost
+            dropped += len(records)
+            for record_id in records:
+                self._recent.pop(record_id, None)
+
+    async def defragment(self) -> None:
+        """Rewrite the data file without its free pages, then switch to the new one."""
+        statistics = self.statistics
+        statistics.defragmenting += 1
+        try:
+            with timing(statistics.defragment_seconds):
+                await self._replace(
+                    lambda environment, path: environment.copy_to(path), lambda: None
+                )
+        finally:
+            statistics.defragmenting -= 1
+
+    async def install(
+        self,
+        file: Path,
+        reload: Callable[[], None],
+        meta: Mapping[tuple[str, bytes], bytes | None] | None = None,
+    ) -> None:
+        """Switch to another data file; pending and cached records are dropped.
+
+        `meta` has table entries that are written to the file before the switch.
+
+        No commit begins during this, because it would write old changes to the new file. `reload`
+        runs in the same turn as the switch, so that no reader looks up old ids in the new file.
+        """
+
+        def forget() -> None:
+            self._recent.clear()
+            self._committed.clear()
+            self._committed_bytes = self.uncommitted_bytes = 0
+            self._pending = Batch()
+            self.digest = _load_digest(self.environment)
+            self.altered, self._seal = "", None
+            reload()
+
+        self._incoming_bytes = file.stat().st_size  # noqa: ASYNC240 - it was just written
+        self._installing = True
+        try:
+            await self._replace(
+                lambda environment, path: environment.adopt(file, path), forget, meta
+            )
+        finally:
+            self._installing, self._incoming_bytes = False, 0
+
+    async def _replace(
+        self,
+        fill: Callable[[Environment, Path], None],
+        switched: Callable[[], None],
+        meta: Mapping[tuple[str, bytes], bytes | None] | None = None,
+    ) -> None:
+        def work(environment: Environment) -> None:
+            successor = environment.successor(lambda path: fill(environment, path), meta)
+            self._post(lambda: switch(successor))
+            if self._switched.get():
+                environment.remove()
+            else:
+                # Closing: later jobs write to the old file, which must stay the newest.
+                successor.remove()
+
+        def switch(successor: Environment) -> None:
+            # On the loop's thread, the only one that reads outside of jobs.
+            self.environment = successor
+            successor.exclusively = self._exclusively
+            self.size, self.size_in_use = successor.sizes()
+            switched()
+            self._switched.put(True)
+
+        await self.read(work)
+
+    def export(self) -> AbstractAsyncContextManager[Export]:
+        """The committed state as a stream of bytes (`Export`).
+
+        If it takes so long that the store's file grows too much, the block is cancelled and raises
+        ExportEndedError. So does its start if the records are not what was written.
+        """
+        opening = self.read(self._open_export)
+        return exporting(opening, self._check, self._close_export, self.statistics.copy_seconds)
+
+    async def _check(self, export: Export) -> None:
+        """Raise ExportEndedError for corrupt data, which must not spread to other places."""
+        if not self.altered and (difference := await _difference(export)):
+            self.altered = difference
+        if self.altered:
+            raise ExportEndedError(
+                f"the store in {self.environment.path} is corrupt: {self.altered}"
+            )
+
+    def _open_export(self, environment: Environment) -> Export:
+        export = environment.export()
+        self._exports.add(export)
+        return export
+
+    def _close_export(self, export: Export) -> None:
+        self._exports.discard(export)
+        export.close()
+
+    async def hash(self) -> int:
+        """Hash the whole committed file."""
+        with timing(self.statistics.hash_seconds), self.environment.scanning:
+            return await self.read(hash_all)
+
+    async def hash_revision(self, revision: int, compact_revision: int) -> int:
+        """Hash the committed records up to a revision, under a compaction (`hash_kv`)."""
+        with timing(self.statistics.hash_revision_seconds), self.environment.scanning:
+            return await self.read(lambda each: hash_kv(each, revision, compact_revision))
+
+    async def read(self, work: Callable[[Environment], T]) -> T:
+        """Run long work on the committed state on the writer thread."""
+        future: asyncio.Future[T] = asyncio.get_running_loop().create_future()
+
+        def job() -> None:
+            try:
+                result = work(self.environment)
+            except Exception as error:  # noqa: BLE001  # raised where it is awaited
+                failure = error
+                self._post(lambda: fail(failure))
+            else:
+                self._post(lambda: finish(result))
+
+        def finish(result: T) -> None:
+            if not future.done():
+                future.set_result(result)
+
+        def fail(error: Exception) -> None:
+            if not future.done():
+                future.set_exception(error)
+
+        self._jobs.put(job)
+        self.reading += 1
+        try:
+            return await future
+        finally:
+            self.reading -= 1
+
+    def scan(self, first: int, last: int) -> Iterator[tuple[int, bytes]]:
+        """Committed records by id, for loading."""
+        return self.environment.scan(first, last)
+
+    def table(self, name: str) -> list[tuple[bytes, bytes]]:
+        """Committed entries of a small table, for loading."""
+        return self.environment.table(name)
+
+    def _exclusively(self, work: Callable[[], None]) -> None:
+        """Run work for the writer's thread on the loop's thread, while nothing reads the file.
+
+        Running exports are ended.
+        """
+        outcome: queue.SimpleQueue[Exception | None] = queue.SimpleQueue()
+        waiting = [work]
+
+        def take() -> None:
+            if self._exports:
+                for export in self._exports:
+                    export.end("the address space of the store has to grow")
+                return
+            if not waiting:
+                return
+            waiting.clear()
+            try:
+                work()
+            except Exception as error:  # noqa: BLE001  # raised for the writer
+                outcome.put(error)
+            else:
+                outcome.put(None)
+
+        while True:
+            if self._closing.is_set():  # the loop's thread waits for this one
+                for export in list(self._exports):
+                    self._close_export(export)
+                take()
+            else:
+                self._post(take)
+            try:
+                error = outcome.get(timeout=LOOP_CHECK_S)
+            except queue.Empty:
+                continue
+            if error:
+                raise error
+            return
+
+    def _job_failed(self, error: BaseException) -> None:
+        self.on_failure(error)
+
+    def close(self) -> None:
+        """Finish the queued jobs and close the file; uncommitted changes are in the log.
+
+        It may be repeated.
+        """
+        if self._closing.is_set():
+            return
+        self._closing.set()
+        self._switched.put(False)
+        self._jobs.finish()
+        for export in list(self._exports):
+            self._close_export(export)
+        self.environment.close()
+
+
+def _load_digest(environment: Environment) -> Digest:
+    found = dict(environment.table(META_TABLE)).get(DIGEST_KEY)
+    return Digest.decode(found) if found else Digest()
+
+
+def stored_seal(meta: Mapping[bytes, bytes], records: int) -> Seal | None:
+    """The seal in the table `meta` of a file with this many records; None if it has none."""
+    return Seal.decode(meta.get(SEAL_KEY, b""), records, meta.get(DIGEST_KEY) or Digest().encode())
+
+
+async def _difference(export: Export) -> str:
+    """How an export differs from its seals; empty if it does not."""
+    meta = export.table(META_TABLE)
+    written = stored_seal(meta, export.count())
+    if written and await _sum(export.records()) != written:
+        return "stored records differ from their checksum"
+    written = stored_table_seal(meta, sum(map(export.count, SEALED_TABLES)))
+    if written and await _sum(sealed_entries(export.entries)) != written:
+        return TABLES_DIFFER
+    return ""
+
+
+async def _sum(records: Iterable[tuple[int, bytes]]) -> Seal:
+    """Sum records, with other work in between."""
+    seal = Seal()
+    for each in sums(records):
+        seal = each
+        await asyncio.sleep(0)
+    return seal

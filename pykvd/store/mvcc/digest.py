@@ -1,0 +1,120 @@
+"""A running checksum of everything ever written, for comparing members.
+
+Members apply the same entries in the same order, so the sequence of their records' bytes is the
+same, whatever the commits. If the CRC of that sequence up to a revision is equal, two members agree
+on all of it. It takes one call per commit, on the store's thread, and no reading. A difference
+never disappears, so a later comparison finds it too.
+
+Two digests can be compared only if they started at the same record: those of members that were
+founded together, or that got their store from each other.
+"""
+
+from bisect import bisect_left, bisect_right
+from collections.abc import Sequence
+from struct import Struct
+from typing import NamedTuple
+
+import google_crc32c
+
+from pykvd.store.mvcc.record import MAIN_SHIFT
+
+#: The CRC is remembered each time after this many revisions.
+STEP = 1024
+#: How many CRCs are remembered: members that lag behind by fewer revisions can be compared.
+REMEMBERED = 512
+#: How many of them are sent to others for a comparison.
+OFFERED = 16
+
+_STATE = Struct(">QQI")
+
+
+class Mark(NamedTuple):
+    """The checksum of all records up to a revision."""
+
+    revision: int
+    crc: int
+
+
+class Digest:
+    """The checksum so far. `origin` is the first record's revision, 0 before there is one.
+
+    Written by the store's thread; `at` and `newest` may be read by another.
+    """
+
+    def __init__(self, origin: int = 0, last: Mark = Mark(0, 0)) -> None:  # noqa: B008 - immutable
+        self.origin = origin
+        self.newest = last
+        """The checksum after the last commit, which always ends with a complete revision."""
+        self._marks: dict[int, int] = {}
+
+    @classmethod
+    def decode(cls, data: bytes) -> "Digest":
+        """Read back what `encode` wrote."""
+        origin, revision, crc = _STATE.unpack(data)
+        return cls(origin, Mark(revision, crc))
+
+    def encode(self) -> bytes:
+        """Encode for the store, in the transaction of the records that it covers."""
+        return _STATE.pack(self.origin, *self.newest)
+
+    def extend(self, ids: Sequence[int], records: Sequence[bytes]) -> None:
+        """Add the records of a commit: at least one, ids ascending, complete revisions."""
+        first, last = ids[0] >> MAIN_SHIFT, ids[-1] >> MAIN_SHIFT
+        self.origin = self.origin or first
+        crc, start = self.newest.crc, 0
+        for boundary in range(first - first % STEP + STEP - 1, last + 1, STEP):
+            end = bisect_right(ids, ((boundary + 1) << MAIN_SHIFT) - 1, start)
+            crc, start = _extend(crc, records[start:end]), end
+            self._remember(boundary, crc)
+        self.newest = Mark(last, _extend(crc, records[start:]))
+
+    def _remember(self, revision: int, crc: int) -> None:
+        self._marks[revision] = crc
+        if len(self._marks) > REMEMBERED:
+            del self._marks[next(iter(self._marks))]
+
+    @property
+    def marks(self) -> list[Mark]:
+        """The checksums that another member may also have: the last ones, and the newest."""
+        remembered = list(self._marks.items())[-OFFERED:]
+        return [*(Mark(*each) for each in remembered), self.newest]
+
+    def at(self, revision: int) -> int | None:
+        """The checksum up to a revision, or None if it is not remembered."""
+        newest = self.newest
+        return newest.crc if newest.revision == revision else self._marks.get(revision)
+
+
+class Recount:
+    """Computes a digest anew from the stored records, to find out whether they have changed.
+
+    That is only possible while compaction has not removed any record that the digest covers.
+    """
+
+    def __init__(self, recorded: Digest, compact_revision: int) -> None:
+        self._recorded = recorded
+        self._first = recorded.origin << MAIN_SHIFT
+        self._possible = recorded.origin > max(compact_revision, 0)
+        self._found = Mark(0, 0)
+
+    def add(self, ids: Sequence[int], records: Sequence[bytes]) -> None:
+        """Add the next records."""
+        if self._possible:
+            covered = records[bisect_left(ids, self._first) :]
+            self._found = Mark(ids[-1] >> MAIN_SHIFT, _extend(self._found.crc, covered))
+
+    @property
+    def difference(self) -> str:
+        """What is wrong with the records; empty if nothing is, or if that is unknown."""
+        found, recorded = self._found, self._recorded
+        if not self._possible or found == recorded.newest:
+            return ""
+        return (
+            f"the checksum of revisions {recorded.origin} to {found.revision} is {found.crc:08x}, "
+            f"where {recorded.newest.crc:08x} up to {recorded.newest.revision} was written"
+        )
+
+
+def _extend(crc: int, records: Sequence[bytes]) -> int:
+    extended: int = google_crc32c.extend(crc, b"".join(records))
+    return extended

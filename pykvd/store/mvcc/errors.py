@@ -1,0 +1,28 @@
+"""The errors of the store."""
+
+from pathlib import Path
+
+from pykvd.common.corruption import DamagedError
+
+
+class CompactedError(Exception):
+    """The revision has been compacted."""
+
+
+class FutureRevisionError(Exception):
+    """The revision does not exist yet."""
+
+
+class UncertainTimeError(Exception):
+    """The clocks by which revisions are dated disagreed about that time."""
+
+
+class StoreDamagedError(DamagedError):
+    """A data file is damaged; nothing was changed on disk."""
+
+    def __init__(self, file: Path, offset: int, reason: str) -> None:
+        where = f"{file} at byte {offset}" if offset >= 0 else str(file)
+        super().__init__(f"store damaged: {where}: {reason}")
+        self.file = file
+        self.offset = offset
+        self.reason = reason

@@ -1,0 +1,77 @@
+"""The hash of the store that members compare, computed exactly as etcd computes HashKV.
+
+CRC-32C over `key` (the bucket name), then over every record in revision order: its 17 or 18 byte
+key (`main`, `_`, `sub`, and `t` for a tombstone) and its serialized KeyValue.
+"""
+
+from struct import Struct
+
+import google_crc32c
+
+from pykvd.store.mvcc.environment import Environment
+from pykvd.store.mvcc.reading import StoreFile
+from pykvd.store.mvcc.record import FLAGS, MAIN_SHIFT, SUB_SHIFT, TOMBSTONE, body_of, key_of
+
+_KEY = Struct(">QcQ")
+_SUB_MASK = (1 << MAIN_SHIFT) - 1
+#: The hash of no records.
+SEED: int = google_crc32c.extend(0, b"key")
+
+
+def record_key(record_id: int) -> bytes:
+    """The key of a record in etcd's database."""
+    sub = (record_id & _SUB_MASK) >> SUB_SHIFT
+    key = _KEY.pack(record_id >> MAIN_SHIFT, b"_", sub)
+    return key + b"t" if record_id & TOMBSTONE else key
+
+
+def hash_kv(environment: StoreFile, revision: int, compact_revision: int) -> int:
+    """Hash the records up to `revision`.
+
+    Records at or below `compact_revision` count only if a compaction at `revision` would keep them,
+    unless that keeps nothing; tombstones of `compact_revision` itself never count. Before the first
+    compaction it is -1. No record has a negative revision.
+    """
+    if revision < 0:
+        return SEED
+    last = (revision + 1 << MAIN_SHIFT) - 1
+    kept = _kept(environment, revision) if compact_revision >= 0 else set()
+    compacted = (compact_revision + 1 << MAIN_SHIFT) - 1
+    crc = SEED
+    for record_id, framed in environment.scan(0, last):
+        if record_id <= compacted and record_id not in kept and (kept or record_id & TOMBSTONE):
+            continue
+        crc = google_crc32c.extend(crc, record_key(record_id))
+        crc = google_crc32c.extend(crc, body_of(framed))
+    return crc
+
+
+def _kept(environment: StoreFile, revision: int) -> set[int]:
+    """The newest record of each key that exists at a revision.
+
+    As in etcd, a key that the revision deletes is left out, even if it creates the key again.
+    """
+    newest: dict[bytes, int] = {}
+    deleted: set[bytes] = set()
+    for record_id, framed in environment.scan(0, (revision + 1 << MAIN_SHIFT) - 1):
+        key = key_of(framed)
+        if record_id & TOMBSTONE:
+            newest.pop(key, None)
+            if record_id >> MAIN_SHIFT == revision:
+                deleted.add(key)
+        else:
+            newest[key] = record_id
+    return {record_id for key, record_id in newest.items() if key not in deleted}
+
+
+def hash_all(environment: Environment) -> int:
+    """CRC-32C over every table, key and value; it is only valid for one member's file."""
+    crc, current = 0, ""
+    for table, key, value in environment.everything():
+        if table != current:
+            crc, current = google_crc32c.extend(crc, table.encode()), table
+        crc = google_crc32c.extend(google_crc32c.extend(crc, key), value)
+    return crc
+
+
+assert FLAGS < 1 << SUB_SHIFT

@@ -1,0 +1,303 @@
+"""The in-memory index of the records of each key.
+
+- `live` has the newest record of every existing key: only its id while the key is at version 1
+  (which then includes create_revision), else `(id, create_revision, version)`.
+- `past` has, for keys changed or deleted since the last compaction, the ids that are no longer in
+  `live`, ascending; a deleted key's list ends with its tombstone.
+- `_sorted` orders the live keys, so that counting a range costs O(log n); `_deleted` orders the
+  keys that are only in `past`. Reads of old revisions use both.
+- `_turned` has the ids of recent creations and deletions, and `_turned_keys` their keys, from which
+  the number of keys at an old revision is computed.
+
+Invariant: a key is in `live`, in `past`, or in both, and the ids of `past[key]` are smaller
+than the id in `live[key]`.
+"""
+
+from bisect import bisect_left, bisect_right
+from collections.abc import Iterable, Iterator, Sequence
+from itertools import filterfalse, islice
+from typing import Final, cast
+
+from pykvd.common.keyrange import FROM_KEY
+from pykvd.common.steps import ITEM_BYTES, STEP, fitting
+from pykvd.store.mvcc.record import FRESH, LEASED, MAIN_SHIFT, SUB_SHIFT, TOMBSTONE
+from pykvd.store.mvcc.sorted_keys import SortedKeys
+
+LiveEntry = int | tuple[int, int, int]
+#: Keys with their present or former entries in `live`.
+Page = tuple[list[bytes], list[LiveEntry]]
+#: A key and an end, as in requests.
+Resume = tuple[bytes, bytes]
+
+#: Records in order: their ids, their keys, and their entries for `live`, which for tombstones are
+#: the ids; None instead where all created a key.
+Slice = tuple[list[int], list[bytes], list[LiveEntry] | None]
+
+#: Bytes of the keys of a page, unless it has only one.
+PAGE_BYTES: Final = STEP * ITEM_BYTES
+#: The least number of creations and deletions to remember.
+TURNED: Final = 50_000
+
+
+class Index:
+    """Keys and the ids of their records."""
+
+    def __init__(self) -> None:
+        self.live: dict[bytes, LiveEntry] = {}
+        self.past: dict[bytes, list[int]] = {}
+        self._sorted = SortedKeys()
+        self._deleted = SortedKeys()
+        self._turned: list[int] = []
+        self._turned_keys: list[bytes] = []
+        #: Every creation and deletion after this revision is remembered.
+        self._turned_from = 0
+
+    def load(self, slices: Iterable[Slice]) -> None:
+        """Fill an empty index from the records of a store, in the order of their ids."""
+        live, past = self.live, self.past
+        record_id = 0
+        for ids, keys, entries in slices:
+            record_id = ids[-1]
+            if entries is None:
+                live.update(zip(keys, ids, strict=True))
+                continue
+            for each, key, entry in zip(ids, keys, entries, strict=True):
+                old = live.setdefault(key, entry)
+                if old != entry:
+                    past.setdefault(key, []).append(old if isinstance(old, int) else old[0])
+                    live[key] = entry
+                if each & TOMBSTONE:
+                    del live[key]
+                    past.setdefault(key, []).append(each)
+        self._sorted = SortedKeys(live)
+        self._deleted = SortedKeys(filterfalse(live.__contains__, past))
+        self._turned_from = record_id >> MAIN_SHIFT
+
+    def put(self, key: bytes, main: int, sub: int, leased: bool) -> tuple[int, int, int, int]:
+        """Record a put; returns `(id, create_revision, version, id of the version before or 0)`."""
+        record_id = main << MAIN_SHIFT | sub << SUB_SHIFT | (LEASED if leased else 0)
+        entry = self.live.get(key)
+        if entry is None:
+            record_id |= FRESH
+            self.live[key] = record_id
+            self._sorted.add(key)
+            if key in self.past:
+                self._deleted.remove(key)
+            self._turned.append(record_id)
+            self._turned_keys.append(key)
+            if len(self._turned) > 2 * TURNED:
+                self._forget_turned()
+            return record_id, main, 1, 0
+        if isinstance(entry, int):
+            previous, create, version = entry, entry >> MAIN_SHIFT, 2
+        else:
+            previous, create, version = entry
+            version += 1
+        self.live[key] = (record_id, create, version)
+        ids = self.past.get(key)
+        if ids is None:
+            self.past[key] = [previous]
+        else:
+            ids.append(previous)
+        return record_id, create, version, previous
+
+    def delete(self, keys: Sequence[bytes], main: int, sub: int) -> tuple[list[int], list[bytes]]:
+        """Record the deletion of live keys; returns the tombstones' ids, and the keys with a lease.
+
+        `sub` is the first one's.
+        """
+        live, past = self.live, self.past
+        first = main << MAIN_SHIFT | sub << SUB_SHIFT | TOMBSTONE
+        ids = list(range(first, first + (len(keys) << SUB_SHIFT), 1 << SUB_SHIFT))
+        leased = []
+        for key, record_id, entry in zip(keys, ids, map(live.pop, keys), strict=True):
+            previous = entry if isinstance(entry, int) else entry[0]
+            if previous & LEASED:
+                leased.append(key)
+            older = past.get(key)
+            if older is None:
+                past[key] = [previous, record_id]
+            else:
+                older += (previous, record_id)
+        if len(keys) == 1:
+            self._sorted.remove(keys[0])
+            self._deleted.add(keys[0])
+        else:
+            ascending = sorted(keys)
+            self._sorted.remove_all(ascending)
+            self._deleted.add_all(ascending)
+        self._turned += ids
+        self._turned_keys += keys
+        if len(self._turned) > 2 * TURNED:
+            self._forget_turned()
+        return ids, leased
+
+    def _forget_turned(self) -> None:
+        self._turned_from = self._turned[-TURNED - 1] >> MAIN_SHIFT
+        del self._turned[:-TURNED], self._turned_keys[:-TURNED]
+
+    def turned_since(self, revision: int) -> list[bytes] | None:
+        """The keys that were created or deleted after a revision, or None if it is too old."""
+        if revision < self._turned_from:
+            return None
+        first = bisect_left(self._turned, (revision + 1) << MAIN_SHIFT)
+        return list(dict.fromkeys(self._turned_keys[first:]))
+
+    def find(self, key: bytes) -> tuple[int, int, int] | None:
+        """`(id, create_revision, version)` of a live key."""
+        entry = self.live.get(key)
+        if isinstance(entry, int):
+            return entry, entry >> MAIN_SHIFT, 1
+        return entry
+
+    def keys(self, key: bytes, end: bytes, *, reverse: bool = False) -> Iterator[bytes]:
+        """Live keys in `[key, end)`, in order; an empty `end` means the single key."""
+        if not end:
+            return iter((key,) if key in self.live else ())
+        return _slice(self._sorted, key, end, reverse=reverse)
+
+    def count(self, key: bytes, end: bytes) -> int:
+        """Number of live keys in the range, in O(log n)."""
+        if not end:
+            return 1 if key in self.live else 0
+        first: int = self._sorted.bisect_left(key)
+        last: int = len(self._sorted) if end == FROM_KEY else self._sorted.bisect_left(end)
+        return max(0, last - first)
+
+    def id_at(self, key: bytes, revision: int) -> int:
+        """The id of the version of `key` that was current at `revision`, or 0."""
+        entry = self.entry_at(key, revision)
+        return entry if isinstance(entry, int) else entry[0]
+
+    def deletes(self, key: bytes, revision: int) -> bool:
+        """Whether a revision deletes the key; it may make it again."""
+        ids = self.past.get(key, ())
+        first, last = (bisect_left(ids, each << MAIN_SHIFT) for each in (revision, revision + 1))
+        return any(record_id & TOMBSTONE for record_id in ids[first:last])
+
+    def history(self, key: bytes, before: int, limit: int) -> list[int]:
+        """The ids of a key's last `limit` records below the id `before`, ascending."""
+        ids = self.past.get(key, [])
+        entry = self.live.get(key)
+        newest = [] if entry is None else ids_of([entry])
+        end = bisect_left(ids, before)
+        found = ids[max(0, end - limit) : end] + [each for each in newest if each < before]
+        return found[-limit:]
+
+    def deleted(self, key: bytes, end: bytes) -> Iterator[bytes]:
+        """Deleted keys in `[key, end)` that still have records, in order."""
+        if not end:
+            return iter((key,) if key in self.past and key not in self.live else ())
+        return _slice(self._deleted, key, end)
+
+    def _past_at(self, key: bytes, bound: int) -> int:
+        ids = self.past.get(key)
+        if not ids:
+            return 0
+        position = bisect_left(ids, bound)
+        if not position or ids[position - 1] & TOMBSTONE:
+            return 0
+        return ids[position - 1]
+
+    def page(
+        self, key: bytes, end: bytes, limit: int, *, reverse: bool = False
+    ) -> tuple[Page, Resume | None]:
+        """The keys of `first_keys` with their entries, and the remaining range."""
+        names, rest = self.first_keys(key, end, limit, reverse=reverse)
+        return (names, list(map(self.live.__getitem__, names))), rest
+
+    def first_keys(
+        self, key: bytes, end: bytes, limit: int, *, reverse: bool = False
+    ) -> tuple[list[bytes], Resume | None]:
+        """Up to `limit` live keys of a range, and the remaining range, None at the end."""
+        names = list(islice(self.keys(key, end, reverse=reverse), limit + 1))
+        return names, _rest(names, limit, key, end, reverse=reverse)
+
+    def page_at(
+        self, key: bytes, end: bytes, revision: int, limit: int, *, reverse: bool = False
+    ) -> tuple[Page, Resume | None]:
+        """As `page`, for an old revision; there may be fewer keys, because others are skipped.
+
+        It examines `limit` keys.
+        """
+        names, rest = [key], None
+        if end:
+            live = islice(self.keys(key, end, reverse=reverse), limit + 1)
+            deleted = islice(_slice(self._deleted, key, end, reverse=reverse), limit + 1)
+            names = sorted([*live, *deleted], reverse=reverse)[: limit + 1]
+            rest = _rest(names, limit, key, end, reverse=reverse)
+        found: list[bytes] = []
+        entries: list[LiveEntry] = []
+        get, bound = self.live.get, (revision + 1) << MAIN_SHIFT
+        for name in names:
+            # As `entry_at`, without a call for those that have not changed since.
+            entry = get(name, bound)
+            if (entry if isinstance(entry, int) else entry[0]) >= bound:
+                entry = self._past_at(name, bound)
+            if entry:
+                found.append(name)
+                entries.append(entry)
+        return (found, entries), rest
+
+    def entry_at(self, key: bytes, revision: int) -> LiveEntry:
+        """The entry of `live` for the version that was current at `revision`, or 0.
+
+        An id that is not FRESH means that the key was overwritten, but not how often.
+        """
+        entry = self.live.get(key)
+        if entry is not None:
+            record_id = entry if isinstance(entry, int) else entry[0]
+            if record_id >> MAIN_SHIFT <= revision:
+                return entry
+        return self._past_at(key, (revision + 1) << MAIN_SHIFT)
+
+    def compact_key(self, key: bytes, revision: int) -> list[int]:
+        """Remove the ids of `key` that a compaction at `revision` removes, and return them.
+
+        All versions after `revision` are kept, and the newest at or below it, unless that is a
+        tombstone older than `revision`.
+        """
+        ids = self.past.get(key)
+        if ids is None:
+            return []
+        bound = (revision + 1) << MAIN_SHIFT
+        entry = self.live.get(key)
+        current = entry if entry is None or isinstance(entry, int) else entry[0]
+        cut = bisect_right(ids, bound - 1)
+        if current is None or current >= bound:
+            newest = ids[cut - 1] if cut else 0
+            if not (newest & TOMBSTONE and newest >> MAIN_SHIFT < revision):
+                cut = max(0, cut - 1)
+        dropped = ids[:cut]
+        if cut < len(ids):
+            self.past[key] = ids[cut:]
+            return dropped
+        del self.past[key]
+        if current is None:
+            self._deleted.remove(key)
+        return dropped
+
+
+def ids_of(entries: Iterable[LiveEntry]) -> list[int]:
+    """The record ids of entries of `live`."""
+    return [entry if isinstance(entry, int) else entry[0] for entry in entries]
+
+
+def _slice(keys: SortedKeys, key: bytes, end: bytes, *, reverse: bool = False) -> Iterator[bytes]:
+    if end == FROM_KEY:
+        return cast(Iterator[bytes], keys.irange(key, None, reverse=reverse))
+    if key >= end:
+        return iter(())
+    return cast(Iterator[bytes], keys.irange(key, end, (True, False), reverse=reverse))
+
+
+def _rest(
+    names: list[bytes], limit: int, key: bytes, end: bytes, *, reverse: bool
+) -> Resume | None:
+    """Cut `names` to `limit` and PAGE_BYTES; returns the range of the others, if there are any."""
+    limit = min(limit, fitting(names, PAGE_BYTES))
+    if len(names) <= limit:
+        return None
+    following = names[limit]
+    del names[limit:]
+    return (key, following + b"\x00") if reverse else (following, end)

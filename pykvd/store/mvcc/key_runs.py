@@ -1,0 +1,66 @@
+"""Keys without values, as Ranges return them, kept until they change.
+
+Clients that list all keys do so repeatedly: kube-apiserver counts and measures its resources like
+this. A run is some neighbouring keys. It is encoded once, and compared with the index when it is
+asked for: comparing costs a fifth of encoding.
+"""
+
+from typing import NamedTuple
+
+from pykvd.common.keyrange import FROM_KEY
+from pykvd.store.mvcc.index import Index, Page, Resume
+
+#: Memory for encoded runs, with the lists that they are compared with.
+KEPT_BYTES = 16 << 20
+#: What those lists take for a key.
+LISTED_BYTES = 16
+
+
+class _Run(NamedTuple):
+    """What was found from one key to another."""
+
+    end: bytes
+    page: Page
+    encoded: bytes
+
+    @property
+    def size(self) -> int:
+        return len(self.encoded) + LISTED_BYTES * len(self.page[0])
+
+
+class KeyRuns:
+    """The runs that were read lately, by the key from which they were read."""
+
+    def __init__(self) -> None:
+        self._runs: dict[bytes, _Run] = {}
+        #: What all runs take.
+        self.kept_bytes = 0
+
+    def page(self, index: Index, start: Resume, limit: int) -> tuple[Page, Resume | None]:
+        """As `Index.page`, but up to where the run ended before, so that the next one is found too.
+
+        It may have grown to twice the limit since.
+        """
+        key, end = start
+        known = self._runs.get(key)
+        if known is None or (end != FROM_KEY and known.end >= end):
+            return index.page(key, end, limit)
+        page, rest = index.page(key, known.end, 2 * limit)
+        return page, (rest[0] if rest else known.end, end)
+
+    def find(self, key: bytes, page: Page) -> bytes | None:
+        """The encoded run from a key on, if it is still as this page of the index."""
+        known = self._runs.get(key)
+        return known.encoded if known and known.page == page else None
+
+    def keep(self, key: bytes, end: bytes, page: Page, encoded: bytes) -> None:
+        """Remember a run; the oldest are forgotten."""
+        self._forget(key)
+        run = self._runs[key] = _Run(end, page, encoded)
+        self.kept_bytes += run.size
+        while self.kept_bytes > KEPT_BYTES:
+            self._forget(next(iter(self._runs)))
+
+    def _forget(self, key: bytes) -> None:
+        if known := self._runs.pop(key, None):
+            self.kept_bytes -= known.size

@@ -1,0 +1,407 @@
+"""Reads Ranges at one revision in bounded steps, while writes and compactions continue.
+
+A long Range would block the thread. `RangeReader.steps` splits it: each step examines at most
+`store.step` keys, or reads about `STEP_BYTES` of records. The records of a revision stay readable
+until a later compaction is swept, so the answer is for that revision whatever happens between two
+steps.
+
+Sorting is bounded too: rows are sorted in runs, and the runs merged while the answer is read.
+"""
+
+from collections.abc import Callable, Generator, Iterable, Iterator
+from heapq import merge
+from itertools import islice
+from typing import NamedTuple, Protocol, TypeVar
+
+from pykvd.common.keyrange import FROM_KEY
+from pykvd.pb.rpc_pb2 import RangeRequest
+from pykvd.store.mvcc.backend import Backend
+from pykvd.store.mvcc.errors import CompactedError
+from pykvd.store.mvcc.index import Index, LiveEntry, Page, Resume, ids_of
+from pykvd.store.mvcc.key_runs import KeyRuns
+from pykvd.store.mvcc.record import (
+    FRESH,
+    LEASED,
+    MAIN_SHIFT,
+    encode_key,
+    encode_key_value,
+    parse,
+    without_value,
+)
+
+T = TypeVar("T")
+
+#: Bytes of records read in a step, unless one is larger. So few are still in the CPU's
+#: cache when they are joined.
+STEP_BYTES = 128 << 10
+#: Records looked up at once.
+READ_TOGETHER = 64
+#: Steps whose rows are sorted together: about a millisecond.
+RUN_STEPS = 2
+#: Bytes of values that are sorted in a step.
+SORTED_BYTES = 2 << 20
+UNLIMITED = 1 << 63
+
+
+class Readable(Protocol):
+    """The parts of a store that a Range reads."""
+
+    backend: Backend
+    index: Index
+    key_runs: KeyRuns
+    lease_of: dict[bytes, int]
+    revision: int
+    step: int
+    swept_revision: int
+
+    @property
+    def newest(self) -> int:
+        """The revision of the newest state, including the write in progress."""
+
+
+class Totals(NamedTuple):
+    """The fields of a RangeResponse besides its records."""
+
+    more: bool
+    total: int
+
+
+#: Framed KeyValues, those of a step together and often none, and in the end the totals.
+Steps = Generator[list[bytes], None, Totals]
+
+
+class Row(NamedTuple):
+    """The attributes of a key's version for sorting and filtering."""
+
+    key: bytes
+    entry: LiveEntry
+    record_id: int
+    create: int
+    version: int
+
+
+#: The sort value of a row and its position in the order of keys, as one number if possible: numbers
+#: are compared fastest, and the garbage collector ignores them.
+_Rank = int | tuple[bytes, int]
+_PLACE_BITS = 40
+_PLACES = (1 << _PLACE_BITS) - 1
+
+
+class RangeReader:
+    """One Range at a readable revision, or at that of the write in progress."""
+
+    def __init__(self, store: Readable, request: RangeRequest, revision: int) -> None:
+        self._store = store
+        self._step = store.step
+        #: The size of the largest value that is sorted.
+        self._largest = 1
+        self._request = request
+        self._revision = revision
+        self._limit = max(0, request.limit)
+        self._filtered = has_filters(request)
+        self._descending = request.sort_order == RangeRequest.DESCEND
+        #: For sorting: the keys and entries of the ranked rows, by position. Tuples of both would
+        #: keep the garbage collector busy.
+        self._placed: Page = [], []
+        self._mod_bounds = (request.min_mod_revision, request.max_mod_revision or UNLIMITED)
+        self._create_bounds = (
+            request.min_create_revision,
+            request.max_create_revision or UNLIMITED,
+        )
+        #: Keys in the range: known in advance, or counted while they are read.
+        self._total: int | None = None
+        self._counted = 0
+        if store.newest <= revision:
+            self._total = store.index.count(request.key, request.range_end)
+
+    def steps(self) -> Steps:
+        """Read it. Raises CompactedError once a sweep may have removed a part of it."""
+        return self.guarded(self._work())
+
+    def guarded(self, work: Generator[list[bytes], None, T]) -> Generator[list[bytes], None, T]:
+        """Run steps that read the revision; raises CompactedError as `steps`."""
+        while True:
+            try:
+                kvs = next(work)
+            except StopIteration as end:
+                result: T = end.value
+                return result
+            yield kvs
+            if self._revision < self._store.swept_revision:
+                raise CompactedError
+
+    def _work(self) -> Steps:
+        if self._total is None and self._request.range_end:
+            yield from self._count_back()
+        if self._request.count_only:
+            return (yield from self._count())
+        if self._request.sort_target == RangeRequest.KEY:
+            if self._lists_keys:
+                return (yield from self._all_keys())
+            return (yield from self._by_key())
+        return (yield from self._sorted())
+
+    def _count_back(self) -> Generator[list[bytes], None, None]:
+        """Compute the number of keys from the present one, if few keys have changed."""
+        index, key, end = self._store.index, self._request.key, self._request.range_end
+        then, now = self._revision, self._store.newest
+        total, turned = index.count(key, end), index.turned_since(then)
+        # A write in progress may change a key again between two steps.
+        most = self._step if now > self._store.revision else max(total, self._step)
+        if turned is None or len(turned) > most:
+            return
+        for start in range(0, len(turned), self._step):
+            if start:
+                yield []
+            for name in turned[start : start + self._step]:
+                if key <= name and (name < end or end == FROM_KEY):
+                    total += bool(index.entry_at(name, then)) - bool(index.entry_at(name, now))
+        self._total = total
+
+    def pages(self) -> Iterator[Page]:
+        """The keys of the range and their versions, in the order of keys, one step at a time."""
+        return self._pages(self._step)
+
+    def _pages(self, size: int) -> Iterator[Page]:
+        """The keys of the range, `size` at a time; pages may be empty."""
+        store, revision, reverse = self._store, self._revision, self._by_key_descending
+        rest: tuple[bytes, bytes] | None = (self._request.key, self._request.range_end)
+        while rest is not None:
+            page: Page
+            if store.newest <= revision:
+                page, rest = store.index.page(*rest, size, reverse=reverse)
+            else:
+                page, rest = store.index.page_at(*rest, revision, size, reverse=reverse)
+            self._counted += len(page[0])
+            yield page
+
+    def _totals(self, *, more: bool) -> Totals:
+        return Totals(more, self._counted if self._total is None else self._total)
+
+    @property
+    def _by_key_descending(self) -> bool:
+        return self._descending and self._request.sort_target == RangeRequest.KEY
+
+    def _count(self) -> Steps:
+        if self._total is None:
+            for _ in self._pages(self._step):
+                yield []
+        return self._totals(more=False)
+
+    def _by_key(self) -> Steps:
+        """Read in the order of keys, up to the first key after the limit."""
+        left = self._limit or UNLIMITED
+        bounded = not self._filtered and self._total is not None
+        for page in self._pages(min(self._step, left + 1) if bounded else self._step):
+            keys, entries = (yield from self._passing(page)) if self._filtered else page
+            wanted = max(0, left)
+            yield from self._read((keys[:wanted], entries[:wanted]))
+            left -= len(keys)
+            if left < 0 and self._total is not None:
+                break
+        return self._totals(more=left < 0)
+
+    @property
+    def _lists_keys(self) -> bool:
+        """Whether it is all keys of the newest state that are asked for, and nothing else."""
+        request = self._request
+        plain = not (self._limit or self._filtered or self._descending)
+        return plain and request.keys_only and bool(request.range_end) and self._total is not None
+
+    def _all_keys(self) -> Steps:
+        """Keys alone, of which many are as they were when they were last asked for."""
+        store, runs = self._store, self._store.key_runs
+        rest: Resume | None = (self._request.key, self._request.range_end)
+        while rest is not None:
+            key = rest[0]
+            if store.newest > self._revision:
+                page, rest = store.index.page_at(*rest, self._revision, self._step)
+                kvs = yield from self._without_values(page)
+                yield kvs
+                continue
+            page, rest = runs.page(store.index, rest, self._step)
+            encoded = runs.find(key, page)
+            if encoded is None:
+                kvs = yield from self._without_values(page)
+                encoded = b"".join(kvs)
+                if rest:
+                    runs.keep(key, rest[0], page, encoded)
+            yield [encoded]
+        return self._totals(more=False)
+
+    def _sorted(self) -> Steps:
+        """Read sorted by another attribute; without an order the limit comes first, as in etcd."""
+        limit, passed = self._limit, 0
+        early = limit and self._request.sort_order == RangeRequest.NONE and not self._filtered
+        window = limit + 1 if early else UNLIMITED
+        runs: list[list[_Rank]] = [[]]
+        for page in self._pages(self._step):
+            ranks = yield from self._ranks(page)
+            del ranks[max(0, window - passed) :]
+            passed += len(ranks)
+            together = self._comparable
+            for start in range(0, len(ranks) or 1, together):
+                runs[-1] += ranks[start : start + together]
+                if len(runs[-1]) >= RUN_STEPS * together:
+                    self._finish(runs[-1])
+                    runs.append([])
+                yield []
+            if passed >= window and self._total is not None:
+                break
+        self._finish(runs[-1])
+        order = islice(merge(*runs, reverse=self._descending), limit or None)
+        keys, entries = self._placed
+        while places := [self._place(rank) for rank in islice(order, self._comparable)]:
+            yield from self._read(
+                ([keys[each] for each in places], [entries[each] for each in places])
+            )
+        # Freeing all values takes long too.
+        while len(runs) > 1:
+            runs.pop().clear()
+            yield []
+        return self._totals(more=0 < limit < passed)
+
+    @property
+    def _comparable(self) -> int:
+        """How many rows a step sorts: comparing two values may read both to their ends."""
+        return max(1, min(self._step, SORTED_BYTES // self._largest))
+
+    def _place(self, rank: _Rank) -> int:
+        place = rank & _PLACES if isinstance(rank, int) else rank[1]
+        return _PLACES - place if self._descending else place
+
+    def _finish(self, run: list[_Rank]) -> None:
+        """Sort a run, and drop rows that cannot be among the first `limit`."""
+        run.sort(reverse=self._descending)
+        if self._limit:
+            del run[self._limit :]
+
+    def _ranks(self, page: Page) -> Generator[list[bytes], None, list[_Rank]]:
+        """The sort values of a page's rows that pass the filters; equal ones stay in key order."""
+        rows = yield from self.rows(page)
+        if self._filtered:
+            rows = list(filter(self._passes, rows))
+        first = len(self._placed[0])
+        places = range(first, first + len(rows))
+        if self._descending:
+            places = range(_PLACES - first, _PLACES - first - len(rows), -1)
+        self._placed[0].extend([row.key for row in rows])
+        self._placed[1].extend([row.entry for row in rows])
+        ranks: Iterable[int]
+        match self._request.sort_target:
+            case RangeRequest.VERSION:
+                ranks = (row.version for row in rows)
+            case RangeRequest.CREATE:
+                ranks = (row.create for row in rows)
+            case RangeRequest.MOD:
+                ranks = (row.record_id >> MAIN_SHIFT for row in rows)
+            case _:
+                values = yield from self.convert([row.record_id for row in rows], value_of)
+                self._largest = max([self._largest, *map(len, values)])
+                return list(zip(values, places, strict=True))
+        return [rank << _PLACE_BITS | place for rank, place in zip(ranks, places, strict=True)]
+
+    def _passing(self, page: Page) -> Generator[list[bytes], None, Page]:
+        rows = yield from self.rows(page)
+        rows = list(filter(self._passes, rows))
+        return [row.key for row in rows], [row.entry for row in rows]
+
+    def _passes(self, row: Row) -> bool:
+        (low, high), (first, last) = self._mod_bounds, self._create_bounds
+        return low <= row.record_id >> MAIN_SHIFT <= high and first <= row.create <= last
+
+    def rows(self, page: Page) -> Generator[list[bytes], None, list[Row]]:
+        """The rows of a page; older versions may have to be read from the store."""
+        keys, entries = page
+        overwritten = [each for each in entries if isinstance(each, int) and not each & FRESH]
+        versions = yield from self.convert(overwritten, _create_and_version)
+        read = iter(versions)
+        rows = []
+        for key, entry in zip(keys, entries, strict=True):
+            if not isinstance(entry, int):
+                rows.append(Row(key, entry, *entry))
+            elif entry & FRESH:
+                rows.append(Row(key, entry, entry, entry >> MAIN_SHIFT, 1))
+            else:
+                rows.append(Row(key, entry, entry, *next(read)))
+        return rows
+
+    def _read(self, wanted: Page) -> Generator[list[bytes], None, None]:
+        """The records; fewer at a time if they are large."""
+        if self._request.keys_only:
+            kvs = yield from self._without_values(wanted)
+            yield kvs
+        else:
+            yield from self._records(ids_of(wanted[1]))
+
+    def _records(self, ids: list[int]) -> Iterator[list[bytes]]:
+        """Read records, STEP_BYTES at a time; yields at least once."""
+        kvs: list[bytes] = []
+        start, left = 0, STEP_BYTES
+        while start < len(ids):
+            asked = ids[start : start + READ_TOGETHER]
+            some = self._store.backend.get_some(asked, left)
+            start += len(some)
+            kvs += some
+            left -= sum(map(len, some))
+            if start < len(ids) and (left <= 0 or len(some) < len(asked)):
+                yield kvs
+                kvs, left = [], STEP_BYTES
+        yield kvs
+
+    def convert(
+        self, ids: list[int], part: Callable[[bytes], T]
+    ) -> Generator[list[bytes], None, list[T]]:
+        """Read records in steps, and return a part of each."""
+        parts: list[T] = []
+        for records in self._records(ids):
+            parts += map(part, records)
+            if len(parts) < len(ids):
+                yield []
+        return parts
+
+    def _without_values(self, wanted: Page) -> Generator[list[bytes], None, list[bytes]]:
+        """Take most fields from the index, so that large records need not be read."""
+        store, live = self._store, self._store.index.live
+        kvs: list[bytes] = []
+        #: The positions and records of keys whose entries in the index are incomplete.
+        places, ids = [], []
+        for key, entry in zip(*wanted, strict=True):
+            if isinstance(entry, int):
+                record_id, create, version = entry, entry >> MAIN_SHIFT, 1
+            else:
+                record_id, create, version = entry
+            mod = record_id >> MAIN_SHIFT
+            if not record_id & LEASED and (version > 1 or record_id & FRESH):
+                kvs.append(encode_key(key, create, mod, version))
+            elif record_id & LEASED and live.get(key) == entry:
+                lease = store.lease_of[key]
+                kvs.append(encode_key_value(key, create, mod, version, b"", lease))
+            else:
+                places.append(len(kvs))
+                ids.append(record_id)
+                kvs.append(b"")
+        read = yield from self.convert(ids, without_value)
+        for place, framed in zip(places, read, strict=True):
+            kvs[place] = framed
+        return kvs
+
+
+def value_of(framed: bytes) -> bytes:
+    """The value in a record."""
+    return parse(framed).value
+
+
+def _create_and_version(framed: bytes) -> tuple[int, int]:
+    kv = parse(framed)
+    return kv.create_revision, kv.version
+
+
+def has_filters(request: RangeRequest) -> bool:
+    """Whether a Range filters keys by their revisions."""
+    return bool(
+        request.min_mod_revision
+        or request.max_mod_revision
+        or request.min_create_revision
+        or request.max_create_revision
+    )

@@ -1,0 +1,157 @@
+"""Checks Ranges and builds their responses from stored bytes, also within transactions."""
+
+from collections.abc import Generator, Sequence
+from typing import Final
+
+from pykvd.common.errors import Failure, RpcError
+from pykvd.common.protowire import (
+    HEADER_REVISION,
+    RANGE_COUNT,
+    RANGE_COUNT_ONE,
+    RANGE_MORE,
+    RESPONSE_HEADER,
+    RESPONSE_PUT,
+    RESPONSE_RANGE,
+    SMALL_VARINTS,
+    TXN_RESPONSES,
+    TXN_SUCCEEDED,
+    varint,
+)
+from pykvd.pb.rpc_pb2 import RangeRequest
+from pykvd.store.mvcc.comparisons import holds_in_steps
+from pykvd.store.mvcc.errors import CompactedError, FutureRevisionError
+from pykvd.store.mvcc.operations import Op, RangeOp, TxnOp
+from pykvd.store.mvcc.store import Store
+
+_SORT_ORDERS: Final = frozenset(RangeRequest.SortOrder.values())
+_SORT_TARGETS: Final = frozenset(RangeRequest.SortTarget.values())
+#: The bytes of an operation's header before the revision, by the length of that.
+_OP_HEADERS: Final = tuple(
+    RESPONSE_HEADER + SMALL_VARINTS[width + 1] + HEADER_REVISION for width in range(11)
+)
+
+
+def check_range(request: RangeOp) -> None:
+    """Raise the API's error for a malformed Range."""
+    if not request.key:
+        raise Failure.EMPTY_KEY.error()
+    options = request.options
+    if options is not None and (
+        options.sort_order not in _SORT_ORDERS or options.sort_target not in _SORT_TARGETS
+    ):
+        raise Failure.INVALID_SORT_OPTION.error()
+
+
+def check_revision(store: Store, revision: int) -> None:
+    """Raise the API's error for a revision that cannot be read; 0 is the newest."""
+    if revision == 0:
+        return
+    try:
+        store.check_revision(revision)
+    except FutureRevisionError:
+        raise Failure.FUTURE_REVISION.error() from None
+    except CompactedError:
+        raise Failure.COMPACTED.error() from None
+
+
+def encode_range(store: Store, header: bytes, request: RangeOp) -> bytes | None:
+    """Answer a Range whose revision is checked; None if its range takes more than a step."""
+    revision = request.revision
+    if request.options is not None:
+        result = store.brief_range(request.options, revision)
+        if result is None:
+            return None
+        return b"".join([header, *result.kvs, encode_totals(result.more, result.count)])
+    store.ranges += 1
+    framed = store.get_at(request.key, revision) if revision > 0 else store.get(request.key)
+    return header if framed is None else header + framed + RANGE_COUNT_ONE
+
+
+def encode_totals(more: bool, count: int) -> bytes:
+    """The last fields of a RangeResponse."""
+    return (RANGE_MORE if more else b"") + (RANGE_COUNT + varint(count) if count else b"")
+
+
+def op_header(revision: int) -> bytes:
+    """The header of an operation inside a transaction: the revision alone."""
+    text = varint(revision)
+    return _OP_HEADERS[len(text)] + text
+
+
+def op_prefix(tag: bytes, size: int) -> bytes:
+    """The bytes before an operation's response of `size` bytes in a TxnResponse."""
+    inner = tag + varint(size)
+    return TXN_RESPONSES + varint(len(inner) + size) + inner
+
+
+#: The bytes before the revision in the response to a put without `prev_kv`, by the length of that.
+_PUT_RESPONSES: Final = tuple(
+    op_prefix(RESPONSE_PUT, len(head) + width) + head for width, head in enumerate(_OP_HEADERS)
+)
+
+
+def put_response(revision: int) -> bytes:
+    """The field of a TxnResponse for a put without `prev_kv`."""
+    text = varint(revision)
+    return _PUT_RESPONSES[len(text)] + text
+
+
+# Long transactions of Ranges alone
+
+
+def ranges_of(ops: Sequence[Op]) -> list[RangeOp]:
+    """The Ranges among operations."""
+    return [op for op in ops if isinstance(op, RangeOp)]
+
+
+def oldest_revision(store: Store, request: TxnOp) -> int:
+    """The oldest revision that a transaction of Ranges alone may read now."""
+    wanted = [op.revision for op in ranges_of(request.success + request.failure)]
+    readable = [each for each in wanted if each > 0 and each >= store.compact_revision]
+    return min([store.revision, *readable])
+
+
+def read_in_steps(store: Store, request: TxnOp) -> Generator[list[bytes], None, None]:
+    """Run a transaction of Ranges alone in bounded steps, on the state at this call.
+
+    The revisions that it reads must be held. Each step yields some or no pieces of the TxnResponse
+    without its header, and raises RpcError if a Range fails.
+    """
+    refusals = [_refusal(store, ops) for ops in (request.failure, request.success)]
+    return _read_in_steps(store, request, store.revision, refusals)
+
+
+def _refusal(store: Store, ops: Sequence[Op]) -> RpcError | None:
+    try:
+        for op in ranges_of(ops):
+            check_revision(store, op.revision)
+    except RpcError as error:
+        return error
+    return None
+
+
+def _read_in_steps(
+    store: Store, request: TxnOp, revision: int, refusals: Sequence[RpcError | None]
+) -> Generator[list[bytes], None, None]:
+    succeeded = True
+    for compare in request.compare:
+        if not (yield from holds_in_steps(store, compare, revision)):
+            succeeded = False
+            break
+    if refusal := refusals[succeeded]:
+        raise refusal
+    header = op_header(revision)
+    answer = [[TXN_SUCCEEDED]] if succeeded else []
+    for op in ranges_of(request.success if succeeded else request.failure):
+        body, size = [[header]], len(header)
+        steps = store.steps(op.message, op.revision if op.revision > 0 else revision)
+        while True:
+            try:
+                body.append(next(steps))
+            except StopIteration as end:
+                body.append([encode_totals(*end.value)])
+                break
+            size += sum(map(len, body[-1]))
+            yield []
+        answer += ([op_prefix(RESPONSE_RANGE, size + len(body[-1][0]))], *body)
+    yield from answer

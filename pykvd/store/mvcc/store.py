@@ -1,0 +1,468 @@
+"""The key-value store with all its revisions: ranges, writes, compaction.
+
+One thread drives it. A write is `begin()`, then puts and deletes, which take effect at once (later
+operations of the same request see them), then `end()`. A write never fails half way, because
+callers check leases, missing keys and revisions before the first change. A long write is
+`suspended` between its steps: `get` and `range` then answer from `revision`, the last whole one,
+while the index already has a part of the next.
+
+Invariant: `revision` is the main revision of the newest record, or 1 in an empty store;
+`compact_revision` is -1 until the first compaction, and every revision from it on is readable. An
+earlier one is still readable while `holding` it, because a sweep waits until `held_before` returns
+False.
+"""
+
+from bisect import bisect_left
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import contextmanager
+from dataclasses import dataclass
+from itertools import compress
+from typing import Protocol
+
+from pykvd.common.steps import ITEM_BYTES, STEP, Budget, Work
+from pykvd.pb.rpc_pb2 import RangeRequest, RangeResponse
+from pykvd.store.mvcc.backend import Backend
+from pykvd.store.mvcc.errors import CompactedError, FutureRevisionError
+from pykvd.store.mvcc.index import Index, LiveEntry, Slice, ids_of
+from pykvd.store.mvcc.key_runs import KeyRuns
+from pykvd.store.mvcc.ranges import RangeReader, Steps, has_filters
+from pykvd.store.mvcc.record import (
+    FRESH,
+    HEAD_BYTES,
+    LEASED,
+    MAIN_SHIFT,
+    TOMBSTONE,
+    are_fresh,
+    encode_key_value,
+    encode_tombstones,
+    keys_of,
+    value_size,
+)
+from pykvd.store.mvcc.tables import META_TABLE
+
+#: Records that are loaded together at a start.
+LOADED_TOGETHER = 1000
+#: A Range is answered at once if its records take no more than this many steps to copy.
+BRIEF_STEPS = 4
+#: Records that a sweep removes in a step, if keys have many versions.
+SWEPT_TOGETHER = 5000
+COMPACT_KEY = b"compact_revision"
+
+
+class Event:
+    """One change of one key, in the order of the changes of its revision.
+
+    `framed` is the record: a framed KeyValue, with only the key if the id is a TOMBSTONE.
+    """
+
+    __slots__ = ("framed", "key", "record_id")
+
+    def __init__(self, key: bytes, record_id: int, framed: bytes) -> None:
+        self.key = key
+        self.record_id = record_id
+        self.framed = framed
+
+
+class StoredEvents:
+    """The events from the record id `first` to the revision `last`, read as they are needed.
+
+    A long write has these instead of a list. They are complete until a sweep passes them.
+    """
+
+    def __init__(self, backend: Backend, first: int, last: int, step: int) -> None:
+        self._backend = backend
+        self._ids = first, (last + 1) << MAIN_SHIFT
+        self._step = step
+
+    def __iter__(self) -> Iterator[Event]:
+        # A quarter of a step is read at a time.
+        (first, end), limit = self._ids, -(-self._step // 4)
+        while True:
+            ids, records = self._backend.slice_since(first, limit, limit * ITEM_BYTES)
+            del ids[bisect_left(ids, end) :]
+            if not ids:
+                return
+            yield from map(Event, keys_of(records), ids, records)
+            first = ids[-1] + 1
+
+
+#: The events of one revision, in order.
+Events = list[Event] | StoredEvents
+
+
+@dataclass(slots=True)
+class RangeResult:
+    """The result of a Range, in pieces for a RangeResponse."""
+
+    kvs: list[bytes]
+    more: bool
+    count: int
+
+
+class Accounts(Protocol):
+    """Keeps sums over the live keys."""
+
+    def prepare(self, keys: list[bytes], budget: Budget) -> Work[None]:
+        """Do the long part of the next `change`, which deletes these keys, in steps."""
+
+    def change(self, keys: Sequence[bytes], value: bytes | None) -> None:
+        """Note that keys are about to get a value, or with None to be deleted."""
+
+
+class Store:
+    """All versions of all keys since the last compaction."""
+
+    def __init__(self, backend: Backend) -> None:
+        self.backend = backend
+        #: Keys that a long read or write handles in a step.
+        self.step = STEP
+        self.index = Index()
+        self.key_runs = KeyRuns()
+        self.revision = 1
+        self.compact_revision = -1
+        #: Records that only earlier revisions need may have been removed.
+        self.swept_revision = -1
+        self._held: dict[object, int] = {}
+        #: Called when a long read begins to hold a revision; the simulation notes the time.
+        self.held: Callable[[], object] = lambda: None
+        #: Called when a revision is no longer held.
+        self.released: Callable[[], object] = lambda: None
+        #: Set while there are quotas.
+        self.accounts: Accounts | None = None
+        #: Lease id of each live key that has one.
+        self.lease_of: dict[bytes, int] = {}
+        #: Whether a write in progress has paused, so that callers are not part of it.
+        self.suspended = False
+        self._main = 0
+        self._sub = 0
+        self._events: list[Event] = []
+        #: Operations on keys since the start, including those in transactions.
+        self.ranges = self.puts = self.deletes = 0
+        #: Records that compactions removed.
+        self.compacted_records = 0
+
+    def load(
+        self,
+        wanted: Callable[[bytes], bool] | None = None,
+        seen: Callable[[list[int], list[bytes]], None] = lambda _ids, _records: None,
+    ) -> None:
+        """Rebuild the index from the backend's committed records; `seen` gets all of them.
+
+        With `wanted` it has only the keys for which that returns True, and those with a lease. That
+        takes little memory and is enough for changing these keys.
+        """
+        self.index = Index()
+        self.key_runs = KeyRuns()
+        self.lease_of.clear()
+        slices = self._slices(seen)
+        self.index.load(_chosen(slices, wanted) if wanted else slices)
+        # A key has the lease of its last leased record only if that is its newest record.
+        for key in list(self.lease_of):
+            found = self.index.find(key)
+            if not (found and found[0] & LEASED):
+                del self.lease_of[key]
+        for key, value in self.backend.table(META_TABLE):
+            if key == COMPACT_KEY:
+                self.compact_revision = int(value)
+        self.revision = max(self.revision, self.compact_revision)
+        self.swept_revision = self.compact_revision
+
+    def _slices(self, seen: Callable[[list[int], list[bytes]], None]) -> Iterator[Slice]:
+        """The records as the index wants them; notes leases and the revision."""
+        for ids, records in self.backend.environment.slices(LOADED_TOGETHER):
+            keys = keys_of(records)
+            seen(ids, records)
+            self.revision = max(self.revision, ids[-1] >> MAIN_SHIFT)
+            if are_fresh(ids):
+                yield ids, keys, None
+            else:
+                yield ids, keys, self._entries(ids, keys, records)
+
+    def _entries(self, ids: list[int], keys: list[bytes], records: list[bytes]) -> list[LiveEntry]:
+        """The index's entries; parses the records whose ids do not tell all, and notes leases."""
+        entries: list[LiveEntry] = list(ids)
+        places = [
+            place
+            for place, each in enumerate(ids)
+            if each & LEASED or not each & (FRESH | TOMBSTONE)
+        ]
+        # One message of many is parsed in a fraction of the time that many messages take.
+        parsed = RangeResponse.FromString(b"".join(map(records.__getitem__, places)))
+        for place, kv in zip(places, parsed.kvs, strict=True):
+            each = ids[place]
+            if not each & FRESH:
+                entries[place] = each, kv.create_revision, kv.version
+            if each & LEASED:
+                self.lease_of[keys[place]] = kv.lease
+        return entries
+
+    # Reads
+
+    def check_revision(self, revision: int) -> None:
+        """Raise CompactedError or FutureRevisionError when `revision` cannot be read."""
+        if revision > self.revision:
+            raise FutureRevisionError
+        if revision < self.compact_revision:
+            raise CompactedError
+
+    def get(self, key: bytes) -> bytes | None:
+        """The framed KeyValue of a live key."""
+        if self.suspended:
+            return self.get_at(key, self.revision)
+        entry = self.index.live.get(key)
+        if entry is None:
+            return None
+        return self.backend.get(entry if isinstance(entry, int) else entry[0])
+
+    def size_of(self, key: bytes) -> int:
+        """The bytes of a live key and its value; 0 for any other key."""
+        entry = self.index.live.get(key)
+        if entry is None:
+            return 0
+        record_id = entry if isinstance(entry, int) else entry[0]
+        return len(key) + value_size(self.backend.head(record_id, len(key) + HEAD_BYTES))
+
+    def get_at(self, key: bytes, revision: int) -> bytes | None:
+        """The framed KeyValue of a key as of a revision; None also if it was compacted."""
+        if revision < self.compact_revision:
+            return None
+        record_id = self.index.id_at(key, revision)
+        return self.backend.get(record_id) if record_id else None
+
+    def history(self, key: bytes, before: int, limit: int) -> list[int]:
+        """The ids of the last `limit` changes of a key before a revision, ascending.
+
+        The first one may be from a compacted revision, whose record is still needed.
+        """
+        ids = self.index.history(key, min(before, self.revision + 1) << MAIN_SHIFT, limit)
+        held = bisect_left(ids, (self.compact_revision + 1) << MAIN_SHIFT)
+        if held and not ids[held - 1] & TOMBSTONE:
+            held -= 1
+        return ids[held:]
+
+    def deleted(self, key: bytes, end: bytes) -> Iterator[tuple[bytes, int]]:
+        """Deleted keys of a range, with the revision of the deletion; 0 if no value is left."""
+        for name in self.index.deleted(key, end):
+            revision = self.index.past[name][-1] >> MAIN_SHIFT
+            held = revision > self.compact_revision and self.index.id_at(name, revision - 1)
+            yield name, revision if held else 0
+
+    @property
+    def newest(self) -> int:
+        """The revision of the newest state, including the write in progress."""
+        return self.revision + 1 if self._sub else self.revision
+
+    def range(self, request: RangeRequest, revision: int = 0) -> RangeResult:
+        """Answer a Range at `revision`; 0 or less means the newest state, including this write.
+
+        The revision must have been checked. This never pauses: clients' Ranges use `brief_range`,
+        and `steps` if that fails.
+        """
+        self.ranges += 1
+        kvs: list[bytes] = []
+        steps = RangeReader(self, request, self._read_at(revision)).steps()
+        while True:
+            try:
+                kvs += next(steps)
+            except StopIteration as end:
+                more, count = end.value
+                return RangeResult(kvs, more, count)
+
+    def brief_range(self, request: RangeRequest, revision: int = 0) -> RangeResult | None:
+        """As `range`, but None if that takes more than about a step."""
+        revision = self._read_at(revision)
+        if not request.range_end:
+            if revision < self.newest or request.keys_only or not is_by_key_unfiltered(request):
+                return self.range(request, revision)
+        elif revision < self.newest:
+            return None
+        if request.keys_only or not is_by_key_unfiltered(request):
+            return self._few(request, revision)
+        result = self._plain(request)
+        self.ranges += result is not None
+        return result
+
+    def _read_at(self, revision: int) -> int:
+        if revision > 0:
+            return revision
+        return self.revision if self.suspended else self.newest
+
+    def _few(self, request: RangeRequest, revision: int) -> RangeResult | None:
+        """Answer a Range with options if a few steps are enough."""
+        kvs: list[bytes] = []
+        steps = RangeReader(self, request, revision).steps()
+        try:
+            for _ in range(BRIEF_STEPS):
+                kvs += next(steps)
+        except StopIteration as end:
+            self.ranges += 1
+            more, count = end.value
+            return RangeResult(kvs, more, count)
+        return None
+
+    def steps(self, request: RangeRequest, revision: int) -> Steps:
+        """Answer a Range at a revision, which must have been checked, `step` keys at a time.
+
+        Other code may use the store between the steps; `holding` the revision keeps it readable.
+        """
+        self.ranges += 1
+        return RangeReader(self, request, revision).steps()
+
+    @contextmanager
+    def holding(self, revision: int) -> Iterator[Callable[[], None]]:
+        """Keep the records of a readable revision from being swept; yields a function to end it."""
+        reader = object()
+        self._held[reader] = revision
+        self.held()
+
+        def release() -> None:
+            if self._held.pop(reader, None) is not None:
+                self.released()
+
+        try:
+            yield release
+        finally:
+            release()
+
+    def held_before(self, revision: int) -> bool:
+        """Whether a read in progress needs what a sweep for `revision` would remove."""
+        return any(held < revision for held in self._held.values())
+
+    @property
+    def sweepable(self) -> int:
+        """The highest revision that a sweep may be for now."""
+        return min([self.compact_revision, *self._held.values()])
+
+    def _plain(self, request: RangeRequest) -> RangeResult | None:
+        """Answer a plain Range of the newest state, unless it has many keys or bytes."""
+        index, key, end = self.index, request.key, request.range_end
+        if not (end or request.count_only):
+            framed = self.get(key)
+            return RangeResult([], False, 0) if framed is None else RangeResult([framed], False, 1)
+        count = index.count(key, end)
+        if request.count_only:
+            return RangeResult([], False, count)
+        limit = request.limit if 0 < request.limit < count else count
+        if limit > self.step:
+            return None
+        descending = request.sort_order == RangeRequest.DESCEND
+        (_, entries), _ = index.page(key, end, limit, reverse=descending)
+        kvs = self.backend.get_some(ids_of(entries), BRIEF_STEPS * self.step * ITEM_BYTES)
+        return RangeResult(kvs, limit < count, count) if len(kvs) == limit else None
+
+    # Writes
+
+    def begin(self) -> int:
+        """Start a write; returns its revision, which counts only if it changes anything."""
+        self._main = self.revision + 1
+        self._sub = 0
+        return self._main
+
+    @property
+    def changed(self) -> bool:
+        """Whether the write in progress has changed anything."""
+        return self._sub > 0
+
+    @property
+    def changes(self) -> int:
+        """How many changes the write in progress has made."""
+        return self._sub
+
+    def put(self, key: bytes, value: bytes, lease: int) -> int:
+        """Put a key; returns the record id of the version before, or 0."""
+        self.puts += 1
+        if self.accounts is not None:
+            self.accounts.change((key,), value)
+        record_id, create, version, previous = self.index.put(
+            key, self._main, self._sub, lease != 0
+        )
+        framed = encode_key_value(key, create, self._main, version, value, lease)
+        if lease:
+            self.lease_of[key] = lease
+        elif previous & LEASED:
+            del self.lease_of[key]
+        self._record(key, record_id, framed)
+        return previous
+
+    def delete(self, *keys: bytes) -> list[tuple[bytes, int]]:
+        """Delete live keys; returns those that had a lease, with its id."""
+        self.deletes += len(keys)
+        if self.accounts is not None:
+            self.accounts.change(keys, None)
+        ids, leased = self.index.delete(keys, self._main, self._sub)
+        tombstones = encode_tombstones(keys)
+        self.backend.add_all(ids, tombstones)
+        self._sub += len(keys)
+        if self._sub <= self.step:
+            self._events += map(Event, keys, ids, tombstones)
+        return [(key, self.lease_of.pop(key)) for key in leased]
+
+    def _record(self, key: bytes, record_id: int, framed: bytes) -> None:
+        self.backend.add(record_id, framed)
+        self._events.append(Event(key, record_id, framed))
+        self._sub += 1
+
+    def end(self) -> Events:
+        """Finish the write; returns its events, which are empty if it changed nothing."""
+        if not self._sub:
+            return []
+        self.revision = self._main
+        count, self._sub = self._sub, 0
+        events, self._events = self._events, []
+        if count > self.step:
+            return StoredEvents(self.backend, self._main << MAIN_SHIFT, self._main, self.step)
+        return events
+
+    # Compaction
+
+    def compact(self, revision: int) -> None:
+        """Make revisions below `revision` unreadable. `sweep` removes their records."""
+        if revision > self.revision:
+            raise FutureRevisionError
+        if revision <= self.compact_revision:
+            raise CompactedError
+        self.compact_revision = revision
+        self.backend.set(META_TABLE, COMPACT_KEY, str(revision).encode())
+
+    def sweep(self, batch: int, revision: int | None = None) -> Iterator[None]:
+        """Remove the records of the last compaction; yields after `batch` keys or many records.
+
+        With an earlier `revision` it removes only what a compaction at that one would.
+        """
+        if revision is None:
+            revision = self.compact_revision
+        self.swept_revision = max(self.swept_revision, revision)
+        past, records = self.index.past, 0
+        for position, key in enumerate(list(past), 1):
+            # A sweep may be given up at any yield, so each part is a whole, earlier compaction.
+            while len(ids := past.get(key, [])) > SWEPT_TOGETHER:
+                earlier = ids[SWEPT_TOGETHER] >> MAIN_SHIFT
+                if earlier >= revision or not self._sweep_key(key, earlier):
+                    break
+                yield
+            records += self._sweep_key(key, revision)
+            if position % batch == 0 or records >= SWEPT_TOGETHER:
+                records = 0
+                yield
+
+    def _sweep_key(self, key: bytes, revision: int) -> int:
+        removed = self.index.compact_key(key, revision)
+        self.compacted_records += len(removed)
+        self.backend.remove(removed)
+        return len(removed)
+
+
+def _chosen(slices: Iterable[Slice], wanted: Callable[[bytes], bool]) -> Iterator[Slice]:
+    """Records of wanted keys, and of those that have or had a lease."""
+    leased: set[bytes] = set()
+    for ids, keys, entries in slices:
+        leased.update(key for each, key in zip(ids, keys, strict=True) if each & LEASED)
+        chosen = [key in leased or wanted(key) for key in keys]
+        if any(chosen):
+            some = entries and list(compress(entries, chosen))
+            yield list(compress(ids, chosen)), list(compress(keys, chosen)), some
+
+
+def is_by_key_unfiltered(request: RangeRequest) -> bool:
+    """Whether a Range is sorted by key and has no filters."""
+    return request.sort_target == RangeRequest.KEY and not has_filters(request)

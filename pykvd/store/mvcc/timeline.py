@@ -1,0 +1,193 @@
+"""The times of revisions: samples of (time, newest revision), at most one per second.
+
+A sample is taken with the first change that comes a second or more after the last sample, and has
+the revision that was the newest just before that change. So all changes between two samples were
+made within a second after the first of them. A state outside of such busy seconds is known exactly,
+one inside of them with a resolution of a second.
+
+Times come from the log, hence all members have the same samples. They are from the proposers'
+clocks, which may be wrong. A time up to TOLERANCE_NS before the last sample counts as that one's.
+An earlier one shows that a clock was wrong, this one or those before: a *break*. The side with more
+samples wins and the other's are dropped; until then the times about which the two disagree are
+uncertain, as are samples in the future. Changes dated by the wrong clock have no time of their own:
+a *vague* sample means that the changes after it were made some time before the next sample.
+"""
+
+from array import array
+from bisect import bisect_left, bisect_right
+from collections.abc import Iterable, Iterator
+from struct import Struct
+
+from pykvd.store.mvcc.errors import UncertainTimeError
+
+TABLE = "time"
+RESOLUTION_NS = 1_000_000_000
+#: Clocks that differ by less count as equal.
+TOLERANCE_NS = 10 * RESOLUTION_NS
+#: Enough for three days with a change every second; the oldest are dropped first.
+MAX_SAMPLES = 1 << 18
+#: So many samples do not outvote earlier ones: a wrong clock may come right after the first change.
+FEW = 3
+#: Most breaks that are remembered separately.
+MAX_BREAKS = 8
+#: The revision of an empty store.
+EMPTY = 1
+
+#: An entry of the table; without a value it is deleted.
+Entry = tuple[bytes, bytes | None]
+
+_U64 = Struct(">Q")
+#: Marks the revision of a vague sample in the table.
+_VAGUE = 1 << 63
+
+
+class Timeline:
+    """Samples in the order of revisions, and except for the breaks also of time."""
+
+    def __init__(self) -> None:
+        self._times = array("Q")
+        self._revisions = array("Q")
+        #: Positions of samples that are earlier than the one before them.
+        self._breaks: list[int] = []
+        #: Times of vague samples.
+        self._vague: set[int] = set()
+
+    def __len__(self) -> int:
+        return len(self._times)
+
+    def load(self, entries: Iterable[tuple[bytes, bytes]]) -> None:
+        """Load the entries of the store's table."""
+        samples = [(_U64.unpack(value)[0], _U64.unpack(key)[0]) for key, value in entries]
+        self._vague = {time_ns for revision, time_ns in samples if revision & _VAGUE}
+        samples = sorted((revision & ~_VAGUE, time_ns) for revision, time_ns in samples)
+        self._times = array("Q", [time_ns for _, time_ns in samples])
+        self._revisions = array("Q", [revision for revision, _ in samples])
+        self._find_breaks(range(1, len(samples)))
+
+    def _find_breaks(self, positions: Iterable[int]) -> None:
+        times = self._times
+        self._breaks = [each for each in positions if times[each] < times[each - 1]]
+
+    def is_due(self, time_ns: int) -> bool:
+        """Whether a change at that time begins a new sample."""
+        if not self._times:
+            return True
+        for end in (*self._breaks, len(self._times)):
+            if -TOLERANCE_NS < time_ns - self._times[end - 1] < RESOLUTION_NS:
+                return False
+        return True
+
+    def note(self, time_ns: int, revision: int) -> list[Entry]:
+        """Take a sample: `revision` was the newest before the change at `time_ns`.
+
+        Returns the changes of the table.
+        """
+        if self._times and time_ns < self._times[-1]:
+            self._breaks.append(len(self._times))
+        self._times.append(time_ns)
+        self._revisions.append(revision)
+        entries: list[Entry] = [(_U64.pack(time_ns), _U64.pack(revision))]
+        while self._breaks and (outvoted := self._outvoted()):
+            entries += self._drop(*outvoted)
+        if len(self._breaks) > MAX_BREAKS:
+            # The first and the last of them are enough to mark the uncertain time.
+            entries += self._remove(self._breaks[1], self._breaks[-1])
+            self._find_breaks((self._breaks[0], self._breaks[1]))
+        return entries
+
+    def _disputed(self, position: int) -> tuple[int, int]:
+        """The range (from, to) of samples that contradict each other at a break."""
+        times, place = self._times, self._breaks.index(position)
+        start = self._breaks[place - 1] if place else 0
+        end = self._breaks[place + 1] if place + 1 < len(self._breaks) else len(times)
+        return (
+            bisect_right(times, times[position], start, position),
+            bisect_left(times, times[position - 1], position, end),
+        )
+
+    def _outvoted(self) -> tuple[int, int] | None:
+        """The samples on the weaker side of the last break, None while that is undecided."""
+        position = self._breaks[-1]
+        first, last = self._disputed(position)
+        before, since = position - first, last - position
+        if since > max(before, FEW):
+            return first, position
+        if before > since and last < len(self._times):
+            return position, last
+        return None
+
+    def _drop(self, first: int, last: int) -> list[Entry]:
+        """Drop samples of a wrong clock; their changes become vague."""
+        revision = self._revisions[first]
+        entries = self._remove(first, last)
+        since = self._times[first - 1] + RESOLUTION_NS if first else 0
+        if since < self._times[first]:
+            self._times.insert(first, since)
+            self._revisions.insert(first, revision)
+            self._vague.add(since)
+            entries.append((_U64.pack(since), _U64.pack(revision | _VAGUE)))
+        self._find_breaks({*self._breaks[:-1], first} - {0})
+        return entries
+
+    def _remove(self, first: int, last: int) -> list[Entry]:
+        dropped = self._times[first:last]
+        del self._times[first:last], self._revisions[first:last]
+        self._vague.difference_update(dropped)
+        return [(_U64.pack(time_ns), None) for time_ns in dropped]
+
+    def forget(self, revision: int) -> list[Entry]:
+        """Drop samples that revisions from `revision` on do not need; returns the table's changes.
+
+        Above MAX_SAMPLES the oldest are dropped too.
+        """
+        kept_from = max(0, bisect_right(self._revisions, revision) - 1)
+        if self._breaks:
+            # Both sides stay until it is decided which clock was wrong.
+            kept_from = min(kept_from, self._disputed(self._breaks[0])[0])
+        kept_from = max(kept_from, len(self._times) - MAX_SAMPLES)
+        self._breaks = [each - kept_from for each in self._breaks if each > kept_from]
+        return self._remove(0, kept_from)
+
+    def revision_at(self, time_ns: int, newest: int, now_ns: int) -> int | None:
+        """The newest revision at that time, `newest` being the one at `now_ns`.
+
+        Returns None for times before the first sample. Raises UncertainTimeError if clocks
+        disagreed about the time.
+        """
+        times, revisions, end = self._times, self._revisions, len(self._times)
+        for first, last in self._uncertain(now_ns):
+            since = times[first - 1] + RESOLUTION_NS if first else 0
+            if since <= time_ns and (last == end or time_ns < times[last]):
+                raise UncertainTimeError
+        places = ((bisect_right(times, time_ns, *run), run[1]) for run in self._runs())
+        following = next((place for place, run_end in places if place < run_end), end)
+        if not following:
+            oldest = revisions[0] if revisions else newest
+            return oldest if oldest <= EMPTY else None
+        sample = following - 1
+        at_next = revisions[following] if following < end else newest
+        if times[sample] in self._vague and revisions[sample] != at_next:
+            raise UncertainTimeError
+        return revisions[sample] if time_ns < times[sample] + RESOLUTION_NS else at_next
+
+    def _uncertain(self, now_ns: int) -> Iterator[tuple[int, int]]:
+        """The ranges (from, to) of samples of which some are from a wrong clock."""
+        yield from map(self._disputed, self._breaks)
+        end = len(self._times)
+        if end and self._times[-1] > now_ns + TOLERANCE_NS:
+            start = self._breaks[-1] if self._breaks else 0
+            yield bisect_right(self._times, now_ns, start, end), end
+
+    def _runs(self) -> Iterator[tuple[int, int]]:
+        """The ranges (from, to) in which samples are in the order of time."""
+        if self._times:
+            yield from zip((0, *self._breaks), (*self._breaks, len(self._times)), strict=True)
+
+    def time_of(self, revision: int, now_ns: int) -> int | None:
+        """The time of an existing revision, at most a second too early; None if it is unknown."""
+        sample = bisect_left(self._revisions, revision) - 1
+        if sample < 0 or self._times[sample] in self._vague:
+            return None
+        if any(first <= sample < last for first, last in self._uncertain(now_ns)):
+            return None
+        return self._times[sample]

@@ -1,0 +1,162 @@
+"""The file operations of the log, as an interface, so that tests can make disks fail.
+
+`OsFileSystem` is the real one; the tests have one in memory that loses unsynced data on a crash.
+All methods raise `OSError`.
+"""
+
+from __future__ import annotations
+
+import errno
+import os
+from pathlib import Path
+from typing import TYPE_CHECKING, Protocol
+
+from pykvd.common.system import sync_data, sync_file
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+
+__all__ = ["FileSystem", "OsFileSystem"]
+
+_RWF_DSYNC: int = getattr(os, "RWF_DSYNC", 0)
+#: Errors of kernels that do not support the flag; gVisor returns the first.
+_REFUSALS = {errno.EOPNOTSUPP, errno.EINVAL, errno.ENOSYS}
+#: File systems on which a write with RWF_DSYNC is known to be durable. Others may ignore the flag,
+#: as 9p does; there a sync follows the write.
+HEEDING = {"btrfs", "ext2", "ext3", "ext4", "f2fs", "tmpfs", "xfs"}
+
+
+class FileSystem(Protocol):
+    """Files by descriptor, names by path; `fsync_dir` makes names durable."""
+
+    def make_dirs(self, path: Path) -> None:
+        """Create the directory and its parents, durably; an existing one is fine."""
+
+    def list_dir(self, path: Path) -> list[str]:
+        """Names in the directory, in no order; empty if there is no such directory."""
+
+    def open(self, path: Path, *, create: bool) -> int:
+        """Open for reading and writing; with `create`, as a new and empty file (mode 0600)."""
+
+    def read(self, fd: int) -> bytes:
+        """The whole content."""
+
+    def pwritev(
+        self, fd: int, buffers: Sequence[bytes], offset: int, *, durable: bool = False
+    ) -> int:
+        """Write at most all of the buffers; return how many bytes were written.
+
+        With `durable` those bytes are on the disk on return, as after `fdatasync`.
+        """
+
+    def truncate(self, fd: int, size: int) -> None:
+        """Cut the file to `size` bytes."""
+
+    def fdatasync(self, fd: int) -> None:
+        """Make the content and the size durable."""
+
+    def close(self, fd: int) -> None:
+        """Close the descriptor, without making anything durable."""
+
+    def rename(self, source: Path, target: Path) -> None:
+        """Rename in place of any `target`."""
+
+    def unlink(self, path: Path) -> None:
+        """Remove the name."""
+
+    def fsync_dir(self, path: Path) -> None:
+        """Make the directory's names durable."""
+
+
+def kind_of_file_system(path: Path) -> str:
+    """The type of the mounted file system that an existing path is on; "" if that is not known."""
+    try:
+        lines = Path("/proc/self/mountinfo").read_text().splitlines()
+    except OSError:
+        return ""
+    place, found, kind = path.resolve(), 0, ""
+    for line in lines:
+        left, _, right = line.partition(" - ")
+        mounted = Path(left.split()[4].encode().decode("unicode_escape"))
+        # Of several mounts on one path the last one is visible.
+        if place.is_relative_to(mounted) and len(mounted.parts) >= found:
+            found, kind = len(mounted.parts), right.split()[0]
+    return kind
+
+
+class OsFileSystem:
+    """The real disk."""
+
+    def __init__(self) -> None:
+        self._heeds_flag = bool(_RWF_DSYNC)
+        self._kind: str | None = None
+
+    def make_dirs(self, path: Path) -> None:
+        """See `FileSystem`; every directory made is synced into its parent."""
+        if path.is_dir():
+            return
+        self.make_dirs(path.parent)
+        path.mkdir(mode=0o700, exist_ok=True)
+        self.fsync_dir(path.parent)
+
+    def list_dir(self, path: Path) -> list[str]:
+        """See `FileSystem`."""
+        return os.listdir(path) if path.is_dir() else []
+
+    def open(self, path: Path, *, create: bool) -> int:
+        """See `FileSystem`."""
+        if self._kind is None:
+            self._kind = kind_of_file_system(path.parent)
+            self._heeds_flag = self._heeds_flag and self._kind in HEEDING
+        flags = os.O_RDWR | os.O_CLOEXEC | ((os.O_CREAT | os.O_TRUNC) if create else 0)
+        return os.open(path, flags, 0o600)
+
+    def read(self, fd: int) -> bytes:
+        """See `FileSystem`."""
+        with open(fd, "rb", buffering=0, closefd=False) as file:
+            file.seek(0)
+            return file.readall()
+
+    def pwritev(
+        self, fd: int, buffers: Sequence[bytes], offset: int, *, durable: bool = False
+    ) -> int:
+        """See `FileSystem`; one system call if RWF_DSYNC (Linux) is reliable."""
+        if durable and self._heeds_flag:
+            try:
+                return os.pwritev(fd, buffers, offset, _RWF_DSYNC)
+            except OSError as error:
+                if error.errno not in _REFUSALS:
+                    raise
+                self._heeds_flag = False
+        written = os.pwritev(fd, buffers, offset)
+        if durable:
+            sync_data(fd)
+        return written
+
+    def truncate(self, fd: int, size: int) -> None:
+        """See `FileSystem`."""
+        os.ftruncate(fd, size)
+
+    def fdatasync(self, fd: int) -> None:
+        """See `FileSystem`."""
+        sync_data(fd)
+
+    def close(self, fd: int) -> None:
+        """See `FileSystem`."""
+        os.close(fd)
+
+    def rename(self, source: Path, target: Path) -> None:
+        """See `FileSystem`."""
+        os.rename(source, target)
+
+    def unlink(self, path: Path) -> None:
+        """See `FileSystem`."""
+        os.unlink(path)
+
+    def fsync_dir(self, path: Path) -> None:
+        """See `FileSystem`."""
+        fd = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
+        try:
+            sync_file(fd)
+        finally:
+            os.close(fd)

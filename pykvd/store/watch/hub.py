@@ -1,0 +1,428 @@
+"""The hub: sends the events of every revision to the watchers.
+
+A watcher is in one of four states. *Synced* ones get events as they are applied. **Unsynced* ones
+need history: `catch_up` reads it for all of them together, a slice at a time. *Future* ones wait
+for their start revision. *Ended* ones, whose history is compacted, wait for the client to cancel
+them.
+
+If a session reads too slowly, its watchers become unsynced instead of filling memory, and resume
+from the store later. Events are only lost by compaction, and then the client is notified.
+
+Everything runs on the loop thread, in bounded steps (`pykvd.common.steps`). While the events of
+applied revisions take more steps the hub is `busy`, and nothing further is applied. A watcher gets
+no event before its `next`, so one that has all events up to the store's revision can become synced
+at any time, without a gap or a repetition.
+"""
+
+from bisect import bisect_left
+from collections.abc import Callable, Iterable, Iterator
+from heapq import heappop, heappush
+from itertools import chain, islice
+from time import perf_counter
+from typing import Final
+
+from pykvd.common.histogram import DISK_BOUNDS, Histogram
+from pykvd.common.steps import ITEM_BYTES, Budget, Work
+from pykvd.store.mvcc.record import MAIN_SHIFT
+from pykvd.store.mvcc.store import Event, Events, Store, StoredEvents
+from pykvd.store.watch.responses import encode_event, response_head, responses
+from pykvd.store.watch.watcher import Group, Watcher, WatcherSet
+
+#: Records and bytes of history in a slice of catching up, and the rest of their last revision.
+CATCH_UP_RECORDS = 1000
+CATCH_UP_BYTES = 6 << 20
+#: Watchers served by one slice (etcd's figure).
+CATCH_UP_WATCHERS = 512
+#: A turn of the loop has at most this many steps, and starts none after this many seconds.
+TURN_STEPS: Final = 8
+TURN_S: Final = 0.004
+
+
+class Hub:
+    """All watchers of a member.
+
+    `header(revision)` returns the framed ResponseHeader, `schedule` runs a step soon, and
+    responses above `fragment_bytes` are split for watchers that want fragments. `failed` gets
+    an error that has kept events from synced watchers, such as one of reading the store.
+    `note_step` gets the seconds, by `stopwatch`, of a turn that ran out of time.
+    """
+
+    def __init__(
+        self,
+        store: Store,
+        *,
+        header: Callable[[int], bytes],
+        schedule: Callable[[Callable[[], None]], object],
+        fragment_bytes: int,
+        failed: Callable[[Exception], object] | None = None,
+        stopwatch: Callable[[], float] = lambda: 0.0,
+        note_step: Callable[[float], object] = lambda _: None,
+    ) -> None:
+        self._store = store
+        self._header = header
+        self._schedule = schedule
+        self._fragment_bytes = fragment_bytes
+        self._failed = failed
+        self._stopwatch = stopwatch
+        self._note_step = note_step
+        self._synced = WatcherSet()
+        self._unsynced: dict[Watcher, None] = {}
+        self._future: list[tuple[int, int, Watcher]] = []
+        self._sequence = 0
+        #: Applied revisions that synced watchers have not got, and the first of them.
+        self._applied: list[Events] = []
+        self._first_applied = 0
+        self._touched: dict[Group, None] = {}
+        #: The rest of sending them, and of a slice of history with its first revision.
+        self._sending: Work[None] | None = None
+        self._slice: tuple[int, Work[None]] | None = None
+        self._when_served: list[Callable[[], None]] = []
+        self._catching_up = False
+        self._newest_next = False
+        #: No lagging watcher needs revisions that a compaction up to here removed; -2 if unknown.
+        self._compacted = -2
+        #: Events sent, counted for every watcher.
+        self.events_sent = 0
+        #: Seconds spent on responses: with events, per response and per event, on average of those
+        #: sent together; to requests; for progress.
+        self.response_seconds = Histogram(DISK_BOUNDS)
+        self.event_seconds = Histogram(DISK_BOUNDS)
+        self.control_seconds = Histogram(DISK_BOUNDS)
+        self.progress_seconds = Histogram(DISK_BOUNDS)
+
+    @property
+    def watchers(self) -> int:
+        """Watchers of all kinds that are active."""
+        waiting = sum(watcher.active for _, _, watcher in self._future)
+        return len(self._synced) + len(self._unsynced) + waiting
+
+    @property
+    def slow_watchers(self) -> int:
+        """Watchers that have not got all events."""
+        return len(self._unsynced)
+
+    @property
+    def pending_events(self) -> int:
+        """Events that are encoded and not sent yet."""
+        return sum(len(group.pending) for group in self._touched)
+
+    @property
+    def busy(self) -> bool:
+        """Whether synced watchers lack events after `flush`; later turns of the loop send them."""
+        return self._sending is not None
+
+    def when_served(self, callback: Callable[[], None]) -> None:
+        """Call back once synced watchers have all events: now, unless the hub is `busy`."""
+        if self.busy:
+            self._when_served.append(callback)
+        else:
+            callback()
+
+    # Adding and removing watchers
+
+    def add(self, watcher: Watcher) -> None:
+        """Start a watcher at its `next` revision; 0 means from the next change on."""
+        current = self._store.revision
+        watcher.next = watcher.next or current + 1
+        if watcher.next > current + 1:
+            self._sequence += 1
+            heappush(self._future, (watcher.next, self._sequence, watcher))
+        elif watcher.next == current + 1:
+            self._sync(watcher)
+        else:
+            self._lag(watcher)
+
+    def remove(self, watcher: Watcher) -> None:
+        """Stop a watcher, wherever it is."""
+        watcher.active = False
+        if watcher.synced:
+            watcher.synced = False
+            self._synced.remove(watcher)
+        self._unsynced.pop(watcher, None)
+
+    def _sync(self, watcher: Watcher) -> None:
+        watcher.synced = True
+        self._synced.add(watcher)
+
+    def _unsync(self, watcher: Watcher) -> None:
+        watcher.synced = False
+        self._synced.remove(watcher)
+        self._lag(watcher)
+
+    def _lag(self, watcher: Watcher) -> None:
+        self._unsynced[watcher] = None
+        if watcher.next < self._compacted:
+            # The next slice will end it.
+            self._compacted = -2
+        self.wake()
+
+    def wake(self) -> None:
+        """Serve lagging watchers soon: call this when a session can take responses again."""
+        if self._unsynced and not self._catching_up:
+            self._catching_up = True
+            self._schedule(self.catch_up)
+
+    def resync(self, seen: int) -> None:
+        """The store at revision `seen` was replaced by a newer one: read the events since then."""
+        self._slice = None
+        for watcher in list(self._synced):
+            watcher.next = max(watcher.next, seen + 1)
+            self._unsync(watcher)
+        while self._future and self._future[0][0] <= self._store.revision:
+            watcher = heappop(self._future)[2]
+            if watcher.active:
+                self._lag(watcher)
+        self.wake()
+
+    # Live events
+
+    def notify(self, main: int, events: Events) -> None:
+        """Take the events of one revision; `flush` sends them."""
+        while self._future and self._future[0][0] <= main:
+            watcher = heappop(self._future)[2]
+            if watcher.active:
+                self._sync(watcher)
+        if self._synced.groups:
+            if not self._applied:
+                self._first_applied = main
+            self._applied.append(events)
+
+    def flush(self) -> None:
+        """Send what `notify` took, one response per watcher, or as much as fits a step."""
+        if self._applied and self._sending is None:
+            # A compaction may have been applied since, but its sweep runs in a later turn.
+            needed, work = self._first_applied - 1, self._send_applied()
+            if self._send_step(work):
+                self._sending = self._holding(needed, work)
+                next(self._sending)
+                self._schedule(self._send_more)
+
+    def _send_step(self, work: Work[None]) -> bool:
+        try:
+            return self._pauses(work)
+        except Exception as error:
+            if self._failed is None:
+                raise
+            self._failed(error)
+            return False
+
+    def stop(self) -> None:
+        """Send no more events that wait: the store is about to be closed."""
+        self._sending = self._slice = None
+        self._applied.clear()
+
+    def _holding(self, revision: int, work: Work[None]) -> Work[None]:
+        with self._store.holding(revision):
+            yield
+            yield from work
+
+    def _send_more(self) -> None:
+        if self._sending and self._send_step(self._sending):
+            self._schedule(self._send_more)
+            return
+        self._sending = None
+        callbacks, self._when_served = self._when_served, []
+        for callback in callbacks:
+            callback()
+
+    def _send_applied(self) -> Work[None]:
+        budget = Budget(-(-self._store.step // 2))
+        while self._applied:
+            applied, self._applied = self._applied, []
+            header, touched = self._header(self._store.revision), self._touched
+            yield from self._collect(self._synced, chain.from_iterable(applied), touched, 0, budget)
+            started, count = perf_counter(), 0
+            for group in touched:
+                count += len(group.pending)
+                yield from self._deliver(group, header, 0, budget)
+            if touched:
+                seconds = perf_counter() - started
+                self.response_seconds.observe_many(seconds, len(touched))
+                self.event_seconds.observe_many(seconds, count)
+                touched.clear()
+
+    def _collect(
+        self,
+        watchers: WatcherSet,
+        events: Iterable[Event],
+        touched: dict[Group, None],
+        previous_from: int,
+        budget: Budget,
+    ) -> Work[None]:
+        """Add events to the `pending` of their groups, and those to `touched`."""
+        for event in events:
+            main = event.record_id >> MAIN_SHIFT
+            plain = with_previous = b""
+            groups = watchers.match(event.key)
+            for group in groups:
+                if group.filters and not group.wants(event.record_id):
+                    continue
+                if not group.pending:
+                    touched[group] = None
+                if not group.prev_kv:
+                    plain = plain or encode_event(event, self._store, None)
+                elif not with_previous:
+                    with_previous = encode_event(event, self._store, previous_from)
+                group.pending.append(with_previous if group.prev_kv else plain)
+                group.revisions.append(main)
+            items = 1 + len(groups) // 2 + bool(plain) + 2 * bool(with_previous)
+            if budget.spend(items, len(event.framed) + 2 * len(with_previous)):
+                yield
+
+    def _deliver(self, group: Group, header: bytes, last: int, budget: Budget) -> Work[None]:
+        """Send a group its pending events: live ones, or history up to the revision `last`."""
+        events, revisions = group.pending, group.revisions
+        group.pending, group.revisions = [], []
+        first, count = revisions[0], len(events)
+        size = sum(map(len, events)) if count <= 8 * budget.step else self._fragment_bytes
+        brief = size < min(self._fragment_bytes // 2, 2 * budget.step * ITEM_BYTES)
+        body = b"".join(events) if brief else b""
+        shared: dict[int, bytes] = {}
+        for watcher in list(group.watchers):
+            session = watcher.session
+            if not watcher.active:
+                continue
+            if session.congested:
+                self._congested(watcher, first)
+            elif body and watcher.next <= first:
+                framed = shared.get(watcher.id)
+                if framed is None:
+                    framed = shared[watcher.id] = response_head(header, watcher.id, size) + body
+                watcher.noted = True
+                self.events_sent += count
+                session.send_shared(framed)
+                if last:
+                    self._advance(watcher, last)
+                if budget.spend(1, size):
+                    yield
+                continue
+            else:
+                wanted = events[bisect_left(revisions, watcher.next) :]
+                yield from self._send(watcher, header, wanted, (first, last), budget)
+            if budget.spend(2):
+                yield
+
+    def _congested(self, watcher: Watcher, revision: int) -> None:
+        """Leave a watcher without the events from a revision on; it reads them from the store."""
+        watcher.next = max(watcher.next, revision)
+        if watcher.synced:
+            self._unsync(watcher)
+
+    def _send(
+        self,
+        watcher: Watcher,
+        header: bytes,
+        events: list[bytes],
+        span: tuple[int, int],
+        budget: Budget,
+    ) -> Work[None]:
+        """Send events to this watcher alone; `span` is `first` and `last` of `_deliver`."""
+        if events:
+            limit = self._fragment_bytes if watcher.fragment else 0
+            built = yield from responses(header, watcher.id, events, limit, budget)
+            if not watcher.active:
+                return
+            if watcher.session.congested:
+                self._congested(watcher, span[0])
+                return
+            watcher.noted = True
+            self.events_sent += len(events)
+            # In one step: clients expect nothing else between the fragments of a response.
+            for framed in built:
+                watcher.session.send_shared(framed)
+            budget.left -= sum(map(len, built)) // ITEM_BYTES
+        if span[1]:
+            self._advance(watcher, span[1])
+
+    # History
+
+    def catch_up(self) -> None:
+        """Work on a slice of history for lagging watchers; repeats while any can take events."""
+        self._catching_up = False
+        if self._compacted != self._store.compact_revision:
+            self._end_compacted()
+        if self._slice is None:
+            self._slice = self._next_slice()
+        if self._slice:
+            if not self._pauses(self._slice[1]):
+                self._slice = None
+            self.wake()
+
+    def _end_compacted(self) -> None:
+        compacted = self._compacted = self._store.compact_revision
+        if self._slice and self._slice[0] <= compacted:
+            # Its events, or the values before them, may be swept.
+            self._slice = None
+        for watcher in [w for w in self._unsynced if w.next < compacted]:
+            del self._unsynced[watcher]
+            watcher.session.compacted(watcher, compacted)
+
+    def _next_slice(self) -> tuple[int, Work[None]] | None:
+        """Serve by turns those that lag most, and those that lag least: they need not wait."""
+        newest, self._newest_next = self._newest_next, not self._newest_next
+        lagging: Iterator[Watcher] = reversed(self._unsynced) if newest else iter(self._unsynced)
+        # Not a generator expression, which compiled code would evaluate to its end.
+        reading = filter(lambda watcher: not watcher.session.congested, lagging)
+        ready = list(islice(reading, CATCH_UP_WATCHERS))
+        if not ready:
+            self._newest_next = False
+            return None
+        nexts = [watcher.next for watcher in ready]
+        first = max(nexts) if newest else min(nexts)
+        return first, self._send_history(ready, first)
+
+    def _send_history(self, ready: list[Watcher], first: int) -> Work[None]:
+        store, budget = self._store, Budget(-(-self._store.step // 2))
+        events, last = yield from self._history(first, budget)
+        header = self._header(store.revision)
+        lookup, served = WatcherSet(), [each for each in ready if first <= each.next <= last + 1]
+        for watcher in served:
+            lookup.add(watcher)
+            if budget.spend(2):
+                yield
+        touched: dict[Group, None] = {}
+        yield from self._collect(lookup, events, touched, self._compacted, budget)
+        for group in lookup.groups.values():
+            if group.pending:
+                started, count = perf_counter(), len(group.pending)
+                yield from self._deliver(group, header, last, budget)
+                seconds = perf_counter() - started
+                self.response_seconds.observe_many(seconds, len(group.watchers))
+                self.event_seconds.observe_many(seconds, count)
+                continue
+            for watcher in group.watchers:
+                self._advance(watcher, last)
+
+    def _history(self, first: int, budget: Budget) -> Work[tuple[Iterable[Event], int]]:
+        """Events from revision `first` on, whole revisions, and the last revision covered."""
+        store, newest = self._store, self._store.revision
+        events: list[Event] = []
+        size = 0
+        for event in StoredEvents(store.backend, first << MAIN_SHIFT, newest, store.step):
+            events.append(event)
+            size += len(event.framed)
+            if len(events) == CATCH_UP_RECORDS or size >= CATCH_UP_BYTES:
+                last = event.record_id >> MAIN_SHIFT
+                rest = StoredEvents(store.backend, event.record_id + 1, last, store.step)
+                return chain(events, rest), last
+            if budget.spend(1, len(event.framed)):
+                yield
+        return events, newest
+
+    def _advance(self, watcher: Watcher, last: int) -> None:
+        """A lagging watcher has got the history up to a revision."""
+        watcher.next = max(watcher.next, last + 1)
+        if watcher.active and watcher.next > self._store.revision:
+            del self._unsynced[watcher]
+            self._sync(watcher)
+
+    def _pauses(self, work: Work[None]) -> bool:
+        """Run the steps of one turn; returns whether there are more."""
+        started = self._stopwatch()
+        for count, _ in enumerate(work, 1):
+            seconds = self._stopwatch() - started
+            if seconds > TURN_S:
+                self._note_step(seconds)
+            if seconds > TURN_S or count == TURN_STEPS:
+                return True
+        return False

@@ -1,0 +1,71 @@
+"""Encodes events and WatchResponses; large ones are built in steps."""
+
+from typing import Final
+
+from pykvd.common.protowire import EVENT_PREV_KV, WATCH_EVENTS, WATCH_FRAGMENT, WATCH_ID, varint
+from pykvd.common.steps import Budget, Work, joined
+from pykvd.store.mvcc.record import FRESH, MAIN_SHIFT, TOMBSTONE, encode_delete_event
+from pykvd.store.mvcc.store import Event, Store
+
+#: The gRPC prefix of a message: not compressed, and its length.
+PREFIX_BYTES: Final = 5
+#: Joining this many small events costs as much as one item of a budget.
+_JOINED: Final = 16
+
+
+def encode_event(event: Event, store: Store, previous_from: int | None) -> bytes:
+    """The event as field 11 of a WatchResponse.
+
+    With `previous_from` it has the key's value before, if that revision is not older.
+    """
+    main = event.record_id >> MAIN_SHIFT
+    body = encode_delete_event(event.key, main) if event.record_id & TOMBSTONE else event.framed
+    # A key that is deleted and put again in one transaction has no value before the put.
+    if previous_from is not None and main > previous_from and not event.record_id & FRESH:
+        previous = store.index.id_at(event.key, main - 1)
+        if previous:
+            body += EVENT_PREV_KV + store.backend.get(previous)[1:]
+    return WATCH_EVENTS + varint(len(body)) + body
+
+
+def response_head(header: bytes, watch_id: int, size: int) -> bytes:
+    """What comes before `size` bytes of events, including the gRPC prefix."""
+    identity = WATCH_ID + varint(watch_id) if watch_id else b""
+    size += len(header) + len(identity)
+    return size.to_bytes(PREFIX_BYTES, "big") + header + identity
+
+
+def responses(
+    header: bytes, watch_id: int, events: list[bytes], limit: int, budget: Budget
+) -> Work[list[bytes]]:
+    """The response with some events; with a `limit` above 0, fragments below that size.
+
+    Events are packed greedily (etcd API, fragment).
+    """
+    sizes: list[int] = []
+    together = _JOINED * budget.step
+    for start in range(0, len(events), together):
+        sizes += map(len, events[start : start + together])
+        if budget.spend(min(together, len(events) - start) // _JOINED):
+            yield
+    empty = len(response_head(header, watch_id, 0)) - PREFIX_BYTES
+    built, first = [], 0
+    if 0 < limit <= empty + sum(sizes):
+        size = empty = empty + len(WATCH_FRAGMENT)
+        for place, length in enumerate(sizes):
+            if place > first and size + length >= limit:
+                piece = b"".join([WATCH_FRAGMENT, *events[first:place]])
+                built.append(response_head(header, watch_id, len(piece)) + piece)
+                if budget.spend((place - first) // 4, 2 * size):
+                    yield
+                first, size = place, empty
+            size += length
+    pieces = [response_head(header, watch_id, sum(sizes[first:]))]
+    for start in range(first, len(events), _JOINED):
+        some = events[start : start + _JOINED]
+        small = max(sizes[start : start + _JOINED]) < 4096
+        pieces += [b"".join(some)] if small else some
+        if budget.spend(1, len(pieces[-1]) if small else 0):
+            yield
+    built.append((yield from joined(pieces, budget)))
+    return built

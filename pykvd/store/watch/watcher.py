@@ -1,0 +1,187 @@
+"""Watchers, and the index that finds those of a key.
+
+Watchers with the same selector form one `Group`, so that an event is matched and encoded only once
+for all of them. Prefix ranges, by far the most common kind, are found in a dict of prefixes, with
+one look-up per length; other ranges in a tree.
+"""
+
+from collections import Counter
+from collections.abc import Iterator, Sequence
+from typing import Protocol
+
+from pykvd.common.keyrange import FROM_KEY, prefix_end
+from pykvd.store.mvcc.record import TOMBSTONE
+from pykvd.store.watch.intervals import Intervals
+
+Selector = tuple[bytes, bytes, bool, bool, bool]
+
+
+class Session(Protocol):
+    """The stream that a watcher belongs to."""
+
+    @property
+    def congested(self) -> bool:
+        """Whether the client reads too slowly to get more now."""
+
+    def send_shared(self, framed: bytes) -> None:
+        """Send a WatchResponse that includes its gRPC prefix."""
+
+    def compacted(self, watcher: "Watcher", compact_revision: int) -> None:
+        """The watcher needs compacted revisions; it gets no more events."""
+
+
+class Watcher:
+    """One watch of one stream.
+
+    Invariant: all matching events before revision `next` have been sent, and none from it on.
+    """
+
+    __slots__ = (
+        "active",
+        "fragment",
+        "id",
+        "next",
+        "noted",
+        "progress_notify",
+        "selector",
+        "session",
+        "start",
+        "synced",
+    )
+
+    def __init__(
+        self,
+        session: Session,
+        watch_id: int,
+        selector: Selector,
+        *,
+        start: int,
+        fragment: bool = False,
+        progress_notify: bool = False,
+    ) -> None:
+        self.session = session
+        self.id = watch_id
+        #: (key, range_end, no puts, no deletes, with prev_kv)
+        self.selector = selector
+        #: The requested start revision, 0 for none.
+        self.start = start
+        self.next = start
+        self.fragment = fragment
+        self.progress_notify = progress_notify
+        self.synced = False
+        self.active = True
+        #: Whether events were sent since the last periodic progress notice was due.
+        self.noted = False
+
+
+class Group:
+    """The watchers with the same selector, and their events in the current turn."""
+
+    __slots__ = (
+        "end",
+        "filters",
+        "key",
+        "no_delete",
+        "no_put",
+        "pending",
+        "prev_kv",
+        "revisions",
+        "watchers",
+    )
+
+    def __init__(self, selector: Selector) -> None:
+        self.key, self.end, self.no_put, self.no_delete, self.prev_kv = selector
+        self.filters = self.no_put or self.no_delete
+        self.watchers: dict[Watcher, None] = {}
+        #: Encoded events in order, and the revision of each.
+        self.pending: list[bytes] = []
+        self.revisions: list[int] = []
+
+    def wants(self, record_id: int) -> bool:
+        """Whether the filters accept an event of this kind."""
+        return not (self.no_delete if record_id & TOMBSTONE else self.no_put)
+
+
+class WatcherSet:
+    """Watchers by selector."""
+
+    def __init__(self) -> None:
+        self.groups: dict[Selector, Group] = {}
+        self._exact: dict[bytes, list[Group]] = {}
+        self._prefix: dict[bytes, list[Group]] = {}
+        self._lengths: Counter[int] = Counter()
+        self._others: Intervals[Group] = Intervals()
+        #: The number of groups that are not of one key.
+        self._ranges = 0
+
+    def __len__(self) -> int:
+        return sum(len(group.watchers) for group in self.groups.values())
+
+    def __iter__(self) -> Iterator[Watcher]:
+        for group in self.groups.values():
+            yield from group.watchers
+
+    def add(self, watcher: Watcher) -> None:
+        """Add a watcher."""
+        group = self.groups.get(watcher.selector)
+        if group is None:
+            group = self.groups[watcher.selector] = Group(watcher.selector)
+            self._place(group)
+        group.watchers[watcher] = None
+
+    def remove(self, watcher: Watcher) -> None:
+        """Remove a watcher, which must be in this set."""
+        group = self.groups[watcher.selector]
+        del group.watchers[watcher]
+        if group.watchers:
+            return
+        del self.groups[watcher.selector]
+        prefix = _prefix_of(group)
+        if not group.end:
+            _remove(self._exact, group.key, group)
+            return
+        self._ranges -= 1
+        if prefix is None:
+            self._others.remove(group.key, group.end, group)
+        else:
+            _remove(self._prefix, prefix, group)
+            self._lengths[len(prefix)] -= 1
+            if not self._lengths[len(prefix)]:
+                del self._lengths[len(prefix)]
+
+    def _place(self, group: Group) -> None:
+        prefix = _prefix_of(group)
+        if not group.end:
+            self._exact.setdefault(group.key, []).append(group)
+            return
+        self._ranges += 1
+        if prefix is None:
+            self._others.add(group.key, group.end, group)
+        else:
+            self._prefix.setdefault(prefix, []).append(group)
+            self._lengths[len(prefix)] += 1
+
+    def match(self, key: bytes) -> Sequence[Group]:
+        """The groups whose range contains `key`."""
+        found = self._exact.get(key)
+        if not self._ranges:
+            return found or ()
+        groups = list(found) if found else []
+        for length in self._lengths:
+            if length <= len(key) and (found := self._prefix.get(key[:length])):
+                groups += found
+        groups += self._others.holding(key)
+        return groups
+
+
+def _prefix_of(group: Group) -> bytes | None:
+    """The prefix that a range selects, or None for another kind of range."""
+    if group.end == FROM_KEY:
+        return b"" if group.key == FROM_KEY else None
+    return group.key if prefix_end(group.key) == group.end else None
+
+
+def _remove(places: dict[bytes, list[Group]], key: bytes, group: Group) -> None:
+    places[key].remove(group)
+    if not places[key]:
+        del places[key]

@@ -1,0 +1,301 @@
+"""A whole member in the simulation: the real node and API services in a process of virtual time."""
+
+from __future__ import annotations
+
+import asyncio
+from random import Random
+from typing import TYPE_CHECKING
+
+from pykvd.cluster.maintenance.autopilot import Autopilot
+from pykvd.cluster.maintenance.prober import Prober
+from pykvd.cluster.node.batches import SLICE_S
+from pykvd.cluster.node.feature_level import random_identity
+from pykvd.cluster.node.force_new_cluster import expel_others
+from pykvd.cluster.node.machine import Machine
+from pykvd.cluster.node.node import Node
+from pykvd.common.errors import RpcError
+from pykvd.server.bootstrap import confirm_new
+from pykvd.store.announcement import Announcement
+from pykvd.store.auth.tokens import SimpleTokens
+from pykvd.store.wal import WalError
+from tests.simulation.simulator.call import InjectedError
+from tests.simulation.simulator.corruption import Damage
+from tests.simulation.simulator.disk import Disk, SimulatedWalWriter, Unsynced
+from tests.simulation.simulator.loop import ProcessLoop
+from tests.simulation.simulator.offered import Offered
+from tests.simulation.simulator.peers import SimulatedPeers
+from tests.simulation.simulator.rollout import Release
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from pykvd.cluster.node.config import NodeConfig
+    from pykvd.raft import Entry, Snapshot, SoftState
+    from pykvd.store.datadir.storage import Storage
+    from pykvd.store.wal import Wal
+    from tests.simulation.simulator.host import Host
+
+
+class ObservedNode(Node):
+    """The node, telling the checks what it applies."""
+
+    def __init__(self, process: Process, config: NodeConfig, storage: Storage) -> None:
+        self._host = process
+        super().__init__(
+            config,
+            storage,
+            make_network=lambda _node: process.peers,
+            on_failure=process.failed,
+            on_removed=process.removed,
+            log_writer=process.make_log_writer,
+            machine=_machine(process),
+            tokens=SimpleTokens(process.world.plan.token_seconds, asyncio.get_running_loop().time),
+        )
+        # Members need not agree on the length of a step.
+        self.store.step = max(1, self.store.step - process.id % 2)
+        self.applier.large_changes = process.world.plan.large_changes
+        # The meter measures real time, which must not steer a run.
+        self.timings.charge = lambda *_: None
+
+    def announcement(self, to: int) -> Announcement:
+        """The old release announces nothing."""
+        return Announcement() if self._host.release is Release.OLD else super().announcement(to)
+
+    async def _offer_identity(self) -> None:
+        if self._host.release is not Release.OLD:
+            await super()._offer_identity()
+
+    def applied(self, entry: Entry) -> None:
+        """Have it checked."""
+        super().applied(entry)
+        if not self._host.stumbled:
+            self._host.world.checks.applied(self._host, [entry])
+
+    async def install(self, snapshot: Snapshot) -> None:
+        """Install, then have it checked."""
+        await super().install(snapshot)
+        self._host.world.note("m%d installed a snapshot at %d", self.member_id, snapshot.index)
+        self._host.world.count("snapshot installed")
+        for operation in self._host.world.history:
+            if operation.member == self.member_id and operation.returned == float("inf"):
+                # What a read had pinned may be gone.
+                operation.pinned = 0.0
+        self._host.world.checks.loaded(self._host)
+
+    def role_changed(self, state: SoftState) -> None:
+        """Take note of who leads."""
+        super().role_changed(state)
+        if state.leader == self.member_id:
+            self._host.world.note("m%d leads term %d", self.member_id, self.header.term)
+
+
+def _machine(process: Process) -> Machine:
+    """The loop's clock and the world's randomness; a turn of a long read takes time."""
+    rng = Random(process.world.rng.getrandbits(64))
+    pausing = Random(process.world.seed)
+    spent = applying = 0.0
+
+    def stopwatch() -> float:
+        nonlocal spent
+        seconds = rng.uniform(0.0, process.world.plan.step_seconds)
+        process.loop.work(seconds)
+        spent += seconds
+        return spent
+
+    def apply_stopwatch() -> float:
+        nonlocal applying
+        if pausing.random() < process.world.plan.pauses:
+            process.loop.work(pausing.uniform(0.0, process.world.plan.step_seconds))
+            applying += 2 * SLICE_S
+        return applying
+
+    def elapsed_ns() -> int:
+        return round(process.loop.time() * 1e9)
+
+    return Machine(process.time_of_day, elapsed_ns, stopwatch, rng, apply_stopwatch)
+
+
+class Process:
+    """One member through all its lives: a disk that stays, and a process that comes and goes."""
+
+    def __init__(self, host: Host, member_id: int, disk: Disk, config: NodeConfig) -> None:
+        self.host = host
+        self.world = host.world
+        self.id = member_id
+        self.disk = disk
+        self.config = config
+        self.damage = Damage(self)
+        self.rate = 1.0
+        self.clock_error = 0.0
+        """Seconds by which its clock on the wall is set wrongly."""
+        self.life = 0
+        """How often the process was started."""
+        self.running = False
+        self.serving = False
+        """Whether clients can connect: the node has started and is not stopping."""
+        self.gone = False
+        """Whether the member was removed from the cluster."""
+        self.stopping = False
+        self.forced = False
+        """Whether it is started with --force-new-cluster."""
+        self.release = self.next_release = Release.NEW
+        """What it runs as, and what its next start runs."""
+        self.steps_to_error = 0
+        """After this many steps of applying, one raises an unexpected error; 0 means never."""
+        self.stumbled = False
+        """Whether that has happened in this life."""
+        self.loop: ProcessLoop
+        self.peers: SimulatedPeers
+        self.node: ObservedNode
+        self.offered: Offered
+        self.autopilot: Autopilot
+
+    def start(self) -> None:
+        """Begin a new life from what the disk holds, unless there is one."""
+        if self.running or self.gone:
+            return
+        world = self.world
+        self.loop = ProcessLoop(
+            world.scheduler,
+            rate=self.rate,
+            offset=world.rng.uniform(0, 1000),
+            wall_offset=world.rng.uniform(-1, 1) * world.plan.wall_skew,
+            stepped=lambda: world.checks.stepped(self),
+        )
+        self.loop.owner = self
+        self.host.leaving = False
+        self.life += 1
+        self.release = self.next_release
+        self.running, self.stopping, self.stumbled = True, False, False
+        self.loop.run(self._boot)
+
+    @property
+    def serves_all(self) -> bool:
+        """Whether clients can connect, and are not sent away as by a learner."""
+        return self.serving and not self.node.is_learner
+
+    def start_torn(self) -> None:
+        """Begin with --force-new-cluster, and lose power before what that writes is synced."""
+        loop = ProcessLoop(self.world.scheduler, rate=1.0, offset=0.0, stepped=lambda: None)
+
+        def boot() -> None:
+            storage = self.disk.open(loop)
+            storage.wal = Unsynced(storage.wal)
+            expel_others(storage, random_identity(self.world.rng))
+
+        loop.run(boot)
+        loop.kill()
+        self.disk.crash()
+
+    def _boot(self) -> None:
+        try:
+            storage = self.disk.open(self.loop)
+            if self.forced:
+                expel_others(storage, random_identity(self.world.rng))
+        except WalError:
+            if not self.disk.failed:
+                raise
+            self.world.count("start failed")
+            self._exit()
+            self.world.faults.stumbled(self)
+            return
+        self.world.checks.opened(self, storage)
+        self.peers = SimulatedPeers(self)
+        config = self.config._replace(hold_level=self.release is not Release.NEW)
+        self.node = ObservedNode(self, config, storage)
+        self.offered = Offered(self)
+        self.autopilot = Autopilot(self.node, self.host.config, None)
+        self.world.checks.started(self)
+        self.loop.create_task(self._serve())
+
+    async def _serve(self) -> None:
+        Prober(self.node).start()
+        if self.world.plan.autopilot:
+            assert self.disk.storage
+            await confirm_new(self.disk.storage, None)
+        try:
+            await self.node.start()
+        except RpcError:
+            # It may meet its error in what the log held already.
+            if not (self.stumbled or self.disk.failed):
+                raise
+        else:
+            if self.world.plan.quota_bytes:
+                self.offered.space.start()
+            if self.world.plan.autopilot:
+                self.autopilot.start()
+            self.serving = True
+
+    def time_of_day(self) -> int:
+        """What the clock on the wall shows, in nanoseconds since the epoch."""
+        shown = self.loop.time_of_day() + round(self.clock_error * 1e9)
+        self.world.clocks.read(shown, self.world.scheduler.now)
+        return shown
+
+    def make_log_writer(
+        self, wal: Wal, on_failure: Callable[[BaseException], None]
+    ) -> SimulatedWalWriter:
+        """The log's writer on this member's disk."""
+        return SimulatedWalWriter(wal, self.disk, self.world.checks.log_of(self), on_failure)
+
+    def crash(self) -> None:
+        """Power off: the process is gone, and so is what was not synced."""
+        if not self.running:
+            return
+        self.loop.kill()
+        self.running = self.serving = False
+        self.disk.crash()
+        self.world.disconnected(self)
+
+    def stop(self) -> None:
+        """End the process gracefully, as SIGTERM does; nothing when it is not up."""
+        if self.serving:
+            self.serving, self.stopping = False, True
+            self.loop.run(lambda: self.loop.create_task(self._stop(self.loop)))
+
+    async def _stop(self, loop: ProcessLoop) -> None:
+        self.offered.space.stop()
+        self.autopilot.stop()
+        await self.node.stop()
+        self.world.scheduler.after(0.0, lambda: self._exit() if self.loop is loop else None)
+
+    def step(self) -> None:
+        """A step of applying an entry; raises if it is the one that a fault has chosen."""
+        if self.steps_to_error:
+            self.steps_to_error -= 1
+            if not self.steps_to_error:
+                self.stumbled = True
+                self.world.note("m%d meets an error while applying", self.id)
+                raise InjectedError
+
+    def failed(self, error: BaseException) -> None:
+        """The node cannot go on; this is a bug unless it was arranged."""
+        if not (self.stumbled or self.disk.failed):
+            self.loop.fail(error)
+            return
+        file = "log" if isinstance(error, WalError) else "store"
+        self.world.count("stopped at an error" if self.stumbled else f"{file} failed")
+        self.world.note("m%d has failed", self.id)
+        self.serving, self.stopping, loop = False, True, self.loop
+        self.world.scheduler.after(0.0, lambda: self._exit() if self.loop is loop else None)
+        self.world.faults.stumbled(self)
+
+    def removed(self) -> None:
+        """The node has learned that it is no member any more."""
+        if not self.gone:
+            self.gone = True
+            self.world.note("m%d is removed", self.id)
+            self.world.scheduler.after(0.0, self._exit)
+            self.world.fleet.removed(self)
+
+    def _exit(self) -> None:
+        if self.running:
+            self.loop.kill()
+            self.running = self.serving = False
+            self.disk.leave()
+            self.world.disconnected(self)
+
+    def pause(self, seconds: float) -> None:
+        """Stop the process for a while; its clock runs on."""
+        if self.running:
+            self.loop.pause(seconds)

@@ -1,0 +1,76 @@
+"""What servers ask by URL, since one of them is no member yet, over the simulated network.
+
+The product's own code asks and answers; only the connections are replaced, and the name server.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import ExitStack, contextmanager
+from typing import TYPE_CHECKING, Any, cast
+from unittest.mock import patch
+
+from pykvd.cluster.discovery.join_addresses import JoinAddress
+from pykvd.config.urls import URL
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator, Sequence
+
+    from tests.simulation.simulator.host import Host
+    from tests.simulation.simulator.loop import ProcessLoop
+    from tests.simulation.simulator.member import Process
+
+
+@contextmanager
+def simulated_calls() -> Iterator[None]:
+    """Have questions between servers go through the simulated network."""
+    replaced = {
+        "pykvd.cluster.peer.ask": _ask,
+        "pykvd.cluster.peer.joining.ask": _ask,
+        "pykvd.cluster.discovery.join_loop.ask": _ask,
+        "pykvd.cluster.discovery.join_loop.find_places": _find_places,
+        "pykvd.cluster.maintenance.autopilot.member_id": _next_id,
+    }
+    with ExitStack() as exits:
+        for name, function in replaced.items():
+            exits.enter_context(patch(name, function))
+        yield
+
+
+def _asker() -> Process | Host:
+    return cast("ProcessLoop", asyncio.get_running_loop()).owner
+
+
+async def _ask(url: str, path: str, payload: bytes, limit: float, **_: object) -> bytes:
+    """As `pykvd.cluster.peer.ask`."""
+    source, loop = _asker(), cast("ProcessLoop", asyncio.get_running_loop())
+    network, target = source.world.network, source.world.fleet.at(url)
+    answer: asyncio.Future[bytes] = loop.create_future()
+
+    def settle(result: bytes | Exception) -> None:
+        if answer.done():
+            return
+        if isinstance(result, Exception):
+            answer.set_exception(result)
+        else:
+            answer.set_result(result)
+
+    def reply(result: bytes | Exception) -> None:
+        network.send(target.address, source.id, lambda: loop.run(lambda: settle(result)), once=True)
+
+    def arrive() -> None:
+        target.serve(path, payload, reply)
+
+    network.send(source.id, target.address, arrive, once=True)
+    async with asyncio.timeout(limit):
+        return await answer
+
+
+async def _find_places(*_: Any) -> list[JoinAddress]:
+    """As `pykvd.cluster.discovery.join_addresses.find_places`: all hosts that there are."""
+    return [JoinAddress(host.url, "") for host in _asker().world.fleet.hosts.values()]
+
+
+def _next_id(urls: Sequence[str], _text: str) -> int:
+    """As `pykvd.store.membership.member_id`, but short: the trace is for people."""
+    return _asker().world.fleet.next_id(URL.parse(urls[0]))

@@ -1,0 +1,101 @@
+"""Rare paths, counted: runs that never reach a path say nothing about it."""
+
+from __future__ import annotations
+
+import logging
+import re
+from contextlib import contextmanager
+from typing import TYPE_CHECKING
+
+from tests.simulation.simulator.plan import DISK_FAULTS, FAULTS, LASTING
+
+if TYPE_CHECKING:
+    from collections import Counter
+    from collections.abc import Iterator
+
+LOGGED = (
+    # Raft
+    "steps down: no majority answers",
+    "steps down: it has lost its vote",
+    "gives up transfer",
+    "learns of commit",
+    "it hears from leader",
+    "restores snapshot",
+    "ignores snapshot",
+    # Disks
+    "a write to the log has not finished",
+    "a write to the store has not finished",
+    "has finished",
+    "a write to its disk does not finish",
+    "its disk is much slower",
+    "its store is corrupt",
+    "higher --leader-priority",
+    "cannot send a snapshot",
+    "the log in .* failed: .*Input/output error",
+    "the log in .* failed: .*No space left",
+    # Members
+    "stopping without a clean hand-over",
+    "failed to publish local member",
+    "could not change the membership",
+    "it has not answered for too long",
+    "takes its place",
+    "it leaves",
+)
+"""Paths of the product, by what it logs there."""
+
+COUNTED = (
+    *FAULTS,
+    *DISK_FAULTS,
+    *(f"lasting: {kind}" for kind in LASTING),
+    "paused in a write",
+    "size 2",
+    "size 4",
+    "value changed",
+    "log failed",
+    "store failed",
+    "start failed",
+    "stopped at an error",
+    "snapshot installed",
+    "refused by a quota",
+    "applied quota_count",
+    "emptied member refused",
+    "disaster",
+    "learner lost",
+    "dead learner removed",
+    "host wiped",
+    "host left",
+    "host removed",
+    "member promote",
+    "member remove",
+)
+"""What `World.count` counts."""
+
+
+class _Counting(logging.Handler):
+    def __init__(self, counts: Counter[str]) -> None:
+        super().__init__()
+        self.counts = counts
+        self._patterns = [re.compile(each) for each in LOGGED]
+
+    def emit(self, record: logging.LogRecord) -> None:
+        text = record.getMessage()
+        self.counts.update(each.pattern for each in self._patterns if each.search(text))
+
+
+@contextmanager
+def counted_logs(counts: Counter[str]) -> Iterator[None]:
+    """Count the lines of LOGGED instead of writing the log."""
+    logger, handler = logging.getLogger("pykvd"), _Counting(counts)
+    before = logger.level, logger.handlers, logger.propagate
+    logger.setLevel(logging.INFO)
+    logger.handlers, logger.propagate = [handler], False
+    try:
+        yield
+    finally:
+        level, logger.handlers, logger.propagate = before
+        logger.setLevel(level)
+
+
+def never_reached(counts: Counter[str]) -> list[str]:
+    """The rare paths that these counts lack."""
+    return [path for path in (*LOGGED, *COUNTED) if not counts[path]]

@@ -1,0 +1,80 @@
+"""A value changes in the store's file of a running member, which does not notice.
+
+Clients do not read that key, so they see nothing. The checks compare the whole store of a member
+that has installed a snapshot, and of a restored backup: there the wrong value must never be.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from pykvd.pb import rpc_pb2 as rpc
+from tests.simulation.simulator.client import Client
+from tests.simulation.simulator.operation import Method
+
+if TYPE_CHECKING:
+    from tests.simulation.simulator.member import Process
+    from tests.simulation.simulator.world import World
+
+KEY = b"z"
+RIGHT, WRONG = b".as it was written", b".as it was wrItten"
+
+
+class Rot(Client):
+    """Writes the key; `strike` changes its value on one member."""
+
+    def __init__(self, world: World) -> None:
+        super().__init__(world, 98)
+        self.victim: Process | None = None
+
+    def begin(self) -> None:
+        """Write the key until that works, then change its value."""
+        self._world.scheduler.after(0.5, self._act)
+
+    def _next(self) -> None:
+        self.begin()
+
+    def _act(self) -> None:
+        world = self._world
+        if world.healed or self.victim:
+            return
+        if world.checks.truth.get(KEY, world.checks.truth.revision):
+            self.strike(world.leader() or self._choose_member())
+            self.begin()
+        else:
+            self.write()
+
+    def write(self) -> None:
+        """Write the key."""
+        value = b"%d%b" % (self._world.next_number, RIGHT)
+        self._start(Method.PUT, rpc.PutRequest(key=KEY, value=value))
+
+    def strike(self, process: Process) -> None:
+        """Change the value, if the member's file has it; on one member in a run."""
+        world = self._world
+        if _replace(process, RIGHT, WRONG):
+            self.victim = process
+            world.note("m%d has a changed value in its store", process.id)
+            world.count("value changed")
+
+    def mend(self) -> None:
+        """Put the right value back while the member is down."""
+        victim, self.victim = self.victim, None
+        if victim:
+            victim.crash()
+            _replace(victim, WRONG, RIGHT)
+
+
+def _replace(process: Process, old: bytes, new: bytes) -> bool:
+    """Change the store's files in place; whether they had the bytes."""
+    found = False
+    for path in sorted(process.disk.directory.glob("member/db/*/data.mdb")):
+        try:
+            with path.open("r+b") as file:
+                content = file.read()
+                found |= old in content
+                file.seek(0)
+                file.write(content.replace(old, new))
+        except FileNotFoundError:
+            pass  # a replaced file, which a thread removes
+    return found

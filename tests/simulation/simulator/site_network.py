@@ -1,0 +1,177 @@
+"""The peer network of `site`: members are found by URL, and the product checks their greetings."""
+
+from __future__ import annotations
+
+import asyncio
+from typing import TYPE_CHECKING
+
+from pykvd.cluster.peer import wire
+from pykvd.cluster.peer.inbound import PeerValidator
+from pykvd.common.errors import Code, Failure, RpcError
+from pykvd.raft import decode_message, encode_message
+
+if TYPE_CHECKING:
+    from collections.abc import Awaitable, Callable, Sequence
+
+    from pykvd.cluster.node.node import Node
+    from pykvd.raft import Message
+    from pykvd.store.announcement import Announcement
+    from pykvd.store.mvcc.export import Export
+    from tests.simulation.simulator.site import Machine
+
+DIAL_SECONDS = 0.4
+SNAPSHOT_SECONDS = 3.0
+
+
+class SiteNetwork:
+    """`pykvd.cluster.node.network.Network` of one life of a member."""
+
+    def __init__(self, machine: Machine, node: Node) -> None:
+        self.removed: set[int] = set()
+        self.validator = PeerValidator(node.member_id, node.cluster_id, self.removed, node)
+        self.node = node
+        self._machine = machine
+        self._loop = machine.loop
+        self._recorded: dict[int, Sequence[str]] = {}
+        self._greeted: dict[int, Sequence[str]] = {}
+        self._hinted: dict[int, Sequence[str]] = {}
+        self._advertised: Sequence[str] = ()
+        #: The peers that have accepted this member, and since when.
+        self._connected: dict[int, tuple[SiteNetwork, float]] = {}
+        self._loop.call_soon(self._dial)
+
+    # Addresses
+
+    def set_peer(self, member_id: int, urls: Sequence[str]) -> None:
+        self._recorded[member_id] = urls
+
+    def advertise(self, urls: Sequence[str]) -> None:
+        self._advertised = urls
+
+    def hint(self, member_id: int, urls: Sequence[str]) -> None:
+        self._hinted[member_id] = urls
+
+    def remove_peer(self, member_id: int) -> None:
+        for known in (self._recorded, self._greeted, self._connected):
+            known.pop(member_id, None)
+
+    def list_members(self, request: bytes) -> bytes:
+        """The answer to `Members`."""
+        members = self.node.membership.in_order()
+        if request == wire.PRESENT_URLS:
+            own = self.node.member_id
+            members = [
+                each._replace(peer_urls=(self._machine.url,)) if each.id == own else each
+                for each in members
+            ]
+        return wire.encode_members(self.node.cluster_id, [each.encode() for each in members])
+
+    # Connections
+
+    def _handshake(self, to: int) -> wire.Handshake:
+        node = self.node
+        urls = (*self._recorded.get(node.member_id, ()), *self._advertised)
+        return wire.Handshake(node.cluster_id, node.member_id, to, urls, node.announcement(to))
+
+    def _dial(self) -> None:
+        self._loop.call_later(DIAL_SECONDS, self._dial)
+        site = self._machine.site
+        for peer in sorted({*self._recorded, *self._greeted} - {self.node.member_id}):
+            known = (self._recorded, self._greeted, self._hinted)
+            found = (site.at(url) for urls in known for url in urls.get(peer, ()))
+            reached = (each for each in found if each and site.passes(self._machine, each))
+            target = next(filter(None, (self._greet(peer, each) for each in reached)), None)
+            if target is None:
+                self._connected.pop(peer, None)
+            elif self._connected.get(peer, (None,))[0] is not target:
+                self._connected[peer] = target, self._loop.time()
+
+    def _greet(self, peer: int, machine: Machine) -> SiteNetwork | None:
+        handshake = self._handshake(peer)
+        target = machine.network
+        if target is None:
+            machine.called(handshake, self.node)
+            return None
+        try:
+            target.validator.check(dict(handshake.metadata()))
+        except RpcError as error:
+            if error.code == Code.PERMISSION_DENIED:
+                self._loop.call_soon(self.node.removed_from_cluster)
+            elif "earlier cluster" in error.message or "cluster ID" in error.message:
+                machine.site.counts["old disk refused"] += 1
+            return None
+        target._greeted[handshake.sender] = handshake.urls
+        return target
+
+    def connected_since(self, peer_id: int) -> float | None:
+        target, since = self._connected.get(peer_id, (None, None))
+        return since if target and target._loop.alive else None
+
+    def failure(self, peer_id: int) -> str:
+        return "" if self.connected_since(peer_id) else "not connected"
+
+    def announce(self) -> None:
+        """Every message has its own greeting here."""
+
+    def announced(self, peer_id: int) -> Announcement | None:
+        if self.connected_since(peer_id) is None:
+            return None
+        return self._connected[peer_id][0].node.announcement(self.node.member_id)
+
+    # Messages
+
+    def _deliver(self, peer_id: int, arrive: Callable[[SiteNetwork], object]) -> None:
+        if peer_id not in self._connected:
+            return
+        target, handshake = self._connected[peer_id][0], self._handshake(peer_id)
+
+        def check() -> None:
+            try:
+                target.validator._check(handshake)
+            except RpcError:
+                return
+            arrive(target)
+
+        self._machine.site.send(self._machine, target._machine, lambda: target._loop.run(check))
+
+    def send(self, messages: Sequence[Message], *, at_once: bool = False) -> None:
+        for message in messages:
+            data = encode_message(message)
+            self._deliver(message.to, lambda to, data=data: to.node.receive([decode_message(data)]))
+
+    def flush_now(self, peer_id: int) -> None:
+        """Nothing is held back."""
+
+    async def _call(
+        self, peer_id: int, serve: Callable[[SiteNetwork], Awaitable[bytes]], seconds: float
+    ) -> bytes:
+        answer = self._loop.create_future()
+
+        def arrive(target: SiteNetwork) -> None:
+            target._machine.reply(serve(target), self._machine, answer)
+
+        self._deliver(peer_id, arrive)
+        try:
+            async with asyncio.timeout(seconds):
+                return await answer
+        except TimeoutError:
+            raise Failure.TIMEOUT.error() from None
+
+    async def call(self, peer_id: int, kind: str, payload: bytes, timeout: float) -> bytes:  # noqa: ASYNC109
+        return await self._call(peer_id, lambda to: to.node.forwarded(kind, payload), timeout)
+
+    async def send_snapshot(self, message: Message, export: Export) -> None:
+        content = export.open().read(export.size)
+
+        async def install(target: SiteNetwork) -> bytes:
+            file = target._machine.disk.incoming()
+            file.write_bytes(content)
+            await target.node.snapshot_received(message, file)
+            return b""
+
+        try:
+            await self._call(message.to, install, SNAPSHOT_SECONDS)
+        except RpcError:
+            self.node.snapshot_sent(message.to, False)
+        else:
+            self.node.snapshot_sent(message.to, True)

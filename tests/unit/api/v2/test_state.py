@@ -1,0 +1,54 @@
+"""What a member makes of the v3 keys: TTLs by its own clock, whatever others believe it is."""
+
+import json
+
+from pykvd.api.v2.records import EVENTS, LEASES, NODES
+from pykvd.api.v2.state import FIRST_INDEX, Record, State
+
+HOURS_AGO = "2001-01-01T00:00:00Z"
+
+
+class Clock:
+    """Seconds that a test moves on."""
+
+    def __init__(self) -> None:
+        self.now = 100.0
+
+    def __call__(self) -> float:
+        return self.now
+
+    def stamp(self, seconds: float) -> str:
+        return f"in {seconds:g} s at {self.now:g}"
+
+
+def written(path: str, index: int, revision: int, **more: object) -> list[Record]:
+    """The records of one change by a member whose clock is wrong."""
+    node = {"key": path, "value": "x", **more, "modifiedIndex": index, "createdIndex": index}
+    event = {"action": "set", "node": node}
+    return [
+        Record(NODES + path.encode(), json.dumps(node | {"lease": "a"}).encode(), revision),
+        Record(LEASES + b"a", path.encode(), revision),
+        Record(EVENTS + b"%03d" % (index % 1000), json.dumps(event).encode(), revision),
+    ]
+
+
+def test_a_ttl_begins_when_it_is_heard_of() -> None:
+    clock = Clock()
+    state = State(clock, clock.stamp)
+    state.load([])
+    assert state.tree.index == FIRST_INDEX
+    assert not state.apply(written("/a", 4, 10, expiration=HOURS_AGO, ttl=10))
+    node, event = state.tree.find("/a"), state.watches.history[-1]
+    assert node.expiry == (110.0, "in 10 s at 100")
+    assert event.node["expiration"] == "in 10 s at 100"
+    clock.now += 7
+    assert state.apply([Record(LEASES + b"a", None, 11)]) == [10]  # to be expired now
+
+
+def test_what_ended_while_nothing_listened_is_found() -> None:
+    clock = Clock()
+    state = State(clock, clock.stamp)
+    alive = written("/a", 4, 10, expiration=HOURS_AGO, ttl=10)
+    assert state.load(alive) == []
+    assert state.load([alive[0], alive[2]]) == [10]
+    assert [event.index for event in state.watches.history] == [4]

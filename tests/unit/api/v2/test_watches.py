@@ -1,0 +1,64 @@
+"""What watchers get, and how far back the history goes."""
+
+import pytest
+
+from pykvd.api.v2.changes import Event
+from pykvd.api.v2.errors import V2Error
+from pykvd.api.v2.watches import CAPACITY, Watcher, Watches
+
+
+def changed(index: int, key: str = "/a", action: str = "set", refresh: bool = False) -> Event:
+    return Event(action, {"key": key, "modifiedIndex": index}, None, refresh)
+
+
+def watcher(path: str, since: int, **kind: bool) -> tuple[Watcher, list[int]]:
+    seen: list[int] = []
+    options = {"recursive": False, "stream": False} | kind
+    made = Watcher(path, since=since, deliver=lambda event: seen.append(event.index), **options)
+    return made, seen
+
+
+def test_the_history_is_bounded() -> None:
+    watches = Watches()
+    for index in range(4, 4 + CAPACITY + 1):
+        watches.notify(changed(index), ())
+    assert [event.index for event in watches.past(watcher("/a", 5)[0], 1004)] == [5]
+    with pytest.raises(V2Error, match=r"^401: .*cleared \[5/4\]\) \[1004\]$"):
+        watches.past(watcher("/a", 4)[0], 1004)
+
+
+def test_a_short_history_is_whole() -> None:
+    watches = Watches()
+    watches.notify(changed(4), ())
+    assert [event.index for event in watches.past(watcher("/a", 1)[0], 4)] == [4]
+
+
+def test_a_refresh_is_told_to_none() -> None:
+    watches = Watches()
+    waiting, seen = watcher("/a", 5, stream=True)
+    watches.add(waiting)
+    watches.notify(changed(5, refresh=True), ())
+    watches.notify(changed(6), ())
+    assert seen == [6]
+    assert [event.index for event in watches.past(waiting, 6)] == [6]
+
+
+@pytest.mark.parametrize(
+    ("path", "key", "told"),
+    [
+        ("/", "/a/b", True),
+        ("/a", "/a/b", True),
+        ("/a", "/ab", False),
+        ("/a", "/a/_b", False),
+        ("/a", "/a/_b/c", False),
+        ("/a/_b", "/a/_b/c", True),
+        ("/a/_b", "/a/_b", True),
+    ],
+)
+def test_who_hears_of_a_key(path: str, key: str, told: bool) -> None:
+    watches = Watches()
+    waiting, seen = watcher(path, 1, recursive=True)
+    watches.add(waiting)
+    watches.notify(changed(4, key), ())
+    assert seen == [4] * told
+    assert watches.count == (not told)

@@ -1,0 +1,301 @@
+"""No request does much in one iteration of the loop, with many small items or a few large ones.
+
+Work is counted in lines of Python and in bytes read from the store; the node's clocks count the
+same, so that no time is measured.
+"""
+
+import asyncio
+
+import pytest
+
+from pykvd.cluster.node.loop_steps import LoopSteps
+from pykvd.cluster.node.machine import THIS_MACHINE
+from pykvd.common.errors import Failure, RpcError
+from pykvd.common.version import build
+from pykvd.pb import auth_pb2
+from pykvd.pb import pykvd_pb2 as pb
+from pykvd.pb import rpc_pb2 as rpc
+from pykvd.store.apply.commands import Command
+from pykvd.store.mvcc.backend import Backend
+from tests.harness.steps import Steps, counting
+from tests.unit.api.v3.test_growth import AUTH, KV, LEASE, QUIET, TIMELINE, Asked, Member
+from tests.unit.cluster.node.running import HeldLog, start_node
+from tests.unit.store.mvcc.disk import put_alone
+
+pytestmark = pytest.mark.skipif(build() == "compiled", reason="counts lines of Python")
+
+#: A slice of 5 ms is 2000 lines, or 200 kB.
+LINE_S, BYTE_S = 2.5e-6, 2.5e-8
+STEP = 20
+ALL = {"key": b"a/", "range_end": b"a0"}
+HELD = 10**6
+WATCH = "/etcdserverpb.Watch/Watch"
+PUT = {"request_put": {"key": b"other"}}
+
+
+class Work:
+    """What the loop has done, in seconds of the counting clock."""
+
+    def __init__(self):
+        self.steps, self.read = Steps(), 0
+
+    def __call__(self):
+        return self.steps.count * LINE_S + self.read * BYTE_S
+
+    async def of(self, coroutine):
+        """The longest iteration while a coroutine runs, and all of them together."""
+        with counting() as self.steps:
+            task, marks = asyncio.create_task(coroutine), [self()]
+            while not task.done():
+                await asyncio.sleep(0)
+                marks.append(self())
+        await task
+        return max(map(float.__sub__, marks[1:], marks)), marks[-1] - marks[0]
+
+
+@pytest.fixture
+def work(monkeypatch):
+    work = Work()
+
+    def count(name, records):
+        method = getattr(Backend, name)
+
+        def counted(*arguments):
+            result = method(*arguments)
+            work.read += sum(map(len, records(result)))
+            return result
+
+        monkeypatch.setattr(Backend, name, counted)
+
+    count("get", lambda framed: [framed])
+    count("get_some", lambda records: records)
+    count("slice_since", lambda result: result[1])
+    return work
+
+
+@pytest.fixture
+async def member(tmp_path, work):
+    machine = THIS_MACHINE._replace(stopwatch=work, apply_stopwatch=work)
+    # Lines about slow requests would count as work.
+    config = QUIET._replace(slow_apply=1e9, slow_request=1e9)
+    node, failures = await start_node(tmp_path, HeldLog, machine=machine, config=config)
+    member = Member(node, tmp_path, 0)
+    node.store.step = STEP
+    yield member
+    member.services.stop()
+    await node.stop()
+    assert not failures
+
+
+def fill(member, count, size):
+    """Every key is written twice, so that old revisions must be read from their records."""
+    for number in (*range(count), *range(count)):
+        put = rpc.PutRequest(key=b"a/%05d" % number, value=bytes(size), lease=HELD)
+        member.node.applier.apply(Command.PUT, put)
+
+
+async def ask(member, path, request):
+    call = await member.ask(path, [request])
+    assert not call.error
+    return call.messages[0]
+
+
+async def watch(member, count, then=None, **options):
+    """Watch ALL, make a request, and wait for so many events."""
+    call = Asked("", 0)
+    call.send_shared = lambda framed: call.send(framed[5:])
+    receiver = member.services.streams[WATCH](call)
+    create = rpc.WatchRequest(create_request={**ALL, "prev_kv": True, **options})
+    receiver.message_received(create.SerializeToString())
+    if then:
+        await ask(member, *then)
+    while count > 0:
+        await asyncio.sleep(0)
+        while call.messages:
+            count -= len(rpc.WatchResponse.FromString(call.messages.pop()).events)
+    assert count == 0
+    receiver.closed()
+
+
+def requests(member, count):
+    old = member.node.store.revision - count
+    gets = [{"request_range": {"key": b"a/%05d" % number}} for number in range(min(count, 60))]
+    unequal = {**ALL, "target": "VALUE", "result": "NOT_EQUAL", "value": b"x"}
+    ranges = {
+        "all": {},
+        "old keys": {"keys_only": True, "revision": old},
+        "filtered": {"min_create_revision": 2, "revision": old},
+        "by value": {"sort_target": "VALUE", "sort_order": "DESCEND"},
+    }
+    txns = {
+        "read": {"success": [{"request_range": ALL}]},
+        "write and read": {"success": [PUT, {"request_range": ALL}]},
+        "compare": {"compare": [unequal], "success": [PUT]},
+        "compare and read": {"compare": [unequal]},
+        "gets": {"success": gets},
+        "gets and put": {"success": [*gets, PUT]},
+    }
+    for name, options in ranges.items():
+        yield name, ask(member, KV + "Range", rpc.RangeRequest(**ALL, **options))
+    for name, fields in txns.items():
+        yield name, ask(member, KV + "Txn", rpc.TxnRequest(**fields))
+    yield "history", watch(member, count, start_revision=old + 1)
+
+
+@pytest.mark.parametrize("ending", ["delete", "revoke"])
+@pytest.mark.parametrize(("count", "size"), [(1500, 1), (60, 40_000)])
+async def test_every_iteration_is_short(member, work, count, size, ending):
+    fill(member, count, size)
+    found = {}
+    if ending == "delete":
+        found = {name: await work.of(request) for name, request in requests(member, count)}
+        last = KV + "DeleteRange", rpc.DeleteRangeRequest(**ALL, prev_kv=True)
+    else:
+        last = LEASE + "LeaseRevoke", rpc.LeaseRevokeRequest(ID=HELD)
+    found[ending] = await work.of(watch(member, count, last))
+    assert {name: each for name, (each, _) in found.items() if each > 0.02} == {}
+    # Without slices they would be too long.
+    assert sum(whole > 0.03 for _, whole in found.values()) >= len(found) - 2
+    assert found[ending][1] > 0.03
+
+
+async def test_the_keys_of_a_lease_are_those_before_or_after_a_long_write(member, work):
+    fill(member, 1500, 1)
+    request = rpc.LeaseTimeToLiveRequest(ID=HELD, keys=True)
+
+    async def keys():
+        answer = await ask(member, LEASE + "LeaseTimeToLive", request)
+        return list(rpc.LeaseTimeToLiveResponse.FromString(answer).keys)
+
+    async def during_a_deletion():
+        deletion = rpc.DeleteRangeRequest(key=b"a/00001", range_end=b"a0")
+        deleting = asyncio.create_task(ask(member, KV + "DeleteRange", deletion))
+        while not member.node.store.suspended:  # noqa: ASYNC110 - it lasts a few iterations
+            await asyncio.sleep(0)
+        names = pb.NamesRequest(separator=b"/")
+        left, tree = await asyncio.gather(keys(), ask(member, "/pykvdpb.Tree/Names", names))
+        assert left == [b"a/00000"]
+        assert [name.keys for name in pb.NamesResponse.FromString(tree).names] == [1]
+        await deleting
+
+    assert await keys() == [b"a/%05d" % number for number in range(1500)]
+    await work.of(during_a_deletion())
+
+
+@pytest.mark.parametrize("nested", [False, True])
+async def test_too_many_operations_are_refused_before_they_are_decoded(member, nested):
+    ops = [{"request_range": {"key": b"k"}}] * 50_000
+    request = rpc.TxnRequest(success=[{"request_txn": {"failure": ops}}] if nested else ops)
+    with counting() as steps, pytest.raises(RpcError, match="too many operations"):
+        await member.ask(KV + "Txn", [request])
+    assert steps.count < 10_000
+
+
+async def test_progress_is_reported_after_the_events_that_are_still_being_sent(member):
+    fill(member, 500, 1)
+    call = Asked("", 3)
+    call.send_shared = lambda framed: call.send(framed[5:])
+    receiver = member.services.streams[WATCH](call)
+    receiver.message_received(rpc.WatchRequest(create_request=ALL).SerializeToString())
+    member.node.applier.apply(Command.DELETE_RANGE, rpc.DeleteRangeRequest(**ALL))
+    member.node.hub.flush()
+    assert member.node.hub.busy
+    receiver.message_received(rpc.WatchRequest(progress_request={}).SerializeToString())
+    await call.ended.wait()
+    _, events, progress = map(rpc.WatchResponse.FromString, call.messages)
+    assert (len(events.events), progress.watch_id) == (500, -1)
+    receiver.closed()
+
+
+async def test_the_versions_of_one_key_are_swept_in_parts(member):
+    store = member.node.store
+    for _ in range(12_000):
+        put_alone(store, b"often", b"")
+    store.compact(store.revision - 1)
+    removed = [0, *(store.compacted_records for _ in store.sweep(1000)), store.compacted_records]
+    assert removed[-1] == 11_998
+    assert max(map(int.__sub__, removed[1:], removed)) <= 5000
+
+
+async def test_answers_about_long_keys_are_cut_by_bytes(member):
+    keys = [b"a/%d" % number + bytes(600_000) for number in range(5)]
+    for key in keys:
+        member.node.applier.apply(Command.PUT, rpc.PutRequest(key=key))
+    answer = await ask(member, "/pykvdpb.Tree/Names", pb.NamesRequest(prefix=b"a/"))
+    names = pb.NamesResponse.FromString(answer)
+    assert (len(names.names), names.next) == (2, keys[2])
+    member.node.applier.apply(Command.DELETE_RANGE, rpc.DeleteRangeRequest(**ALL))
+    answer = await ask(member, TIMELINE + "Deleted", pb.DeletedRequest(**ALL))
+    deleted = pb.DeletedResponse.FromString(answer)
+    assert (len(deleted.keys), deleted.next) == (1, keys[1])
+
+
+async def test_a_short_lease_does_not_wait_for_a_crowd_that_ends(member):
+    node, now = member.node, asyncio.get_running_loop().time()
+    crowd, later, together = range(1, 4001), 5000, 5001
+    ends = {**dict.fromkeys(crowd, now - 2), later: now - 1, together: now - 2}
+    for lease_id, end in ends.items():
+        ttl = 3 if lease_id == together else 60
+        node.applier.apply(Command.LEASE_GRANT, rpc.LeaseGrantRequest(ID=lease_id, TTL=ttl))
+        node.lessor._run_until(node.lessor.leases[lease_id], end)
+    for lease_id in (*crowd[::2], later, together):
+        node.applier.apply(Command.PUT, rpc.PutRequest(key=b"%d" % lease_id, lease=lease_id))
+    order, revoke = [], node.keeper._revoke
+    node.keeper._revoke = lambda lease_id: (order.append(lease_id), revoke(lease_id))
+    node.keeper.expire()
+    for _ in range(10**6):
+        if len(node.lessor.leases) == 1:
+            break
+        assert node.proposals.pending <= 500
+        await asyncio.sleep(0)
+    assert sorted(order) == sorted(ends)
+    assert max(order.index(later), order.index(together)) < len(crowd) * 2 // 3
+
+
+async def test_times_has_a_limit_and_needs_permission_to_read(member):
+    async def times(count):
+        return (
+            await member.ask(TIMELINE + "Times", [pb.TimesRequest(revisions=[1] * count)])
+        ).error
+
+    assert await times(10_000) == ""
+    with pytest.raises(RpcError, match="at most 10000"):
+        await times(10_001)
+    for name in ("root", "user"):
+        await ask(member, AUTH + "UserAdd", rpc.AuthUserAddRequest(name=name, password="p"))
+        await ask(member, AUTH + "RoleAdd", rpc.AuthRoleAddRequest(name=name))
+        await ask(
+            member, AUTH + "UserGrantRole", rpc.AuthUserGrantRoleRequest(user=name, role=name)
+        )
+    await ask(member, AUTH + "AuthEnable", rpc.AuthEnableRequest())
+    login = await ask(
+        member, AUTH + "Authenticate", rpc.AuthenticateRequest(name="user", password="p")
+    )
+    member.token = rpc.AuthenticateResponse.FromString(login).token
+    assert await times(1) == Failure.PERMISSION_DENIED.text
+    assert await times(0) == ""
+    member.node.auth.grant_permission("user", auth_pb2.Permission(permType="READ", key=b"k"))
+    assert await times(1) == ""
+
+
+async def test_the_request_behind_a_long_step_is_logged(member, work, caplog):
+    steps = member.node.timings.loop_steps = LoopSteps(0.1, cpu_time=work)
+    member.node.applier.listeners.append(lambda *_: setattr(work, "read", work.read + 0.3 / BYTE_S))
+    steps.tick = lambda *_: None
+    await ask(member, KV + "Put", rpc.PutRequest(key=b"slow", value=b"secret"))
+    (line,) = [each for each in caplog.records if "held the event loop" in each.getMessage()]
+    assert "apply Put" in str(vars(line))
+    assert 'key:"slow" value_size:6' in str(vars(line))
+    assert "secret" not in str(vars(line))
+    assert steps.longest >= 0.3
+
+
+def test_the_longest_step_is_forgotten_after_a_minute_and_waiting_is_not_logged(caplog):
+    steps = LoopSteps(0.1, cpu_time=lambda: 0.0)
+    steps.tick(1.0, 0.0)
+    steps.note(0.5, "Range")
+    for second in range(2, 62):
+        steps.tick(second, 0.001)
+    assert (steps.longest, steps.long, caplog.records) == (0.5, 1, [])
+    steps.tick(72.0, 0.002)
+    assert steps.longest == 0.002

@@ -1,0 +1,205 @@
+"""What the leader changes by itself, told as stories of members and seconds."""
+
+from __future__ import annotations
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from pykvd.cluster.autopilot.bootstrap import BootstrapMember
+from pykvd.cluster.autopilot.changes import (
+    CLOSE,
+    ChangeKind,
+    MemberHealth,
+    MembershipPlanner,
+    Policy,
+    Refused,
+    majority,
+    may_remove,
+    to_replace,
+)
+from tests.harness.models import model_settings
+
+POLICY = Policy(stabilization_time=10, remove_dead_after=60, min_members=3)
+
+
+def members(text: str) -> list[MemberHealth]:
+    """Members as `1 2- 3? 4?~`: `-` is gone, `?` a learner that wants a vote, `~` far behind."""
+    seen = []
+    for word in text.split():
+        number = int(word.rstrip("-?~"))
+        seen.append(
+            MemberHealth(
+                id=number,
+                name=f"n{number}",
+                urls=(f"http://n{number}:1",),
+                voter="?" not in word,
+                connected="-" not in word,
+                wants_vote="?" in word,
+                behind=CLOSE + 1 if "~" in word else 0,
+            )
+        )
+    return seen
+
+
+STORIES = {
+    "a learner votes after ten good seconds": ["0 1 2 3?", "9 1 2 3?", "10 1 2 3? > promote 3"],
+    "a loss of contact starts the time anew": [
+        "0 1 2 3?",
+        "5 1 2 3?-",
+        "6 1 2 3?",
+        "12 1 2 3?",
+        "16 1 2 3? > promote 3",
+    ],
+    "one that lags does not vote": [
+        "0 1 2 3?~",
+        "50 1 2 3?~",
+        "51 1 2 3?",
+        "61 1 2 3? > promote 3",
+    ],
+    "two arriving together vote together": [
+        "0 1 2 3 4?",
+        "8 1 2 3 4? 5?",
+        "12 1 2 3 4? 5?",
+        "18 1 2 3 4? 5? > promote 4",
+        "19 1 2 3 4 5? > promote 5",
+    ],
+    "one that never gets ready holds up the other for a while only": [
+        "0 1 2 3 4? 5?~",
+        "12 1 2 3 4? 5?~",
+        "59 1 2 3 4? 5?~",
+        "60 1 2 3 4? 5?~ > promote 4",
+    ],
+    "no vote is given while most voters are gone": ["0 1 2- 3- 4?", "20 1 2- 3- 4?"],
+    "the dead are removed one at a time": [
+        "0 1 2 3 4- 5-",
+        "60 1 2 3 4- 5-",
+        "61 1 2 3 4- 5- > remove 4",
+        "62 1 2 3 5- > remove 5",
+        "63 1 2 3",
+    ],
+    "never below the least number": ["0 1 2 3-", "100 1 2 3-"],
+    "a learner does not count towards the least number": ["0 1 2 3- 4?~", "100 1 2 3- 4?~"],
+    "a dead learner goes whatever the number": ["0 1 2 3?-", "100 1 2 3?- > remove 3"],
+    "never without a majority": ["0 1 2 3- 4- 5-", "100 1 2 3- 4- 5-"],
+    "one that came back stays": ["0 1 2 3 4-", "59 1 2 3 4", "61 1 2 3 4-", "100 1 2 3 4-"],
+}
+
+
+@pytest.mark.parametrize("story", STORIES.values(), ids=STORIES.keys())
+def test_stories(story: list[str]) -> None:
+    planner = MembershipPlanner(POLICY)
+    for line in story:
+        before, _, expected = line.partition(" > ")
+        second, _, text = before.partition(" ")
+        change = planner.next_change(members(text), float(second))
+        told = f"{change.kind.value} {change.member}" if change else ""
+        assert told == expected, line
+
+
+def test_the_first_of_two_expected_members_waits_for_the_other() -> None:
+    """Two voters are no gain over one; but the wait has an end."""
+    planner = MembershipPlanner(POLICY._replace(target=3))
+    assert planner.next_change(members("1 2?"), 0.0) is None
+    assert planner.next_change(members("1 2?"), 15.0) is None
+    assert planner.next_change(members("1 2? 3?"), 20.0) is None
+    assert planner.next_change(members("1 2? 3?"), 30.0) == (ChangeKind.PROMOTE, 2)
+    assert planner.next_change(members("1 2 3?"), 31.0) == (ChangeKind.PROMOTE, 3)
+    planner = MembershipPlanner(POLICY._replace(target=3))
+    assert planner.next_change(members("1 2?"), 0.0) is None
+    assert planner.next_change(members("1 2?"), 60.0) == (ChangeKind.PROMOTE, 2)
+
+
+STATES = st.lists(
+    st.lists(st.sampled_from(["", "-", "?", "?-", "?~"]), min_size=1, max_size=7), max_size=30
+)
+
+
+@model_settings(max_examples=200)
+@given(STATES)
+def test_no_change_costs_the_majority(states: list[list[str]]) -> None:
+    """Whatever happens, a change leaves more connected voters than half, before and after it."""
+    planner = MembershipPlanner(POLICY)
+    for second, marks in enumerate(states):
+        seen = members("0 " + " ".join(f"{i}{mark}" for i, mark in enumerate(marks, 1)))
+        change = planner.next_change(seen, second * 15.0)
+        if change is None:
+            continue
+        voters = {member.id: member for member in seen if member.voter}
+        if change.kind is ChangeKind.PROMOTE:
+            voters[change.member] = next(each for each in seen if each.id == change.member)
+            assert voters[change.member].connected
+        else:
+            assert not next(each for each in seen if each.id == change.member).connected
+            assert change.member not in voters or len(voters) > POLICY.min_members
+            voters.pop(change.member, None)
+        assert sum(each.connected for each in voters.values()) >= majority(len(voters))
+
+
+def test_nothing_dead_is_removed_unless_asked_for() -> None:
+    planner = MembershipPlanner(Policy())
+    assert {planner.next_change(members("1 2 3 4-"), second) for second in (0.0, 1e9)} == {None}
+
+
+def test_a_member_without_its_data_replaces_itself() -> None:
+    wiped = BootstrapMember("n3", ("http://new:1",))
+    assert to_replace(members("1 2 3-"), wiped) == [3]
+    assert to_replace(members("1 2 3-"), BootstrapMember("other", ("http://n3:1",))) == [3]
+    assert to_replace(members("1 2 3"), BootstrapMember("n4", ("http://n4:1",))) == []
+    assert to_replace(members("1 2- 3?-"), BootstrapMember("n4", ("http://n4:1",))) == []
+
+
+@pytest.mark.parametrize(
+    ("text", "reason"),
+    [
+        ("1 2 3", "is running"),
+        ("1 2- 3-", "no majority"),
+        ("1 3-", "no majority"),
+        ("1 2- 3?-", "no majority"),
+    ],
+)
+def test_a_member_is_not_replaced_at_the_cost_of_others(text: str, reason: str) -> None:
+    with pytest.raises(Refused, match=reason):
+        to_replace(members(text), BootstrapMember("n3", ("http://n3:1",)))
+
+
+def test_a_member_with_a_hung_log_does_not_count_for_a_majority() -> None:
+    one, two, three = members("1 2 3")
+    assert may_remove([one, two, three], 3)
+    assert not may_remove([one, two._replace(stalled=True), three], 3)
+
+
+def room(text: str, seconds: float, learners: int = 1) -> list[int]:
+    """What is removed for a new n3 when the members have been like this for `seconds`."""
+    planner = MembershipPlanner(POLICY._replace(max_learners=learners))
+    planner.next_change(members(text), 0.0)
+    return planner.make_room(members(text), BootstrapMember("n3", ("http://n3:1",)), seconds)
+
+
+def test_a_dead_learner_makes_room_before_the_old_voter_goes() -> None:
+    assert room("1 2 3- 4?-", 11.0) == [4, 3]
+    assert room("1 2 3- 4?-", 11.0, learners=2) == [3]
+    assert room("1 2 3?-", 0.0) == [3]
+
+
+@pytest.mark.parametrize(("text", "seconds"), [("1 2 3- 4?", 99.0), ("1 2 3- 4?-", 9.0)])
+def test_nothing_is_removed_while_no_learner_can_be_added(text: str, seconds: float) -> None:
+    with pytest.raises(Refused, match=r"--max-learners=1 .* 4 \(n4\)"):
+        room(text, seconds)
+
+
+@model_settings(max_examples=200)
+@given(st.lists(st.sampled_from(["", "-", "?", "?-"]), max_size=6), st.integers(0, 3))
+def test_every_step_of_a_plan_is_possible(marks: list[str], learners: int) -> None:
+    text = "0 " + " ".join(f"{i}{mark}" for i, mark in enumerate(marks, 1))
+    try:
+        plan = room(text, 99.0, learners)
+    except Refused:
+        return
+    seen = members(text)
+    for member in plan:
+        assert may_remove(seen, member)
+        assert not next(each for each in seen if each.id == member).connected
+        seen = [each for each in seen if each.id != member]
+    assert sum(not each.voter for each in seen) < learners
+    assert "n3" not in [each.name for each in seen]

@@ -1,0 +1,50 @@
+"""Whatever the members report, the lead comes to rest, and never with one that is unfit."""
+
+from __future__ import annotations
+
+from hypothesis import given
+from hypothesis import strategies as st
+
+from pykvd.cluster.autopilot.leadership import PAUSE, Move, Report, Succession, Voter
+from tests.harness.models import model_settings
+
+
+def report(priority: int, wait: float, file: str, sync: float | None, corrupt: bool) -> Report:
+    return Report(priority, slowest=wait, sync=sync, corrupt=corrupt, **{f"{file}_wait": wait})
+
+
+REPORTS = st.builds(
+    report,
+    st.integers(0, 3),
+    st.sampled_from([0.0, 0.0, 0.0, 0.4, 0.9, 1.5, 30.0]),
+    st.sampled_from(["log", "store"]),
+    st.sampled_from([None, 0.001, 0.005, 0.011, 0.025, 0.05, 0.1, 0.3]),
+    st.sampled_from([False, False, False, True]),
+)
+
+
+def first_move(reports: list[Report], leader: int) -> Move | None:
+    succession = Succession(leader, 1.0)
+    others = [Voter(number, each) for number, each in enumerate(reports) if number != leader]
+    moves = (
+        succession.next_move(reports[leader], others, len(reports), float(second))
+        for second in range(PAUSE + 1)
+    )
+    return next(filter(None, moves), None)
+
+
+@model_settings(max_examples=500)
+@given(st.lists(REPORTS, min_size=2, max_size=5))
+def test_the_lead_comes_to_rest(reports: list[Report]) -> None:
+    leaders = [0]
+    while move := first_move(reports, leaders[-1]):
+        assert move.to not in leaders
+        assert reports[move.to].log_wait < 1.0
+        assert not reports[move.to].corrupt
+        leaders.append(move.to)
+
+
+def test_a_candidate_that_reaches_too_few_voters_is_passed_over() -> None:
+    hung, healthy = report(1, 2.0, "log", None, False), Report()
+    cut_off = Report(priority=9, reaches=[0])
+    assert first_move([hung, cut_off, healthy], 0).to == 2

@@ -1,0 +1,222 @@
+"""Clients take turns for the log: counted in entries and bytes, on a node with a held disk."""
+
+import asyncio
+from functools import partial
+from itertools import chain, repeat
+
+import pytest
+
+from pykvd.cluster.node import parts, request_timings
+from pykvd.cluster.node.backlog import (
+    ENTRY_COST_MAX,
+    ENTRY_COST_MIN,
+    HOLD_ABOVE,
+    REFUSE_ABOVE,
+    EntryLimit,
+)
+from pykvd.cluster.node.machine import THIS_MACHINE
+from pykvd.common.errors import Failure
+from pykvd.pb import rpc_pb2 as rpc
+from pykvd.store.apply.commands import Command
+from pykvd.store.auth.identity import Identity
+from tests.unit.cluster.node.running import CONFIG, HeldLog, start_node, turn
+
+GREEDY, QUIET = "10.0.0.1:1", "10.0.0.2:1"
+LARGE = 100_000
+
+
+class Waiter:
+    def __init__(self, peer):
+        self.peer, self.done, self.error = peer, False, None
+
+    def reply(self, _message):
+        self.done = True
+
+    def fail(self, _code, message):
+        self.done, self.error = True, message
+
+
+async def held_node(directory, config=CONFIG):
+    """A node whose steps do not depend on real time."""
+    machine = THIS_MACHINE._replace(apply_stopwatch=lambda: 0.0)
+    node, _ = await start_node(directory, HeldLog, machine=machine, config=config)
+    node.timings.charge = lambda *_: None
+    node.proposals._limit.observe(-1.0, full=False)  # all entries seem slow, and stay small
+    node.log.held = []
+    return node
+
+
+@pytest.fixture
+async def node(tmp_path):
+    node = await held_node(tmp_path, CONFIG._replace(election_timeout=600.0))
+    yield node
+    node.close()
+
+
+def send(node, peer, command, request, user=""):
+    waiter = Waiter(peer)
+    caller = Identity(user, 1) if user else None
+    node.propose(command, request.SerializeToString(), request, waiter, caller=caller)
+    return waiter
+
+
+def put(node, peer, size=1, user=""):
+    return send(node, peer, Command.PUT, rpc.PutRequest(key=b"k", value=bytes(size)), user)
+
+
+async def sync_until(node, waiter):
+    """Finish one sync after the other until `waiter` is answered; returns their number."""
+    syncs = 0
+    await turn()
+    while not waiter.done:
+        node.log.held.pop(0)()
+        syncs += 1
+        await turn()
+    return syncs
+
+
+@pytest.mark.parametrize("quiet", [QUIET, "10.0.0.1:2"])
+async def test_a_quiet_client_waits_only_for_the_entries_in_flight(node, quiet):
+    greedy = [put(node, GREEDY, LARGE) for _ in range(60)]
+    await turn()
+    assert await sync_until(node, put(node, quiet)) <= 3
+    assert sum(each.done for each in greedy) <= 3 * (ENTRY_COST_MIN // LARGE + 1)
+    await sync_until(node, greedy[-1])
+    assert all(each.done and not each.error for each in greedy)
+
+
+@pytest.mark.parametrize("by", ["address", "user"])
+async def test_more_connections_give_no_larger_share(node, by):
+    def connection(number):
+        return f"10.0.0.1:{number}" if by == "address" else f"10.0.1.{number}:1"
+
+    users = ("many", "one") if by == "user" else ("", "")
+    many = [put(node, connection(number), LARGE, users[0]) for number in range(40)]
+    one = [put(node, QUIET, LARGE, users[1]) for _ in range(10)]
+    await sync_until(node, one[-1])
+    assert sum(each.done for each in many) <= 13
+
+
+async def test_revocations_go_first_but_starve_no_one(node):
+    puts = [put(node, GREEDY, LARGE) for _ in range(30)]
+    await turn()
+    revoke = rpc.LeaseRevokeRequest(ID=1)
+    assert await sync_until(node, send(node, GREEDY, Command.LEASE_REVOKE, revoke)) <= 3
+    flood = [send(node, GREEDY, Command.LEASE_REVOKE, revoke) for _ in range(3000)]
+    assert await sync_until(node, put(node, QUIET)) <= 3
+    assert not flood[-1].done
+    assert not puts[-1].done
+
+
+async def test_only_the_client_that_is_ahead_is_not_read_and_only_for_a_while(node):
+    greedy = [put(node, GREEDY, 1 << 19) for _ in range(2 * HOLD_ABOVE >> 19)]
+    put(node, QUIET)
+    await turn()
+    assert list(node.scheduler.held) == [GREEDY]
+    await sync_until(node, greedy[-4])
+    assert not node.scheduler.held
+
+
+async def test_above_the_limit_only_the_client_that_is_ahead_is_refused(node):
+    request = rpc.PutRequest(key=b"k", value=bytes(1 << 20))
+    payload, fitting = request.SerializeToString(), (REFUSE_ABOVE >> 20) - 1
+    greedy = [Waiter(f"10.0.0.1:{port}") for port in range(fitting + 10)]
+    for each in greedy:
+        node.propose(Command.PUT, payload, request, each)
+    others = [put(node, QUIET, 1 << 20), put(node, "10.0.0.1:9999")]
+    await sync_until(node, others[0])
+    refused = [Failure.TOO_MANY_REQUESTS.text] * 10
+    assert [each.error for each in greedy] == [None] * fitting + refused
+    assert [each.error for each in others] == [None, None]
+
+
+async def test_a_command_that_overload_keeps_out_of_the_log_is_not_to_be_repeated(node):
+    proposals = node.proposals
+    greedy = [put(node, GREEDY, LARGE) for _ in range(30)]
+    await sync_until(node, greedy[0])
+    proposals.backlog.remove(lambda each: bool(setattr(each, "since", -1e9)))  # only ages them
+    proposals.tick(asyncio.get_running_loop().time())
+    assert greedy[-1].error == Failure.TOO_MANY_REQUESTS.text
+    assert not proposals.backlog
+
+
+async def test_commands_that_take_long_to_apply_count_by_their_time(node):
+    request = rpc.DeleteRangeRequest(key=b"a", range_end=b"b")
+    deletes = [send(node, GREEDY, Command.DELETE_RANGE, request) for _ in range(100)]
+    proposals = node.proposals
+    proposals.backlog.charge(proposals._batch[0], 1000.0)
+    await turn()
+    assert await sync_until(node, put(node, QUIET)) <= 3
+    assert sum(each.done for each in deletes) <= 3
+
+
+async def test_writes_slow_down_while_the_store_lags(node, monkeypatch):
+    monkeypatch.setattr(parts, "UNCOMMITTED_BYTES_SLOW", -1)
+    proposals, now = node.proposals, asyncio.get_running_loop().time
+    node.log.held = None
+    proposals.tick(now())
+    ticks = proposals._ticks
+    greedy = [put(node, GREEDY, LARGE) for _ in range(60)]
+    quiet = put(node, QUIET)
+    proposals.tick(now())
+    await turn()
+    assert quiet.done
+    assert sum(each.done for each in greedy) <= 3 * (proposals._ticks - ticks)
+
+
+def test_entries_grow_on_a_long_round_trip_and_shrink_when_they_queue():
+    limit = EntryLimit()
+    for _ in range(20):
+        limit.observe(0.05 + limit.cost / 1e9, full=True)
+    assert limit.cost == ENTRY_COST_MAX
+    for _ in range(5):
+        limit.observe(0.5, full=True)
+    assert limit.cost == ENTRY_COST_MIN
+
+
+async def test_each_change_of_a_batch_is_audited_with_its_own_client(tmp_path, caplog):
+    node = await held_node(tmp_path, CONFIG._replace(audit_writes=True, election_timeout=600.0))
+    caplog.set_level("INFO", "pykvd.audit")
+    put(node, GREEDY)
+    send(node, "10.0.0.3:1", Command.DELETE_RANGE, rpc.DeleteRangeRequest(key=b"absent"))
+    assert await sync_until(node, put(node, QUIET)) == 1
+    node.close()
+    lines = [each.msg.fields for each in caplog.records if each.name == "pykvd.audit"]
+    assert [(each["peer"], each["revision"]) for each in lines] == [(GREEDY, 2), (QUIET, 3)]
+
+
+async def test_confirmed_reads_take_turns_when_they_exceed_a_slice(node):
+    now, order = [0.0], []
+    node.log.held = None
+    node.scheduler.clock = lambda: now[0]
+
+    def read(waiter):
+        now[0] += 0.002
+        order.append(waiter.peer)
+        return b""
+
+    waiters = [Waiter(peer) for peer in [GREEDY] * 50 + [QUIET]]
+    for waiter in waiters:
+        waiter.metadata = {}
+        node.read_later(waiter, partial(read, waiter))
+    while not all(each.done for each in waiters):
+        await turn()
+    assert order.index(QUIET) <= 5
+
+
+async def test_a_stop_finishes_the_backlog(node):
+    node.log.held = None
+    greedy = [put(node, GREEDY, LARGE) for _ in range(30)]
+    await node.hand_over()
+    assert all(each.done and not each.error for each in greedy)
+
+
+async def test_one_long_command_among_many_hardly_raises_their_cost(node, monkeypatch):
+    times = chain([0.0], repeat(0.1))  # the first command takes 0.1 s
+    monkeypatch.setattr(request_timings, "perf_counter", lambda: next(times))
+    charged = []
+    node.timings.charge = lambda proposal, seconds: charged.append((proposal.peer, seconds))
+    grants = [rpc.LeaseGrantRequest(ID=number, TTL=100) for number in range(1, 101)]
+    waiters = [send(node, GREEDY, Command.LEASE_GRANT, each) for each in grants]
+    await sync_until(node, waiters[-1])
+    assert charged == [(GREEDY, 0.001)]

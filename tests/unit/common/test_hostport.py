@@ -1,0 +1,36 @@
+"""The one parser of `host:port`."""
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from pykvd.common.hostport import (
+    InvalidPortError,
+    MissingPortError,
+    join_host_port,
+    split_host_port,
+)
+
+
+@given(st.sampled_from(["", "a.example", "10.0.0.1", "::1", "fe80::1%eth0"]), st.integers(0, 65535))
+def test_what_was_joined_is_split_again(host, port):
+    assert split_host_port(join_host_port(host, port)) == (host, port)
+
+
+@pytest.mark.parametrize(("address", "host"), [("a", "a"), ("a:", "a"), ("[::1]", "::1")])
+def test_a_missing_port_is_the_default_or_an_error(address, host):
+    assert split_host_port(address, 2379) == (host, 2379)
+    with pytest.raises(MissingPortError):
+        split_host_port(address)
+
+
+def test_ipv6_needs_brackets_unless_the_caller_does_without():
+    with pytest.raises(MissingPortError):
+        split_host_port("::1:2379", 2379)
+    assert split_host_port("::1:2379", bare_ipv6=True) == ("::1", 2379)
+
+
+@pytest.mark.parametrize("port", ["65536", "-1", "x", "²", "1 ", pytest.param("9" * 5000, id="9s")])
+def test_invalid_ports_are_refused(port):
+    with pytest.raises(InvalidPortError):
+        split_host_port(f"a:{port}", 2379)

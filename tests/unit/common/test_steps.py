@@ -1,0 +1,50 @@
+"""The helpers for work in steps, and the sorted keys that a range is deleted from."""
+
+from hypothesis import given
+from hypothesis import strategies as st
+
+from pykvd.common.steps import ITEM_BYTES, Budget, finish, in_order, joined
+from pykvd.store.mvcc.sorted_keys import SortedKeys
+
+keys = st.integers(0, 150).map(lambda number: b"%03d" % number)
+
+
+@given(st.sets(keys, max_size=100), st.integers(1, 5))
+def test_keys_are_sorted_in_portions(unsorted, step):
+    found = list(in_order(unsorted, step))
+    assert [key for some in found for key in some] == sorted(unsorted)
+    assert all(len(some) <= step for some in found)
+
+
+def test_large_keys_come_one_at_a_time():
+    large = [bytes([number]) * 10 * ITEM_BYTES for number in range(9)]
+    assert [some for some in in_order(large[::-1], 10) if some] == [[key] for key in large]
+
+
+def test_large_pieces_are_joined_one_a_step():
+    pieces = [bytes([number]) * 10 * ITEM_BYTES for number in range(9)]
+    assert len(list(joined(pieces.copy(), Budget(10)))) == 9
+    assert finish(joined(pieces.copy(), Budget(10))) == b"".join(pieces)
+
+
+spans = st.builds(
+    lambda first, count: {b"%03d" % number for number in range(first, first + count)},
+    st.integers(0, 150),
+    st.integers(0, 40),
+)
+
+
+@given(st.lists(st.tuples(st.booleans(), spans | st.sets(keys)), max_size=12))
+def test_sorted_keys_keep_the_invariants_of_the_library(changes):
+    listed, model = SortedKeys(), set()
+    listed._reset(4)
+    for adds, some in changes:
+        if adds:
+            listed.add_all(sorted(some - model))
+            model |= some
+        else:
+            listed.remove_all(sorted(some & model))
+            model -= some
+        listed._check()
+        assert list(listed) == sorted(model)
+        assert listed.bisect_left(b"075") == sum(key < b"075" for key in model)

@@ -1,0 +1,89 @@
+"""The scheduler of input, on a clock that only its jobs advance."""
+
+import asyncio
+from collections import Counter
+from types import SimpleNamespace
+
+from pykvd.net.transport.scheduler import SLICE_S, Scheduler
+
+
+class Rig:
+    def __init__(self):
+        self.now = 0.0
+        self.scheduler = Scheduler(lambda: self.now)
+        self.served = []
+
+    def submit(self, peer, seconds, times=1):
+        left = iter(range(times - 1, -1, -1))
+
+        def job(_until):
+            self.now += seconds
+            self.served.append(peer)
+            return next(left) > 0
+
+        self.scheduler.submit(SimpleNamespace(peer=peer), job)
+
+    async def finish(self):
+        """Run all jobs; returns the most time that one iteration of the loop took."""
+        longest = 0.0
+        while self.scheduler.busy:
+            before = self.now
+            await asyncio.sleep(0)
+            longest = max(longest, self.now - before)
+        return longest
+
+
+async def test_many_connections_get_one_slice_together_and_a_newcomer_is_next():
+    rig = Rig()
+    for port in range(200):
+        rig.submit(f"a:{port}", 0.002)
+    await asyncio.sleep(0)
+    before = len(rig.served)
+    rig.submit("b:1", 0.002)
+    assert await rig.finish() <= SLICE_S + 0.002
+    assert rig.served.index("b:1") <= before + 1
+    assert len(rig.served) == 201
+
+
+async def test_turns_are_by_time():
+    rig = Rig()
+    rig.submit("a:1", 0.01, times=100)
+    rig.submit("b:1", 0.001, times=200)
+    await rig.finish()
+    assert 9 <= Counter(rig.served[:110])["a:1"] <= 11
+
+
+async def test_a_held_connection_waits_for_its_release():
+    rig = Rig()
+    rig.scheduler.hold("a:1", True)
+    rig.submit("a:1", 0.001)
+    rig.submit("a:2", 0.001)
+    await rig.finish()
+    assert rig.served == ["a:2"]
+    rig.scheduler.hold("a:1", False)
+    await rig.finish()
+    assert rig.served == ["a:2", "a:1"]
+
+
+async def test_nothing_runs_during_a_pause():
+    rig = Rig()
+    rig.submit("a:1", 0.001)
+    rig.scheduler.pause(True)
+    for _ in range(3):
+        await asyncio.sleep(0)
+    assert rig.scheduler.busy
+    assert not rig.served
+    rig.scheduler.pause(False)
+    await rig.finish()
+    assert rig.served == ["a:1"]
+
+
+async def test_input_of_earlier_iterations_does_not_count_against_the_slice():
+    scheduler = Rig().scheduler
+    for _ in range(10):
+        scheduler.spend(SLICE_S / 2)
+        assert not scheduler.busy
+        await asyncio.sleep(0)
+    scheduler.spend(SLICE_S / 2)
+    scheduler.spend(SLICE_S)
+    assert scheduler.busy

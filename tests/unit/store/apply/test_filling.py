@@ -1,0 +1,190 @@
+"""The state machine of a cluster that migrate-from fills."""
+
+from collections.abc import Callable, Iterator
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from pykvd.common.errors import RpcError
+from pykvd.pb import rpc_pb2 as rpc
+from pykvd.pb.kv_pb2 import Event, KeyValue
+from pykvd.pb.migration_pb2 import Changes, FillRequest
+from pykvd.pb.pykvd_pb2 import LevelRequest
+from pykvd.store.apply.commands import Command
+from pykvd.store.apply.filling import FILLING, FILLING_KEY
+from pykvd.store.auth.identity import ITSELF
+from pykvd.store.mvcc.hash import hash_kv
+from pykvd.store.mvcc.record import TOMBSTONE, parse
+from tests.unit.store.apply.machine import Machine, delete_op, put_op
+
+LEASE = 7
+LATER = 1e6
+
+
+@pytest.fixture
+def machine() -> Iterator[Machine]:
+    """At revision 2, being filled, with a lease of 60 seconds of which 3 were left."""
+    made = at_level_2()
+    made.grant(LEASE)
+    made.put(b"leased", lease=LEASE)
+    made.apply(Command.LEASE_CHECKPOINT, checkpoint(3))
+    made.applier.lessor.promote(0, 0)
+    fill(made, FillRequest.BEGIN)
+    yield made
+    made.close()
+
+
+def at_level_2() -> Machine:
+    machine = Machine()
+    machine.apply(Command.LEVEL, LevelRequest(level=2, identity="ab" * 16))
+    return machine
+
+
+def checkpoint(remaining: int) -> rpc.LeaseCheckpointRequest:
+    return rpc.LeaseCheckpointRequest(checkpoints=[{"ID": LEASE, "remaining_TTL": remaining}])
+
+
+def fill(machine: Machine, action: int = FillRequest.REPEAT, **fields: object) -> None:
+    fields = {"session": 1, "revision": machine.disk.store.revision} | fields
+    machine.applier.apply(Command.FILL, FillRequest(action=action, **fields))
+
+
+def event(revision: int, key: bytes = b"k", lease: int = 0, kind: int = Event.PUT) -> Event:
+    return Event(type=kind, kv=KeyValue(key=key, mod_revision=revision, lease=lease))
+
+
+def restart(machine: Machine) -> None:
+    machine.commit()
+    machine.reload()
+    machine.applier.lessor.promote(machine.now, 0)
+
+
+def test_no_lease_expires_until_the_end(machine: Machine) -> None:
+    for _ in range(2):
+        assert machine.applier.lessor.expired(LATER, 10) == []
+        expiry = machine.apply(Command.LEASE_REVOKE, rpc.LeaseRevokeRequest(ID=LEASE), ITSELF)
+        assert b"leases are frozen" in expiry
+        machine.apply(Command.LEASE_CHECKPOINT, rpc.LeaseCheckpointRequest())
+        machine.delete(b"missing")
+        restart(machine)
+    assert machine.get(b"leased")
+
+
+@pytest.mark.parametrize(
+    "end",
+    [
+        lambda machine: fill(machine, FillRequest.FINISH),
+        lambda machine: machine.put(b"k"),
+        lambda machine: machine.delete(b"leased"),
+        lambda machine: machine.grant(8, 1000),
+        lambda machine: machine.apply(Command.LEASE_CHECKPOINT, checkpoint(0)),
+    ],
+)
+def test_after_the_end_leases_have_their_whole_ttl(
+    machine: Machine, end: Callable[[Machine], object]
+) -> None:
+    machine.now = LATER
+    end(machine)
+    for _ in range(2):
+        assert machine.applier.lessor.expired(LATER + 59, 10) == []
+        assert machine.applier.lessor.expired(LATER + 60, 10) == [LEASE]
+        with pytest.raises(RpcError, match="another client writes to it"):
+            fill(machine)
+        restart(machine)
+
+
+def test_a_mark_that_an_older_release_has_left_behind_does_not_count(machine: Machine) -> None:
+    machine.disk.store.backend.set("meta", FILLING_KEY, FILLING.pack(1, 1))
+    restart(machine)
+    assert machine.applier.lessor.expired(LATER, 10) == [LEASE]
+
+
+def test_the_mark_of_a_restored_store_counts_from_level_2_on() -> None:
+    machine = Machine()
+    try:
+        machine.disk.store.backend.set("meta", FILLING_KEY, FILLING.pack(0, 1))
+        restart(machine)
+        assert not machine.applier.filling.active
+        machine.apply(Command.LEVEL, LevelRequest(level=2, identity="ab" * 16))
+        assert machine.applier.filling.active
+    finally:
+        machine.close()
+
+
+@pytest.mark.parametrize(
+    ("changes", "fields", "text"),
+    [
+        (Changes(), {"revision": 1}, "it is at revision 2"),
+        (Changes(), {"session": 2}, "another migrate-from has taken over"),
+        (Changes(), {"offset": 5}, "starts at byte 5 instead of 0"),
+        (Changes(), {"data": b"\xff"}, "cannot be parsed"),
+        (Changes(), {"action": 9}, "unknown action 9"),
+        (Changes(events=[event(3), event(5)]), {}, "revision 5 comes instead of 4"),
+        (Changes(events=[event(3), event(4, lease=9)]), {}, "unknown lease"),
+        (Changes(events=[event(3), event(3, b"")]), {}, "empty key"),
+        (Changes(events=[event(3, b"leased", kind=Event.DELETE)] * 2), {}, "deletes a key that"),
+        (Changes(events=[event(3)], compact_revision=4), {}, "cannot be compacted yet"),
+        (Changes(grants=[{"ID": 8, "TTL": 5}, {"ID": 9}]), {}, "impossible TTL"),
+    ],
+)
+def test_a_refused_request_changes_nothing(
+    machine: Machine, changes: Changes, fields: dict[str, object], text: str
+) -> None:
+    with pytest.raises(RpcError, match=text):
+        fill(machine, **{"data": changes.SerializeToString()} | fields)
+    assert (machine.disk.store.revision, list(machine.applier.lessor.leases)) == (2, [LEASE])
+
+
+def test_a_lease_is_removed_only_without_keys(machine: Machine) -> None:
+    for events, left in (([], [LEASE]), ([event(3, b"leased")], [])):
+        fill(machine, data=Changes(events=events, revokes=[LEASE]).SerializeToString())
+        restart(machine)
+        assert list(machine.applier.lessor.leases) == left
+
+
+KEYS = st.sampled_from([b"a", b"b", b"c", b"d"])
+OPS = st.builds(put_op, KEYS, lease=st.sampled_from([0, LEASE])) | st.builds(delete_op, KEYS, KEYS)
+
+
+@given(st.lists(st.lists(OPS, max_size=4), max_size=8), st.integers(5, 200), st.integers(0, 4))
+def test_changes_in_parts_give_the_sources_store(
+    transactions: list[list[rpc.RequestOp]], part_bytes: int, restart_after: int
+) -> None:
+    source, copy = Machine(), at_level_2()
+    changes = Changes(grants=[{"ID": LEASE, "TTL": 60}])
+
+    def record(revision: int, events: list) -> None:
+        for each in events:
+            kind = Event.DELETE if each.record_id & TOMBSTONE else Event.PUT
+            added = changes.events.add(type=kind, kv=parse(each.framed))
+            added.kv.mod_revision = revision
+
+    try:
+        source.applier.listeners.append(record)
+        source.grant(LEASE)
+        for operations in transactions:
+            source.txn(rpc.TxnRequest(success=operations))
+        data = changes.SerializeToString()
+        # The parts of an earlier session are dropped.
+        fill(copy, FillRequest.BEGIN, session=5)
+        fill(copy, session=5, data=b"stale", more=True)
+        fill(copy, FillRequest.BEGIN)
+        for number, offset in enumerate(range(0, len(data), part_bytes)):
+            end = offset + part_bytes
+            fill(copy, data=data[offset:end], offset=offset, more=end < len(data))
+            if number == restart_after:
+                restart(copy)
+        fill(copy, FillRequest.FINISH)
+        assert content(copy) == content(source)
+    finally:
+        source.close()
+        copy.close()
+
+
+def content(machine: Machine) -> object:
+    leased = machine.applier.lessor.leases[LEASE].keys
+    restart(machine)
+    store = machine.disk.store
+    marks = [key for key, _ in store.backend.table("meta") if key.startswith(FILLING_KEY)]
+    return hash_kv(store.backend.environment, store.revision, -1), store.revision, leased, marks

@@ -1,0 +1,331 @@
+"""What the leader archives, whatever happens to it and to the store."""
+
+import asyncio
+import logging
+import shutil
+from pathlib import Path
+
+import pytest
+
+from pykvd.backup.rebuilding import rebuild
+from pykvd.cluster.maintenance import archive_state, archive_writer, archiver, change_feed
+from pykvd.pb import rpc_pb2 as rpc
+from pykvd.store.archive import ArchiveError, StoreError
+from pykvd.store.archive.objects import Archive
+from tests.unit.store.archive.cluster import LAG_S, Member, MemoryStore, until
+
+HOUR = 3600
+
+
+@pytest.fixture(autouse=True)
+def short_pauses(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(archive_state, "PAUSE_S", LAG_S)
+    monkeypatch.setattr(archive_state, "PAUSE_MAX_S", 10 * LAG_S)
+    monkeypatch.setattr(archiver, "CHECK_MIN_S", 5 * LAG_S)
+
+
+def whole(store: MemoryStore) -> tuple[int, int]:
+    """The first and last revision of the only stretch."""
+    (stretch,) = Archive(store).catalog().stretches()
+    return stretch.first, stretch.last
+
+
+async def checked(member: Member) -> None:
+    """Wait until a check of the archive has begun and ended, and has nothing left to mend."""
+    inspector = member.archiver._inspector
+    count = inspector._checks
+    await until(lambda: inspector._checks > count + 1 and not member.archiver.state.error)
+
+
+async def put(member: Member, count: int, size: int = 1) -> None:
+    for number in range(count):
+        await member.do(rpc.PutRequest(key=b"%d" % (number % 10), value=bytes(size)))
+
+
+async def test_what_a_dead_store_missed_is_made_up_for(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    caplog.set_level(logging.INFO, logger="pykvd")
+    store = MemoryStore()
+    async with Member(tmp_path / "member", store) as member:
+        await put(member, 5)
+        await member.archived()
+        store.failure = StoreError("write to memory: no space left")
+        await put(member, 5)
+        # All of it would be gone, were the archive not waited for.
+        await member.do(rpc.CompactionRequest(revision=member.node.store.revision))
+        await put(member, 5)
+        await until(lambda: member.archiver.state.failures > 3)
+        assert member.archiver.state.error == "write to memory: no space left"
+        store.failure = None
+        await member.archived()
+        assert whole(store) == (1, 16)
+        await until(lambda: member.archiver.state.error == "")
+        await until(lambda: not member.node.sweeper.sweeping)
+    lines = [record.msg.text for record in caplog.records if record.name == "pykvd.backup"]
+    assert lines.count("failed to archive changes; trying again") == 1
+    assert lines.count("archiving changes works again") == 1
+
+
+async def test_a_log_that_waits_too_long_gives_way_to_a_snapshot(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(change_feed, "WAITING_BYTES_MAX", 50_000)
+    store = MemoryStore()
+    async with Member(tmp_path / "member", store) as member:
+        await put(member, 5)
+        await member.archived()
+        store.failure = StoreError("no answer")
+        await put(member, 20, size=10_000)
+        revision = member.node.store.revision
+        await member.do(rpc.CompactionRequest(revision=revision))
+        # Compaction goes on without the archive.
+        await until(lambda: not member.node.sweeper.sweeping and member.node.sweeper.finished_at)
+        store.failure = None
+        await member.archived()
+    found = Archive(store).catalog().stretches()
+    assert [(each.first, each.last, each.gap) for each in found] == [
+        (1, 6, False),
+        (6, revision - 1, True),
+        (revision, revision, False),
+    ]
+
+
+async def test_a_store_that_lost_everything_gets_a_snapshot(tmp_path: Path) -> None:
+    store = MemoryStore()
+    async with Member(tmp_path / "member", store) as member:
+        await put(member, 5)
+        await member.archived()
+        store.failure = StoreError("gone")
+        await put(member, 1)
+        await until(lambda: member.archiver.state.failures)
+        store.objects.clear()
+        store.failure = None
+        await until(lambda: store.objects)
+        await until(lambda: store.paths("snapshot"))
+        assert Archive(store).catalog().plan().snapshot.last == 7
+
+
+@pytest.mark.parametrize("keys", [(None, b"a" * 32), (b"a" * 32, b"b" * 32), (b"a" * 32, None)])
+async def test_another_key_begins_with_a_snapshot(
+    tmp_path: Path, keys: tuple[bytes | None, bytes | None]
+) -> None:
+    """Or what is archived with it could not be restored."""
+    store = MemoryStore()
+    async with Member(tmp_path / "member", store) as member:
+        for number, key in enumerate(keys):
+            member.archive = Archive(store, [key] if key else [])
+            member.hand_over()
+            await put(member, 5)
+            await member.archived()
+            await checked(member)
+            await member.archiver.finish()
+            (tmp_path / str(number)).mkdir()
+            found = rebuild(member.archive, member.archive.catalog().plan(), tmp_path / str(number))
+            assert found.revision == member.node.store.revision
+        # The same key goes on where it was.
+        before = len([each for each in store.objects if "snapshot" in each])
+        member.hand_over()
+        await put(member, 5)
+        await member.archived()
+        await member.archiver.finish()
+        assert len([each for each in store.objects if "snapshot" in each]) == before
+
+
+async def test_a_former_key_that_is_kept_goes_on(tmp_path: Path) -> None:
+    old, new, newer = (bytes([number]) * 32 for number in range(3))
+    store = MemoryStore()
+    snapshots = []
+    async with Member(tmp_path / "member", store) as member:
+        # The last file lacks the key of the newest changes.
+        for number, keys in enumerate(([old], [new, old], [newer, old])):
+            member.archive = Archive(store, keys)
+            member.hand_over()
+            await put(member, 5)
+            await member.archived()
+            await checked(member)
+            await member.archiver.finish()
+            snapshots.append(len([each for each in store.objects if "snapshot" in each]))
+            (tmp_path / str(number)).mkdir()
+            plan = member.archive.catalog().plan()
+            found = rebuild(member.archive, plan, tmp_path / str(number))
+            assert found.revision == member.node.store.revision
+    assert [each - snapshots[0] for each in snapshots] == [0, 0, 1]
+
+
+async def test_snapshots_come_by_the_clock_and_go_by_the_retention(tmp_path: Path) -> None:
+    store = MemoryStore()
+    async with Member(tmp_path / "member", store, backup_keep="2h") as member:
+        for hour in range(6):
+            await put(member, 2)
+            member.skip(HOUR)
+            await until(lambda: member.archiver.state.snapshot_age < HOUR)
+            await member.archived()
+            del hour
+        await until(lambda: len(Archive(store).catalog().lines[0].snapshots) <= 4)
+        stretch = Archive(store).catalog().stretches()[-1]
+        assert 2 <= stretch.snapshots <= 4
+        assert stretch.last == 13
+
+
+async def test_without_the_log_only_snapshots_are_archived(tmp_path: Path) -> None:
+    store = MemoryStore()
+    async with Member(tmp_path / "member", store, backup_log=False) as member:
+        await put(member, 5)
+        await until(lambda: store.objects)
+        await put(member, 5)
+        member.skip(HOUR)
+        await until(lambda: len(store.objects) == 2)
+    (line,) = Archive(store).catalog().lines
+    assert (len(line.snapshots), line.logs) == (2, [])
+
+
+async def test_a_large_backlog_is_cut_into_objects(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(archive_writer, "LOG_BYTES", 20_000)
+    monkeypatch.setattr(change_feed, "TURN_RECORDS", 7)
+    store = MemoryStore()
+    async with Member(tmp_path / "member", store) as member:
+        await put(member, 1)
+        await member.archived()
+        store.failure = StoreError("no answer")
+        await put(member, 100, size=1000)
+        store.failure = None
+        await member.archived()
+        assert whole(store) == (1, 102)
+    (line,) = Archive(store).catalog().lines
+    assert len(line.logs) > 4
+
+
+@pytest.mark.parametrize("loss", ["everything", "snapshot", "log", "last log", "damage"])
+async def test_the_leader_notices_that_the_newest_moment_is_lost(tmp_path: Path, loss: str) -> None:
+    store = MemoryStore()
+    async with Member(tmp_path / "member", store) as member:
+        state = member.archiver.state
+        await member.archived()
+        for _ in range(3):
+            member.skip(100)
+            await put(member, 1)
+            await member.archived()
+        await checked(member)
+        (first,), logs = store.paths("snapshot"), store.paths("log")
+        store.capacity = 0
+        lost = {"everything": [first, *logs], "snapshot": [first], "log": logs[:1]}
+        if loss == "damage":
+            store.damage(logs[1])
+        else:
+            store.delete(lost.get(loss, logs[-1:]))
+        await until(lambda: state.restorable_age >= 100)
+        assert ("is damaged" if loss == "damage" else "is missing") in state.error
+        store.capacity = float("inf")
+        await until(lambda: not state.error)
+        assert state.restorable_age < 100
+        plan = member.archive.catalog().plan()
+        assert (plan.snapshot.last, plan.logs) == (4, [])
+
+
+async def test_a_full_store_is_pruned_although_nothing_can_be_written(tmp_path: Path) -> None:
+    store = MemoryStore()
+    async with Member(tmp_path / "member", store, backup_keep="2h") as member:
+        for count in (1, 2, 3):
+            await until(lambda count=count: len(store.paths("snapshot")) == count)
+            await member.archived()
+            store.capacity = store.size if count == 3 else store.capacity
+            member.skip(HOUR)
+        newest = store.paths("snapshot")[-1]
+        await until(lambda: store.paths("snapshot")[-1] != newest)
+        assert member.archiver.state.failures
+
+
+async def test_a_clock_that_is_ahead_for_a_while_does_no_harm(tmp_path: Path) -> None:
+    store = MemoryStore()
+    async with Member(tmp_path / "member", store, backup_keep="7d") as member:
+        for count, error in enumerate((0, 0, 30, 0, 0), 2):
+            await put(member, 1)
+            await member.archived()
+            member.error_ns = error * 24 * HOUR * 10**9
+            member.skip(HOUR)
+            await until(lambda count=count: len(store.paths("snapshot")) == count)
+        assert member.archive.catalog().plan(2).snapshot.last <= 2
+
+
+async def test_an_outage_does_not_fill_the_quota(tmp_path: Path) -> None:
+    store, quota = MemoryStore(), 2 << 20
+    async with Member(tmp_path / "member", store, quota_backend_bytes=quota) as member:
+        await member.archived()
+        store.failure = StoreError("no answer")
+        for _ in range(10):
+            await put(member, 10, size=30_000)
+            await member.do(rpc.CompactionRequest(revision=member.node.store.revision))
+            await asyncio.sleep(LAG_S)
+        await until(lambda: not member.node.sweeper.sweeping)
+        await member.node.committer.flush()
+        assert member.node.store.backend.size_in_use < quota / 2
+        store.failure = None
+        await member.archived()
+    assert [each.gap for each in member.archive.catalog().stretches()] == [False, True, False]
+
+
+async def test_a_physical_compaction_does_not_wait_for_a_dead_store(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(archiver, "GRACE_S", LAG_S)
+    store = MemoryStore()
+    async with Member(tmp_path / "member", store) as member:
+        await member.archived()
+        store.failure = StoreError("no answer")
+        await put(member, 20)
+        await member.do(rpc.CompactionRequest(revision=member.node.store.revision))
+        await asyncio.wait_for(member.node.sweeper.swept(), 60)
+        assert member.node.store.compacted_records == 10
+
+
+async def test_a_sweep_removes_what_is_archived_while_it_waits_for_the_rest(tmp_path: Path) -> None:
+    store = MemoryStore()
+    async with Member(tmp_path / "member", store) as member:
+        await put(member, 20)
+        await member.archived()
+        store.failure = StoreError("no answer")
+        await put(member, 5)
+        await member.do(rpc.CompactionRequest(revision=member.node.store.revision))
+        await until(lambda: member.node.store.compacted_records == 10)
+        assert member.node.sweeper.sweeping
+        store.failure = None
+        await member.archived()
+        assert whole(store) == (1, 26)
+
+
+@pytest.mark.parametrize("role", [False, True], ids=["keys", "a role"])
+async def test_after_a_crash_the_log_goes_on_if_only_keys_changed(
+    tmp_path: Path, role: bool
+) -> None:
+    store = MemoryStore()
+    async with Member(tmp_path / "member", store) as member:
+        await member.archived()
+        member.archiver.stop()
+        await put(member, 2)
+        if role:
+            await member.do(rpc.AuthRoleAddRequest(name="unseen"))
+        await put(member, 2)
+        member.hand_over()
+        await member.archived()
+    assert member.archive.catalog().plan(3).keys_only == role
+    assert len(store.paths("snapshot")) == 1 + role
+
+
+async def test_an_older_copy_of_the_data_begins_a_history_of_its_own(tmp_path: Path) -> None:
+    store = MemoryStore()
+    async with Member(tmp_path / "member", store) as member:
+        await member.archived()
+    shutil.copytree(tmp_path / "member", tmp_path / "copy")
+    for directory, count in (("member", 5), ("copy", 1)):
+        async with Member(tmp_path / directory, store) as member:
+            member.skip(60 * (6 - count))
+            await member.archived()
+            await put(member, count)
+            await member.archived()
+    catalog = member.archive.catalog()
+    assert sorted(line.newest.last for line in catalog.lines) == [2, 6]
+    with pytest.raises(ArchiveError, match="several clusters"):
+        catalog.plan()

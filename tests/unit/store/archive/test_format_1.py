@@ -1,0 +1,98 @@
+"""Format 1 is written below feature level 2, and gets each mend that reading alone can give."""
+
+from collections.abc import AsyncIterator
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+import pytest
+
+from pykvd.backup.moments import Moment, rebuild_moment
+from pykvd.backup.rebuilding import read_log
+from pykvd.pb import rpc_pb2 as rpc
+from pykvd.pb.auth_pb2 import Role
+from pykvd.store.archive import ArchiveError
+from pykvd.store.archive.names import Name
+from pykvd.store.mvcc.environment import Environment
+from tests.unit.store.archive.cluster import Member, MemoryStore
+
+if TYPE_CHECKING:
+    from pykvd.store.archive.changes import Changes
+
+
+@pytest.fixture
+async def member(tmp_path: Path) -> AsyncIterator[Member]:
+    async with Member(tmp_path / "member", MemoryStore(), hold_level=True) as running:
+        yield running
+    for path, data in running.store.objects.items():
+        assert path.startswith("1-")
+        assert data.startswith(b"pykvd archive 1\n")
+
+
+def roles(member: Member, directory: Path, moment: Moment, *, whole: bool = True) -> list[bytes]:
+    directory.mkdir()
+    rebuild_moment(member.archive, member.archive.catalog(), moment, directory, whole=whole)
+    environment = Environment(directory, readonly=True)
+    found = [Role.FromString(value).name for _, value in environment.table("role")]
+    environment.close()
+    return found
+
+
+async def archive(member: Member, *requests: object) -> int:
+    """Apply requests; returns a time after that when they are archived."""
+    for request in requests:
+        await member.do(request)
+    await member.archived()
+    member.skip(2)
+    await member.archived()
+    return member.time_ns()
+
+
+async def test_a_time_before_a_new_leader_keeps_the_roles(member: Member, tmp_path: Path) -> None:
+    await archive(member, rpc.AuthRoleAddRequest(name="kept"), rpc.PutRequest(key=b"a"))
+    await member.do(rpc.PutRequest(key=b"b"))
+    await member.archiver.finish()
+    member.skip(0.1)
+    at = member.time_ns()
+    member.skip(0.1)
+    member.hand_over()
+    await archive(member, rpc.PutRequest(key=b"c"))
+    assert roles(member, tmp_path / "a", Moment(at=at)) == [b"kept"]
+
+
+async def test_roles_of_an_unknown_moment_are_refused(member: Member, tmp_path: Path) -> None:
+    await archive(member, rpc.PutRequest(key=b"a"))
+    member.archiver.stop()
+    inside = await member.do(rpc.PutRequest(key=b"b"))
+    await member.do(rpc.PutRequest(key=b"c"))
+    await member.do(rpc.AuthRoleAddRequest(name="later"))
+    member.hand_over()
+    await member.archived()
+    assert roles(member, tmp_path / "a", Moment(inside - 1)) == []
+    with pytest.raises(ArchiveError, match="not the users, roles and leases of that moment"):
+        roles(member, tmp_path / "b", Moment(inside))
+    assert roles(member, tmp_path / "c", Moment(inside), whole=False) == [b"later"]
+    assert roles(member, tmp_path / "d", Moment(inside + 1)) == [b"later"]
+
+
+async def test_a_time_just_before_a_change_of_roles_is_refused(
+    member: Member, tmp_path: Path
+) -> None:
+    early = await archive(member, rpc.PutRequest(key=b"a"))
+    member.skip(2)
+    await member.archived()
+    await archive(member, rpc.AuthRoleAddRequest(name="later"))
+    assert roles(member, tmp_path / "a", Moment(at=early)) == []
+    with pytest.raises(ArchiveError, match="not the users, roles and leases"):
+        roles(
+            member, tmp_path / "b", Moment(at=Name.parse(member.store.paths("log")[-1]).since + 1)
+        )
+
+
+async def test_the_late_log_of_a_frozen_leader_is_ignored(member: Member, tmp_path: Path) -> None:
+    await archive(member, rpc.AuthRoleAddRequest(name="temporary"))
+    late = Name.parse(member.store.paths("log")[-1])
+    changes: Changes = read_log(member.archive, late)
+    member.hand_over()
+    now = await archive(member, rpc.AuthRoleDeleteRequest(role="temporary"))
+    member.archive.write(late._replace(until=now, writer=1), changes.encode(1))
+    assert roles(member, tmp_path / "a", Moment()) == []

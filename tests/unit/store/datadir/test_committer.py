@@ -1,0 +1,46 @@
+"""The log is released behind the store by the number of entries, and by their size."""
+
+from collections.abc import Iterator
+
+import pytest
+
+from pykvd.store.datadir.committer import RELEASE_BYTES, Committer
+from tests.unit.store.mvcc.disk import Disk, put_alone
+
+
+@pytest.fixture
+def disk() -> Iterator[Disk]:
+    disk = Disk()
+    yield disk
+    disk.remove()
+
+
+def released(disk: Disk, *, entries: int, value_bytes: int) -> list[int]:
+    """The indexes up to which the log is released, if every tenth entry asks for it."""
+    marks: list[int] = []
+
+    async def apply() -> None:
+        committer = Committer(
+            disk.backend,
+            (0, 0),
+            interval=60.0,
+            limit=1000,
+            snapshot_count=10,
+            advanced=lambda index, _term: marks.append(index),
+        )
+        for index in range(1, entries + 1):
+            put_alone(disk.store, b"k", bytes(value_bytes))
+            committer.applied(index, 1)
+            await committer.flush()
+
+    disk.run(apply())
+    return marks
+
+
+def test_small_entries_are_released_by_their_number(disk: Disk) -> None:
+    assert released(disk, entries=25, value_bytes=1) == [10, 20]
+
+
+def test_large_entries_are_released_by_their_size(disk: Disk) -> None:
+    """An entry is a batch of requests, so ten thousand of them can be gigabytes."""
+    assert released(disk, entries=5, value_bytes=RELEASE_BYTES // 2) == [2, 4]

@@ -1,0 +1,116 @@
+"""The store's state as a stream: whole, steady, and never at the store's expense."""
+
+import asyncio
+import os
+from collections.abc import Iterator
+
+import pytest
+
+import pykvd.store.mvcc.export as export_module
+from pykvd.store.mvcc.export import ExportEndedError
+from tests.harness.wait import wait_until
+from tests.unit.store.mvcc.disk import Disk
+
+
+@pytest.fixture
+def disk() -> Iterator[Disk]:
+    disk = Disk(recent_bytes=0)
+    write(disk, 200)
+    yield disk
+    disk.remove()
+
+
+def write(disk: Disk, count: int) -> None:
+    """Records of a page or more, of few keys."""
+    for number in range(count):
+        disk.store.begin()
+        disk.store.put(b"%d" % (number % 50), os.urandom(20_000), 0)
+        disk.store.end()
+    disk.commit()
+
+
+def directories(disk: Disk) -> list[str]:
+    return sorted(path.name for path in disk.directory.iterdir())
+
+
+def test_it_has_the_promised_size_and_the_same_bytes_each_time(disk: Disk) -> None:
+    async def read() -> list[bytes]:
+        async with disk.backend.export() as export:
+            first = export.open().read()
+            write_more = disk.backend.read(lambda _: None)
+            await write_more
+            assert len(first) == export.size
+            export.open().read(1)  # A reader that leaves early.
+            return [first, export.open().read()]
+
+    first, second = disk.run(read())
+    assert first == second
+
+
+def test_a_defragmentation_does_not_disturb_it(disk: Disk) -> None:
+    async def read() -> bytes:
+        async with disk.backend.export() as export:
+            file = export.open()
+            start = file.read(100_000)
+            await disk.backend.defragment()
+            assert directories(disk) == ["1", "2"]
+            whole = start + file.read()
+            assert len(whole) == export.size
+            assert export.open().read() == whole
+        return whole
+
+    disk.run(read())
+    wait_until(lambda: directories(disk) == ["2"], "the old file to be removed")
+
+
+def test_a_slow_reader_does_not_make_the_store_grow_for_ever(
+    disk: Disk, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(export_module, "GROWTH_BYTES", 1 << 20)
+    revisions = 0
+
+    async def read() -> None:
+        nonlocal revisions
+        async with disk.backend.export() as export:
+            export.open().read(1)
+            while True:
+                # Table entries on overflow pages, whose former pages cannot be used again.
+                disk.backend.set("lease", b"k", os.urandom(100_000))
+                disk.backend.commit()
+                await disk.backend.read(lambda _: None)
+                revisions += 1
+
+    with pytest.raises(ExportEndedError, match="the receiver is too slow: the store has grown by"):
+        disk.run(read())
+    assert 5 < revisions < 100
+
+
+def test_closing_the_store_ends_it(disk: Disk) -> None:
+    async def leave_open() -> bytes:
+        async with disk.backend.export() as export:
+            file = export.open()
+            file.read(1)
+            disk.close()
+            assert file.closed
+        return b""
+
+    disk.run(leave_open())
+    disk.open()
+    assert len(disk.store.index.live) == 50
+
+
+def test_one_that_is_cancelled_before_it_begins_holds_nothing(disk: Disk) -> None:
+    async def cancel() -> None:
+        async def use() -> None:
+            async with disk.backend.export():
+                raise AssertionError("it was cancelled")
+
+        task = asyncio.ensure_future(use())
+        await asyncio.sleep(0)
+        task.cancel()
+        await asyncio.wait([task])
+        await disk.backend.read(lambda _: None)
+        await asyncio.sleep(0)
+        assert not disk.backend._exports
+
+    disk.run(cancel())

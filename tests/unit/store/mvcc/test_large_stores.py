@@ -1,0 +1,128 @@
+"""What keeps the maintenance of a large store from delaying writes, counted in bytes and calls."""
+
+import asyncio
+import os
+import tracemalloc
+from pathlib import Path
+
+import pytest
+
+from pykvd.store.datadir import compaction_hashes, sweeper
+from pykvd.store.datadir.committer import Committer
+from pykvd.store.mvcc import environment, export, read_ahead
+from pykvd.store.mvcc.environment import Environment
+from tests.unit.store.mvcc.disk import Disk, put_alone
+
+KEYS, VALUE_BYTES = 400, 10_000
+BATCH, PAUSE = 100, 1e-4
+
+
+@pytest.fixture
+def disk():
+    """A store that is half history."""
+    made = Disk(recent_bytes=0)
+    for number in range(2 * KEYS):
+        put_alone(made.store, b"%d" % (number % KEYS), bytes(VALUE_BYTES))
+    made.commit()
+    yield made
+    made.remove()
+
+
+async def compact(disk):
+    committer = Committer(
+        disk.backend, (1, 1), interval=60, limit=1, snapshot_count=1, advanced=lambda *_: None
+    )
+    hashes = compaction_hashes.CompactionHashes(disk.store, committer, batch=BATCH, pause=PAUSE)
+    sweeps = sweeper.Sweeper(disk.store, committer, hashes, batch=BATCH, pause=PAUSE)
+    sweeps.resume()
+    disk.store.compact(disk.store.revision)
+    sweeps.start()
+    await sweeps.swept()
+
+
+async def back_up(disk):
+    async with disk.backend.export():
+        pass
+
+
+def reads_ahead(disk):
+    """Whether the kernel has no advice to read the store's map at random."""
+    maps = Path("/proc/self/smaps").read_text()
+    own = maps.partition(f"{disk.backend.environment.path}/data.mdb")[2]
+    return "rr" not in own.partition("VmFlags:")[2].partition("\n")[0].split()
+
+
+@pytest.mark.skipif(not Path("/proc/self/smaps").exists(), reason="needs Linux")
+@pytest.mark.parametrize(
+    ("work", "owner", "name"),
+    [
+        (back_up, export.Export, "records"),
+        (compact, Environment, "scan"),
+        (lambda disk: disk.backend.hash_revision(9, -1), Environment, "scan"),
+        (lambda disk: disk.backend.hash(), Environment, "everything"),
+        (lambda disk: disk.backend.defragment(), environment, "fsync_directory"),
+    ],
+)
+def test_the_file_is_read_ahead_only_during_scans(disk, monkeypatch, work, owner, name):
+    seen, original = [], getattr(owner, name)
+    monkeypatch.setattr(read_ahead, "LARGE_BYTES", 0)
+    monkeypatch.setattr(owner, name, lambda *a: seen.append(reads_ahead(disk)) or original(*a))
+    disk.run(work(disk))
+    assert seen[0]
+    assert not reads_ahead(disk)
+
+
+def test_the_check_before_a_copy_reads_little_in_one_step(disk, monkeypatch):
+    steps, sleep = [], asyncio.sleep
+    monkeypatch.setattr(asyncio, "sleep", lambda delay: steps.append(delay) or sleep(delay))
+    disk.run(back_up(disk))
+    assert 2 * KEYS * VALUE_BYTES / len(steps) < 300_000
+
+
+def test_a_compaction_pauses_by_records_whatever_their_size(disk, monkeypatch):
+    pauses, sleep = [], asyncio.sleep
+    monkeypatch.setattr(compaction_hashes, "SLICE_BYTES", VALUE_BYTES)
+    monkeypatch.setattr(asyncio, "sleep", lambda delay: pauses.append(delay) or sleep(0))
+    disk.run(compact(disk))
+    assert sum(pauses) / PAUSE <= 4 * KEYS / BATCH + 1
+
+
+def test_a_sweep_waits_for_its_removals_to_be_committed(disk, monkeypatch):
+    removed, write = [], Environment.write
+
+    def counting(self, records, deleted, meta):
+        removed.append(len(deleted))
+        write(self, records, deleted, meta)
+
+    monkeypatch.setattr(sweeper, "PENDING_REMOVALS_MAX", BATCH)
+    monkeypatch.setattr(Environment, "write", counting)
+    disk.run(compact(disk))
+    assert (sum(removed), max(removed)) == (KEYS, BATCH)
+
+
+def test_a_commit_does_not_hold_all_removed_values_in_memory(disk):
+    disk.store.compact(disk.store.revision)
+    for _ in disk.store.sweep(BATCH):
+        pass
+    tracemalloc.start()
+    try:
+        disk.commit()
+        peak = tracemalloc.get_traced_memory()[1]
+    finally:
+        tracemalloc.stop()
+    assert peak < KEYS * VALUE_BYTES / 4
+    disk.run(back_up(disk))  # checks the seal
+
+
+def test_a_start_holds_few_large_values_in_memory(disk):
+    sizes = []
+    disk.store.load(seen=lambda _, records: sizes.append(sum(map(len, records))))
+    assert sum(sizes) > 2 * KEYS * VALUE_BYTES
+    assert max(sizes) < 600_000
+
+
+def test_a_start_reads_each_large_value_with_one_call(disk, monkeypatch):
+    reads, pread = [], os.pread
+    monkeypatch.setattr(os, "pread", lambda *given: reads.append(given) or pread(*given))
+    disk.store.load()
+    assert 2 * KEYS < len(reads) < 2 * KEYS + 30

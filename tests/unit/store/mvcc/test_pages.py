@@ -1,0 +1,187 @@
+"""Damaged pages are found before LMDB reads them, which could end the process."""
+
+from __future__ import annotations
+
+import random
+import subprocess
+import sys
+from typing import TYPE_CHECKING
+from unittest.mock import ANY
+
+import pytest
+
+from pykvd.store.mvcc.environment import Environment
+from pykvd.store.mvcc.errors import StoreDamagedError
+from pykvd.store.mvcc.pages import _usual_by_byte as usual_compiled
+from pykvd.store.mvcc.pages import _usual_by_struct as usual
+from pykvd.store.mvcc.pages import check_pages, check_tables, read_records
+
+if TYPE_CHECKING:
+    from pathlib import Path
+
+PAGE = 4096
+#: Reads each file to its end; the last line names the one it is at.
+READ = """
+import sys
+from pathlib import Path
+import lmdb
+from pykvd.store.mvcc.environment import Environment
+from pykvd.store.mvcc.errors import StoreDamagedError
+for name in sys.argv[1:]:
+    print(name, flush=True)
+    try:
+        environment = Environment(Path(name), readonly=True)
+        try:
+            for _ in environment.everything():
+                pass
+        finally:
+            environment.close()
+    except (lmdb.Error, StoreDamagedError):
+        pass
+"""
+
+
+@pytest.fixture(scope="module")
+def file(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    """A store with small and large records, several levels of pages, free pages and tables."""
+    folder = tmp_path_factory.mktemp("store")
+    environment = Environment(folder, sync=False)
+    records = [(i, b"v" * (20 if i % 500 else 9000)) for i in range(1, 6000)]
+    environment.write(records, [], {("meta", b"k"): b"v", ("user", b"u" * 16): b"x" * 5000})
+    environment.write([], range(1000, 2000), {})
+    environment.write([(7000, b"last")], [], {})
+    environment.close()
+    return folder / "data.mdb"
+
+
+def test_a_sound_file_passes(file: Path) -> None:
+    check_pages(file)
+
+
+def test_a_file_that_was_cut_short_is_told(file: Path, tmp_path: Path) -> None:
+    content = file.read_bytes()
+    cut = tmp_path / "cut.mdb"
+    for size in (0, 10, 200, PAGE, 2 * PAGE, len(content) // 2, len(content) // 2 + 100):
+        cut.write_bytes(content[:size])
+        with pytest.raises(StoreDamagedError, match=r"cut short|not the head of an LMDB file"):
+            check_pages(cut)
+
+
+def test_no_flipped_bit_that_passes_ends_a_reader(file: Path, tmp_path: Path) -> None:
+    """In the first bytes of a page stand its head and its pointers, in the last its records."""
+    rng = random.Random(1)
+    content = file.read_bytes()
+    passed, refused = [], 0
+    for number in range(400):
+        damaged = bytearray(content)
+        page = rng.randrange(len(content) // PAGE)
+        within = rng.choice((rng.randrange(40), PAGE - 1 - rng.randrange(200)))
+        damaged[page * PAGE + within] ^= 1 << rng.randrange(8)
+        copy = tmp_path / f"{number}.mdb"
+        copy.write_bytes(damaged)
+        try:
+            check_pages(copy)
+        except StoreDamagedError:
+            refused += 1
+            copy.unlink()
+        else:
+            passed.append(copy)
+    assert refused > 50
+    command = [sys.executable, "-c", READ, *map(str, passed)]
+    child = subprocess.run(command, capture_output=True, text=True, check=False)
+    assert child.returncode == 0, child.stdout.splitlines()[-1] + child.stderr[-500:]
+
+
+def test_every_bit_of_the_kind_of_a_page_counts(file: Path, tmp_path: Path) -> None:
+    """Pages of a kind that stores have no use for are read as something else than they are."""
+    content, flipped = file.read_bytes(), tmp_path / "flipped.mdb"
+    leaves = [at for at in range(2 * PAGE, len(content), PAGE) if content[at + 10] == 2]
+    found = 0
+    for bit in range(16):
+        damaged = bytearray(content)
+        for at in leaves:
+            damaged[at + 10 + bit // 8] ^= 1 << bit % 8
+        flipped.write_bytes(damaged)
+        try:
+            check_pages(flipped)
+        except StoreDamagedError:
+            found += 1
+    assert found == 16
+
+
+def test_a_page_that_has_lost_its_last_entry_is_noticed(file: Path, tmp_path: Path) -> None:
+    """One flipped bit in the end of the pointers is enough."""
+    content, shorter = file.read_bytes(), tmp_path / "shorter.mdb"
+    found = 0
+    leaves = [at for at in range(2 * PAGE, len(content), PAGE) if content[at + 10] == 2]
+    for at in leaves:
+        damaged = bytearray(content)
+        damaged[at + 12 : at + 14] = (
+            int.from_bytes(content[at + 12 : at + 14], "little") - 2
+        ).to_bytes(2, "little")
+        shorter.write_bytes(damaged)
+        try:
+            check_pages(shorter)
+        except StoreDamagedError:
+            found += 1
+    assert found > len(leaves) / 2, "the others are free pages"
+
+
+def test_the_records_are_those_that_lmdb_reads(file: Path) -> None:
+    slices = list(read_records(file, 1000))
+    environment = Environment(file, readonly=True)
+    expected = list(environment.scan(0, 1 << 95))
+    environment.close()
+    assert [pair for each in slices for pair in zip(*each, strict=True)] == expected
+    assert all(1000 <= len(ids) < 1200 for ids, _ in slices[:-1])
+
+
+def test_records_of_every_size_and_with_high_ids(tmp_path: Path) -> None:
+    """Around the sizes at which a value leaves its leaf, and needs a second page."""
+    sizes = (0, 1, 255, 256, *range(2000, 2050), *range(4070, 4100), 70_000, 300_000)
+    records = [
+        (high << 64 | number, random.Random(size).randbytes(size))
+        for high in (0, 1)
+        for number, size in enumerate(sizes)
+    ]
+    environment = Environment(tmp_path, sync=False)
+    environment.write(records, [], {})
+    slices = list(environment.slices(1000))
+    environment.close()
+    assert [pair for each in slices for pair in zip(*each, strict=True)] == records
+
+
+def test_opening_reads_only_pages_that_the_check_of_tables_covers(
+    file: Path, tmp_path: Path
+) -> None:
+    """A start checks the pages of the records later; LMDB looks at their root before that."""
+    content, flipped = file.read_bytes(), tmp_path / "flipped.mdb"
+    passed = 0
+    for at in range(2 * PAGE, len(content), PAGE):
+        damaged = bytearray(content)
+        damaged[at : at + 16] = b"\xff" * 16
+        flipped.write_bytes(damaged)
+        try:
+            check_tables(flipped)
+        except StoreDamagedError:
+            continue
+        passed += 1
+        environment = Environment(flipped, readonly=True)
+        assert environment.sizes()[0] == len(content)
+        assert environment.table("meta") == [(b"k", b"v"), (b"table_seal", ANY)]
+        environment.close()
+    assert passed > 50
+
+
+def test_both_builds_read_a_leaf_alike(file: Path) -> None:
+    """Each has a loop of its own. The bits are those of a pointer and of the last record."""
+    content = file.read_bytes()
+    leaves = (content[at : at + PAGE] for at in range(0, len(content), PAGE))
+    leaf = next(page for page in leaves if page[10] == 2 and page[12] > 100 and usual(page))
+    results = []
+    for at in (16, 17, *range(PAGE - 40, PAGE)):
+        for bit in range(8):
+            page = leaf[:at] + bytes([leaf[at] ^ 1 << bit]) + leaf[at + 1 :]
+            results.append(usual(page))
+            assert usual_compiled(page) == results[-1]
+    assert 80 < results.count(None) < 120

@@ -1,0 +1,115 @@
+"""A store is copied only if its records are what was written, whatever was compacted."""
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from pykvd.store.mvcc.export import ExportEndedError
+from tests.harness.models import model_settings
+from tests.unit.store.mvcc.disk import Disk
+
+VALUE = b"the right value"
+STEPS = st.sampled_from(["put", "put", "compact", "commit", "begin", "reopen", "defragment", "old"])
+
+
+@contextmanager
+def opened() -> Iterator[Disk]:
+    disk = Disk(recent_bytes=0)
+    try:
+        yield disk
+    finally:
+        disk.remove()
+
+
+def take(disk: Disk, step: str) -> None:
+    store, backend = disk.store, disk.backend
+    if step == "put":
+        store.begin()
+        store.put(b"%d" % (store.revision % 2), VALUE, 0)
+        store.end()
+    elif step == "compact" and store.compact_revision < store.revision:
+        store.compact(store.revision)
+        list(store.sweep(100))
+    elif step == "begin" and backend.idle:
+        backend.commit()
+    elif step == "commit":
+        disk.commit()
+    elif step == "defragment":
+        disk.run(backend.defragment())
+    elif step in ("reopen", "old"):
+        disk.commit()
+        if step == "old":
+            # A release without seals compacts: it removes the records that are not needed.
+            needed = store.index.live
+            ids = [each for each, _ in backend.scan(0, 1 << 95)]
+            backend.environment.write([], ids[:1] if len(ids) > len(needed) else [], {})
+        disk.close()
+        disk.open()
+
+
+def copy(disk: Disk) -> None:
+    async def export() -> None:
+        async with disk.backend.export():
+            pass
+
+    disk.commit()
+    disk.run(export())
+
+
+def change_on_disk(disk: Disk) -> None:
+    with (disk.backend.environment.path / "data.mdb").open("r+b") as file:
+        changed = file.read().replace(VALUE, b"the wrong value")
+        file.seek(0)
+        file.write(changed)
+
+
+@model_settings(max_examples=60)
+@given(st.lists(STEPS, max_size=25))
+def test_only_a_changed_value_is_refused(steps: list[str]) -> None:
+    with opened() as disk:
+        for step in (*steps, "put"):
+            take(disk, step)
+        copy(disk)
+        change_on_disk(disk)
+        with pytest.raises(ExportEndedError, match="is corrupt"):
+            copy(disk)
+        take(disk, "reopen")
+        take(disk, "put")
+        with pytest.raises(ExportEndedError, match="is corrupt"):
+            copy(disk)
+
+
+TABLES = st.sampled_from(["lease", "auth", "user", "role"])
+CHANGES = st.tuples(TABLES, st.sampled_from([b"a", b"b"]), st.sampled_from([b"", b"x", b"y", None]))
+
+
+@model_settings(max_examples=40)
+@given(st.lists(st.tuples(CHANGES, st.sampled_from(["", "commit", "defragment", "old"]))), TABLES)
+def test_only_a_changed_lease_user_or_role_is_refused(steps, corrupt) -> None:
+    with opened() as disk:
+        for index, ((table, key, value), step) in enumerate(steps):
+            applied = b"%d" % index
+            if step == "old":
+                # A release without seals writes the tables together with the applied index.
+                disk.commit()
+                file = disk.backend.environment
+                with file._env.begin(write=True) as txn:
+                    txn.put(key, value or b"old", db=file._tables[table])
+                    txn.put(b"applied", applied, db=file._tables["meta"])
+            else:
+                disk.backend.set(table, key, value)
+                disk.backend.set("meta", b"applied", applied)
+                take(disk, step)
+        copy(disk)
+        disk.backend.set(corrupt, b"c", VALUE)
+        copy(disk)
+        change_on_disk(disk)
+        with pytest.raises(ExportEndedError, match="leases, users or roles differ"):
+            copy(disk)
+        take(disk, "reopen")
+        disk.backend.set("meta", b"applied", b"later")
+        with pytest.raises(ExportEndedError, match="leases, users or roles differ"):
+            copy(disk)
