@@ -1,4 +1,4 @@
-"""A client of the etcd v3 API: `Client` for plain code, `AsyncClient` for asyncio.
+"""A client of the etcd v3 API: `Client` for blocking code, `AsyncClient` for asyncio.
 
 ```python
 from pykvd.client import Client, get, put, version
@@ -13,7 +13,7 @@ It works with pykvd and with etcd. Both clients have the same methods; those of 
 awaited. Failures are the exceptions of `pykvd.client.errors`. `docs/client.md` is the guide.
 
 Inside, `engine` and related modules decide what to send, without any I/O; `sync` and `aio` send it.
-`transport` is the interface of transports, and `wire` the one for sockets.
+`transport` is the interface of transports, and `wire` implements it on sockets.
 """
 
 from __future__ import annotations

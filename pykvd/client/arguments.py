@@ -21,7 +21,7 @@ MAX_REQUEST_BYTES: Final = 2 << 20
 
 
 MAX_SECONDS: Final = 1e9
-"""The longest time, because the system's clocks do not support infinite ones."""
+"""The longest timeout: the system's clocks do not support infinite ones."""
 
 
 class HasId(Protocol):
@@ -29,7 +29,7 @@ class HasId(Protocol):
 
     @property
     def id(self) -> int:
-        """Its id."""
+        """The lease id."""
 
 
 def data(field: str, given: object) -> bytes:
@@ -42,7 +42,7 @@ def data(field: str, given: object) -> bytes:
 
 
 def key(field: str, given: object) -> bytes:
-    """The same, not empty; raises TypeError or ValueError."""
+    """Bytes of a key, which must not be empty; raises TypeError or ValueError."""
     found = data(field, given)
     if not found:
         raise ValueError(f"{field}: must not be empty")
@@ -50,12 +50,12 @@ def key(field: str, given: object) -> bytes:
 
 
 def keys(field: str, given: Iterable[Data]) -> list[bytes]:
-    """Several keys, each once; raises TypeError or ValueError."""
+    """Several keys, without duplicates; raises TypeError or ValueError."""
     return list(dict.fromkeys(key(field, one) for one in several(field, given)))
 
 
 def text(field: str, given: object) -> str:
-    """A string that UTF-8 can carry; raises TypeError or ValueError."""
+    """A string that can be encoded as UTF-8; raises TypeError or ValueError."""
     if not isinstance(given, str):
         raise TypeError(f"{field}: expected str, got {type(given).__name__}")
     try:
@@ -66,14 +66,14 @@ def text(field: str, given: object) -> str:
 
 
 def several(field: str, given: Iterable[T]) -> list[T]:
-    """A list of what can be iterated, but is not one text; raises TypeError."""
+    """A list of an iterable that is not a single string; raises TypeError."""
     if isinstance(given, str | bytes) or not isinstance(given, Iterable):
         raise TypeError(f"{field}: expected a list, got {type(given).__name__}")
     return list(given)
 
 
 def choice(field: str, given: object, choices: Iterable[str]) -> str:
-    """One of some words; raises ValueError."""
+    """One of `choices`; raises ValueError."""
     words = list(choices)
     if not isinstance(given, str) or given not in words:
         raise ValueError(f"{field}: {given!r} is not one of {', '.join(words)}")
@@ -97,7 +97,7 @@ def integer(field: str, given: object, low: int = 0, high: int = INT64_MAX) -> i
 
 
 def lease(given: object, field: str = "lease") -> int:
-    """The id of a lease, given as such or as a lease; 0 for None."""
+    """The id of a lease, given as an id or as a lease object; 0 for None."""
     if given is None:
         return 0
     number: object = given if isinstance(given, int) else getattr(given, "id", given)
@@ -107,7 +107,7 @@ def lease(given: object, field: str = "lease") -> int:
 
 
 def seconds(field: str, given: object) -> float:
-    """A positive time; raises TypeError or ValueError."""
+    """A positive number of seconds; raises TypeError or ValueError."""
     if not isinstance(given, int | float) or isinstance(given, bool):
         raise TypeError(f"{field}: expected seconds, got {type(given).__name__}")
     if not 0 < given <= MAX_SECONDS:

@@ -1,6 +1,6 @@
 """The calls of the KV, Cluster, Maintenance and Auth services as plans.
 
-One function a call, named as the clients' methods. Arguments are checked when the plan is made.
+One function per call, named like the clients' methods. Arguments are checked when the plan is made.
 """
 
 from __future__ import annotations
@@ -42,14 +42,14 @@ _PERMISSIONS: Final = {
 
 
 def _nothing(_: object) -> None:
-    """For an answer without content."""
+    """Discard an empty response."""
 
 
 # KV.
 
 
 def get(engine: Engine, request: rpc.RangeRequest, timeout: float | None) -> Plan[KeyValue | None]:
-    """The one key of a range."""
+    """Read a single key."""
     return mapped(
         engine.call(methods.RANGE, request, timeout),
         lambda found: KeyValue.of(found.kvs[0]) if found.kvs else None,
@@ -57,19 +57,19 @@ def get(engine: Engine, request: rpc.RangeRequest, timeout: float | None) -> Pla
 
 
 def range_(engine: Engine, request: rpc.RangeRequest, timeout: float | None) -> Plan[RangeResult]:
-    """A range."""
+    """Read a range."""
     return mapped(engine.call(methods.RANGE, request, timeout), RangeResult.of)
 
 
 def put(engine: Engine, request: rpc.PutRequest, timeout: float | None) -> Plan[PutResult]:
-    """A put."""
+    """Write a key."""
     return mapped(engine.call(methods.PUT, request, timeout), PutResult.of)
 
 
 def delete(
     engine: Engine, request: rpc.DeleteRangeRequest, timeout: float | None
 ) -> Plan[DeleteResult]:
-    """A deletion."""
+    """Delete a key or a range."""
     return mapped(engine.call(methods.DELETE, request, timeout), DeleteResult.of)
 
 
@@ -106,7 +106,7 @@ class Scan:
         return found.kvs
 
     def _read(self) -> Plan[RangeResult]:
-        """Read a page; ask again where a member has not reached the revision of the first one."""
+        """Read a page; retry if a member has not reached the revision of the first page."""
         engine = self._engine
         deadline = engine.deadline(self._timeout)
         failures = 0
@@ -134,7 +134,7 @@ def members(engine: Engine, timeout: float | None, *, linearizable: bool) -> Pla
 def add_member(
     engine: Engine, peer_urls: Iterable[str], timeout: float | None, *, learner: bool
 ) -> Plan[Member]:
-    """Let a member join; it is started afterwards."""
+    """Add a member; it is started afterwards."""
     request = rpc.MemberAddRequest(
         peerURLs=_urls(peer_urls), isLearner=arguments.flag("learner", learner)
     )
@@ -144,7 +144,7 @@ def add_member(
 
 
 def remove_member(engine: Engine, member_id: int, timeout: float | None) -> Plan[list[Member]]:
-    """Remove a member; those that are left."""
+    """Remove a member; returns the remaining ones."""
     request = rpc.MemberRemoveRequest(ID=_member_id(member_id))
     return mapped(engine.call(methods.MEMBER_REMOVE, request, timeout), _members)
 
@@ -152,13 +152,13 @@ def remove_member(engine: Engine, member_id: int, timeout: float | None) -> Plan
 def update_member(
     engine: Engine, member_id: int, peer_urls: Iterable[str], timeout: float | None
 ) -> Plan[list[Member]]:
-    """Change a member's peer URLs; all members."""
+    """Change a member's peer URLs; returns all members."""
     request = rpc.MemberUpdateRequest(ID=_member_id(member_id), peerURLs=_urls(peer_urls))
     return mapped(engine.call(methods.MEMBER_UPDATE, request, timeout), _members)
 
 
 def promote_member(engine: Engine, member_id: int, timeout: float | None) -> Plan[list[Member]]:
-    """Make a learner a voter; all members."""
+    """Make a learner a voter; returns all members."""
     request = rpc.MemberPromoteRequest(ID=_member_id(member_id))
     return mapped(engine.call(methods.MEMBER_PROMOTE, request, timeout), _members)
 
@@ -215,7 +215,7 @@ def hash_(engine: Engine, endpoint: str | None, timeout: float | None) -> Plan[i
 def move_leader(
     engine: Engine, target: int, endpoint: str | None, timeout: float | None
 ) -> Plan[None]:
-    """Hand the leadership over; to be asked of the leader."""
+    """Transfer leadership; must be sent to the leader."""
     request = rpc.MoveLeaderRequest(
         targetID=arguments.integer("target", target, 0, arguments.UINT64_MAX)
     )
@@ -241,7 +241,7 @@ def arm(
 def disarm(
     engine: Engine, member_id: int, kind: AlarmKind, timeout: float | None
 ) -> Plan[list[Alarm]]:
-    """Take an alarm back; those taken back."""
+    """Disarm an alarm; returns the disarmed ones."""
     request = rpc.AlarmRequest(
         action=rpc.AlarmRequest.DEACTIVATE, memberID=_member_id(member_id), alarm=_alarm_kind(kind)
     )
@@ -264,7 +264,7 @@ def _alarms(found: rpc.AlarmResponse) -> list[Alarm]:
 
 
 def auth_status(engine: Engine, timeout: float | None) -> Plan[AuthStatus]:
-    """Whether logins are asked for."""
+    """Whether auth is enabled."""
     return mapped(
         engine.call(methods.AUTH_STATUS, rpc.AuthStatusRequest(), timeout),
         lambda found: AuthStatus(found.enabled, found.authRevision),
@@ -272,17 +272,17 @@ def auth_status(engine: Engine, timeout: float | None) -> Plan[AuthStatus]:
 
 
 def enable_auth(engine: Engine, timeout: float | None) -> Plan[None]:
-    """Ask for logins from now on."""
+    """Enable auth."""
     return mapped(engine.call(methods.AUTH_ENABLE, rpc.AuthEnableRequest(), timeout), _nothing)
 
 
 def disable_auth(engine: Engine, timeout: float | None) -> Plan[None]:
-    """Ask for logins no longer."""
+    """Disable auth."""
     return mapped(engine.call(methods.AUTH_DISABLE, rpc.AuthDisableRequest(), timeout), _nothing)
 
 
 def add_user(engine: Engine, name: str, password: str | None, timeout: float | None) -> Plan[None]:
-    """A user; without a password only for TLS certificates."""
+    """Add a user; without a password it can log in only by a TLS certificate."""
     request = rpc.AuthUserAddRequest(name=arguments.text("name", name))
     if password is None:
         request.options.no_password = True
@@ -336,7 +336,7 @@ def revoke_role(engine: Engine, name: str, role: str, timeout: float | None) -> 
 
 
 def add_role(engine: Engine, role: str, timeout: float | None) -> Plan[None]:
-    """A role that allows nothing yet."""
+    """Add a role without permissions."""
     request = rpc.AuthRoleAddRequest(name=arguments.text("role", role))
     return mapped(engine.call(methods.ROLE_ADD, request, timeout), _nothing)
 
@@ -348,7 +348,7 @@ def delete_role(engine: Engine, role: str, timeout: float | None) -> Plan[None]:
 
 
 def permissions(engine: Engine, role: str, timeout: float | None) -> Plan[list[Permission]]:
-    """What a role allows."""
+    """The permissions of a role."""
     request = rpc.AuthRoleGetRequest(role=arguments.text("role", role))
     return mapped(
         engine.call(methods.ROLE_GET, request, timeout),
@@ -381,7 +381,7 @@ def grant_permission(
 def revoke_permission(
     engine: Engine, role: str, span: tuple[bytes, bytes], timeout: float | None
 ) -> Plan[None]:
-    """Take back a permission, of exactly this range."""
+    """Revoke the permission for exactly this range."""
     request = rpc.AuthRoleRevokePermissionRequest(
         role=arguments.text("role", role), key=span[0], range_end=span[1]
     )

@@ -36,7 +36,7 @@ if TYPE_CHECKING:
 DEFAULT_TIMEOUT: Final = 10.0
 """Seconds for a call; servers time out after seven."""
 ATTEMPT_MIN: Final = 1.0
-"""Least seconds that each of several endpoints gets to answer a repeatable call."""
+"""Minimum seconds that each of several endpoints gets to answer a repeatable call."""
 SYNC_TIMEOUT: Final = 2.0
 """Seconds that a call may spend on updating the endpoints."""
 SHORTEST_TIMEOUT: Final = 0.001
@@ -85,13 +85,13 @@ class Engine(PerProcess):
         return self._watches
 
     def deadline(self, timeout: float | None) -> float:
-        """When a call with this timeout ends; None stands for the client's own."""
+        """The deadline of a call with this timeout; None means the client's timeout."""
         if timeout is None:
             return self.clock() + self._timeout
         return self.clock() + arguments.seconds("timeout", timeout)
 
     def timeout_until(self, deadline: float | None) -> float | None:
-        """The timeout of a call that is part of something with a deadline; never above our own."""
+        """The timeout of one call within an operation's deadline; at most the client's timeout."""
         if deadline is None:
             return None
         return min(self._timeout, max(deadline - self.clock(), SHORTEST_TIMEOUT))
@@ -104,7 +104,7 @@ class Engine(PerProcess):
         endpoint: str | None = None,
         in_doubt: Callable[[], None] | None = None,
     ) -> Plan[Resp]:
-        """The answer of a unary call, of this endpoint if one is given; raises EtcdError.
+        """Make a unary call, to `endpoint` if that is given; raises EtcdError.
 
         Arguments are checked at once, not when the plan is run. `in_doubt` is called after each
         attempt that failed and may still be carried out, also later; it may change the request for
@@ -177,7 +177,7 @@ class Engine(PerProcess):
                 return stream, first
 
     def sync(self, timeout: float | None = None) -> Plan[list[str]]:
-        """Use the client URLs that the members tell from now on; these."""
+        """Switch to the client URLs that the members advertise, and return them."""
         request = rpc.MemberListRequest(linearizable=True)
         return mapped(self.call(methods.MEMBER_LIST, request, timeout), self._use_members)
 
@@ -209,7 +209,7 @@ class Engine(PerProcess):
         return self._login is not None
 
     def forget_token(self, used: Metadata) -> None:
-        """Log in before the next call, unless another call has done so since this was used."""
+        """Log in before the next call, unless another call has already replaced this token."""
         if used in {(), (("token", self._token),)}:
             self._token = None
 
@@ -276,7 +276,7 @@ def later_message(stream: Stream | AsyncStream, deadline: float | None) -> Plan[
 
 
 class _Doubts:
-    """Tells the maker of a request about attempts that may still be carried out."""
+    """Notifies the caller of failed attempts that may still be applied."""
 
     def __init__(self, request: Message, tell: Callable[[], None]) -> None:
         self._request = request
@@ -309,7 +309,7 @@ class Attempts:
         self._in_doubt = False
         """Whether an attempt may have been carried out although it failed."""
         self.until = deadline
-        """The deadline of the attempt that was begun."""
+        """The deadline of the current attempt."""
 
     def begin(self) -> str:
         """The endpoint of the next attempt.
@@ -354,7 +354,7 @@ class Attempts:
             raise error from None
         self._failures += 1
         left = self._deadline - now
-        # The last pauses are shorter, so that a server that comes late is still found.
+        # The last pauses are shorter, so that a server that starts late is still found.
         seconds = min(retry.pause(self._failures, 1 if self._only else len(engine.pool)), left / 2)
         if left <= retry.PAUSE_MIN:
             yield Pause(max(0.0, left))

@@ -24,7 +24,7 @@ _BOOLS: Final = {"1": True, "t": True, "true": True, "0": False, "f": False, "fa
 
 
 def client_arguments(environ: Mapping[str, str] | None) -> dict[str, Any]:
-    """What the variables say; empty ones count as not set. Raises ValueError with the name."""
+    """Read the variables; empty ones count as not set. ValueError names a wrong variable."""
     given = {
         name.removeprefix(PREFIX): value
         for name, value in (os.environ if environ is None else environ).items()

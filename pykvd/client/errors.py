@@ -86,7 +86,7 @@ class Unimplemented(EtcdError):
 
 
 class Cancelled(EtcdError):
-    """The call was given up."""
+    """The call was cancelled."""
 
     default_code = Code.CANCELLED
 
@@ -126,7 +126,7 @@ class LeaseLost(EtcdError):
 
 
 class LeaseLostWarning(RuntimeWarning):
-    """A `with` block has run on after its lock or its lead was lost."""
+    """A `with` block continued after its lock or its leadership was lost."""
 
 
 class SessionExpired(LeaseLost):
@@ -136,19 +136,19 @@ class SessionExpired(LeaseLost):
 
 
 class ElectionNotLeader(EtcdError):
-    """The caller does not lead, or no longer."""
+    """The caller is not the leader of the election."""
 
     text = "election: not leader"
 
 
 class ElectionNoLeader(EtcdError):
-    """The cluster has no leader."""
+    """The election has no leader."""
 
     text = "election: no leader"
 
 
 class KeyExists(EtcdError):
-    """A key that was to be made is there already."""
+    """A key that was to be created exists already."""
 
     text = "key already exists"
 
@@ -199,7 +199,7 @@ class DuplicateKey(InvalidArgument):
 
 
 class InvalidClientAPIVersion(InvalidArgument):
-    """The version that the client gave is not text."""
+    """The API version that the client sent is not valid text."""
 
     text = "etcdserver: invalid client api version"
 
@@ -290,7 +290,7 @@ class PeerURLExists(FailedPrecondition):
 
 
 class NotEnoughStartedMembers(FailedPrecondition):
-    """The change would leave too few members that run."""
+    """The change would leave too few running members."""
 
     text = "etcdserver: re-configuration failed due to not enough started members"
 
@@ -419,7 +419,7 @@ class InvalidAuthToken(Unauthenticated):
 
 
 class InvalidAuthManagement(InvalidArgument):
-    """Root and its role cannot be taken away, and permissions need a range with something in it."""
+    """Root and its role cannot be removed, and a permission needs a non-empty range."""
 
     text = "etcdserver: invalid auth management"
 
@@ -458,7 +458,7 @@ class NotCapable(FailedPrecondition):
 
 
 class ServerStopped(Unavailable):
-    """The server is going down."""
+    """The server is shutting down."""
 
     text = "etcdserver: server stopped"
 
@@ -470,13 +470,13 @@ class RequestTimedOut(Unavailable):
 
 
 class TimedOutLeaderFailure(RequestTimedOut):
-    """The same, around the loss of a leader."""
+    """A timeout, possibly because the leader failed."""
 
     text = "etcdserver: request timed out, possibly due to previous leader failure"
 
 
 class TimedOutConnectionLost(RequestTimedOut):
-    """The same, with members cut off."""
+    """A timeout, possibly because the connection between members was lost."""
 
     text = "etcdserver: request timed out, possibly due to connection lost"
 
@@ -488,7 +488,7 @@ class TimedOutAppliedIndex(RequestTimedOut):
 
 
 class LeaderTransferTimedOut(RequestTimedOut):
-    """The leadership was not handed over in time."""
+    """The leadership transfer timed out."""
 
     text = "etcdserver: request timed out, leader transfer took too long"
 
@@ -506,7 +506,7 @@ class Corrupt(DataLoss):
 
 
 class NotSupportedForLearner(FailedPrecondition):
-    """Learners answer few calls."""
+    """A learner does not serve this call."""
 
     text = "etcdserver: rpc not supported for learner"
 
@@ -524,7 +524,7 @@ class WrongDowngradeVersionFormat(InvalidArgument):
 
 
 class InvalidDowngradeVersion(InvalidArgument):
-    """Only to the minor version just below."""
+    """A downgrade can only target the previous minor version."""
 
     text = "etcdserver: invalid downgrade target version"
 
@@ -548,7 +548,7 @@ class NoInflightDowngrade(FailedPrecondition):
 
 
 class RequestCanceled(Cancelled):
-    """The server gave the request up."""
+    """The server cancelled the request."""
 
     text = "etcdserver: request canceled"
 

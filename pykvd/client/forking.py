@@ -1,6 +1,6 @@
 """What a child process does with the objects that it inherits by `fork`.
 
-A client connects anew. Leases, watches and what holds them stay the parent's.
+A client connects anew. Leases, watches and the recipes built on them stay with the parent.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ os.register_at_fork(after_in_child=_renew_lock)
 
 
 class Owner:
-    """The process that made something."""
+    """The process that created an object."""
 
     def __init__(self) -> None:
         self._pid = os.getpid()
@@ -37,14 +37,14 @@ class Owner:
 
 
 class PerProcess:
-    """A part of a client that begins anew when a child process first uses it."""
+    """A part of a client whose state is reset when a child process first uses it."""
 
     def __init__(self) -> None:
         self._begin()
         self._pid = os.getpid()
 
     def _begin(self) -> None:
-        """Make the state of one process, and leave an inherited one untouched."""
+        """Create the state for this process; inherited state is left untouched."""
         raise NotImplementedError
 
     def _check_process(self) -> None:

@@ -33,7 +33,7 @@ def json_of(found: KeyValue | None, default: Any) -> Any:
 
 
 def as_json(value: object) -> bytes:
-    """JSON that other languages read too, so without NaN; raises TypeError or ValueError."""
+    """Encode as standard JSON, so without NaN; raises TypeError or ValueError."""
     import json  # noqa: PLC0415
 
     try:

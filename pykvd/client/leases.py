@@ -26,13 +26,13 @@ if TYPE_CHECKING:
 
 MAX_TTL: Final = 9_000_000_000
 LATE_GRANTS: Final = (0.0, 0.1, 0.4, 1.5, 6.0)
-"""Pauses in seconds between looks for a lease that a given up call may still grant."""
+"""Pauses in seconds between attempts to revoke a lease that an abandoned call may still grant."""
 RENEWALS: Final = 3
 """How often a lease is renewed within its time to live."""
 RENEWAL_SHARE: Final = 3
 """A renewal may take a third of the time that the lease has left; then another member is asked."""
 RENEWAL_MIN: Final = 0.1
-"""Seconds that a renewal gets at least."""
+"""The minimum timeout of a renewal, in seconds."""
 RENEWAL_MAX: Final = 5.0
 
 
@@ -53,8 +53,8 @@ def _grant_new(
 ) -> Plan[tuple[int, int]]:
     """Grant a lease with any id, and revoke the leases of failed attempts.
 
-    Each attempt has an id of its own. So an attempt that is carried out late never brings a lease
-    back under which other late writes could succeed.
+    Each attempt has an id of its own. So a delayed attempt never recreates a lease under which
+    other late writes could succeed.
     """
     doubtful: list[int] = []
     granted: list[int] = []
@@ -211,7 +211,7 @@ class Renewal:
         self.lost = False
         self.on_lost = on_lost
         self.renewed(ttl, now)
-        #: Whether a server has renewed it; until then `expires` is too late by the grant's time.
+        #: Whether a server has renewed it; until then `expires` is late by the grant's latency.
         self.confirmed = False
 
     def renewed(self, ttl: int, now: float) -> None:
@@ -229,40 +229,40 @@ class Renewal:
 
 
 class Keeper:
-    """The leases of a client that are renewed. All that are due travel on one short stream."""
+    """The leases that a client renews. All due renewals share one short-lived stream."""
 
     def __init__(self, engine: Engine) -> None:
         self._engine = engine
         self._renewals: dict[int, Renewal] = {}
         self._failures = 0
-        """In a row."""
+        """Consecutive failures."""
 
     def add(self, lease_id: int, ttl: int, on_lost: Callable[[], None]) -> Renewal:
-        """Keep a lease from now on; `on_lost` is called once if it turns out to be gone."""
+        """Renew a lease from now on; `on_lost` is called once if it is found to be gone."""
         renewal = Renewal(lease_id, ttl, self._engine.clock(), on_lost)
         self._renewals[lease_id] = renewal
         return renewal
 
     def remove(self, lease_id: int) -> None:
-        """Keep it no longer."""
+        """Stop renewing a lease."""
         self._renewals.pop(lease_id, None)
 
     def clear(self) -> None:
-        """Keep none."""
+        """Stop renewing all leases."""
         self._renewals = {}
 
     def renewed_until(self, lease_id: int) -> float:
-        """Until when a renewal keeps a lease alive at least; minus infinity if none does."""
+        """The time until which a renewal guarantees the lease; minus infinity if none does."""
         renewal = self._renewals.get(lease_id)
         return renewal.expires if renewal and renewal.confirmed else -math.inf
 
     def wait_seconds(self) -> float | None:
-        """Until the next one is due; None if there is none."""
+        """Seconds until the next renewal is due; None if there is none."""
         dues = [renewal.due for renewal in list(self._renewals.values())]
         return max(0.0, min(dues) - self._engine.clock()) if dues else None
 
     def renew_due(self) -> Plan[None]:
-        """Renew what is due; failures are tried again until a lease's time is over."""
+        """Renew the leases that are due; failures are retried until a lease expires."""
         now = self._engine.clock()
         due = [renewal for renewal in list(self._renewals.values()) if renewal.due <= now]
         if not due:
@@ -322,7 +322,7 @@ class Keeper:
             renewal.lose("it has expired or was revoked")
 
     def _expire(self, renewals: Iterable[Renewal]) -> None:
-        """Mark leases as lost whose time is over, as the servers do."""
+        """Mark expired leases as lost, as the servers do."""
         now = self._engine.clock()
         for renewal in renewals:
             if renewal.expires <= now and self._renewals.pop(renewal.lease_id, None) is not None:

@@ -17,13 +17,13 @@ TXN = api.TXN
 REPEATABLE_TXN = TXN.repeated(changes=False)
 """A transaction that only reads."""
 GUARDED_TXN = TXN.repeated()
-"""A transaction that, carried out once, makes its own conditions fail."""
+"""A transaction whose conditions fail once it has been applied."""
 COMPACT = api.COMPACT
 
 WATCH = api.WATCH
 
 GRANT = api.LEASE_GRANT.repeated()
-"""With an id of our choice, which is another one for each attempt."""
+"""With an id that the client chooses anew for each attempt."""
 GRANT_ID = api.LEASE_GRANT
 """With an id of the caller's choice: a second attempt would find the lease of the first."""
 REVOKE = api.LEASE_REVOKE.repeated()

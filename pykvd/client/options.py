@@ -14,7 +14,7 @@ class RangeOptions(TypedDict, total=False):
     prefix: bool
     """All keys that begin with `key`."""
     limit: int
-    """At most so many keys; 0 for all."""
+    """The maximum number of keys; 0 for all."""
     revision: int
     """As they were at this revision; 0 for now."""
     sort_by: SortBy | None
@@ -22,7 +22,7 @@ class RangeOptions(TypedDict, total=False):
     descending: bool
     """The largest first."""
     serializable: bool
-    """Answer from what the member knows: faster, maybe stale, needs no leader."""
+    """Answer from the member's local state: faster, maybe stale, needs no leader."""
     keys_only: bool
     """Leave the values out."""
     count_only: bool

@@ -42,8 +42,8 @@ class Pool:
     ) -> None:
         """`waits`: wait for servers even if none has ever answered.
 
-        `stays` keeps to one endpoint until it fails, which saves connections. With `logs` the
-        first failure of an endpoint and its return are logged.
+        `stays` sticks to one endpoint until it fails, which saves connections. With `logs` the
+        first failure of an endpoint and its recovery are logged.
         """
         self._waits = waits
         self._stays = stays
@@ -56,14 +56,14 @@ class Pool:
 
     @property
     def endpoints(self) -> list[str]:
-        """All of them."""
+        """All endpoints."""
         return list(self._order)
 
     def __len__(self) -> int:
         return len(self._order)
 
     def pick(self, now: float) -> str:
-        """The next endpoint that is not skipped; if all are, the first that no longer would be."""
+        """The next endpoint that is not skipped; if all are, the one whose backoff ends first."""
         order = self._order
         count = len(order)
         for step in range(count):
@@ -99,7 +99,7 @@ class Pool:
             state.rests_until = 0.0
 
     def replace(self, endpoints: Iterable[str]) -> None:
-        """Use these from now on; what is known of the ones that stay is kept."""
+        """Replace the endpoints; those that stay keep their state."""
         order = list(dict.fromkeys(endpoints))
         if order:
             self._states = {one: self._states.get(one) or _State() for one in order}

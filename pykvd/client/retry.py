@@ -21,7 +21,7 @@ PAUSE_MIN: Final = 0.025
 PAUSE_MAX: Final = 0.5
 
 _REFUSED: Final = frozenset({errors.NotSupportedForLearner.text})
-"""Refusals of one member that another member may not share."""
+"""Errors of one member that another member may not return."""
 NO_LOGIN: Final = frozenset(
     {errors.InvalidAuthToken.text, errors.AuthOldRevision.text, errors.UserEmpty.text}
 )
@@ -53,7 +53,7 @@ class Verdict(Enum):
 
 
 def judge(failure: CallError, *, repeatable: bool, has_login: bool, alone: bool) -> Verdict:
-    """What to do; `alone` says that there is one endpoint only."""
+    """Decide what to do after a failure; `alone` says that there is only one endpoint."""
     if failure.code == Code.CANCELLED and not failure.sent:
         return Verdict.RAISE  # the client, or the server in this process, was closed
     if has_login and failure.message in NO_LOGIN:
@@ -68,7 +68,7 @@ def judge(failure: CallError, *, repeatable: bool, has_login: bool, alone: bool)
 
 
 def pause(failures: int, endpoints: int) -> float:
-    """Seconds to wait after so many failures in a row: none within the first round."""
+    """Seconds to wait after `failures` consecutive failures: none within the first round."""
     if failures % endpoints:
         return 0.0
     return float(min(PAUSE_MAX, PAUSE_MIN * 2 ** min(failures // endpoints - 1, 10)))

@@ -21,9 +21,9 @@ PATIENCE = 60.0
 PAGE_SIZE = 1000
 """Keys that a scan reads at once."""
 MIRROR_BYTES = 64 << 20
-"""The most that a mirror holds."""
+"""The default size limit of a mirror, in bytes."""
 IN_PROCESS = "in-process"
-"""The name of the one endpoint of a client with a transport of its own."""
+"""The name of the only endpoint of a client with a custom transport."""
 
 
 def parse_endpoints(given: str | Iterable[str]) -> list[str]:
@@ -75,7 +75,7 @@ def check_tls(tls: TLS | None) -> None:
 
 
 def locate(text: str, tls: TLS | None) -> tuple[Endpoint, TLS | None]:
-    """Where an endpoint is, and the TLS settings for it: its scheme decides, else `tls` does."""
+    """Parse an endpoint and choose its TLS settings: its scheme decides, else `tls` does."""
     endpoint = Endpoint.parse(text)
     if endpoint.secure is False:
         return endpoint, None

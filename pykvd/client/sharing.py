@@ -35,12 +35,12 @@ if TYPE_CHECKING:
     from pykvd.client.watching import AnyWatcher
 
 BACKLOG_BYTES: Final = 1 << 20
-"""What is kept of one watch for a consumer that is away, as it came over the wire."""
+"""The most bytes of messages that are buffered for one watch while its consumer is busy."""
 PAUSE_MIN: Final = 0.05
-"""After a broken stream, in seconds; doubled with each failure in a row."""
+"""The pause after a broken stream, in seconds; doubled with each consecutive failure."""
 PAUSE_MAX: Final = 1.0
 OPEN_TIMEOUT: Final = 5.0
-"""Seconds without any message after which a server that owes a confirmation is given up."""
+"""Seconds of silence after which a server that has not confirmed a watch counts as failed."""
 ALL: Final = -1
 """The id in messages that concern all watches of a stream."""
 
@@ -50,14 +50,14 @@ _TRANSIENT: Final = frozenset(
 
 
 class Watches:
-    """The stream, and who is on it. Several threads may use it at a time.
+    """The shared stream and its watches. Several threads may use it at a time.
 
     Invariant: only the leader opens the stream and receives from it; everything else that changes
     here does so under the lock, which no thread holds while it waits.
     """
 
     def __init__(self, engine: Engine, signal: Callable[[], Signal]) -> None:
-        """`signal` makes what sleepers wait for."""
+        """`signal` creates the event that a sleeping caller waits for."""
         self.signal = signal
         self._engine = engine
         self.lock = threading.Lock()
@@ -65,7 +65,7 @@ class Watches:
         """All watches on the stream, and those to create on the next one."""
         self._by_id: dict[int, AnyWatcher] = {}
         self._creating: deque[AnyWatcher] = deque()
-        """Those that the server has not confirmed yet; it does so in this order."""
+        """The watches that the server has not confirmed yet; it confirms them in this order."""
         self._leader: AnyWatcher | None = None
         self._sleepers: dict[AnyWatcher, None] = {}
         self._stream: Stream | AsyncStream | None = None
@@ -74,7 +74,7 @@ class Watches:
         self._endpoint = ""
         self._metadata: Metadata = ()
         self._logged_in = False
-        """Whether the stream that broke was opened after another login."""
+        """Whether we have already logged in again since the last confirmed watch."""
         self._shut = False
         self._pause = PAUSE_MIN
         self._rests_until = 0.0
@@ -88,11 +88,11 @@ class Watches:
     def wait(
         self, watcher: AnyWatcher, ready: Callable[[], bool], deadline: float | None
     ) -> Plan[None]:
-        """Until a watch is ready or over.
+        """Wait until a watch is ready or has ended.
 
         Raises:
-            EtcdError: no login.
-            TimeoutError: it is not by the deadline.
+            EtcdError: the login failed.
+            TimeoutError: the deadline has passed.
 
         """
         with self.lock:
@@ -122,7 +122,7 @@ class Watches:
             self._leave(watcher)
 
     def close(self, watcher: AnyWatcher) -> None:
-        """Forget a watch; who waits for it is woken."""
+        """Remove a watch, and wake the caller that waits for it."""
         with self.lock:
             self._end(watcher, None)
             if self._leader is watcher and self._stream is not None:
@@ -134,7 +134,7 @@ class Watches:
             self._attach(watcher)
 
     def ask_progress(self) -> None:
-        """Have the server tell all watches that were added how far they have got."""
+        """Request a progress notification for all watches that were added."""
         with self.lock:
             self._progress_due = bool(self._watchers)
             self._send_progress_request()
@@ -149,7 +149,7 @@ class Watches:
                 self._stream.interrupt()
 
     def _leave(self, watcher: AnyWatcher) -> None:
-        """End the wait of a watch; another one that waits has to lead."""
+        """End a caller's wait; another waiting caller takes over reading."""
         with self.lock:
             watcher.awaited = False
             self._sleepers.pop(watcher, None)
@@ -161,7 +161,7 @@ class Watches:
     # Under the lock.
 
     def _attach(self, watcher: AnyWatcher) -> None:
-        """Have the server tell about a watch that is new, or was parked."""
+        """Create a new or parked watch on the server."""
         if watcher not in self._watchers:
             self._watchers[watcher] = None
             if self._stream is not None:
@@ -178,7 +178,7 @@ class Watches:
             self._progress_due = False
 
     def _detach(self, watcher: AnyWatcher) -> None:
-        """Have the server tell no more; the last one to go closes the stream."""
+        """Cancel a watch on the server; the last watch closes the stream."""
         self._watchers.pop(watcher, None)
         if not self._watchers:
             self._drop()
@@ -196,7 +196,7 @@ class Watches:
         self._detach(watcher)
 
     def _drop(self) -> None:
-        """Let go of the stream."""
+        """Close and forget the stream."""
         if self._stream is not None:
             self._stream.close()
             self._stream = None
@@ -205,7 +205,7 @@ class Watches:
         for watcher in self._watchers:
             watcher.detached()
 
-    # Of the leader.
+    # Called by the leader only.
 
     def _lead(
         self, watcher: AnyWatcher, ready: Callable[[], bool], deadline: float | None
@@ -238,7 +238,7 @@ class Watches:
         try:
             stream = yield Open(self._endpoint, methods.WATCH.path, until, metadata)
         except CallError:
-            if until == deadline and engine.clock() >= until:  # it may be the haste, not the server
+            if until == deadline and engine.clock() >= until:  # maybe the caller's short timeout
                 raise TimeoutError from None
             raise
         with self.lock:
@@ -250,7 +250,7 @@ class Watches:
                 self._drop()
 
     def _rest(self, watcher: AnyWatcher, deadline: float | None) -> Plan[None]:
-        """Until the next attempt; ends early if the watch is closed."""
+        """Sleep until the next attempt; ends early if the watch is closed."""
         until = self._rests_until
         if deadline is not None:
             until = min(until, deadline)
@@ -265,7 +265,7 @@ class Watches:
                 raise
 
     def _until(self, deadline: float | None) -> float:
-        """When waiting for a sign of a server ends."""
+        """The deadline for the server to respond."""
         until = self._engine.clock() + OPEN_TIMEOUT
         return until if deadline is None else min(deadline, until)
 
@@ -287,7 +287,7 @@ class Watches:
                 self._dispatch(response, len(data))
 
     def _dispatch(self, response: rpc.WatchResponse, size: int) -> None:
-        """Give a message to the watch that it is for; one for the id -1 is for all."""
+        """Deliver a message to its watch; the id -1 addresses all watches."""
         if response.watch_id == ALL and not response.created:
             for each in list(self._by_id.values()):
                 self._deliver(each, response, size)
@@ -295,7 +295,7 @@ class Watches:
         found = self._by_id.get(response.watch_id)
         if response.created:
             found = self._confirmed(response)
-        if found is not None:  # or these are the last words about a watch that was cancelled
+        if found is not None:  # else it is a late message for a cancelled watch
             self._deliver(found, response, size)
 
     def _deliver(self, found: AnyWatcher, response: rpc.WatchResponse, size: int) -> None:

@@ -20,7 +20,7 @@ DIGEST_BYTES = 32
 
 
 class Snapshot:
-    """The pieces of the file, the last one being the SHA-256 of those before."""
+    """The chunks of the file; the last one is the SHA-256 of the others."""
 
     def __init__(self, engine: Engine, endpoint: str | None, timeout: float | None) -> None:
         self._engine = engine
@@ -34,11 +34,11 @@ class Snapshot:
         self.closed = False
 
     def next(self) -> Plan[bytes | None]:
-        """The next piece; None at the end.
+        """The next chunk; None at the end.
 
         Raises:
             DataLoss: the received data does not match the checksum.
-            DeadlineExceeded: no piece within the time.
+            DeadlineExceeded: no chunk within the timeout.
 
         """
         if self.closed:

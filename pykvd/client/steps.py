@@ -67,7 +67,7 @@ class Await(NamedTuple):
 
 
 class Pause(NamedTuple):
-    """Wait so many seconds."""
+    """Sleep for a number of seconds."""
 
     seconds: float
 

@@ -18,14 +18,14 @@ The contract, the same for all:
   not and will not be carried out: the server could not be reached, or reported that it did not
   process the request. The client then repeats writes, so in doubt it must be True.
 - `receive` ends with the next message, with None when the server has ended the stream with OK, or
-  with `CallError`. `interrupt` has the one that waits, or else the next one, end with TimeoutError.
+  with `CallError`. `interrupt` ends the waiting `receive`, or else the next one, with TimeoutError.
 - A `Transport` and its streams may be used by several threads; one at a time receives from a
   stream. `close` of a stream wakes the thread that waits in its `receive` (CANCELLED). Async ones
   belong to one event loop. Closing twice is allowed; what is open when a transport closes ends as
   CANCELLED, and what is started later fails as CANCELLED and not `sent`.
 
-A client over an own transport is `Client(transport=...)` or `AsyncClient(transport=...)`; it closes
-the transport when it is closed.
+A client with a custom transport is `Client(transport=...)` or `AsyncClient(transport=...)`; it
+closes the transport when it is closed.
 """
 
 from __future__ import annotations
@@ -54,7 +54,7 @@ class CallError(RpcError):
 
 
 def decode(kind: type[M], data: bytes) -> M:
-    """A message as it came from a server; raises CallError if it is none of that kind."""
+    """Parse a response; raise CallError if it is malformed."""
     try:
         return kind.FromString(data)
     except DecodeError:
@@ -80,7 +80,7 @@ class Stream(Protocol):
         """End the `receive` that waits, or the next one, with TimeoutError."""
 
     def close(self) -> None:
-        """Cancel it."""
+        """Cancel the call."""
 
 
 class Transport(Protocol):
@@ -109,7 +109,7 @@ class AsyncStream(Protocol):
         """As `Stream.interrupt`."""
 
     def close(self) -> None:
-        """Cancel it."""
+        """Cancel the call."""
 
 
 class AsyncTransport(Protocol):

@@ -174,7 +174,7 @@ def nested(txn: Draft) -> Operation:
 class Draft:
     """A transaction that is being written; every method returns it.
 
-    As `nested` takes it. What `Client.txn` and `AsyncClient.txn` return can be committed too.
+    `nested` takes a draft. The drafts of `Client.txn` and `AsyncClient.txn` can also be committed.
     """
 
     def __init__(self) -> None:
@@ -215,13 +215,13 @@ def reads_only(request: rpc.TxnRequest) -> bool:
 
 
 def commit(engine: Engine, request: rpc.TxnRequest, timeout: float | None) -> Plan[TxnResult]:
-    """Carry it out."""
+    """Commit a transaction."""
     method = methods.REPEATABLE_TXN if reads_only(request) else methods.TXN
     return mapped(engine.call(method, request, timeout), lambda answer: txn_result(request, answer))
 
 
 def txn_result(request: rpc.TxnRequest, answer: rpc.TxnResponse) -> TxnResult:
-    """The answer, one response for each operation; raises DataLoss if it is not like that."""
+    """Convert the answer; raises DataLoss unless it has one response for each operation."""
     asked = request.success if answer.succeeded else request.failure
     kinds = [operation.WhichOneof("request") for operation in asked]
     if [f"request_{_kind(response)}" for response in answer.responses] != kinds:

@@ -1,8 +1,8 @@
 """Writes that leave nothing behind when their caller gives up.
 
-A caller may be cancelled, or its time may be over, while a write is in flight: the server carries
-it out, and the caller never learns of it. So such a write continues to its answer, and is undone
-then. That takes a moment at most; where servers do not answer, the rest happens in the background.
+A caller may be cancelled, or time out, while a write is in flight: the server carries it out, and
+the caller never learns of it. So such a write runs until it is answered, and is then undone. That
+takes a moment at most; where servers do not answer, the rest happens in the background.
 """
 
 from __future__ import annotations
@@ -80,7 +80,7 @@ def finished(
 ) -> Plan[T]:
     """Return the result of a write, which is one call; without a result the write is undone.
 
-    `attempt` is that of `undo`. With a deadline the caller leaves soon after it by TimeoutError,
+    For `attempt` see `undo`. With a deadline the caller leaves soon after it by TimeoutError,
     and the write may continue until its own timeout, so that its outcome becomes known and can be
     undone even if servers are slow. Without one the caller waits for the write.
     """
@@ -121,7 +121,7 @@ class _Job(Generic[T]):
         self._abandoned = False
 
     def abandon(self) -> bool:
-        """Have the write undone when it is finished; False if it is finished already."""
+        """Mark the write to be undone when it finishes; False if it has finished already."""
         with self._lock:
             self._abandoned = self._running
             return self._running
@@ -147,7 +147,7 @@ class _Job(Generic[T]):
         return result
 
     def _end(self) -> bool:
-        """Note that the write is finished; whether it was abandoned."""
+        """Record that the write has finished; returns whether it was abandoned."""
         with self._lock:
             self._running = False
             return self._abandoned

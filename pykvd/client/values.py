@@ -27,7 +27,7 @@ class KeyValue(NamedTuple):
 
     @classmethod
     def of(cls, found: kv_pb2.KeyValue) -> KeyValue:
-        """From the message."""
+        """Convert the protobuf message."""
         return cls(
             found.key,
             found.value,
@@ -72,7 +72,7 @@ class Event(NamedTuple):
 
     @classmethod
     def of(cls, event: kv_pb2.Event) -> Event:
-        """From the message."""
+        """Convert the protobuf message."""
         return cls(KeyValue.of(event.kv), event.type == kv_pb2.Event.DELETE, previous(event))
 
 
@@ -84,9 +84,9 @@ class RangeResult:
     """The store's revision when it was read."""
     kvs: list[KeyValue]
     count: int
-    """All keys in the range, whatever the limit."""
+    """The number of keys in the range, regardless of the limit."""
     more: bool
-    """Whether the limit cut it."""
+    """Whether the limit left keys out."""
 
     def __iter__(self) -> Iterator[KeyValue]:
         return iter(self.kvs)
@@ -99,7 +99,7 @@ class RangeResult:
 
     @classmethod
     def of(cls, found: rpc.RangeResponse) -> RangeResult:
-        """From the message."""
+        """Convert the protobuf message."""
         kvs = [KeyValue.of(item) for item in found.kvs]
         return cls(found.header.revision, kvs, found.count, found.more)
 
@@ -112,7 +112,7 @@ class PutResult(NamedTuple):
 
     @classmethod
     def of(cls, done: rpc.PutResponse) -> PutResult:
-        """From the message."""
+        """Convert the protobuf message."""
         return cls(done.header.revision, previous(done))
 
 
@@ -129,7 +129,7 @@ class DeleteResult:
 
     @classmethod
     def of(cls, done: rpc.DeleteRangeResponse) -> DeleteResult:
-        """From the message."""
+        """Convert the protobuf message."""
         kvs = [KeyValue.of(item) for item in done.prev_kvs]
         return cls(done.header.revision, done.deleted, kvs)
 
@@ -151,7 +151,7 @@ class TxnResult:
 
     @classmethod
     def of(cls, done: rpc.TxnResponse) -> TxnResult:
-        """From the message."""
+        """Convert the protobuf message."""
         return cls(done.header.revision, done.succeeded, [_response(op) for op in done.responses])
 
 
@@ -188,7 +188,7 @@ class Member(NamedTuple):
 
     @classmethod
     def of(cls, found: rpc.Member) -> Member:
-        """From the message."""
+        """Convert the protobuf message."""
         urls = list(found.peerURLs), list(found.clientURLs)
         return cls(found.ID, found.name, *urls, found.isLearner)
 
@@ -214,7 +214,7 @@ class Status(NamedTuple):
 
     @classmethod
     def of(cls, found: rpc.StatusResponse) -> Status:
-        """From the message."""
+        """Convert the protobuf message."""
         return cls(
             member_id=found.header.member_id,
             cluster_id=found.header.cluster_id,
@@ -249,7 +249,7 @@ class Alarm(NamedTuple):
 
 
 class Quota(NamedTuple):
-    """The limits of a prefix, None for no limit, and its use."""
+    """The limits of a prefix, None for no limit, and its usage."""
 
     prefix: bytes
     max_bytes: int | None

@@ -45,7 +45,7 @@ class Progress:
         """Whether the present stream has confirmed it."""
 
     def detached(self) -> None:
-        """There is no stream for it now."""
+        """Record that the watch has no stream now."""
         self.confirmed = False
         self._held = []
 
@@ -78,8 +78,8 @@ class Progress:
         if response.events:
             self.next_revision = max(first, response.events[-1].kv.mod_revision + 1)
         elif response.watch_id != -1:
-            # A notice of progress. One for the whole stream (-1) must not move the watch: servers
-            # before 3.4.25 send it also while the watch still lacks history.
+            # A progress notification. One for the whole stream (-1) must not advance the watch:
+            # servers before 3.4.25 send it even while the watch is still catching up.
             self.next_revision = max(first, response.header.revision + 1)
         return events
 
@@ -107,7 +107,7 @@ def _cancellation(response: rpc.WatchResponse) -> errors.EtcdError:
 
 
 class BaseWatcher(Generic[T]):
-    """One watch, of whose messages `read` makes what its consumer gets.
+    """One watch; `read` converts its messages to the items that its consumer gets.
 
     One caller at a time uses `start` and `fill`; `close` may come from anywhere.
     """
@@ -120,11 +120,11 @@ class BaseWatcher(Generic[T]):
         self._revision = 0
         self._failure: errors.EtcdError | None = None
         self.patience = None if patience is None else arguments.seconds("patience", patience)
-        """Seconds that it may be without any server; None for ever."""
+        """Seconds that it may go without reaching a server; None for no limit."""
         self.signal = self._watches.signal()
         """Set when something has changed while its consumer sleeps."""
         self.watch_id = -1
-        """On the present stream."""
+        """Its id on the current stream."""
         self.backlog = 0
         """The bytes of the messages whose events were not taken yet."""
         self.awaited = False
@@ -136,7 +136,7 @@ class BaseWatcher(Generic[T]):
 
     @property
     def revision(self) -> int:
-        """All changes up to this revision have been handed out or were none of the watch's."""
+        """All of the watch's changes up to this revision have been handed out."""
         with self._watches.lock:
             return self._revision if self._events else self._progress.next_revision - 1
 
@@ -153,11 +153,11 @@ class BaseWatcher(Generic[T]):
             raise errors.DeadlineExceeded(str(timeout) or "no answer to a watch") from None
 
     def fill(self, deadline: float | None = None) -> Plan[list[T]]:
-        """The events that have come, at least one; once closed, none for ever.
+        """Wait for events and return at least one; once closed, always none.
 
         Raises:
             EtcdError: the watch is over.
-            Unavailable: no server for as long as its patience.
+            Unavailable: no server was reached for `patience` seconds.
             TimeoutError: no events by the deadline.
 
         """
@@ -167,7 +167,7 @@ class BaseWatcher(Generic[T]):
             return self._take()
 
     def close(self) -> None:
-        """End it; who waits in `fill` gets no more events. A parent's watch stays open."""
+        """Cancel the watch; `fill` returns no more events. A parent's watch stays open."""
         if not self._owner.inherited:
             self._watches.close(self)
 
@@ -189,7 +189,7 @@ class BaseWatcher(Generic[T]):
 
     @property
     def over(self) -> bool:
-        """Whether the server is to tell nothing more."""
+        """Whether the watch needs no more messages from the server."""
         return self.closed or self._failure is not None
 
     def create(self) -> rpc.WatchCreateRequest:
@@ -205,11 +205,11 @@ class BaseWatcher(Generic[T]):
         self.signal.set()
 
     def read(self, response: rpc.WatchResponse) -> list[T]:
-        """What a message has for the consumer; raises as `Progress.receive`."""
+        """Convert a message to items for the consumer; raises like `Progress.receive`."""
         raise NotImplementedError
 
     def gives_up(self, failure: CallError, seconds: float) -> bool:  # noqa: ARG002 - for others
-        """Whether to end instead of looking further for a server, after so long without any."""
+        """Whether to end the watch instead of reconnecting, after an outage of `seconds`."""
         return self.patience is not None and seconds >= self.patience
 
     def detached(self) -> None:
@@ -218,7 +218,7 @@ class BaseWatcher(Generic[T]):
         self._progress.detached()
 
     def end(self, failure: errors.EtcdError | None) -> None:
-        """Nothing more will come; without a failure its consumer wants nothing more either."""
+        """End the watch; without a failure, also drop what its consumer has not taken."""
         if failure is None:
             self.closed = True
             self._events = []

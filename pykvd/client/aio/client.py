@@ -70,13 +70,13 @@ class AsyncClient:
                 commas. Calls use them in turn, and skip those that do not answer.
             user: the user to log in as; the login is renewed when necessary.
             password: of that user.
-            tls: the authorities for the servers' certificates, and the client's own certificate.
+            tls: the CAs of the servers' certificates, and the client's own certificate.
             timeout: seconds for calls without a `timeout`.
             max_request_bytes: larger requests raise ValueError.
             sync_interval: seconds between updates of the endpoints from the cluster.
             wait_for_server: wait for the first answer even if no server listens; by default that
                 raises `Unavailable` at once. After the first answer the client always waits.
-            times: the time limits of connections.
+            times: the dial and keepalive timeouts.
             transport: carries the calls instead of sockets (see `pykvd.client.transport`).
 
         """
@@ -106,7 +106,7 @@ class AsyncClient:
 
     @classmethod
     def from_env(cls, environ: Mapping[str, str] | None = None, **options: Any) -> Self:
-        """A client as etcdctl's variables describe it: `ETCDCTL_ENDPOINTS`, `ETCDCTL_USER`, ...
+        """Create a client from etcdctl's variables: `ETCDCTL_ENDPOINTS`, `ETCDCTL_USER`, ...
 
         `options` are those of the constructor, and win over the variables. Raises ValueError with
         the name of a variable that is wrong.
@@ -167,7 +167,7 @@ class AsyncClient:
         serializable: bool = False,
         timeout: float | None = None,
     ) -> KeyValue | None:
-        """A key; None if there is no such key.
+        """Read a key; None if there is no such key.
 
         Args:
             key: the key.
@@ -484,9 +484,9 @@ class AsyncClient:
     ) -> T:
         """Run `work` while this program leads the election `name`, and campaign again after a loss.
 
-        The work is cancelled at once when the lead is taken away, and `grace` seconds
-        before its lease can end at the servers. If the work returns while it leads, or raises, this
-        resigns and does the same.
+        The work is cancelled at once when leadership is lost, and `grace` seconds before its lease
+        can expire on the servers. If the work returns while it leads, or raises, this resigns and
+        passes on the result or the exception.
 
         Args:
             name: of the election.
@@ -562,13 +562,13 @@ class AsyncClient:
         return AwaitableContext(partial(mirror.start, timeout))
 
     def barrier(self, name: Data) -> recipes.Barrier:
-        """A gate on the key `name`."""
+        """A barrier on the key `name`."""
         return recipes.Barrier(self._runner, self._engine, name)
 
     def double_barrier(
         self, name: Data, count: int, *, ttl: int = 60, lease: Lease | None = None
     ) -> recipes.DoubleBarrier:
-        """A start and an end for `count` clients; `ttl` and `lease` as for `lock`."""
+        """A barrier that `count` clients enter and leave together; `ttl`, `lease`: see `lock`."""
         session = self._session(ttl, lease)
         return recipes.DoubleBarrier(self._runner, name, count, session)
 

@@ -18,7 +18,7 @@ T = TypeVar("T")
 
 
 class Term(leading.Term[Lease]):
-    """One time in the lead; the work is cancelled at its end."""
+    """One term of leadership; the work is cancelled at its end."""
 
 
 async def lead(
@@ -33,7 +33,7 @@ async def lead(
             runner.spawn(leadership.watch_key(term.lease), stop)
             working = asyncio.ensure_future(work(term))
             await _until_lost(working, term.lease)
-            # Its errors count also after the end of the term.
+            # Raise the work's exception even after the term has ended.
             if term.leading or (not working.cancelled() and working.exception()):
                 return working.result()
         finally:

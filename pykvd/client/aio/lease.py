@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 
 
 class LeaseTask(PerProcess):
-    """Renews the leases of a client. The task runs only while there is one to renew."""
+    """Renews the leases of a client. The task runs only while there is a lease to renew."""
 
     def __init__(self, runner: Runner, keeper: Keeper) -> None:
         self._runner = runner
@@ -34,7 +34,7 @@ class LeaseTask(PerProcess):
         self._task: asyncio.Task[None] | None = None
 
     def lost_event(self, lease_id: int) -> asyncio.Event:
-        """The event that all objects of one lease share, so that each learns of its end."""
+        """The `lost` event, which all `Lease` objects with this id share."""
         self._check_process()
         event = self._lost.setdefault(lease_id, asyncio.Event())
         if event.is_set():  # this is a new lease with the same id
@@ -89,7 +89,7 @@ class Lease:
         self._task = task
         self.id = lease_id
         self.ttl = ttl
-        """Seconds that it lives after each renewal."""
+        """The time to live after each renewal, in seconds."""
         self._owner = Owner()
         self.lost = task.lost_event(lease_id)
         """Set once the lease has ended: revoked, missing on the server, or not renewed in time."""
@@ -104,7 +104,7 @@ class Lease:
 
     @property
     def inherited(self) -> bool:
-        """Whether it is that of the parent process, which alone renews and revokes it."""
+        """Whether the lease belongs to the parent process, which alone renews and revokes it."""
         return self._owner.inherited
 
     def keep_alive(self) -> None:
@@ -137,7 +137,7 @@ class Lease:
         """Revoke it, which deletes its keys; raises LeaseNotFound."""
         self._owner.check("lease")
         plan = leases.revoke(self._engine, self.id, timeout)
-        # First: another client may have its lock before the answer is here.
+        # Mark it lost first: another client may get its lock before the response arrives.
         self.let_go()
         await self._runner.run(plan)
 

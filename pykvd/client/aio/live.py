@@ -35,7 +35,7 @@ class Mirror(MirrorView[V]):
         self._runner = runner
 
     async def start(self, timeout: float | None) -> Self:
-        """Begin; the client calls it."""
+        """Read the prefix and start following it; called by the client."""
         replica, runner = self._replica, self._runner
         await runner.run(replica.start(timeout))
         replica.restart = lambda: runner.spawn(replica.follow(), replica.close)
@@ -45,14 +45,14 @@ class Mirror(MirrorView[V]):
     async def wait(
         self, revision: int | HasRevision | None = None, *, timeout: float | None = None
     ) -> None:
-        """Wait until it shows a revision, the result of a write, or by default all writes so far.
+        """Wait until the mirror includes a revision, a write, or by default all writes so far.
 
         Raises TimeoutError.
         """
         await self._runner.run(self._replica.wait(revision, timeout))
 
     def close(self) -> None:
-        """Stop following; what it has can still be read."""
+        """Stop following; the last state stays readable."""
         self._replica.close()
 
     async def __aenter__(self) -> Self:
@@ -74,7 +74,7 @@ class Registration:
         )
 
     async def start(self, timeout: float | None) -> Self:
-        """Begin; the client calls it."""
+        """Put the key and start maintaining it; called by the client."""
         registrar = self._registrar
         await self._runner.settle(registrar.start(self._engine.deadline(timeout)))
         self._runner.spawn(registrar.keep(), registrar.stop)
@@ -86,13 +86,13 @@ class Registration:
         return self._registrar.registered
 
     async def update(self, value: Data, *, timeout: float | None = None) -> None:
-        """Register another value. If this raises EtcdError, it is written when that is possible."""
+        """Register another value. After an EtcdError it is still written as soon as possible."""
         self._owner.check("registration")
         data, deadline = arguments.data("value", value), self._engine.deadline(timeout)
         await self._runner.run(self._registrar.update(data, deadline))
 
     async def close(self) -> None:
-        """Delete the key; while no server answers it ends with its lease."""
+        """Delete the key; if no server answers, it expires with its lease."""
         if not (self._owner.inherited or self._runner.closed):
             await self._runner.settle(self._registrar.end())
 

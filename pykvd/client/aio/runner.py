@@ -36,7 +36,7 @@ class Runner(PerProcess):
     """Executes the steps of plans, with one transport per endpoint. Belongs to one event loop."""
 
     def __init__(self, dial: Callable[[str], AsyncTransport], *, redials: bool = False) -> None:
-        """A child process can use it if it `redials`: if `dial` makes new connections."""
+        """`redials` says that `dial` makes new connections, so that a child process can use it."""
         self._dial = dial
         self._redials = redials
         self._maker = Owner()
@@ -49,11 +49,11 @@ class Runner(PerProcess):
         self._unsettled: set[asyncio.Future[Any]] = set()
         """The tasks for which `close` waits: background plans, and those that may undo writes."""
         self._detached: set[asyncio.Task[None]] = set()
-        """Those of them that no caller waits for."""
+        """The subset of those tasks that no caller waits for."""
         self._ended = False
         """Whether the transports are closed."""
         self._spawned: dict[asyncio.Task[None], Callable[[], None]] = {}
-        """The tasks of plans that run until they are stopped, and what stops each."""
+        """The tasks of plans that run until they are stopped, each with its stop function."""
 
     async def run(self, plan: Plan[T]) -> T:
         """Run a plan and return its result; raises its errors, and ClientClosed."""
@@ -61,7 +61,7 @@ class Runner(PerProcess):
         return await self._drive(plan)
 
     async def settle(self, plan: Plan[T]) -> T:
-        """Do the same for a plan that undoes what it has begun when the client is closed."""
+        """Like `run`, for a plan that undoes its writes when the client is closed."""
         self.check()
         settled = asyncio.get_running_loop().create_future()
         self._unsettled.add(settled)
@@ -77,7 +77,7 @@ class Runner(PerProcess):
             while True:
                 try:
                     result = await self._do(step)
-                except GeneratorExit:  # the caller is thrown away: nothing can be awaited any more
+                except GeneratorExit:  # the caller is garbage collected: nothing can be awaited
                     plan.close()
                     raise
                 except BaseException as failure:  # noqa: BLE001 - the plan decides
@@ -96,7 +96,7 @@ class Runner(PerProcess):
         self._check_process()
 
     def spawn(self, plan: Plan[None], stop: Callable[[], None]) -> None:
-        """Run a plan in a task of its own until it ends; `close` calls `stop` for that."""
+        """Run a plan in a task of its own; `close` calls `stop` to end it."""
         self.check()
         task = asyncio.get_running_loop().create_task(self._ignore(plan), name="pykvd-client")
         self._spawned[task] = stop

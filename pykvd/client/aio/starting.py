@@ -9,7 +9,7 @@ if TYPE_CHECKING:
 
 
 class Enterable(Protocol):
-    """An asynchronous context manager that stands for itself."""
+    """An asynchronous context manager whose `__aenter__` returns self."""
 
     async def __aenter__(self) -> Self: ...
     async def __aexit__(self, *_: object) -> None: ...

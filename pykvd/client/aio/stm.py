@@ -15,7 +15,7 @@ T = TypeVar("T")
 
 
 class STM:
-    """What the function given to `AsyncClient.stm` reads and writes with."""
+    """The argument through which the function given to `AsyncClient.stm` reads and writes."""
 
     def __init__(self, runner: Runner, memory: Memory) -> None:
         self._runner = runner
@@ -30,11 +30,11 @@ class STM:
         return await self._runner.run(self._memory.revision(key))
 
     def put(self, key: Data, value: Data, *, lease: HasId | int | None = None) -> None:
-        """Put a key, when all is committed."""
+        """Put a key at the commit."""
         self._memory.put(key, value, lease)
 
     def delete(self, key: Data) -> None:
-        """Delete a key, when all is committed."""
+        """Delete a key at the commit."""
         self._memory.delete(key)
 
 

@@ -29,7 +29,7 @@ class Watch:
 
     @classmethod
     async def start(cls, runner: Runner, watcher: Watcher, deadline: float) -> Self:
-        """A watch that the server has confirmed."""
+        """Start a watch and wait until the server has confirmed it."""
         watch = cls(runner, watcher)
         try:
             await runner.run(watcher.start(deadline))
@@ -64,7 +64,7 @@ class Watch:
         return self._events.popleft()
 
     def close(self) -> None:
-        """End it."""
+        """Cancel the watch."""
         self._watcher.close()
 
     def __aiter__(self) -> Self:

@@ -1,4 +1,4 @@
-"""Barriers: a gate that all wait at, and one that opens when enough have come."""
+"""Barriers: a simple one that is released explicitly, and a double one that counts clients."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ class Barrier:
         self._name = name
 
     def hold(self) -> Plan[None]:
-        """Close it; raises KeyExists."""
+        """Close the barrier; raises KeyExists."""
         made: list[int] = []
 
         def close() -> Plan[bool]:
@@ -51,10 +51,10 @@ class Barrier:
             raise errors.KeyExists
 
     def release(self) -> Plan[None]:
-        """Open it."""
+        """Open the barrier."""
         found = only((yield from read(self._engine, range_request(self._name))))
         if found is not None:
-            # A late copy of this request must not open a gate that was closed again.
+            # A delayed copy of this request must not open a barrier that was closed again.
             same = mod_revision(self._name) == found.mod_revision
             draft = Draft().when(same).then(delete(self._name))
             yield from commit(self._engine, draft, guarded=True)
@@ -85,14 +85,14 @@ class DoubleBarrier(Generic[L]):
         self._count = count
         self._entry: ContenderKey | None = None
         self._opens = False
-        """Whether we came last, so that our `ready` lets the others pass."""
+        """Whether we entered last, so that our `ready` key releases the others."""
 
     def enter(self, deadline: float | None) -> Plan[None]:
-        """Come in and wait for the others.
+        """Enter and wait for the others.
 
         Raises:
-            TooManyClients: enough are there already.
-            TimeoutError: not all came by the deadline; the caller has left again.
+            TooManyClients: `count` clients have entered already.
+            TimeoutError: not all entered by the deadline; the caller has left again.
 
         """
         self._opens = False
@@ -107,10 +107,10 @@ class DoubleBarrier(Generic[L]):
             raise
 
     def leave(self, deadline: float | None) -> Plan[None]:
-        """Go, and wait until all others have gone.
+        """Leave, and wait until all others have left.
 
         Raises:
-            TimeoutError: they had not by the deadline. The caller has gone all the same, and may
+            TimeoutError: not all left by the deadline. The caller has left anyway, and may
                 call it again to wait for the others.
 
         """
@@ -156,7 +156,7 @@ class DoubleBarrier(Generic[L]):
         yield from until_put(self._engine, self._ready, entry.revision, deadline, missed)
 
     def _leave(self, deadline: float | None) -> Plan[None]:
-        """Leave in etcd's order: the first to come stays until the last, and the others wait."""
+        """Leave in etcd's order: the first to enter leaves last, and the others wait for it."""
         while True:
             waiters = (yield from self._entered(deadline)).kvs
             if not waiters:

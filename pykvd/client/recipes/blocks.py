@@ -11,7 +11,7 @@ OnLost = Literal["warn", "raise", "ignore"]
 
 
 class Block:
-    """The options of such blocks; `what` names the lock or the lead."""
+    """The options of such blocks; `what` names the lock or the election in messages."""
 
     def __init__(self, what: str, timeout: float | None, on_lost: OnLost) -> None:
         self._what = what

@@ -1,11 +1,11 @@
-r"""Keys of contenders, which messages that arrive late cannot bring back.
+r"""Lock and election keys that a delayed request cannot recreate.
 
-A request that a client has given up, or repeated at another member, may still be carried out, even
-minutes later when a frozen member resumes. For a contender with a lease of its own the end of that
-lease makes such requests fail. Under a lease that the caller keeps, a late creation could bring a
-key back after it was deleted. So each creation also asks for the absence of a key of its own,
-`<name>\0<token>`. That one is written only if a request is in doubt when the entry is left; it
-vanishes with the lease.
+A request that a client has abandoned, or repeated at another member, may still be applied, even
+minutes later when a frozen member resumes. If the contender has its own lease, revoking that lease
+makes such requests fail. Under a lease that the caller keeps, a delayed request could recreate a
+deleted key. So each creation also requires that a marker key, `<name>\0<token>`, is absent. The
+marker is written only if a request's outcome is unknown when the contender leaves; it expires with
+the lease.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ if TYPE_CHECKING:
 
 
 def new_token() -> bytes:
-    """Text that no other attempt uses."""
+    """A token that is unique to this attempt."""
     return os.urandom(8).hex().encode()
 
 
@@ -45,7 +45,7 @@ class ContenderKey:
         *,
         shared: bool,
     ) -> None:
-        """`shared` says that the lease is the caller's and outlives the entry."""
+        """`shared` says that the lease is the caller's and outlives the key."""
         self.key = key
         self.revision = 0
         """The revision that created it; 0 while it is not there, as far as we know."""
@@ -57,14 +57,14 @@ class ContenderKey:
         self._changed = 0
         """The revision that changed it last."""
         self._void = name + b"\0" + new_token() if shared else b""
-        """The key whose presence makes our requests to create the entry do nothing."""
+        """The marker key, whose presence turns our create requests into no-ops."""
         self._doubtful = False
-        """Whether such a request may be carried out late."""
+        """Whether a create request may still be applied late."""
         self._may_have_left = False
         """Whether a request to delete it has had no answer."""
 
     def enter(self, deadline: float | None, *reads: Operation) -> Plan[TxnResult | None]:
-        """Create the key and return what `reads` found, behind one response more.
+        """Create the key; in the result the responses to `reads` follow one for the key.
 
         Returns None if another contender has the key already. If the caller gives up, the
         key is deleted.
@@ -72,10 +72,10 @@ class ContenderKey:
         return (yield from finished(self._engine, self._create(deadline, reads), self.leave))
 
     def enter_after_others(self, deadline: float | None, *reads: Operation) -> Plan[TxnResult]:
-        """Do the same, but wait while another contender with our lease has the key.
+        """Like `enter`, but wait while another contender with our lease has the key.
 
         Raises:
-            TimeoutError: it had so until the deadline.
+            TimeoutError: the other contender still had it at the deadline.
 
         """
         while True:
@@ -85,7 +85,7 @@ class ContenderKey:
             yield from until_deleted(self._engine, self.key, self._changed + 1, deadline)
 
     def exists(self) -> Condition:
-        """Holds in a transaction as long as the entry that we made is there."""
+        """A condition that holds as long as the key that we created exists."""
         return create_revision(self.key) == self.revision
 
     def check(self, deadline: float | None) -> Plan[None]:
@@ -95,7 +95,7 @@ class ContenderKey:
             raise errors.SessionExpired
 
     def change(self, content: bytes) -> Plan[bool]:
-        """Write another value; False if the entry is gone."""
+        """Write another value; False if the key is gone."""
         in_doubt: list[bool] = []
         while True:
             draft = Draft().when(mod_revision(self.key) == self._changed)
@@ -114,7 +114,7 @@ class ContenderKey:
                 return True
 
     def leave(self, timeout: float | None, *also: Operation) -> Plan[None]:
-        """Delete the key, and do something else along with it; nothing if it is gone."""
+        """Delete the key and apply `also` in the same transaction; a no-op if the key is gone."""
         while self.revision or self._doubtful:
             void = []
             if self._void and self._doubtful:

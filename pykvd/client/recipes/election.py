@@ -93,7 +93,7 @@ class Candidacy(Generic[L]):
         return self._entry.exists() if self._entry and leads else never(self._prefix)
 
     def leader(self) -> Plan[KeyValue]:
-        """Who leads; raises ElectionNoLeader."""
+        """The current leader; raises ElectionNoLeader."""
         found = only((yield from read(self._engine, first_created(self._prefix))))
         if found is None:
             raise errors.ElectionNoLeader
@@ -111,7 +111,7 @@ class Candidacy(Generic[L]):
 
 
 class Observation:
-    """What leaders announce, one value after the other; some may be skipped, never the last."""
+    """The values that leaders announce, in order; some may be skipped, never the last."""
 
     def __init__(self, engine: Engine, name: bytes) -> None:
         self._engine = engine
@@ -123,7 +123,7 @@ class Observation:
         self.closed = False
 
     def close(self) -> None:
-        """End it."""
+        """Stop observing."""
         self.closed = True
         if self._watcher is not None:
             self._watcher.close()

@@ -1,4 +1,4 @@
-"""New keys that no other client makes at the same time."""
+"""Creates keys that are unique among concurrent clients."""
 
 from __future__ import annotations
 
@@ -28,10 +28,11 @@ def create_unique(engine: Engine, prefix: bytes, content: bytes) -> Plan[None]:
 
 
 def create_next(engine: Engine, prefix: bytes, value: bytes) -> Plan[bytes]:
-    """Make a key `<prefix>/<number>`, the number one above the last one there.
+    """Create a key `<prefix>/<number>`, numbered one above the last existing key.
 
-    `__<prefix>` is written along with it: that it has not changed since the last number was read is
-    what keeps two callers, or one and a removal, from making the same number.
+    The transaction also writes `__<prefix>`, and requires that it has not changed since the last
+    number was read. So concurrent callers never get the same number, even if keys are removed
+    meanwhile.
     """
     last_key = range_request(prefix, prefix=True, sort_by="key", descending=True, limit=1)
     guard = b"__" + prefix

@@ -1,4 +1,4 @@
-"""Work that runs while its program leads: the plans around it.
+"""The plans of `lead`, which runs work while its program is the leader.
 
 A term ends by `let_go` of its lease, so that the lease's `lost` is the signal for the work to stop.
 """
@@ -36,7 +36,7 @@ def _checked_grace(grace: float | None, ttl: int) -> float:
 
 
 class Term(Generic[L]):
-    """One time in the lead, which the work is given."""
+    """One term of leadership; passed to the work."""
 
     def __init__(self, candidacy: Candidacy[L], lease: L) -> None:
         self._held = candidacy.held()
@@ -56,7 +56,7 @@ class Term(Generic[L]):
 
 
 class Leadership(Generic[L]):
-    """Campaigns for one term after the other. `renewed_until` is that of `leases.Keeper`."""
+    """Campaigns for one term after another. `renewed_until` is `leases.Keeper.renewed_until`."""
 
     def __init__(
         self,
@@ -77,7 +77,7 @@ class Leadership(Generic[L]):
         self._watchers: dict[int, Watcher] = {}
 
     def win(self) -> Plan[tuple[Candidacy[L], L]]:
-        """Campaign until elected, through any outage; raises errors that will not pass."""
+        """Campaign until elected, through any outage; raises only permanent errors."""
         failures = 0
         while True:
             self._candidacy = candidacy = Candidacy(self._name, self._session)
@@ -99,7 +99,7 @@ class Leadership(Generic[L]):
         return expires - self._grace - self._engine.clock()
 
     def watch_time(self, lease: L) -> Plan[None]:
-        """End the term before its lease can end at the servers. It does no I/O that could hang."""
+        """End the term before its lease can expire on the servers. Does no I/O that could hang."""
         while lease.alive and (seconds := self._seconds_left(lease)) > 0:
             with contextlib.suppress(TimeoutError):
                 yield Await(lease.lost, self._engine.clock() + seconds)
@@ -117,7 +117,8 @@ class Leadership(Generic[L]):
             while True:
                 request = watch_request(key, start_revision=revision + 1, skip="put")
                 self._watchers[lease.id] = watcher = Watcher(self._engine, request, None)
-                # `stop` closes the watcher or, if that came too late for it, has set `lost`.
+                # `stop` closes the watcher or, if it ran before the watcher existed, has set
+                # `lost`.
                 with contextlib.closing(watcher), contextlib.suppress(errors.Compacted):
                     if lease.alive:
                         yield from watcher.fill()

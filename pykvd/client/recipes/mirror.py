@@ -34,15 +34,15 @@ if TYPE_CHECKING:
 
 V = TypeVar("V")
 
-#: What a key costs beside its bytes and those of its value.
+#: Bytes counted for each key in addition to the key and its value.
 KEY_OVERHEAD: Final = 200
-#: The size that pages aim at, and the keys in the first page and in the largest.
+#: The target size of a page, and the number of keys in the first page and in the largest.
 PAGE_BYTES: Final = 4 << 20
 FIRST_PAGE: Final = 32
 LARGEST_PAGE: Final = 10_000
 #: Seconds between attempts after a failure that will last, such as a missing permission.
 REFUSED_PAUSE: Final = 5.0
-#: Seconds that `wait` leaves to the watch before it asks the cluster, doubled up to a second.
+#: Seconds that `wait` relies on the watch before it asks the cluster; doubled up to a second.
 FIRST_PROBE: Final = 0.02
 
 _ABSENT: Final[Any] = object()
@@ -281,9 +281,9 @@ class Replica(Generic[V]):
             self._waiters.discard(signal)
 
     def _probe(self, deadline: float) -> Plan[int]:
-        """Return the cluster's revision, and move on to it if the prefix is still as it is here.
+        """Return the cluster's revision, and advance to it if the prefix has not changed.
 
-        A watch tells nothing of revisions that change other keys.
+        A watch does not report revisions that change only other keys.
         """
         with self._lock:
             known, count, watcher = self.revision, len(self._sizes), self._watcher
@@ -340,7 +340,7 @@ os.register_at_fork(after_in_child=_follow_in_child)
 
 
 class MirrorView(Mapping[str, V]):
-    """What can be read of a mirror, which never waits. Keys are text, without the prefix."""
+    """The read-only view of a mirror; never blocks. Keys are text, without the prefix."""
 
     def __init__(self, replica: Replica[V]) -> None:
         self._replica = replica
@@ -386,7 +386,7 @@ class MirrorView(Mapping[str, V]):
 
     @property
     def stale(self) -> bool:
-        """Whether it does not follow changes now; it keeps the last state meanwhile."""
+        """Whether the mirror is not following changes now; it keeps the last state meanwhile."""
         return self._replica.stale
 
     @property

@@ -39,7 +39,7 @@ class Mutex(Generic[L]):
         self._entry: ContenderKey | None = None
         """The key of this contender while it has the lock."""
         self.revision = 0
-        """The revision at which our key was created: it grows from holder to holder (a fence)."""
+        """The revision at which our key was created: a fencing token, higher for each holder."""
 
     @property
     def key(self) -> bytes:

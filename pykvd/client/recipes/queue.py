@@ -29,7 +29,7 @@ if TYPE_CHECKING:
 MAX_PRIORITY: Final = 65_535
 CLAIMS: Final = b"__claims/"
 LOOK_PAUSE: Final = 1.0
-"""Seconds after which claims are looked at again while all items are claimed."""
+"""Seconds between checks of the claims while all items are claimed."""
 PAGE: Final = 16
 """Items that are read at once to find one without a claim; doubled while all have one."""
 
@@ -67,7 +67,7 @@ class Items:
         )
 
     def _remove(self, item: KeyValue, deadline: float | None) -> Plan[bool]:
-        """Delete an item; False if it is gone. A caller that gives up meanwhile gives it back."""
+        """Delete an item; False if it is gone. If the caller gives up, the item is put back."""
         removed: list[bool] = []
 
         def remove() -> Plan[bool]:
@@ -185,7 +185,7 @@ class Claim(Generic[L]):
         return item if (yield from commit(self._engine, draft, timeout)) else None
 
     def _find(self, deadline: float | None) -> Plan[tuple[KeyValue | None, int]]:
-        """Find the first item without a claim; and the revision at which that was so."""
+        """Return the first unclaimed item, and the revision of that read."""
         prefix, limit = self._items.prefix, PAGE
         while True:
             draft = Draft().then(

@@ -47,7 +47,7 @@ class Registrar(Generic[L]):
             raise
 
     def update(self, value: bytes, deadline: float) -> Plan[None]:
-        """Have another value; without a lease it is written when there is one again."""
+        """Change the value; without a lease it is written once a new lease is granted."""
         self.value = value
         lease = self._session.lease
         if lease is not None and lease.alive:
@@ -108,6 +108,6 @@ class Registrar(Generic[L]):
             lease.let_go()
 
     def end(self) -> Plan[None]:
-        """Also delete the key: at once if servers answer, else in the background."""
+        """Stop, and delete the key: at once if servers answer, else in the background."""
         self.stop()
         yield from self._session.give_up(None, None)

@@ -21,7 +21,7 @@ class KeptLease(Protocol):
 
     @property
     def id(self) -> int:
-        """Its id."""
+        """The lease id."""
 
     @property
     def alive(self) -> bool:
@@ -29,7 +29,7 @@ class KeptLease(Protocol):
 
     @property
     def ttl(self) -> int:
-        """Seconds that it lives after each renewal."""
+        """The time to live after each renewal, in seconds."""
 
     @property
     def lost(self) -> Signal:
@@ -37,13 +37,13 @@ class KeptLease(Protocol):
 
     @property
     def inherited(self) -> bool:
-        """Whether it is that of the parent process."""
+        """Whether the lease belongs to the parent process."""
 
     def keep_alive(self) -> None:
         """Renew it in the background."""
 
     def let_go(self) -> None:
-        """Renew it no longer; it counts as lost."""
+        """Stop renewing it; it counts as lost."""
 
 
 L = TypeVar("L", bound=KeptLease)
@@ -62,16 +62,16 @@ class Session(Generic[L]):
         self.lease = given
         self.ttl = arguments.integer("ttl", ttl, 1)
         self._make = make
-        #: When our own lease was asked for; it lives for its time to live from then at least.
+        #: When our own lease was requested; it lives at least its time to live from then.
         self.granted_at = 0.0
 
     @property
     def inherited(self) -> bool:
-        """Whether the lease, and so what the recipe holds, is that of the parent process."""
+        """Whether the lease, and so what the recipe holds, belongs to the parent process."""
         return self.lease is not None and self.lease.inherited
 
     def begin(self, deadline: float | None) -> Plan[L]:
-        """Return the lease; our own is granted, and renewed from now on."""
+        """Return the lease; without one from the caller, grant one and keep it alive."""
         if self.given and self.inherited:
             raise RuntimeError("this lease belongs to the process before the fork: make another")
         lease = self.lease
@@ -94,12 +94,12 @@ class Session(Generic[L]):
         return True
 
     def end_quietly(self, deadline: float | None = None) -> Plan[None]:
-        """Do the same where it does not matter when that happens."""
+        """Like `end`, for callers that do not care when the lease is revoked."""
         with contextlib.suppress(errors.EtcdError):
             yield from self.end(deadline)
 
     def give_up(self, failure: BaseException | None, deadline: float | None) -> Plan[None]:
-        """Do the same for a caller that leaves because of a failure; see `undo`."""
+        """Like `end`, for a caller that leaves because of a failure; see `undo`."""
         lease_id = self._leave()
         if lease_id is not None:
             attempt = partial(leases.revoke_once, self.engine, lease_id)

@@ -1,8 +1,9 @@
-"""Software transactional memory: reads and writes gathered, committed if nothing interfered.
+"""Software transactional memory: buffers writes and commits them if nothing conflicts.
 
 The levels of isolation are those of etcd's Go client. At all but `read_committed` what is committed
 is serializable; they differ in what a run sees that is not committed, and in whether writes
-conflict too. A run whose commit is refused is repeated with what the refusal has brought along.
+conflict too. A run whose commit is refused is repeated with the values that the failed transaction
+returned.
 """
 
 from __future__ import annotations
@@ -24,13 +25,13 @@ if TYPE_CHECKING:
     from pykvd.client.steps import Plan
 
 Isolation = Literal["serializable_snapshot", "serializable", "repeatable_reads", "read_committed"]
-"""How much of others a run may see.
+"""Which changes of other clients a run may see.
 
 - `serializable_snapshot`: all reads are of the revision of the first one. The commit fails if a key
   that was read has changed since, or one that is written was changed after that revision.
 - `serializable`: the same without the check of what is only written: there the last one wins.
 - `repeatable_reads`: each key is read when it is asked for, so a run may see keys of different
-  revisions; it is not committed then. Reads are answered by any member from what it knows.
+  revisions; it is not committed then. Reads are answered by any member from its local state.
 - `read_committed`: the same, and nothing is checked: updates of others may be lost.
 
 Within a run a key that was read stays the same at every level.
@@ -42,7 +43,7 @@ class Read(NamedTuple):
     """A key as a run has read it."""
 
     revision: int
-    """Of the store, at which it was like that."""
+    """The store's revision at the read."""
     found: KeyValue | None
 
     @property
@@ -75,7 +76,7 @@ class Memory:
         """The keys that the last run read, as of the revision at which its commit was refused."""
 
     def begin(self) -> Plan[None]:
-        """Before each run: read what is wanted first, in one request."""
+        """Start a run: prefetch keys in one request."""
         if self._known:
             self._reads.update((key, self._known[key]) for key in self._prefetch)
         elif self._prefetch:
@@ -131,7 +132,7 @@ class Memory:
     def _fetch(self, keys: list[bytes], at: int = 0) -> Plan[None]:
         """Read keys as of a revision; 0 for now.
 
-        A snapshot is not read from what just any member knows: it may not have that revision yet.
+        Snapshot reads are linearizable: a member's local state may not have that revision yet.
         """
         reads = (get(key, revision=at, serializable=not self._snapshot) for key in keys)
         done = yield from self._send(Draft().then(*reads))
@@ -142,7 +143,7 @@ class Memory:
 
 
 def _reads(done: TxnResult, at: int = 0) -> Iterator[Read]:
-    """The answers of a transaction that has only read; `at` as it was asked for."""
+    """The results of a read-only transaction; `at` is the revision that was requested."""
     for response in done.responses:
         assert isinstance(response, RangeResult)
         yield Read(at or done.revision, only(response))

@@ -1,4 +1,4 @@
-"""What the recipes share: waiting for events, and turns by the order of creation."""
+"""What the recipes share: waiting for events, and waiting in the order of creation."""
 
 from __future__ import annotations
 
@@ -38,8 +38,8 @@ def commit(
 ) -> Plan[TxnResult]:
     """Carry out a transaction.
 
-    `guarded` says that it does nothing the second time, so that it may be repeated; `in_doubt` is
-    that of `Engine.call`.
+    `guarded` says that it does nothing the second time, so that it may be repeated; for `in_doubt`
+    see `Engine.call`.
     """
     method = methods.GUARDED_TXN if guarded else methods.TXN
     answer = yield from engine.call(method, draft.request, timeout, in_doubt=in_doubt)
@@ -66,7 +66,7 @@ def until_put(
         try:
             return (yield from _first_event(engine, request, deadline, missed)).kv
         except errors.Compacted:
-            # It may have been put in the part of the history that is gone.
+            # It may have been put in the compacted part of the history.
             look = requests.range_request(key, prefix=prefix, min_mod_revision=revision, limit=1)
             found = yield from read(engine, look, deadline)
             if found.kvs:
@@ -111,7 +111,7 @@ def until_deleted(
         try:
             yield from _first_event(engine, request, deadline, missed)
         except errors.Compacted:
-            # It may have been deleted in the part of the history that is gone.
+            # It may have been deleted in the compacted part of the history.
             found = yield from read(engine, requests.range_request(key), deadline)
             pair = only(found)
             if pair is not None and pair.create_revision < revision:
@@ -149,5 +149,5 @@ def turn(engine: Engine, prefix: bytes, revision: int, deadline: float | None) -
 
 
 def only(result: RangeResult) -> KeyValue | None:
-    """Its first key, if there is one."""
+    """The first key of a result, if there is one."""
     return result.kvs[0] if result.kvs else None

@@ -1,1 +1,1 @@
-"""The client for plain code: every call blocks until it is answered or its time is over."""
+"""The blocking client: every call blocks until it is answered or times out."""

@@ -81,7 +81,7 @@ class Maintenance:
     def hash_kv(
         self, revision: int = 0, endpoint: str | None = None, *, timeout: float | None = None
     ) -> HashResult:
-        """The hash of a member's history up to a revision (0: the present one)."""
+        """The hash of a member's history up to a revision (0: the current one)."""
         return self._runner.run(calls.hash_kv(self._engine, revision, endpoint, timeout))
 
     def hash(self, endpoint: str | None = None, *, timeout: float | None = None) -> int:
@@ -113,12 +113,12 @@ class Maintenance:
     def snapshot(
         self, endpoint: str | None = None, *, timeout: float | None = None
     ) -> SnapshotReader:
-        """A snapshot of a member's store, in pieces; `timeout` is for each of them."""
+        """Download a snapshot of a member's store in chunks; `timeout` applies to each chunk."""
         return SnapshotReader(self._runner, Snapshot(self._engine, endpoint, timeout))
 
 
 class SnapshotReader:
-    """Iterates the pieces of a snapshot file; raises at the end if its checksum is wrong."""
+    """Iterates the chunks of a snapshot file; raises at the end if its checksum is wrong."""
 
     def __init__(self, runner: Runner, snapshot: Snapshot) -> None:
         self._runner = runner
@@ -175,7 +175,7 @@ class Quotas:
         self._runner.run(quotas.delete(self._engine, prefix, timeout))
 
     def list(self, *, timeout: float | None = None) -> list[Quota]:
-        """The quotas over keys that the user may read or write, with their use."""
+        """The quotas over keys that the user may read or write, with their usage."""
         return self._runner.run(quotas.list_(self._engine, timeout))
 
 

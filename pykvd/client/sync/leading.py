@@ -18,7 +18,7 @@ T = TypeVar("T")
 
 
 class Term(leading.Term[Lease]):
-    """One time in the lead; the work must return soon after `leading` has become false."""
+    """One term of leadership; the work must return soon after `leading` has become false."""
 
     def sleep(self, seconds: float) -> bool:
         """Sleep, but no longer than the term lasts; returns `leading`."""

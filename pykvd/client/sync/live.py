@@ -37,7 +37,7 @@ class Mirror(MirrorView[V]):
         self._runner = runner
 
     def start(self, timeout: float | None) -> Self:
-        """Begin; the client calls it."""
+        """Read the prefix and start following it; called by the client."""
         replica, runner = self._replica, self._runner
         runner.run(replica.start(timeout))
         replica.restart = lambda: runner.spawn(replica.follow(), replica.close)
@@ -47,14 +47,14 @@ class Mirror(MirrorView[V]):
     def wait(
         self, revision: int | HasRevision | None = None, *, timeout: float | None = None
     ) -> None:
-        """Wait until it shows a revision, the result of a write, or by default all writes so far.
+        """Wait until the mirror includes a revision, a write, or by default all writes so far.
 
         Raises TimeoutError.
         """
         self._runner.run(self._replica.wait(revision, timeout))
 
     def close(self) -> None:
-        """Stop following; what it has can still be read."""
+        """Stop following; the last state stays readable."""
         self._replica.close()
 
     def __enter__(self) -> Self:
@@ -76,7 +76,7 @@ class Registration:
         )
 
     def start(self, timeout: float | None) -> Self:
-        """Begin; the client calls it."""
+        """Put the key and start maintaining it; called by the client."""
         registrar = self._registrar
         self._runner.settle(registrar.start(self._engine.deadline(timeout)))
         self._runner.spawn(registrar.keep(), registrar.stop)
@@ -88,13 +88,13 @@ class Registration:
         return self._registrar.registered
 
     def update(self, value: Data, *, timeout: float | None = None) -> None:
-        """Register another value. If this raises EtcdError, it is written when that is possible."""
+        """Register another value. After an EtcdError it is still written as soon as possible."""
         self._owner.check("registration")
         data, deadline = arguments.data("value", value), self._engine.deadline(timeout)
         self._runner.run(self._registrar.update(data, deadline))
 
     def close(self) -> None:
-        """Delete the key; while no server answers it ends with its lease."""
+        """Delete the key; if no server answers, it expires with its lease."""
         if not (self._owner.inherited or self._runner.closed):
             self._runner.settle(self._registrar.end())
 

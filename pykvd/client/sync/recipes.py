@@ -189,7 +189,7 @@ class Observer:
         self._observation = observation
 
     def close(self) -> None:
-        """End it."""
+        """Stop observing."""
         self._observation.close()
 
     def __iter__(self) -> Self:
@@ -209,27 +209,27 @@ class Observer:
 
 
 class Barrier:
-    """A gate at which clients wait while it is closed; made by `Client.barrier`."""
+    """Blocks clients while its key exists; made by `Client.barrier`."""
 
     def __init__(self, runner: Runner, engine: Engine, name: Data) -> None:
         self._runner = runner
         self._barrier = barrier.Barrier(engine, arguments.key("name", name))
 
     def hold(self) -> None:
-        """Close the gate; raises KeyExists."""
+        """Close the barrier; raises KeyExists."""
         self._runner.settle(self._barrier.hold())
 
     def release(self) -> None:
-        """Open the gate."""
+        """Open the barrier."""
         self._runner.run(self._barrier.release())
 
     def wait(self, timeout: float | None = None) -> None:
-        """Wait until the gate is open; raises TimeoutError."""
+        """Wait until the barrier is open; raises TimeoutError."""
         self._runner.run(self._barrier.wait(arguments.deadline(timeout)))
 
 
 class DoubleBarrier:
-    """Lets `count` clients begin and end together; made by `Client.double_barrier`."""
+    """Lets `count` clients enter and leave together; made by `Client.double_barrier`."""
 
     def __init__(self, runner: Runner, name: Data, count: int, session: Session[Lease]) -> None:
         self._runner = runner

@@ -39,7 +39,7 @@ class Runner(PerProcess):
     """Executes the steps of plans, with one transport per endpoint. Any thread may use it."""
 
     def __init__(self, dial: Callable[[str], Transport], *, redials: bool = False) -> None:
-        """A child process can use it if it `redials`: if `dial` makes new connections."""
+        """`redials` says that `dial` makes new connections, so that a child process can use it."""
         self._dial = dial
         self._redials = redials
         self._maker = Owner()
@@ -58,7 +58,7 @@ class Runner(PerProcess):
         """The plans that wait for a thread."""
         self._helpers = 0
         self._spawned: dict[threading.Thread, Callable[[], None]] = {}
-        """The threads of plans that run until they are stopped, and what stops each."""
+        """The threads of plans that run until they are stopped, each with its stop function."""
 
     @property
     def closed(self) -> bool:
@@ -71,7 +71,7 @@ class Runner(PerProcess):
         return self._drive(plan)
 
     def settle(self, plan: Plan[T]) -> T:
-        """Do the same for a plan that undoes what it has begun when the client is closed."""
+        """Like `run`, for a plan that undoes its writes when the client is closed."""
         self.check()
         with self._settled:
             self._unsettled += 1
@@ -103,7 +103,7 @@ class Runner(PerProcess):
         self._check_process()
 
     def spawn(self, plan: Plan[None], stop: Callable[[], None]) -> None:
-        """Run a plan in a thread of its own until it ends; `close` calls `stop` for that."""
+        """Run a plan in a thread of its own; `close` calls `stop` to end it."""
 
         def work() -> None:
             try:

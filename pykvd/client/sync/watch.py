@@ -58,7 +58,7 @@ class Watch:
         return self._events.popleft()
 
     def close(self) -> None:
-        """End it."""
+        """Cancel the watch."""
         self._watcher.close()
 
     def __iter__(self) -> Self:

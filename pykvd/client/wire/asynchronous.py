@@ -1,6 +1,6 @@
 """Connections for an event loop: one `asyncio.Protocol` each, no task.
 
-What the calls of one turn of the loop have to send leaves in one write at its end.
+The calls of one loop iteration are sent in one write at its end.
 """
 
 from __future__ import annotations
@@ -51,7 +51,7 @@ class AsyncioTransport:
         self._limits = limits
         self._connection: Connection | None = None
         self._connections: set[Connection] = set()
-        """All that are open: also those that take no more calls but may still answer some."""
+        """All open connections, also those that take no new calls but may still answer some."""
         self._dialling: asyncio.Future[Connection] | None = None
         self._closed = False
 
@@ -115,7 +115,7 @@ class AsyncioTransport:
         except OSError as error:  # also TimeoutError and ssl.SSLError
             why = dial_reason(error, secure=self._tls is not None)
             text = f"cannot connect to {self._endpoint.text}: {why}"
-            # A wait that the caller cut short says less than an earlier failure.
+            # A timeout at the caller's deadline is less informative than an earlier failure.
             late = isinstance(error, TimeoutError) and time.monotonic() >= deadline
             code = Code.DEADLINE_EXCEEDED if late else Code.UNAVAILABLE
             raise CallError(code, text, sent=False, absent=nothing_listens(error)) from None
@@ -180,7 +180,7 @@ class Connection(asyncio.Protocol):
         self._last_received = self._expecting_since = time.monotonic()
         self._timer: asyncio.TimerHandle | None = None
         self._flushing = False
-        self.greeted: asyncio.Future[None] = self._loop.create_future()
+        self.handshake: asyncio.Future[None] = self._loop.create_future()
         """Done when the server has shown that it speaks HTTP/2, or is gone."""
         self.gone: asyncio.Future[None] = self._loop.create_future()
         """Done when the socket is closed."""
@@ -192,7 +192,7 @@ class Connection(asyncio.Protocol):
 
     @property
     def lost(self) -> str:
-        """Why they cannot."""
+        """Why no calls can be started."""
         return self._core.lost
 
     def start(self, path: str, deadline: float, metadata: Metadata, request: bytes | None) -> Call:
@@ -221,7 +221,7 @@ class Connection(asyncio.Protocol):
         self._flush_soon()
 
     def doubt(self, since: float) -> None:
-        """Start no more calls here if nothing at all has come since then."""
+        """Start no more calls on this connection if nothing was received after `since`."""
         if self._last_received < since < time.monotonic() - DOUBT_AFTER:
             self._core.retire(SILENT)
             self._flush_soon()
@@ -234,7 +234,7 @@ class Connection(asyncio.Protocol):
         self._transport.abort()
 
     async def wait(self, call: Call, deadline: float | None) -> None:
-        """Until the call has changed; raises TimeoutError."""
+        """Wait until the call has changed; raises TimeoutError."""
         changed = self._loop.create_future()
 
         def wake() -> None:
@@ -272,7 +272,7 @@ class Connection(asyncio.Protocol):
     # asyncio.Protocol.
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """Greet the server."""
+        """Send the HTTP/2 preface."""
         self._transport = cast(asyncio.Transport, transport)
         sock: socket.socket | None = transport.get_extra_info("socket")
         if sock is not None and sock.family != socket.AF_UNIX:
@@ -281,20 +281,20 @@ class Connection(asyncio.Protocol):
         self._tick()
 
     def data_received(self, data: bytes) -> None:
-        """Feed the connection."""
+        """Pass received bytes to the HTTP/2 connection."""
         self._last_received = time.monotonic()
         self._core.receive(data)
-        if not self.greeted.done() and (self._core.greeted or self._core.lost):
-            self.greeted.set_result(None)
+        if not self.handshake.done() and (self._core.greeted or self._core.lost):
+            self.handshake.set_result(None)
         self._flush()
 
     def connection_lost(self, exc: Exception | None) -> None:
-        """All calls end."""
+        """End all calls."""
         if self._timer is not None:
             self._timer.cancel()
         lost = f"the connection was lost: {exc}" if exc else "the connection was lost"
         self._core.close(reason(exc) if isinstance(exc, ssl.SSLError) else lost)
-        for future in (self.greeted, self.gone):
+        for future in (self.handshake, self.gone):
             if not future.done():
                 future.set_result(None)
 
@@ -316,7 +316,7 @@ class Connection(asyncio.Protocol):
 async def dial(
     endpoint: Endpoint, tls: TLS | None, times: Times, limits: ClientLimits
 ) -> Connection:
-    """A connection whose server has greeted; raises OSError (also TimeoutError, ssl.SSLError)."""
+    """Connect and await the handshake; raises OSError (also TimeoutError, ssl.SSLError)."""
     loop = asyncio.get_running_loop()
     context = tls.context if tls is not None else None
     name = None
@@ -336,9 +336,9 @@ async def dial(
                 make, endpoint.host, endpoint.port, ssl=context, server_hostname=name
             )
         try:
-            await shield(connection.greeted)
+            await shield(connection.handshake)
         except BaseException:
-            connection.close("the server did not greet")
+            connection.close("the server sent no HTTP/2 preface")
             raise
     if not connection.usable:
         raise OSError(connection.lost)

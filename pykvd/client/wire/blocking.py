@@ -1,4 +1,4 @@
-"""The transport for blocking callers: one connection an endpoint, which all threads share."""
+"""The transport for blocking callers: one connection per endpoint, which all threads share."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ class BlockingTransport:
         self._times = times or Times()
         self._connection: Connection | None = None
         self._draining: list[Connection] = []
-        """Takes no more calls, but may still answer some."""
+        """Connections that take no new calls, but may still answer some."""
         self._dialling = threading.Lock()
         self._closed = False
 
@@ -100,13 +100,13 @@ class BlockingTransport:
                 self._connection = None
                 connection = dial(self._endpoint, self._tls, self._times, deadline)
                 self._connection = connection
-            if self._closed:  # meanwhile
+            if self._closed:  # closed while dialling
                 connection.close(CLOSED)
             return connection
         except OSError as error:  # also TimeoutError and ssl.SSLError
             why = dial_reason(error, secure=self._tls is not None)
             text = f"cannot connect to {self._endpoint.text}: {why}"
-            # A wait that the caller cut short says less than an earlier failure.
+            # A timeout at the caller's deadline is less informative than an earlier failure.
             late = isinstance(error, TimeoutError) and time.monotonic() >= deadline
             code = Code.DEADLINE_EXCEEDED if late else Code.UNAVAILABLE
             raise CallError(code, text, sent=False, absent=nothing_listens(error)) from None
@@ -153,7 +153,7 @@ class BlockingStream:
 
 
 def dial(endpoint: Endpoint, tls: TLS | None, times: Times, deadline: float) -> Connection:
-    """A connection whose server has greeted; raises OSError (also TimeoutError, ssl.SSLError)."""
+    """Connect and await the handshake; raises OSError (also TimeoutError, ssl.SSLError)."""
     now = time.monotonic()
     until = min(deadline, now + times.dial)
     sock = _connect(endpoint, max(0.001, until - now))
@@ -164,9 +164,9 @@ def dial(endpoint: Endpoint, tls: TLS | None, times: Times, deadline: float) -> 
         sock.close()
         raise
     try:
-        connection.greet(until)
+        connection.await_handshake(until)
     except BaseException:
-        connection.close("the server did not greet")
+        connection.close("the server sent no HTTP/2 preface")
         raise
     return connection
 

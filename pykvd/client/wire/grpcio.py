@@ -97,7 +97,7 @@ class GrpcioTransport:
 
     def _renew_files(self) -> None:
         """Connect with the certificates that are on disk now: the old ones may have expired."""
-        with self._lock, suppress(OSError):  # being replaced; the next failure looks again
+        with self._lock, suppress(OSError):  # being replaced; checked again at the next failure
             files = self._read_files()
             if files != self._files and not self._closed:
                 self._files = files

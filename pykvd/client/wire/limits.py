@@ -1,4 +1,4 @@
-"""The times that connections keep, and what they say, for both drivers."""
+"""Connection timeouts and error texts, for the blocking and the asyncio transport."""
 
 from __future__ import annotations
 
@@ -13,28 +13,28 @@ GONE: Final = "the connection was lost"
 SILENT: Final = "the server does not answer"
 
 KEEPALIVE_PAUSE: Final = 1.0
-"""How often silence is looked at."""
+"""Seconds between keepalive checks."""
 DOUBT_AFTER: Final = 0.25
-"""After a call has waited so many seconds and nothing was received, no more calls go there."""
+"""A connection takes no new calls after a call has waited this many seconds in silence."""
 READ_BYTES: Final = 1 << 18
-"""The most that is read at once."""
+"""The most bytes that are read at once."""
 
 
 class Times(NamedTuple):
-    """What a connection waits for, in seconds."""
+    """The timeouts of a connection, in seconds."""
 
     dial: float = 3.0
-    """Longest wait for one server to greet us; then another one is tried."""
+    """Timeout for connecting to one server, with the handshake; then another one is tried."""
     keepalive_interval: float = 10.0
     """Silence, while calls are open, after which a PING asks whether the server is still there.
 
     Servers end connections that are pinged more often than every five seconds.
     """
     keepalive_timeout: float = 5.0
-    """Wait for its answer; then the connection counts as lost."""
+    """Timeout for the answer to a PING; then the connection counts as lost."""
 
     def keepalive(self) -> KeepAlive:
-        """What decides about pings of one connection."""
+        """Create the keepalive state of one connection."""
         return KeepAlive(
             Limits(
                 keepalive_interval=self.keepalive_interval,

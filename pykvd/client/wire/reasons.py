@@ -36,7 +36,7 @@ def reason(error: BaseException) -> str:
 
 
 def dial_reason(error: BaseException, *, secure: bool) -> str:
-    """The same for a new connection; servers hang up on the wrong protocol without a word."""
+    """Like `reason`, for a new connection; servers silently close one with the wrong protocol."""
     if secure and (
         isinstance(error, ConnectionResetError) or getattr(error, "reason", "") in _NOT_TLS
     ):

@@ -2,7 +2,7 @@
 
 The threads that wait for answers read the socket: one of them *leads* and reads for all, the others
 sleep until their call has changed or the lead is passed on to them. A program with one thread pays
-for one `poll` and one `recv` a call.
+for one `poll` and one `recv` per call.
 
 While no thread waits, nothing is read. Before a connection is used, what has arrived until then is
 read first, so that a server that went away is noticed before a request is sent to it.
@@ -37,7 +37,7 @@ if TYPE_CHECKING:
 
 
 def over(call: Call) -> bool:
-    """Whether there is nothing more to come."""
+    """Whether the call has ended."""
     return call.code is not None
 
 
@@ -149,13 +149,13 @@ class Connection:
             self._settle()
 
     def nudge(self, call: Call) -> None:
-        """Have the thread that waits for a call look again whether it is ready."""
+        """Wake the thread that waits for a call, so that it checks its condition again."""
         with self._lock:
             call.changed()
             self._wake_leader()
 
     def doubt(self, since: float) -> None:
-        """Start no more calls here if nothing at all has come since then."""
+        """Start no more calls on this connection if nothing was received after `since`."""
         with self._lock:
             if self._last_received < since < time.monotonic() - DOUBT_AFTER:
                 self._core.retire(SILENT)
@@ -170,7 +170,7 @@ class Connection:
             self._wake_leader()
             self._settle()
 
-    def greet(self, deadline: float) -> None:
+    def await_handshake(self, deadline: float) -> None:
         """Wait until the server has shown that it speaks HTTP/2; raises OSError."""
         with self._lock:
             self._flush()
@@ -182,13 +182,13 @@ class Connection:
                 if self._core.lost:
                     raise OSError(self._core.lost)
                 if time.monotonic() >= deadline:
-                    raise TimeoutError("the server does not greet")
+                    raise TimeoutError("the server sent no HTTP/2 preface")
                 self._read_once(deadline)
         finally:
             self._stop_leading()
 
     def wait(self, call: Call, deadline: float | None, ready: Callable[[Call], bool]) -> None:
-        """Until the call is ready, or over at any rate; raises TimeoutError."""
+        """Wait until the call is ready or has ended; raises TimeoutError."""
         while True:
             with self._lock:
                 if call.code is not None or ready(call):
@@ -215,7 +215,7 @@ class Connection:
         return None
 
     def _follow(self, call: Call, waiter: _Waiter, deadline: float | None) -> None:
-        """Sleep; one that was woken to lead comes back to `wait` for it."""
+        """Sleep; a thread that is woken to lead returns to `wait`, which makes it the leader."""
         try:
             waiter.wait(-1 if deadline is None else max(0.0, deadline - time.monotonic()))
         except BaseException:
@@ -265,7 +265,7 @@ class Connection:
             self._flush()
 
     def _receive(self) -> bytes | None:
-        """What the socket has; empty at its end, None if there is nothing."""
+        """Read from the socket; empty at EOF, None if nothing is available."""
         try:
             return self._sock.recv(READ_BYTES)
         except BlockingIOError:
@@ -313,7 +313,7 @@ class Connection:
                 self._unsent = self._unsent[self._sock.send(self._unsent) :]
         except BlockingIOError:
             pass
-        except OSError as error:  # also what TLS objects to
+        except OSError as error:  # also TLS errors
             self._core.close(f"{GONE}: {error}")
             self._unsent = b""
         if bool(self._unsent) != self._polling_out:

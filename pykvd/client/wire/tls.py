@@ -1,4 +1,4 @@
-"""TLS: its settings, and a session between bytes and bytes for drivers that own their socket."""
+"""TLS: its settings, and an in-memory session for transports that own their socket."""
 
 from __future__ import annotations
 
@@ -17,9 +17,9 @@ ALPN = "h2"
 
 
 def verifying_context(ca: str | Path | None = None) -> ssl.SSLContext:
-    """A client's context that trusts the authorities in a PEM file, or else the system's.
+    """A client's context that trusts the CAs in a PEM file, or else the system's.
 
-    As in Go an intermediate authority may be trusted by itself, and certificates need not have all
+    As in Go an intermediate CA may be trusted by itself, and certificates need not have all
     fields of RFC 5280; Python 3.13 is stricter by default. Raises OSError.
     """
     context = ssl.create_default_context(cafile=ca)
@@ -32,7 +32,7 @@ def verifying_context(ca: str | Path | None = None) -> ssl.SSLContext:
 
 
 class _Loaded(NamedTuple):
-    """A context, and how the files were when it was made."""
+    """A context, and the state of the files when it was made."""
 
     context: ssl.SSLContext
     stamp: tuple[object, ...]
@@ -42,7 +42,7 @@ class _Loaded(NamedTuple):
 class TLS:
     """How to trust the server and who we are; paths of PEM files.
 
-    Without `ca` the system's authorities are trusted. `cert` and `key` go together. Files that
+    Without `ca` the system's CAs are trusted. `cert` and `key` go together. Files that
     change are read again for the next connection.
     """
 
@@ -65,7 +65,7 @@ class TLS:
     def context(self) -> ssl.SSLContext:
         """The context for a new connection; raises ValueError for files that cannot be used.
 
-        While files that have changed cannot be used, the context of the former ones stays.
+        While changed files are unusable, the previous context stays in use.
         """
         stamp = tuple(_stamp(path) for path in (self.ca, self.cert, self.key))
         if not self._loaded or self._loaded[-1].stamp != stamp:
@@ -119,12 +119,12 @@ def load_identity(
         if str(getattr(error, "reason", "")).endswith("KEY_TOO_SMALL"):
             raise ValueError(f"tls: cert {cert}: an RSA key needs at least 2048 bits") from None
         if b"ENCRYPTED" in Path(key).read_bytes():
-            raise ValueError(f"tls: key {key}: wrong passphrase, or damaged: {error}") from None
+            raise ValueError(f"tls: key {key}: wrong passphrase, or corrupt: {error}") from None
         raise ValueError(f"tls: cert {cert}, key {key}: {error}") from None
 
 
 def _stamp(path: str | Path | None) -> object:
-    """What changes when a file does; None if there is none."""
+    """A value that changes when the file does; None if there is no file."""
     if path is None:
         return None
     try:
@@ -172,7 +172,7 @@ class TlsSession:
         return True, self._outgoing.read()
 
     def encrypt(self, data: bytes) -> bytes:
-        """What to write for these bytes."""
+        """Encrypt bytes; returns what to write."""
         if data:
             self._session.write(data)
         return self._outgoing.read()
@@ -187,7 +187,7 @@ class TlsSession:
                 pieces.append(piece)
         except ssl.SSLWantReadError:
             return b"".join(pieces), False
-        except ssl.SSLError as error:  # closed by the server, or damaged: nothing more will come
+        except ssl.SSLError as error:  # closed by the server, or corrupt: nothing more will come
             if not isinstance(error, ssl.SSLZeroReturnError):
                 self.failure = reason(error)
             return b"".join(pieces), True
