@@ -20,7 +20,7 @@ def main() -> NoReturn:
     # Ctrl-C kills the process by the signal itself: nothing has to be undone, and shells and
     # `timeout` see the status they expect.
     signal.signal(signal.SIGINT, signal.SIG_DFL)
-    # What imports make stays: to look for garbage in it again and again is 5 % of a short run.
+    # Imported objects are permanent: scanning them for garbage repeatedly is 5 % of a short run.
     gc.set_threshold(50_000)
     from pykvctl.dispatch import run  # noqa: PLC0415
     from pykvctl.terminal.interrupts import end_after_signals  # noqa: PLC0415
@@ -34,8 +34,8 @@ def main() -> NoReturn:
     try:
         code = run(sys.argv[1:], streams, environ)
     except BrokenPipeError:
-        # The signal is ignored until now: a connection that a server closes must not kill.
+        # The signal was ignored until now, so that a server closing a connection cannot kill us.
         signal.signal(signal.SIGPIPE, signal.SIG_DFL)
         signal.raise_signal(signal.SIGPIPE)
-    # Everything is written and closed; taking the interpreter apart would cost another 20 ms.
+    # Everything is written and closed; shutting down the interpreter would cost another 20 ms.
     os._exit(code)

@@ -72,7 +72,7 @@ def _dispatch(words: Sequence[str], streams: Streams, environ: Mapping[str, str]
 
 
 def _complete(words: Sequence[str], streams: Streams, environ: Mapping[str, str]) -> int:
-    """Serve a shell that asks what could follow."""
+    """Answer a shell's completion request."""
     from pykvctl.connection.members import member_names  # noqa: PLC0415
     from pykvctl.options.completing import candidates  # noqa: PLC0415  # for shells only
 
@@ -118,7 +118,7 @@ def _run_and_explain(command: Command, line: Line, session: Session) -> int:
 
 
 def needs_package(error: ModuleNotFoundError) -> str:
-    """The text for a command that the light package `pykvd-client` lacks a part for."""
+    """The error text for a command that needs a module which `pykvd-client` lacks."""
     if not (error.name or "").startswith("pykvd"):
         return f"{error}: install pykvd-client with its extra `pykvctl`"
     return f"this command needs the whole package, pykvd, in place of pykvd-client: {error}"

@@ -57,7 +57,7 @@ class Session:
         """How many arguments came before `--`; None without one."""
         self._clients: list[Client] = []
         self._has_told = False
-        # A client one of whose calls was not answered in time, until the reason was looked for.
+        # The client of a call that timed out, until `why_unanswered` has looked for the reason.
         self._unanswered: Client | None = None
 
     @cached_property
@@ -75,7 +75,7 @@ class Session:
 
     @cached_property
     def flags(self) -> GlobalFlags:
-        """Global flags, completed from the environment; complains about odd variables once."""
+        """Global flags, completed from the environment; warns once about unknown variables."""
         try:
             values = from_environment(self.given, self.environ)
         except ShadowedVariableError as error:
@@ -122,7 +122,7 @@ class Session:
 
     @cached_property
     def anonymous_client(self) -> "Client":
-        """A client that does not log in, which would take a leader."""
+        """A client that does not log in, because a login needs a leader."""
         return self._connect_to_own(login=False)
 
     @cached_property
@@ -166,7 +166,7 @@ class Session:
         return client
 
     def _credentials(self, flags: GlobalFlags, prompt: str) -> tuple[str, str] | None:
-        """Name and password; None if either is empty, for then no token is asked for."""
+        """Name and password; None if either is empty, in which case no token is requested."""
         if not flags.user or flags.auth_jwt_token:
             return None
         name, has_password, password = flags.user.partition(":")
@@ -214,7 +214,7 @@ class Session:
                     self.streams.error_line(f"No room in the quota of {describe(quota)}")
 
     def why_unanswered(self) -> "Leaderless | None":
-        """After a call that was not answered: how the cluster is without a leader, if it is.
+        """After an unanswered call, describe the cluster if it has no leader.
 
         Asks the members once; None until another call fails.
         """

@@ -1,4 +1,4 @@
-"""The commands, one subject a file; `ROOT` names them and imports them when they are called."""
+"""The commands, one subject per file; `ROOT` names them and imports them when they are called."""
 
 from pykvctl.options.command import Group
 from pykvd.common.version import API_VERSION as _LEVEL

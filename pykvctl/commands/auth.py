@@ -23,7 +23,7 @@ def _no_arguments(name: str, args: list[str]) -> None:
     help="There has to be a user root; the role root is made and granted if need be.",
 )
 def enable(session: Session, args: list[str]) -> None:
-    """Demand a user of every caller."""
+    """Enable authentication."""
     _no_arguments("enable", args)
     client, timeout = session.client, session.full_timeout_s
 
@@ -41,7 +41,7 @@ def enable(session: Session, args: list[str]) -> None:
 
 @auth.subcommand("disable", usage="disable", short_help="Disables authentication")
 def disable(session: Session, args: list[str]) -> None:
-    """Serve everybody again."""
+    """Disable authentication."""
     _no_arguments("disable", args)
     client = session.client
 

@@ -29,7 +29,7 @@ _HEADS = ("FROM", "TO", "REVISIONS", "SIZE", "WHAT")
 
 @contextmanager
 def explained() -> Iterator[None]:
-    """End the command with the reason where an archive cannot be used."""
+    """Turn the errors of an unusable archive into a CommandError."""
     # The server's parts take a while to import.
     from pykvd.server.offline.snapshot_file import RestoreError  # noqa: PLC0415
     from pykvd.store.archive import ArchiveError  # noqa: PLC0415
@@ -40,7 +40,7 @@ def explained() -> Iterator[None]:
         raise CommandError(str(error)) from None
 
 
-def one_place(args: list[str], command: str) -> str:
+def archive_argument(args: list[str], command: str) -> str:
     """The only argument, a directory or URL."""
     if len(args) != 1 or not args[0]:
         raise BadArgumentsError(f"backup {command} takes one argument: the directory or URL")
@@ -51,17 +51,17 @@ def one_place(args: list[str], command: str) -> str:
     "list",
     usage="list <url>",
     short_help="Shows what can be restored, and the gaps",
-    help="Each line is a stretch of time of which every revision can be restored, or a gap;\n"
+    help="Each line is a span of time of which every revision can be restored, or a gap;\n"
     "of some gaps the keys are known. It reads only the names of objects, so it needs no key file\n"
-    "and does not see damage, as `backup verify` does.",
+    "and does not detect corruption; `backup verify` does.",
 )
 def list_(session: Session, args: list[str]) -> None:
     """List what can be restored."""
-    place = one_place(args, "list")
+    url = archive_argument(args, "list")
     from pykvd.backup import list as stretches_of  # noqa: PLC0415
 
     with explained():
-        found = stretches_of(place, past=True)
+        found = stretches_of(url, past=True)
     present(
         session,
         lines=lambda: ("\t".join(cells) for cells in (_HEADS, *map(_cells, found))),
@@ -110,19 +110,19 @@ def _draw(console: "Console", found: "list[Stretch]") -> None:
 @backup.subcommand(
     "verify",
     usage="verify [options] <url>",
-    short_help="Reads everything back and restores it to a temporary place",
+    short_help="Reads everything back and restores it to a temporary directory",
     help="Checks every object and that none is missing, restores the newest state below TMPDIR\n"
     "and checks each of its records. It names what cannot be restored. The exit status is 1 if\n"
-    "an object is missing or damaged.",
+    "an object is missing or corrupt.",
 )
 @flag("--key-file", type=STRING, default="", help="Keys that the archive is encrypted with")
 def verify(session: Session, args: list[str], key_file: str) -> None:
     """Check an archive."""
-    place = one_place(args, "verify")
+    url = archive_argument(args, "verify")
     from pykvd.backup import verify as check  # noqa: PLC0415
 
     with explained(), progress_of_objects(session, "verifying") as progress:
-        found = check(place, key_file=key_file, progress=progress)
+        found = check(url, key_file=key_file, progress=progress)
     for problem in found.problems:
         session.streams.error_line(f"Error: {problem}")
     for each in found.stretches:
@@ -153,7 +153,7 @@ def verify(session: Session, args: list[str], key_file: str) -> None:
 @flag("--dry-run", type=BOOL, default=False, help="Only show what would be removed")
 def prune(session: Session, args: list[str], keep: str, history: str, dry_run: bool) -> None:
     """Remove old objects."""
-    place = one_place(args, "prune")
+    url = archive_argument(args, "prune")
     if not keep:
         raise BadArgumentsError("backup prune needs --keep, such as --keep=7d")
     from pykvd.backup import prune as thin_out  # noqa: PLC0415
@@ -162,7 +162,7 @@ def prune(session: Session, args: list[str], keep: str, history: str, dry_run: b
         session.streams.error_line(f"Warning: the store refuses to remove {count} objects")
 
     with explained():
-        removed = thin_out(place, keep, history=history, dry_run=dry_run, locked=locked)
+        removed = thin_out(url, keep, history=history, dry_run=dry_run, locked=locked)
     size = sum(each for _, each in removed)
     verb = "would be removed" if dry_run else "removed"
     names = [path for path, _ in removed] if dry_run else []
@@ -174,7 +174,7 @@ def prune(session: Session, args: list[str], keep: str, history: str, dry_run: b
 
 @contextmanager
 def progress_of_objects(session: Session, text: str) -> Iterator[Callable[[int, int], Any]]:
-    """A progress line on a terminal, which is removed in the end, or by a total of 0."""
+    """Show a progress line on a terminal; it is removed at the end, or by a total of 0."""
     from pykvctl.terminal.fancy import is_fancy  # noqa: PLC0415
 
     stderr = session.streams.stderr

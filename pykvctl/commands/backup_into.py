@@ -1,4 +1,4 @@
-"""backup restore --into: bring keys of a running cluster back to an archived moment."""
+"""backup restore --into: restore keys of a running cluster to an archived moment."""
 
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import replace
@@ -21,7 +21,7 @@ from pykvd.pb.kv_pb2 import KeyValue
 #: Pairs in one answer at most: few, because each value may have 1.5 MiB. Keys alone are small.
 PAGE_PAIRS = 64
 PAGE_KEYS = 1000
-#: Bytes that an answer should have.
+#: The target size of an answer, in bytes.
 PAGE_BYTES = 4 << 20
 
 
@@ -41,15 +41,15 @@ class WriteBack:
         self._written = self._skipped = self._refused = self._leased = 0
 
     def run(
-        self, place: str, moment: Moment, key_file: str, *, dry_run: bool, keys_only: bool
+        self, url: str, moment: Moment, key_file: str, *, dry_run: bool, keys_only: bool
     ) -> None:
-        """Show each difference; unless this is a dry run, once it is written."""
+        """Print each difference after it is written; a dry run only prints."""
         session, cluster_id = self._session, self._start.cluster_id
         moment = replace(moment, cluster_id=cluster_id)
         with (
             explained(),
             progress_of_objects(session, "reading") as progress,
-            reading(place, self._selection, moment, key_file=key_file, progress=progress) as found,
+            reading(url, self._selection, moment, key_file=key_file, progress=progress) as found,
         ):
             restored, archived = found
             progress(0, 0)
@@ -126,7 +126,7 @@ class WriteBack:
             ) from None
 
     def _write(self, batch: Sequence[Change]) -> Iterator[Change]:
-        """Write a batch, or its halves if a key has changed or it is too large; yields the done."""
+        """Write a batch, in halves on a conflict or if too large; yields the written changes."""
         refusal = ""
         try:
             request, timeout_s = transaction(batch), self._session.full_timeout_s

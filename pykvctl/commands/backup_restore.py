@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 
-from pykvctl.commands.backup import explained, one_place, progress_of_objects
+from pykvctl.commands.backup import archive_argument, explained, progress_of_objects
 from pykvctl.errors import BadArgumentsError
 from pykvctl.options.command import command, flag
 from pykvctl.options.new_member import new_member
@@ -78,7 +78,7 @@ def restore(
     **member: str,
 ) -> None:
     """Restore a moment."""
-    place = one_place(args, "restore")
+    url = archive_argument(args, "restore")
     time_ns = moment(at, revision, latest=latest)
     if into:
         if data_dir or wal_dir or exact or bump_revision or later_auth or not (prefix or match):
@@ -95,7 +95,7 @@ def restore(
         selection = Selection([*map(os.fsencode, prefix)], [*map(os.fsencode, match)])
         chosen = Moment(revision or None, time_ns, history)
         work = WriteBack(session, into, selection, only_missing=only_missing)
-        work.run(place, chosen, key_file, dry_run=dry_run, keys_only=keys_only)
+        work.run(url, chosen, key_file, dry_run=dry_run, keys_only=keys_only)
         return
     if any(prefix) or dry_run:
         raise BadArgumentsError("--prefix and --dry-run need --into")
@@ -111,7 +111,7 @@ def restore(
     target = Target(data_dir=directory, wal_dir=Path(wal_dir) if wal_dir else None, **member)
     with explained(), progress_of_objects(session, "restoring") as progress:
         done = make_directory(
-            place,
+            url,
             target,
             revision=revision or None,
             at=time_ns,
@@ -136,7 +136,7 @@ def restore(
 
 
 def moment(at: str, revision: int, *, latest: bool) -> int | None:
-    """The time that is asked for, if one is; BadArgumentsError unless one thing is asked for."""
+    """The requested time, if any; BadArgumentsError unless exactly one moment is specified."""
     if bool(at) + bool(revision) + latest != 1:
         raise BadArgumentsError("backup restore needs one of --at, --revision and --latest")
     return parse_time(at, time.time_ns()) if at else None

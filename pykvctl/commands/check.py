@@ -1,4 +1,4 @@
-"""check: whether a cluster keeps up with a load, and what data costs it."""
+"""check: whether a cluster keeps up with a load, and how much memory data takes."""
 
 from pykvctl.options.command import Group
 

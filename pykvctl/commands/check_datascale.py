@@ -1,4 +1,4 @@
-"""check datascale: the memory that a member takes to hold so many pairs."""
+"""check datascale: the memory that a member needs for a given number of pairs."""
 
 from typing import TYPE_CHECKING
 
@@ -73,7 +73,7 @@ def datascale(
 
 
 def write(session: Session, prefix: str, pairs: int, clients: int) -> "Results":
-    """Put so many pairs, as fast as they are answered."""
+    """Put `pairs` pairs, as fast as they are answered."""
     from pykvctl.tasks.load import Load, Pace  # noqa: PLC0415  # slow to import
 
     load = Load(prefix.encode("utf-8", "surrogateescape"), KEY_BYTES, VALUE_BYTES, clients)

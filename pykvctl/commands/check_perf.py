@@ -18,18 +18,18 @@ if TYPE_CHECKING:
 
 KEY_BYTES = 256
 VALUE_BYTES = 1024
-# The verdict: part of the rate that has to be reached, seconds of the slowest request and of the
-# standard deviation.
+# Pass criteria: the fraction of the rate to reach, and the most seconds for the slowest request and
+# for the standard deviation.
 RATE_MIN = 0.9
 SLOWEST_MAX_S = 0.5
 DEVIATION_MAX_S = 0.1
-# Processor time of this client, per second, above which the client itself may be too slow.
+# CPU seconds of this client per second, above which the client itself may be the bottleneck.
 BUSY = 0.85
 
 
 @dataclass(frozen=True)
 class Workload:
-    """Writes a second, clients, seconds."""
+    """Writes per second, clients, seconds."""
 
     rate: int
     clients: int
@@ -67,7 +67,7 @@ def perf(
     auto_compact: bool,
     auto_defrag: bool,
 ) -> None:
-    """Write, clean up, judge."""
+    """Run the load, clean up, and print the verdict."""
     workload = WORKLOADS[load_name(load)]
     refuse_keys(session, prefix, f"'etcdctl del --prefix {prefix}'")
     try:

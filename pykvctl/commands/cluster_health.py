@@ -29,7 +29,7 @@ LIST_FAILED = ExitCode.BAD_FEATURE
 )
 @flag("-f", "--forever", type=BOOL, default=False, help="Check every 10 seconds until interrupted")
 def cluster_health(session: Session, args: list[str], forever: bool, peers: list[str]) -> None:
-    """One line a member, then one for the cluster; the exit status is 5 unless all are healthy."""
+    """Print a line per member and one for the cluster; the status is 5 unless all are healthy."""
     if args:
         session.streams.error_line("unrecognized arguments")
         raise ReportedError

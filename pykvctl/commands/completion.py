@@ -1,4 +1,4 @@
-"""completion: scripts that teach shells pykvctl's commands and flags."""
+"""completion: shell scripts that complete pykvctl's commands and flags."""
 
 from pykvctl.errors import CommandError
 from pykvctl.options.command import command

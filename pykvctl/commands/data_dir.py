@@ -1,7 +1,7 @@
 """verify, migrate, hashkv: work on the files of a member that does not run.
 
 No server takes part. A directory in use is refused. The server's parts take a while to import, so
-each command does it when its arguments are right.
+each command imports them after checking its arguments.
 """
 
 import re
@@ -73,7 +73,7 @@ def defragment_directory(session: Session, data_dir: str) -> None:
     "verify",
     usage="verify --data-dir <directory>",
     short_help="Checks the log and the store of a stopped member",
-    help="Reads every record and changes nothing. For damage it prints the file, the offset\n"
+    help="Reads every record and changes nothing. For corruption it prints the file, the offset\n"
     "and how to repair it, and exits with status 1.",
 )
 @flag("--data-dir", type=STRING, default="", help="Data directory of the member")
@@ -95,9 +95,9 @@ def verify(session: Session, args: list[str], data_dir: str, wal_dir: str) -> No
     print_verification(printer, data_dir, found)
 
 
-def print_verification(printer: Printer, place: str, found: "Verification") -> None:
-    """Print the findings of a check; ends the command with status 1 if there is damage."""
-    printer.report(_lines(place, found), _value(found))
+def print_verification(printer: Printer, path: str, found: "Verification") -> None:
+    """Print the findings of a check; ends the command with status 1 on corruption."""
+    printer.report(_lines(path, found), _value(found))
     if not found.sound:
         raise ReportedError
 
@@ -132,8 +132,8 @@ def _lines(data_dir: str, found: "Verification") -> list[str]:
 def _verdict(found: "Verification") -> str:
     if found.sound:
         return "sound"
-    damaged = any(finding.severity == "damage" for finding in found.findings)
-    return "DAMAGED" if damaged else "of a newer pykvd"
+    corrupt = any(finding.severity == "damage" for finding in found.findings)
+    return "DAMAGED" if corrupt else "of a newer pykvd"
 
 
 def _count(number: int, thing: str) -> str:
@@ -229,7 +229,7 @@ def migrate(
 
 
 def read_target(text: str) -> str:
-    """A version in two parts; BadArgumentsError, in etcdutl's words, if there never was such."""
+    """Parse a version X.Y; BadArgumentsError, with etcdutl's text, for an unknown version."""
     if text.count(".") != 1:
         raise BadArgumentsError(f'wrong target version format, expected "X.Y", got {quote(text)}')
     if not re.fullmatch(r"[0-9]+\.[0-9]+", text):

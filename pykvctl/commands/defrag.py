@@ -1,4 +1,4 @@
-"""defrag: give unused space of the database back, member by member."""
+"""defrag: release unused space of the database, member by member."""
 
 import time
 

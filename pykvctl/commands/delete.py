@@ -13,7 +13,7 @@ from pykvd.common.gotext.quoting import quote
 from pykvd.common.methods import DELETE_RANGE
 from pykvd.pb import rpc_pb2 as rpc
 
-# A range that was not asked for by a flag may be a mistake: two keys meant, a whole range deleted.
+# Seconds to cancel a range delete that no flag asked for: the user may have meant two keys.
 SECOND_THOUGHTS_S = 2
 
 

@@ -1,4 +1,4 @@
-"""doctor: whether the cluster is well, and what to do if it is not."""
+"""doctor: whether the cluster is healthy, and what to do if it is not."""
 
 from collections.abc import Iterator
 from typing import TYPE_CHECKING
@@ -22,7 +22,7 @@ STYLES = {
     Severity.WARNING: "yellow",
     Severity.CRITICAL: "bold red",
 }
-#: Exit statuses, as monitoring plugins have them.
+#: Exit statuses, by the convention of monitoring plugins.
 STATUSES = {Severity.WARNING: ExitCode.ERROR, Severity.CRITICAL: ExitCode.BAD_CONNECTION}
 
 

@@ -1,4 +1,4 @@
-"""downgrade: prepare a cluster for the release before."""
+"""downgrade: prepare a cluster for the previous release."""
 
 from pykvctl.errors import BadArgumentsError
 from pykvctl.options.command import Group
@@ -55,5 +55,5 @@ def enable(session: Session, args: list[str]) -> None:
     "cancel", usage="cancel", short_help="Cancel the ongoing downgrade action to cluster"
 )
 def cancel(session: Session, args: list[str]) -> None:  # noqa: ARG001
-    """Stay with the version there is."""
+    """Cancel the downgrade."""
     _ask(session, "cancel")

@@ -50,7 +50,7 @@ def _check(client: Client, endpoint: Endpoint, timeout_s: float) -> EndpointHeal
     try:
         client.unary(RANGE, rpc.RangeRequest(key=b"health"), timeout_s)
     except RequestError as failure:
-        # A refusal for want of permission has been agreed upon by the cluster: it works.
+        # A permission error comes after consensus, so the cluster works.
         if failure.code != "PermissionDenied":
             error = str(failure)
     if not error:

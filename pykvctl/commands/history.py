@@ -91,7 +91,7 @@ class _View:
                 console.print(Text(INDENT + line, STYLES.get(line[0], "")), soft_wrap=True)
 
     def _taken(self, show: Callable[[bytes], str]) -> str:
-        """What compaction has taken; empty if it has taken nothing."""
+        """Describe the compacted part of the history; empty if nothing is compacted."""
         if not self.found.compact_revision:
             return ""
         text, base = (

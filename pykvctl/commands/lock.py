@@ -14,7 +14,7 @@ if TYPE_CHECKING:
     from pykvctl.tasks.locking import Held
 
 DEFAULT_TTL_S = 10
-# Of a session whose time is not given, or makes no sense.
+# The session's TTL if none is given, or the given one is invalid.
 SESSION_TTL_S = 60
 EXPIRED = "session expired"
 

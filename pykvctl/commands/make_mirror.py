@@ -91,7 +91,7 @@ def _report(session: Session, mirror: "Mirror") -> None:
             # The usual handling of signals can only be set up in the main thread.
             os._exit(128 + signal.SIGPIPE)
         except OSError:
-            pass  # A full disk below the counts does not harm the mirror.
+            pass  # Failing to print the counts (a full disk) must not stop the mirror.
         _report(session, mirror)
 
     timer = threading.Timer(REPORT_INTERVAL_S, report)

@@ -1,4 +1,4 @@
-"""member add, remove, update, promote: change who is in the cluster."""
+"""member add, remove, update, promote: change the cluster's membership."""
 
 from pykvctl.connection.members import find_member
 from pykvctl.errors import BadArgumentsError, CommandError
@@ -109,7 +109,7 @@ def _split_urls(text: str) -> list[str]:
 
 def _checked(urls: list[str]) -> list[str]:
     """Check the URLs, because the server's error does not say what is wrong with one."""
-    # Knows all options of the server, which the other commands should not have to wait for.
+    # Import late: it loads all options of the server, which other commands should not wait for.
     from pykvd.config.urls import URL  # noqa: PLC0415
 
     try:

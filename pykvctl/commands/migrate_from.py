@@ -139,7 +139,7 @@ async def _move(
     )
     try:
         async with source.asynchronous() as old:
-            # A source that cannot be reached is an error now, and later only a pause.
+            # An unreachable source is an error at the start; later it only pauses the migration.
             await revision_of(old)
             async with anonymous.asynchronous() as awaited:
                 await await_destination(awaited, session.streams.line)

@@ -28,7 +28,7 @@ class _SizeType(FlagType):
     name = "size"
 
     def parse(self, text: str) -> int:
-        """Bytes."""
+        """Parse the size to bytes."""
         found = _SIZE.fullmatch(text)
         if not found:
             raise ValueError("expected a size such as 4096, 500MB or 1.5GiB")

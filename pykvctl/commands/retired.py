@@ -6,7 +6,7 @@ from pykvctl.options.parser import ParsedLine
 
 _FLAT = "v3 has no directories: a key a/b/c needs no a or a/b"
 
-#: What to type in the place of each command.
+#: What to type instead of each command.
 INSTEAD = {
     "mkdir": f"{_FLAT}; write it at once with `pykvctl put a/b/c VALUE`",
     "setdir": f"{_FLAT}; write it at once with `pykvctl put a/b/c VALUE`",

@@ -1,4 +1,4 @@
-"""role: what those who have a role may read and write."""
+"""role: manage roles and their permissions."""
 
 import os
 

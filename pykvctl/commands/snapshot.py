@@ -161,7 +161,7 @@ def _removed_on_failure(part: str) -> Iterator[None]:
 
 @contextmanager
 def _worded(text: Callable[[str], str]) -> Iterator[None]:
-    """A failure of the system ends the command with a text about its reason."""
+    """Turn an OSError into a CommandError, whose message `text` makes from the reason."""
     try:
         yield
     except BrokenPipeError:
@@ -195,7 +195,7 @@ def fetch(session: Session, client: "Client", file: BinaryIO) -> str:
     endpoint = client.endpoints[0]
     started = time.monotonic_ns()
     version, size, checksum = "", 0, _Checksum()
-    # The file grows with the store: only a deadline that was asked for holds.
+    # The file grows with the store, so only an explicit timeout applies.
     timeout_s = session.timeout_s if "command_timeout" in session.given else None
     try:
         with progress_of_bytes(session, "fetching snapshot") as progress:
@@ -234,7 +234,7 @@ class _Checksum:
         self._tail = b""
 
     def add(self, blob: bytes) -> None:
-        """Take in the next bytes."""
+        """Add the next bytes."""
         data = self._tail + blob
         self._digest.update(data[:-DIGEST_BYTES])
         self._tail = data[-DIGEST_BYTES:]

@@ -38,8 +38,10 @@ def snapshot_input(
     from pykvd.server.offline.unpacking import missing_end, unpacked  # noqa: PLC0415
 
     name = display_name(argument)
-    places = (near.absolute(), *near.absolute().parents) if near else ()
-    scratch = next((each for each in places if each.is_dir()), None) or Path(tempfile.gettempdir())
+    directories = (near.absolute(), *near.absolute().parents) if near else ()
+    scratch = next((each for each in directories if each.is_dir()), None) or Path(
+        tempfile.gettempdir()
+    )
     try:
         with interruptible(), ExitStack() as stack:
             source = _stream(session, argument, stack) or stack.enter_context(

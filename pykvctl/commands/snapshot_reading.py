@@ -67,7 +67,7 @@ def get(
     "verify",
     usage="verify <filename>",
     short_help="Checks every record of a saved snapshot",
-    help="Reads every record and changes nothing. If it finds damage it prints what to do\n"
+    help="Reads every record and changes nothing. If it finds corruption it prints what to do\n"
     "and exits with status 1.",
 )
 @unpack_limit

@@ -1,4 +1,4 @@
-"""top: how the members of the cluster are doing, again and again."""
+"""top: the status of the cluster's members, refreshed periodically."""
 
 import time
 from collections.abc import Callable, Iterator
@@ -67,14 +67,14 @@ MARGIN = 2
 NOTE_WIDTH = 20
 #: Counts every call that was answered, by etcd's name.
 REQUESTS = "grpc_server_handled_total"
-#: What each look adds to that count: the question for the status.
+#: What each sample adds to that count: our own Status call.
 OWN_REQUESTS = 1
 PARALLEL = 16
 
 
 @dataclass(frozen=True)
 class Release:
-    """The pykvd that a member runs; 0.1.0 and 0.2.0 tell no build, and have level 1."""
+    """The pykvd that a member runs; 0.1.0 and 0.2.0 report no build, and have level 1."""
 
     version: str
     build: str
@@ -103,7 +103,7 @@ class Release:
         return [visible(f"{self.version} {self.build}".strip()), f"{self.level}{highest}{held}"]
 
     def value(self) -> dict[str, object]:
-        """For programs."""
+        """The value for JSON output."""
         return {
             "release": self.version,
             "build": self.build,
@@ -128,7 +128,7 @@ class Reading:
     release: Release | None = None
     name: str = ""
     latency_s: float | None = None
-    """How long the status took."""
+    """The latency of the Status call."""
 
 
 @dataclass(frozen=True)
@@ -175,7 +175,7 @@ class Row:
         ]
 
     def value(self) -> object:
-        """For programs."""
+        """The value for JSON output."""
         status = self.status
         if status is None:
             return {"endpoint": self.endpoint, "error": self.note, "name": self.name}
@@ -265,7 +265,7 @@ def top(
 
 
 def _looks(read: Callable[[], list[Reading]], interval_s: float) -> Iterator[list[Row]]:
-    """Rows without end, an interval apart; the first come after one, for rates need two looks."""
+    """Yield rows at each interval; the first after one interval, as rates need two samples."""
     before = read()
     while True:
         time.sleep(interval_s)

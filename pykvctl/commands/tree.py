@@ -26,7 +26,7 @@ SEPARATOR = b"/"
 
 @dataclass
 class TreeNode:
-    """A key, or what keys have in common up to a slash, which then ends `path`.
+    """A key, or a common prefix of keys, in which case `path` ends with a slash.
 
     `size` is the bytes of keys and values below.
     """
@@ -37,7 +37,7 @@ class TreeNode:
     children: dict[bytes, "TreeNode"] = field(default_factory=dict)
 
     def add(self, pair: kvpb.KeyValue) -> None:
-        """Hang a pair of the tree below this node."""
+        """Insert a pair below this node."""
         node, size = self, len(pair.key) + len(pair.value)
         node.keys, node.size = node.keys + 1, node.size + size
         for path in _steps(pair.key, len(self.path)):
@@ -45,7 +45,7 @@ class TreeNode:
             node.keys, node.size = node.keys + 1, node.size + size
 
     def walk(self, depth: int) -> Iterator["TreeNode"]:
-        """The node and those below, down to `depth` levels; below 0 to all."""
+        """Yield the node and its descendants, down to `depth` levels; negative for all."""
         yield self
         if depth:
             for child in self.children.values():
@@ -53,7 +53,7 @@ class TreeNode:
 
 
 def _steps(key: bytes, start: int) -> Iterator[bytes]:
-    """The beginnings of a key up to each slash behind `start`, then the key."""
+    """Yield the prefixes of a key up to each slash after `start`, then the key."""
     position = key.find(SEPARATOR, start)
     while 0 <= position < len(key) - 1:
         yield key[: position + 1]

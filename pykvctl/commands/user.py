@@ -1,4 +1,4 @@
-"""user: who may call, and with which roles."""
+"""user: manage users and their roles."""
 
 from pykvctl.errors import BadArgumentsError
 from pykvctl.options.command import Group, flag
@@ -32,8 +32,8 @@ def _read_new_password(session: Session, name: str, *, interactive: bool) -> str
         raise BadArgumentsError("empty password")
     if not interactive:
         return password
-    question = f"Type password of {name} again for confirmation: "
-    if read_password(streams, question) != password:
+    prompt = f"Type password of {name} again for confirmation: "
+    if read_password(streams, prompt) != password:
         raise BadArgumentsError("given passwords are different")
     return password
 

@@ -1,4 +1,4 @@
-"""set, mk, update, rm, ls: the habits of etcd's v2 client, on v3.
+"""set, mk, update, rm, ls: the commands of etcd's v2 client, on v3.
 
 Keys are used as they are typed, so that `set os linux` and then `get os` work; where v2 had
 directories, `/` separates names here. Texts and exit statuses are those of the v2 client.

@@ -62,7 +62,7 @@ class WatchOrder:
 
 
 def read_order(args: list[str], dash: int | None, environ: Mapping[str, str]) -> WatchOrder:
-    """Sort arguments and variables; `dash` is the number of arguments in front of `--`."""
+    """Parse arguments and variables; `dash` is the number of arguments in front of `--`."""
     keys, program = (args, []) if dash is None else (args[:dash], args[dash:])
     if dash is not None and not program:
         raise BadArgumentsError("bad number of arguments (found separator --, but no commands)")

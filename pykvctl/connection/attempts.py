@@ -37,7 +37,7 @@ class Waiting:
         self._told = False
 
     def begin(self) -> None:
-        """Note that something is asked; the time counts from the first unanswered question."""
+        """Record the start of a call; the outage counts from the first unanswered call."""
         with self._lock:
             if self._since is None:
                 self._since = time.monotonic()
@@ -81,7 +81,7 @@ class Attempts:
         self.failure: CallError | None = None
         """How the last failed attempt ended."""
         self._unreported: CallError | None = None
-        """The same, until the plan continues: only then the command waits for a server."""
+        """That failure, until the plan continues: only then does the command wait for a server."""
         self.address = ""
         """The server of the last attempt."""
 

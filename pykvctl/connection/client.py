@@ -35,7 +35,7 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 
-#: The shortest time-out that a flag can name. It is over before a call is sent.
+#: The shortest timeout that a flag can name. It expires before a call is sent.
 NANOSECOND = 1e-9
 SEND_LIMIT_BYTES = 2 * 1024 * 1024
 
@@ -69,7 +69,7 @@ class Client:
         self._only: str | None = None
         self._waiting = self._wait()
         self._waits = {"": self._waiting}
-        """Its own, and the latest of each client made by `only`."""
+        """This client's `Waiting`, and per endpoint that of the latest client made by `only`."""
         self._send_limit = flags.max_request_bytes or SEND_LIMIT_BYTES
         self.engine = Engine(
             Pool([endpoint.text for endpoint in endpoints], waits=True, stays=True),
@@ -127,7 +127,7 @@ class Client:
             raise CommandError(str(error)) from None
 
     def transports(self) -> "list[AsyncTransport]":
-        """The transports of the endpoints, to send messages by; raises CommandError as above."""
+        """The transports of the endpoints; raises CommandError for invalid endpoints."""
         from pykvctl.connection.tls import tls_settings  # noqa: PLC0415
         from pykvd.client.settings import locate  # noqa: PLC0415  # seldom used
         from pykvd.client.wire.asynchronous import AsyncioTransport  # noqa: PLC0415
@@ -151,7 +151,7 @@ class Client:
         self.runner.close(self.engine.watches.shut)
 
     def authenticate(self, timeout_s: float) -> None:
-        """Get a token for the user; without one, or while auth is off, calls go without."""
+        """Get a token for the user; without a user, or while auth is off, calls carry none."""
         if not self.engine.has_login:
             return
         deadline = self.engine.deadline(seconds(timeout_s))
@@ -237,7 +237,7 @@ class Client:
         return self._run(plan, Attempts(self._waiting, deadline))
 
     def run_logged(self, plan: Plan[T], path: str) -> T:
-        """Do the same, and log a failure as one of the method `path`."""
+        """Like `run`, and log a failure under the method `path`."""
         attempts = Attempts(self._waiting)
         with self._reported(path, attempts):
             return self._run(plan, attempts)
@@ -259,12 +259,12 @@ class Client:
 
 
 def seconds(timeout_s: float | None) -> float | None:
-    """A time-out as `pykvd.client` takes it."""
+    """Convert a timeout to the form that `pykvd.client` takes."""
     return None if timeout_s is None else min(max(timeout_s, NANOSECOND), MAX_SECONDS)
 
 
 def _check_answer(request: Message, answer: Message) -> None:
-    """Refuse the answer to another transaction: callers rely on its parts."""
+    """Reject an answer that does not match its transaction: callers rely on its shape."""
     if isinstance(request, rpc.TxnRequest) and isinstance(answer, rpc.TxnResponse):
         holds = answer.succeeded or not request.compare
         branch = request.success if holds else request.failure

@@ -22,7 +22,7 @@ PARALLEL = 16
 class Leaderless:
     """A cluster without a leader; `members` is the list of the member that `client` reaches.
 
-    Without a login, which takes a leader, the list may be empty.
+    Without a login, which needs a leader, the list may be empty.
     """
 
     client: Client
@@ -57,7 +57,7 @@ def find_out(client: Client) -> Leaderless | None:
 
 
 def _from_health(client: Client) -> Leaderless | None:
-    """Read the reason from /health, which takes no login."""
+    """Read the reason from /health, which needs no login."""
     with ThreadPoolExecutor(PARALLEL) as pool:
         answers = pool.map(lambda each: read_health(each, client.flags, PROBE_S), client.endpoints)
     for answer in answers:

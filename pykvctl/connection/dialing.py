@@ -1,4 +1,4 @@
-"""Words the failures of connecting as etcd's client does."""
+"""Rewrites connection errors to the texts of etcd's client."""
 
 import re
 
@@ -6,7 +6,7 @@ from pykvctl.connection.endpoints import Endpoint
 from pykvd.client.transport import CallError
 from pykvd.common.status import Code
 
-#: What a TLS port does with plain text.
+#: The error when plain text is sent to a TLS port.
 HUNG_UP = "error reading server preface: EOF"
 _DIAL = "transport: Error while dialing: dial {network}"
 _HANDSHAKE = "transport: authentication handshake failed: "
@@ -31,7 +31,7 @@ _TEXTS = (
 
 
 def reworded(failure: CallError, endpoint: Endpoint) -> CallError:
-    """The same failure; if it is one of connecting, with etcd's text."""
+    """Give a connection error etcd's text; other failures stay unchanged."""
     if failure.sent or not failure.message.startswith("cannot connect to "):
         return failure
     if failure.code == Code.DEADLINE_EXCEEDED:

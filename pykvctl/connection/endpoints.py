@@ -2,7 +2,7 @@
 
 from typing import NamedTuple
 
-from pykvd.client.wire.endpoint import Endpoint as Place
+from pykvd.client.wire.endpoint import Endpoint as Address
 from pykvd.common.hostport import InvalidPortError, MissingPortError, split_host_port
 
 
@@ -18,10 +18,10 @@ class Endpoint(NamedTuple):
     address: str
     tls: bool | None
 
-    def locate(self) -> Place:
+    def locate(self) -> Address:
         """The host and port, or the path; raises ValueError with Go's text."""
         if self.target.startswith("unix:"):
-            return Place(self.text, path=self.target.removeprefix("unix:"))
+            return Address(self.text, path=self.target.removeprefix("unix:"))
         try:
             host, port = split_host_port(self.target, bare_ipv6=True)
         except MissingPortError:
@@ -33,7 +33,7 @@ class Endpoint(NamedTuple):
             not 0 < len(n) < 64 for n in host.removesuffix(".").split(".")
         ):
             raise ValueError(f"address {self.address}: invalid host name")
-        return Place(self.text, host, port)
+        return Address(self.text, host, port)
 
 
 _SCHEMES: dict[str, tuple[bool | None, bool]] = {

@@ -18,7 +18,7 @@ _TIMEOUT_S = 2.0
 
 
 def full_prefixes(client: "Client") -> list[Quota]:
-    """The quotas without room for the refused puts of a client; else those whose use is hidden."""
+    """The quotas without room for a client's refused puts; else those whose usage is hidden."""
     refused = client.out_of_space
     puts = list(_puts(rpc.TxnRequest.FromString(refused.get(TXN.path, b""))))
     if PUT.path in refused:

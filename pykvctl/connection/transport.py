@@ -28,7 +28,7 @@ KEEPALIVE_MIN_S = 10.0
 
 
 def uses_tls(endpoint: Endpoint, flags: GlobalFlags) -> bool:
-    """The scheme decides; where it does not, any flag that makes sense with TLS only does."""
+    """The scheme decides; without one, any TLS flag turns TLS on."""
     if endpoint.tls is not None:
         return endpoint.tls
     files = flags.cacert or flags.cert or flags.key
@@ -105,7 +105,7 @@ class FlagStream:
 
 
 def _finite(deadline: float) -> float:
-    """Commands wait without end, which locks and sockets cannot."""
+    """Cap an infinite deadline, which locks and sockets do not accept."""
     return min(deadline, time.monotonic() + MAX_SECONDS)
 
 

@@ -54,7 +54,7 @@ class Watch(BaseWatcher[WatchUpdate]):
         return self.updates(None)
 
     def updates(self, silence_s: float | None) -> Iterator[WatchUpdate]:
-        """As iterating, but raises RequestError when nothing has come for so long."""
+        """Iterate the updates, but raise RequestError if none arrives within the timeout."""
         while not self.closed:
             deadline = None if silence_s is None else time.monotonic() + silence_s
             try:
@@ -69,7 +69,7 @@ class Watch(BaseWatcher[WatchUpdate]):
             yield from found
 
     def read(self, response: rpc.WatchResponse) -> list[WatchUpdate]:
-        """The message, without events that came before."""
+        """Return the message, without events that were already delivered."""
         if response.canceled:
             reason = COMPACTED if response.compact_revision else response.cancel_reason
             self._end = WatchUpdate(response, reason or FUTURE_REVISION)

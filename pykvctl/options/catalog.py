@@ -1,4 +1,4 @@
-"""What each command is for, by topic, and how it is used: help and docs/cli.md teach from here."""
+"""The topic and an example of each command, for the help and docs/cli.md."""
 
 from typing import NamedTuple
 

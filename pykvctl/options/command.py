@@ -107,8 +107,8 @@ class Group:
     def load(self, name: str) -> "Command | Group":
         """The command called exactly `name`."""
         if name not in self.commands:
-            place = self.lazy.get(name) or self.extra[name]
-            module, _, attribute = place.partition(":")
+            target = self.lazy.get(name) or self.extra[name]
+            module, _, attribute = target.partition(":")
             self.commands[name] = getattr(import_module(module), attribute)
         return self.commands[name]
 

@@ -1,7 +1,7 @@
 """Completes command lines: commands, flags, and values of flags with a few possible ones.
 
 The scripts of `completion` call `pykvctl __complete WORDS...` with the words typed so far, the last
-one being the one to complete (maybe empty), and get one `candidate<TAB>summary` a line. If file
+one being the one to complete (maybe empty), and get one `candidate<TAB>summary` per line. If file
 names are expected the only line is FILES or DIRECTORIES, and the shell completes them. Words are
 parsed as by the commands, so every candidate would be accepted.
 """
@@ -47,17 +47,17 @@ def candidates(
     `members` lists the members of the cluster that the global flags lead to.
     """
     *before, last = words or [""]
-    place = _walk(root, before)
-    if place.open_flag is not None:
-        return _starting(last, _values(place.open_flag))
-    if last.startswith("-") and not place.only_arguments:
-        return _flags(place.node.flag_set(), last)
-    if re.search("<memberID>|member-id>", place.node.usage) and not place.arguments:
+    position = _walk(root, before)
+    if position.open_flag is not None:
+        return _starting(last, _values(position.open_flag))
+    if last.startswith("-") and not position.only_arguments:
+        return _flags(position.node.flag_set(), last)
+    if re.search("<memberID>|member-id>", position.node.usage) and not position.arguments:
         try:
-            return _starting(last, members(place.node.read(list(before)).global_values))
+            return _starting(last, members(position.node.read(list(before)).global_values))
         except FlagError:
             return []
-    return _starting(last, _arguments(place))
+    return _starting(last, _arguments(position))
 
 
 def _starting(text: str, found: Iterable[Candidate]) -> list[Candidate]:
@@ -66,8 +66,8 @@ def _starting(text: str, found: Iterable[Candidate]) -> list[Candidate]:
 
 
 @dataclass
-class _Place:
-    """Where a command line has got to; `open_flag` is the flag whose value is to follow."""
+class _Position:
+    """The parser's position in a command line; `open_flag` is the flag whose value is to follow."""
 
     node: Command | Group
     arguments: int = 0
@@ -75,39 +75,39 @@ class _Place:
     open_flag: Option | None = None
 
 
-def _walk(root: Group, words: Iterable[str]) -> _Place:
-    """What `words` lead to."""
-    place = _Place(root)
+def _walk(root: Group, words: Iterable[str]) -> _Position:
+    """Return the position after `words`."""
+    position = _Position(root)
     for word in words:
-        if place.open_flag is not None:
-            place.open_flag = None
-        elif place.only_arguments:
-            place.arguments += 1
+        if position.open_flag is not None:
+            position.open_flag = None
+        elif position.only_arguments:
+            position.arguments += 1
         elif word == "--":
-            place.only_arguments = True
+            position.only_arguments = True
         elif word.startswith("-"):
-            place.open_flag = _opened(place.node.flag_set(), word)
-        elif isinstance(place.node, Group) and (child := place.node.match(word)):
+            position.open_flag = _opened(position.node.flag_set(), word)
+        elif isinstance(position.node, Group) and (child := position.node.match(word)):
             # What follows `help` is what would follow the program.
-            place.node = root if child.name == "help" else child
+            position.node = root if child.name == "help" else child
         else:
-            place.arguments += 1
-    return place
+            position.arguments += 1
+    return position
 
 
-def _arguments(place: _Place) -> Iterable[Candidate]:
+def _arguments(position: _Position) -> Iterable[Candidate]:
     """The candidates for an argument, from the synopsis of the command."""
-    node = place.node
+    node = position.node
     if isinstance(node, Group):
         # After an unknown command there is nothing to complete.
-        names = [] if place.arguments else node.names()
+        names = [] if position.arguments else node.names()
         return [(name, node.load(name).short_help) for name in names]
     if "[exec-command" in node.usage:
-        program = place.only_arguments if "[--]" in node.usage else place.arguments
+        program = position.only_arguments if "[--]" in node.usage else position.arguments
         return [(FILES, "")] if program else []
     if "[filename]" in node.usage:
-        return [(FILES, "")] if place.arguments == 1 else []
-    if place.arguments:
+        return [(FILES, "")] if position.arguments == 1 else []
+    if position.arguments:
         return []
     if "<filename>" in node.usage:
         return [(FILES, "")]

@@ -27,7 +27,7 @@ class FlagSet:
                     self.short[spelling[1:]] = option
 
     def takes_word(self, token: str) -> bool:
-        """Whether the word after the flag `token` is its value; it is for unknown flags."""
+        """Whether the word after the flag `token` is its value; true for unknown flags."""
         if token.startswith("--"):
             option = self.long.get(token[2:])
         else:
@@ -116,7 +116,7 @@ def _rune(letter: str) -> str:
 
 
 def _store(option: Option, text: str, line: ParsedLine) -> None:
-    """Convert and keep; a list given again grows, any other flag given again wins."""
+    """Convert and store a value; a repeated list flag appends, any other overrides."""
     try:
         value = option.type.parse(text)
     except ValueError as error:

@@ -35,7 +35,7 @@ class Difference:
         return "-" if self.after is None else "~"
 
     def cells(self, *, keys_only: bool = False) -> list[str]:
-        """Sign, key, and the values there are."""
+        """Sign, key, and the values that exist."""
         present_pairs = [pair for pair in (self.before, self.after) if pair is not None]
         values = [quote(pair.value) for pair in present_pairs if not keys_only]
         return [self.sign, quote(present_pairs[0].key), *values]

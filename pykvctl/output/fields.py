@@ -1,4 +1,4 @@
-"""Fields output: one `"Name" : value` a line; strings quoted as Go quotes them."""
+"""Fields output: one `"Name" : value` per line; strings quoted as Go quotes them."""
 
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
@@ -40,7 +40,7 @@ def _pair(pair: "kvpb.KeyValue", prefix: str = "") -> Lines:
 
 
 class FieldsPrinter(Printer):
-    """For eyes and for grep."""
+    """For reading and for grep."""
 
     def _print(self, lines: Lines) -> None:
         self.streams.line("\n".join(lines))
@@ -141,7 +141,7 @@ class FieldsPrinter(Printer):
         )
 
     def member_list(self, answer: "rpc.MemberListResponse") -> None:
-        """The header, then a paragraph a member."""
+        """The header, then a paragraph per member."""
         lines = self._header(answer.header)
         for member in answer.members:
             lines += [self._id("ID", member.ID), _field("Name", member.name)]
@@ -151,7 +151,7 @@ class FieldsPrinter(Printer):
         self._print(lines)
 
     def alarm(self, answer: "rpc.AlarmResponse") -> None:
-        """The header, then a paragraph an alarm."""
+        """The header, then a paragraph per alarm."""
         lines = self._header(answer.header)
         for item in answer.alarms:
             lines += [self._id("MemberID", item.memberID)]
@@ -159,7 +159,7 @@ class FieldsPrinter(Printer):
         self._print(lines)
 
     def endpoint_health(self, items: Sequence[EndpointHealth]) -> None:
-        """A paragraph an endpoint; took and error are not quoted."""
+        """A paragraph per endpoint; took and error are not quoted."""
         for item in items:
             self._print(
                 [
@@ -172,7 +172,7 @@ class FieldsPrinter(Printer):
             )
 
     def endpoint_status(self, items: Sequence[EndpointStatus]) -> None:
-        """A paragraph an endpoint."""
+        """A paragraph per endpoint."""
         for item in items:
             self._print(self._status(item))
 
@@ -198,7 +198,7 @@ class FieldsPrinter(Printer):
         ]
 
     def endpoint_hash(self, items: Sequence[EndpointHash]) -> None:
-        """A paragraph an endpoint."""
+        """A paragraph per endpoint."""
         for item in items:
             self._print(
                 [
@@ -237,7 +237,7 @@ class FieldsPrinter(Printer):
         self._print(self._header(answer.header))
 
     def role_get(self, name: str, answer: "rpc.AuthRoleGetResponse") -> None:  # noqa: ARG002
-        """The header, then three lines a permission."""
+        """The header, then three lines per permission."""
         lines = self._header(answer.header)
         for permission in answer.perm:
             lines += [

@@ -145,17 +145,17 @@ class JsonPrinter(Printer):
             super().member_change(member_id, done, answer)
 
     def endpoint_health(self, items: Sequence[EndpointHealth]) -> None:
-        """A list."""
+        """A list with an object per endpoint."""
         self._print([_health(item) for item in items])
 
     def endpoint_status(self, items: Sequence[EndpointStatus]) -> None:
-        """A list; `null` if no endpoint answered."""
+        """A list with an object per endpoint; `null` if none answered."""
         self._print(
             [{"Endpoint": item.endpoint, "Status": to_json(item.status)} for item in items] or None
         )
 
     def endpoint_hash(self, items: Sequence[EndpointHash]) -> None:
-        """A list."""
+        """A list with an object per endpoint."""
         self._print([{"Endpoint": item.endpoint, "HashKV": to_json(item.answer)} for item in items])
 
     def snapshot_status(self, status: "SnapshotStatus") -> None:

@@ -68,7 +68,7 @@ class Printer:
         self.unsupported()
 
     def unsupported(self) -> None:
-        """Refuse."""
+        """Raise the error for an answer that this format cannot print."""
         raise CommandError(f"{self.name} not supported as output format", ExitCode.BAD_FEATURE)
 
     def put(self, answer: "rpc.PutResponse") -> None:
@@ -132,7 +132,7 @@ class Printer:
         self.unsupported()
 
     def report(self, lines: Iterable[str], value: object) -> None:  # noqa: ARG002
-        """What no etcd client has: as lines of text, or as a value for programs."""
+        """The result of a command that etcdctl lacks: lines of text, or a value for programs."""
         self.unsupported()
 
     def move_leader(self, leader: int, target: int, answer: "rpc.MoveLeaderResponse") -> None:  # noqa: ARG002

@@ -18,7 +18,7 @@ class ProtobufPrinter(Printer):
         self.streams.write(message.SerializeToString())
 
     def lease_grant(self, answer: "rpc.LeaseGrantResponse") -> None:
-        """The header only, as etcdctl has it for leases."""
+        """The header only, like etcdctl for leases."""
         self.message(answer.header)
 
     def lease_keep_alive(self, answer: "rpc.LeaseKeepAliveResponse") -> None:

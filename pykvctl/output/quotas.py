@@ -20,7 +20,7 @@ def describe(quota: Quota) -> str:
 
 
 def row(quota: Quota) -> list[str]:
-    """The cells for `COLUMNS`; a use that the caller may not see is `?`."""
+    """The cells for `COLUMNS`; usage that the caller may not see is `?`."""
 
     def cells(used: int, most: int, show: Callable[[int], str]) -> list[str]:
         return ["?" if quota.use_hidden else show(used), show(most) if most else ""]

@@ -52,7 +52,7 @@ def yes_no(value: bool) -> str:
 
 
 def member_rows(answer: "rpc.MemberListResponse") -> Rows:
-    """One row a member; a member that never started has no name."""
+    """One row per member; a member that never started has no name."""
     return [
         [
             f"{member.ID:x}",
@@ -67,7 +67,7 @@ def member_rows(answer: "rpc.MemberListResponse") -> Rows:
 
 
 def health_rows(items: Sequence[EndpointHealth]) -> Rows:
-    """One row an endpoint."""
+    """One row per endpoint."""
     return [
         [item.endpoint, yes_no(item.healthy), format_duration(item.took), item.error]
         for item in items
@@ -75,7 +75,7 @@ def health_rows(items: Sequence[EndpointHealth]) -> Rows:
 
 
 def status_rows(items: Sequence[EndpointStatus]) -> Rows:
-    """One row an endpoint."""
+    """One row per endpoint."""
     return [_status_row(item) for item in items]
 
 
@@ -103,7 +103,7 @@ def _status_row(item: EndpointStatus) -> list[str]:
 
 
 def hash_rows(items: Sequence[EndpointHash]) -> Rows:
-    """One row an endpoint."""
+    """One row per endpoint."""
     return [
         [item.endpoint, str(item.answer.hash), str(item.answer.hash_revision)] for item in items
     ]

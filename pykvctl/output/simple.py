@@ -126,7 +126,7 @@ class SimplePrinter(Printer):
         self.streams.line("\n".join(lines))
 
     def member_list(self, answer: "rpc.MemberListResponse") -> None:
-        """One line a member."""
+        """One line per member."""
         self._rows(member_rows(answer))
 
     def member_add(self, name: str, peer_urls: str, answer: "rpc.MemberAddResponse") -> None:
@@ -163,11 +163,11 @@ class SimplePrinter(Printer):
             self.streams.line(line)
 
     def move_leader(self, leader: int, target: int, answer: "rpc.MoveLeaderResponse") -> None:  # noqa: ARG002
-        """From whom to whom."""
+        """The old and the new leader."""
         self.streams.line(f"Leadership transferred from {leader:x} to {target:x}")
 
     def alarm(self, answer: "rpc.AlarmResponse") -> None:
-        """One line an alarm, with a blank at its end as etcdctl has it."""
+        """One line per alarm, with a trailing blank as in etcdctl."""
         for item in answer.alarms:
             self.streams.line(f"memberID:{item.memberID} alarm:{alarm_name(item.alarm)} ")
 
@@ -185,11 +185,11 @@ class SimplePrinter(Printer):
                 )
 
     def endpoint_status(self, items: Sequence[EndpointStatus]) -> None:
-        """One line an endpoint."""
+        """One line per endpoint."""
         self._rows(status_rows(items))
 
     def endpoint_hash(self, items: Sequence[EndpointHash]) -> None:
-        """One line an endpoint."""
+        """One line per endpoint."""
         self._rows(hash_rows(items))
 
     def auth_change(self, done: str, answer: "AuthChange") -> None:  # noqa: ARG002
@@ -207,7 +207,7 @@ class SimplePrinter(Printer):
         self.streams.line(f"User: {name}\n" + " ".join(["Roles:", *answer.roles]))
 
     def user_list(self, answer: "rpc.AuthUserListResponse") -> None:
-        """One name a line."""
+        """One name per line."""
         self._rows([[user] for user in answer.users])
 
     def role_get(self, name: str, answer: "rpc.AuthRoleGetResponse") -> None:
@@ -221,11 +221,11 @@ class SimplePrinter(Printer):
         self.streams.write(b"\n".join(lines) + b"\n")
 
     def role_list(self, answer: "rpc.AuthRoleListResponse") -> None:
-        """One name a line."""
+        """One name per line."""
         self._rows([[role] for role in answer.roles])
 
     def downgrade(self, action: str, answer: "rpc.DowngradeResponse") -> None:
-        """That it was done, and the version of the cluster."""
+        """A confirmation, and the version of the cluster."""
         self.streams.line(f"Downgrade {action} success, cluster version {answer.version}")
 
     def _rows(self, rows: Rows) -> None:

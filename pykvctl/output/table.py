@@ -129,19 +129,19 @@ class TablePrinter(Printer):
             hint(self.streams, f"{len(left_out)} more columns do not fit; add `| cat` to see all")
 
     def member_list(self, answer: "rpc.MemberListResponse") -> None:
-        """One row a member."""
+        """One row per member."""
         self._draw(MEMBER_COLUMNS, member_rows(answer))
 
     def endpoint_health(self, items: Sequence[EndpointHealth]) -> None:
-        """One row an endpoint."""
+        """One row per endpoint."""
         self._draw(HEALTH_COLUMNS, health_rows(items))
 
     def endpoint_status(self, items: Sequence[EndpointStatus]) -> None:
-        """One row an endpoint."""
+        """One row per endpoint."""
         self._draw(STATUS_COLUMNS, status_rows(items))
 
     def endpoint_hash(self, items: Sequence[EndpointHash]) -> None:
-        """One row an endpoint."""
+        """One row per endpoint."""
         self._draw(HASH_COLUMNS, hash_rows(items))
 
     def snapshot_status(self, status: "SnapshotStatus") -> None:

@@ -20,7 +20,7 @@ MAX_COMPARED_LINES = 2000
 _KUBERNETES = b"k8s\0"
 _ENCRYPTED = re.compile(rb"k8s:enc:([a-z]+):v\d+:")
 _JSON_TOKEN = re.compile(r'"[^"\\]*(?:\\.[^"\\]*)*"|\{\s*\}|\[\s*\]|[\w.+-]+|\S')
-#: Fields of ObjectMeta, which every kind has as its field 1. Other names take the kind's schema.
+#: Fields of ObjectMeta, field 1 of every kind. Naming other fields would need the kind's schema.
 _METADATA = {
     1: "name",
     2: "generateName",
@@ -41,7 +41,7 @@ _Fields = list[tuple[int, int | bytes]]
 
 
 class Readable(NamedTuple):
-    """A line that stands for a value, and its content unless that line has all of it.
+    """A summary line for a value, and its content unless the summary has all of it.
 
     `named` says that the line names a Kubernetes object.
     """
@@ -112,7 +112,7 @@ def _text_lines(text: str) -> list[str]:
 
 
 def _opaque(data: bytes) -> str:
-    """With a checksum, so that a change shows."""
+    """Describe binary data, with a checksum so that a change shows."""
     return f"{len(data)} bytes (crc32 {crc32(data):08x})"
 
 
@@ -121,7 +121,7 @@ def _json(text: str, size: str) -> Readable | None:
         parsed = json.loads(text)
     except (ValueError, RecursionError):
         return None
-    # The tokens are indented as they are: to print `parsed` would round numbers.
+    # Indent the original tokens: printing `parsed` would round numbers.
     lines, line, depth = [], "", 0
     for token in _JSON_TOKEN.findall(text):
         if token in {"}", "]"}:

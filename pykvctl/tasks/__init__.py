@@ -1,1 +1,1 @@
-"""What commands do that takes more than a call: loads, mirrors, locks, the past of keys."""
+"""Work of commands that takes more than one call: loads, mirrors, locks, key history."""

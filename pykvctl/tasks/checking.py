@@ -42,7 +42,7 @@ def refuse_keys(session: Session, prefix: str, advice: str) -> None:
 
 
 def delete_keys(session: Session, prefix: str) -> int:
-    """Delete the keys of the check: the revision of that; raises RequestError."""
+    """Delete the keys of the check and return the revision; raises RequestError."""
     key, range_end = key_range(prefix.encode("utf-8", "surrogateescape"), prefix=True)
     request = rpc.DeleteRangeRequest(key=key, range_end=range_end)
     return session.client.unary(DELETE_RANGE, request, CLEANUP_TIMEOUT_S).header.revision
@@ -63,7 +63,7 @@ def reclaim(session: Session, revision: int, *, compact: bool, defrag: bool) -> 
 
 
 def show_errors(session: Session, results: "Results") -> None:
-    """The errors by text, with their numbers."""
+    """Print each error text with its count."""
     if results.errors:
         session.streams.line("FAIL: too many errors")
         for text, count in Counter(results.errors).items():

@@ -1,4 +1,4 @@
-"""Questions that `migrate-from` asks both the source and the destination."""
+"""Calls that `migrate-from` makes to both the source and the destination."""
 
 import asyncio
 from collections.abc import Iterable

@@ -101,7 +101,7 @@ class Relay:
 
 
 async def _send(near: AsyncStream, far: FarStream) -> None:
-    """Send the requests, and with the last one that no more will follow."""
+    """Forward requests; half-close after the last."""
     message = await near.recv()
     while message is not None:
         following = await near.recv()
@@ -157,7 +157,7 @@ async def _doctor(examine: Callable[[str], Facts], exchange: Exchange) -> Respon
 
 
 def _below(root: str, handler: Handler) -> Handler:
-    """The handler for paths that begin with `root`, which it does not see."""
+    """Serve the paths below `root` with `handler`, which sees them without that prefix."""
 
     def handle(exchange: Exchange) -> None:
         path = exchange.head.path.removeprefix(root)

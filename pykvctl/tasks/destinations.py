@@ -1,4 +1,4 @@
-"""The two ways in which `migrate-from` makes the source's changes at the destination."""
+"""The two ways in which `migrate-from` applies the source's changes to the destination."""
 
 import asyncio
 import secrets
@@ -54,7 +54,7 @@ class FilledDestination:
         self._part_bytes = min(PART_BYTES, answer.max_data_bytes)
 
     async def repeat(self, batch: Batch, revision: int) -> None:
-        """Make changes in a destination that must be at `revision`."""
+        """Apply changes to a destination that must be at `revision`."""
         data = Changes(
             grants=[rpc.LeaseGrantRequest(ID=each, TTL=ttl) for each, ttl in batch.grants.items()],
             events=map(_event_message, batch.events),
@@ -102,7 +102,7 @@ class PlainDestination:
     async def renew(self) -> None:
         """Keep all leases alive until cancelled, also while either side cannot be reached."""
         while True:
-            with suppress(EtcdError):  # following reports errors
+            with suppress(EtcdError):  # the replicator reports errors
                 present = await self._client.leases()
                 alive = {each for each, lease in self._renewed.items() if lease.alive}
                 self._renewed = {each: self._renewed[each] for each in alive}
@@ -119,7 +119,7 @@ class PlainDestination:
             self._renewed[lease_id] = lease
 
     async def repeat(self, batch: Batch, _revision: int) -> None:
-        """Make changes. Raises MovedOnError."""
+        """Apply changes. Raises MovedOnError."""
         grants = list(batch.grants.items())
         for start in range(0, len(grants), WINDOW):
             await asyncio.gather(*(self._grant(*each) for each in grants[start : start + WINDOW]))
@@ -144,7 +144,7 @@ class PlainDestination:
             self._renewed[lease_id].keep_alive()
 
     async def _write(self, events: list[Event]) -> int:
-        """Make the changes of one revision; returns the revision that they got, 0 for none."""
+        """Apply the changes of one revision; returns the revision that they got, 0 for none."""
         revision = events[0].revision
         operations = [_operation(event) for event in events]
         if len(operations) > self._ops_max:
@@ -167,7 +167,7 @@ class PlainDestination:
         return done.revision if done.succeeded else 0
 
     async def _revoke_for(self, events: list[Event]) -> int:
-        """Revoke the lease whose end these events are; returns the revision, 0 if there is none."""
+        """Revoke the lease whose end caused these events; returns the revision, 0 for none."""
         first = await self._client.range(events[0].key)
         if not (first.kvs and first[0].lease and all(event.deleted for event in events)):
             return 0
@@ -181,7 +181,7 @@ class PlainDestination:
         return ended.header.revision
 
     async def _joined(self, events: Sequence[Event]) -> list[Operation]:
-        """Fewer operations: neighbouring deletions become one range."""
+        """Merge neighbouring deletions into ranges, to need fewer operations."""
         puts = [event.key for event in events if not event.deleted]
         operations: list[Operation] = []
         for deleted, group in groupby(events, key=lambda event: event.deleted):

@@ -19,8 +19,8 @@ from pykvd.pb import rpc_pb2 as rpc
 #: How often a watch is asked whether it has caught up, seconds.
 PROGRESS_S = 0.05
 
-#: Servers before 3.4.25 tell progress up to 0.1 s before they tell events. Where no pair is left
-#: that shows which event is the last, nothing must come for so long, seconds.
+#: Servers before 3.4.25 report progress up to 0.1 s before they send events. If no remaining pair
+#: shows which event is the last, wait for this many seconds of silence.
 SETTLED_S = 0.3
 
 

@@ -18,7 +18,7 @@ from pykvd.pb.kv_pb2 import KeyValue
 #: Keys and bytes in one transaction; servers allow 128 operations and 1.5 MiB by default.
 KEYS_AT_ONCE = 128
 BYTES_AT_ONCE = 1 << 20
-#: Bytes of a request beside the key, which it has twice, and the value.
+#: Bytes of a request in addition to the key (sent twice) and the value.
 OVERHEAD_BYTES = 64
 TOO_MANY = "etcdserver: too many operations in txn request"
 
@@ -32,7 +32,7 @@ class Wanted:
         self.count = 0
 
     def fill(self, pairs: Iterable[Pair], prefix: bytes, max_bytes: int) -> None:
-        """Take all pairs; raises KeyFileError for the first that cannot be imported."""
+        """Load all pairs; raises KeyFileError for the first that cannot be imported."""
         for pair in pairs:
             key, line = pair.key, pair.line
             if not key:

@@ -22,33 +22,33 @@ SHARING = 10
 
 @dataclass
 class Results:
-    """What became of the requests: seconds that the good ones took, texts of the others' errors."""
+    """The latencies of successful requests in seconds, and the error texts of the others."""
 
     times: list[float] = field(default_factory=list)
     errors: list[str] = field(default_factory=list)
     took: float = 0.0
-    """Seconds until the last of them."""
+    """Seconds until the last request ended."""
     cpu: float = 0.0
-    """Processor seconds that the thread of the clients spent on it."""
+    """CPU seconds that the clients' thread used."""
 
     @property
     def rate(self) -> float:
-        """Successful requests a second."""
+        """Successful requests per second."""
         return len(self.times) / self.took if self.took else 0.0
 
     @property
     def slowest(self) -> float:
-        """The longest time."""
+        """The highest latency."""
         return max(self.times, default=0.0)
 
     @property
     def deviation(self) -> float:
-        """The standard deviation of the times."""
+        """The standard deviation of the latencies."""
         return pstdev(self.times) if self.times else 0.0
 
 
 class Pace:
-    """Hands out turns: `rate` a second if that is given, `count` of them or until stopped."""
+    """Paces requests: `rate` per second if that is given, `count` of them or until stopped."""
 
     def __init__(self, *, rate: float | None = None, count: int | None = None) -> None:
         self._interval = 1 / rate if rate else 0.0
@@ -56,22 +56,22 @@ class Pace:
         self._next = time.monotonic()
         self._stopped = False
 
-    async def turn(self) -> bool:
-        """Wait for a turn; returns False after the last one."""
+    async def wait(self) -> bool:
+        """Wait until the next request is due; returns False after the last one."""
         if self._left == 0:
             return False
         if self._left is not None:
             self._left -= 1
         if self._interval:
             now = time.monotonic()
-            # Turns for which no worker was free are lost.
+            # Slots for which no worker was free are lost.
             start = max(now, self._next)
             self._next = start + self._interval
             await asyncio.sleep(start - now)
         return not self._stopped
 
     def stop(self) -> None:
-        """End the turns. Can be called from any thread."""
+        """Allow no more requests. Can be called from any thread."""
         self._stopped = True
 
 
@@ -120,10 +120,10 @@ class Load:
             await client.close()
 
     async def _put(self, client: AsyncClient, pace: Pace, results: Results) -> None:
-        """One client's part."""
+        """Send the puts of one client."""
         value = bytes(self.value_size)
         began = time.monotonic()
-        while await pace.turn():
+        while await pace.wait():
             start = time.monotonic()
             try:
                 await client.put(self._key(), value, timeout=REQUEST_TIMEOUT_S)
@@ -135,5 +135,5 @@ class Load:
             results.took = time.monotonic() - began
 
     def _key(self) -> bytes:
-        """Random at its start, zeros behind."""
+        """The prefix, then eight random bytes, zero-padded."""
         return self.prefix + random.randbytes(8).ljust(self.key_size, b"\0")

@@ -1,4 +1,4 @@
-"""Holding a lock or the lead of an election, by the recipes of `pykvd.client`.
+"""Holding a lock or the leadership of an election, by the recipes of `pykvd.client`.
 
 A lock is an election with an empty value. Calls wait for a server without a deadline.
 """
@@ -23,7 +23,7 @@ from pykvd.common.methods import LEASE_GRANT, RANGE, TXN
 from pykvd.pb import kv_pb2 as kvpb
 from pykvd.pb import rpc_pb2 as rpc
 
-#: After this the lease has to expire.
+#: Seconds to try revoking the lease; after that it is left to expire.
 RELEASE_TIMEOUT_S = 5.0
 
 

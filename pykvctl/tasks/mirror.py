@@ -31,7 +31,7 @@ _REPEATABLE_TXN = TXN.repeated()
 
 @dataclass(frozen=True)
 class Mark:
-    """How far a mirror has got: the revision that is next, and how many of its changes are made."""
+    """A mirror's position: the next revision, and how many of its changes are applied."""
 
     revision: int = 0
     made: int = 0
@@ -61,7 +61,7 @@ class Mirror:
 
     def __post_init__(self) -> None:
         if self.bookmark:
-            # It is written by an operation of its own.
+            # The bookmark takes one operation of each transaction.
             self.ops_max = max(1, self.ops_max - 1)
 
     def run(self, revision: int) -> None:
@@ -131,7 +131,7 @@ class Mirror:
                 self._write(batch, Mark(revision, made) if made < len(ops) else Mark(revision + 1))
 
     def _write(self, ops: list[rpc.RequestOp], mark: Mark) -> None:
-        """Do this in one transaction, after which the mirror has got to `mark`."""
+        """Apply operations in one transaction, which advances the mirror to `mark`."""
         if self.bookmark:
             self._write_marked(ops, mark)
         elif ops:
@@ -148,7 +148,7 @@ class Mirror:
             failure=[rpc.RequestOp(request_range=rpc.RangeRequest(key=self.bookmark))],
         )
         answer = self.destination.unary(_REPEATABLE_TXN, request, None)
-        # An attempt whose answer was lost has done it, if the bookmark is already there.
+        # If the bookmark is already there, an attempt whose answer was lost has succeeded.
         if not answer.succeeded and [
             pair.value for pair in answer.responses[0].response_range.kvs
         ] != [value]:

@@ -29,11 +29,11 @@ if TYPE_CHECKING:
 
 #: Seconds to wait for an event that has come already.
 AT_ONCE = 1e-6
-#: The length of a round. A copy is level when it gets within this time to where the source was.
+#: Seconds per round. A copy is level if it reaches the source's revision within one round.
 LEVEL_S = 1.0
 #: A batch ends with the revision in which it reaches this many events, or `PART_BYTES`.
 BATCH_EVENTS = 1000
-#: For a lease that has ended at the source already; the deletion of its keys follows.
+#: The TTL for a lease that has already ended at the source; the deletion of its keys follows.
 SHORT_TTL = 60
 
 Destination = FilledDestination | PlainDestination
@@ -59,7 +59,7 @@ class Replicator:
         """The last revision that the destination has; 0 before it was checked."""
         self._compacted = 1
         self._leases: set[int] = set()
-        #: The leases that the source had at the start of the last round, and those it had not.
+        #: The source's leases at the start of the last round, and the known leases that had ended.
         self._listed: set[int] = set()
         self._ended: set[int] = set()
         #: The first event of the next batch.

@@ -1,4 +1,4 @@
-"""When revisions were written: pykvd records it, and etcd's API has no word for it."""
+"""When revisions were written: pykvd records it, and etcd's API does not have it."""
 
 import re
 from datetime import UTC, datetime

@@ -50,7 +50,7 @@ class TxnTextError(CommandError):
 
 
 class UnknownOperatorError(CommandError):
-    """An operator that does not exist; etcdctl dies of it, with this status."""
+    """An unknown operator; etcdctl crashes on it, with this exit status."""
 
     def __init__(self, line: str, operator: str) -> None:
         text = f"malformed comparison: {line} (unknown operator {operator})"
@@ -147,7 +147,7 @@ def _operation(command: Command, words: list[str], line: str) -> rpc.RequestOp:
     if command is get:
         del flags["print_value_only"], flags["stream"]
         if flags.pop("at"):
-            # A time is turned into a revision by a question of its own.
+            # Converting a time to a revision takes a separate call.
             raise FlagError("--at cannot be part of a transaction")
         return rpc.RequestOp(request_range=range_request(parsed.args, **flags))
     del flags["is_range"]

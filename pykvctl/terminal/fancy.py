@@ -1,4 +1,4 @@
-"""What only people read: colours and things that move, where a terminal is attached.
+"""Colours, progress bars and live output, used only on a terminal.
 
 In pipes, with NO_COLOR and with TERM=dumb or none everything is plain lines that stay the same from
 release to release. `rich` takes 50 ms to import, hence only here and only then.
@@ -92,7 +92,7 @@ def progress_of_bytes(session: Session, text: str) -> Iterator[Callable[[int, in
 def progress_of_keys(
     session: Session, text: str, *, hidden: bool = False
 ) -> Iterator[Callable[[int, int], None]]:
-    """The same for a number of keys; `hidden` where the terminal shows other output meanwhile."""
+    """A progress bar for keys; `hidden` if the terminal shows other output meanwhile."""
     stderr = session.streams.stderr
     if hidden or not is_fancy(stderr, session.environ):
         yield lambda _done, _total: None

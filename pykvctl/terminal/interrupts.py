@@ -10,17 +10,17 @@ from contextlib import contextmanager
 from types import FrameType
 from typing import NoReturn
 
-#: A signal that comes just before the main thread blocks on a lock does not wake it: waits that a
-#: signal may end look up this often.
+#: A signal that comes just before the main thread blocks on a lock does not wake it, so
+#: interruptible waits poll at this interval.
 LOOK_UP_S = 0.5
 
 _SIGNALS = (signal.SIGINT, signal.SIGTERM)
 _Handler = Callable[[int, FrameType | None], object]
 
 
-# A signal that came while nothing could be interrupted; with it, code that can be interrupted is.
+# Whether a signal came in an `uninterrupted` block; a nested `interruptible` then raises at once.
 _early = False
-# Whether any was taken, and whether the process ends then.
+# Whether any signal was received, and whether the process ends after one.
 _taken = False
 _ending = False
 
@@ -46,7 +46,7 @@ def _handled(handler: _Handler) -> Iterator[None]:
 
 
 def _handle(handler: _Handler) -> list[signal.Handlers | _Handler | int | None]:
-    """Set the handler of both signals; the former ones."""
+    """Set the handler of both signals; returns the previous handlers."""
     return [signal.signal(number, handler) for number in _SIGNALS]
 
 
@@ -68,9 +68,9 @@ def _interrupt(_number: int, _frame: FrameType | None) -> NoReturn:
 
 @contextmanager
 def interruptible() -> Iterator[None]:
-    """The first signal raises KeyboardInterrupt inside; further ones do nothing inside.
+    """Raise KeyboardInterrupt at the first signal inside the block; ignore further ones.
 
-    So does, at once, one that came in the `uninterrupted` part around it.
+    A signal that came in the enclosing `uninterrupted` block raises it at once.
     """
     with _handled(_interrupt):
         if _take_early():
@@ -80,7 +80,7 @@ def interruptible() -> Iterator[None]:
 
 @contextmanager
 def uninterrupted() -> Iterator[None]:
-    """Neither signal does anything to this process inside; programs that it runs get them."""
+    """Ignore both signals in this process inside the block; child programs still get them."""
     with _handled(_remember):
         try:
             yield
@@ -89,7 +89,7 @@ def uninterrupted() -> Iterator[None]:
 
 
 def _take_early() -> bool:
-    """Whether a signal came early; it is forgotten now."""
+    """Return whether a signal came in an `uninterrupted` block, and clear that flag."""
     global _early
     early, _early = _early, False
     return early

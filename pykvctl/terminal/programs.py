@@ -1,4 +1,4 @@
-"""Running the commands that users hand over."""
+"""Runs the programs that users name on the command line."""
 
 import os
 import signal

@@ -1,4 +1,4 @@
-"""Questions that must not be echoed."""
+"""Reads lines and passwords from standard input."""
 
 import select
 import termios
@@ -31,7 +31,7 @@ def read_password(streams: Streams, prompt: str) -> str:
 
 @contextmanager
 def _silenced(terminal: int) -> Iterator[None]:
-    """No echo inside; Ctrl-C brings it back before it ends the command."""
+    """Turn off echo inside the block; Ctrl-C restores it before it ends the command."""
     before = termios.tcgetattr(terminal)
     silent = list(before)
     silent[3] &= ~termios.ECHO

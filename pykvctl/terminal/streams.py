@@ -47,7 +47,7 @@ def encode(text: str) -> bytes:
 
 
 def standard_streams() -> Streams:
-    """Those of the process."""
+    """The standard streams of the process."""
     return Streams(_open(sys.stdin, "rb"), _open(sys.stdout, "wb"), _open(sys.stderr, "wb"))
 
 
