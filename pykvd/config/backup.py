@@ -50,9 +50,10 @@ class BackupOptions(Options):
 
 
 class Keep(NamedTuple):
-    """A retention: everything of the last `seconds`, and of older times single snapshots.
+    """A retention: keep all changes for `seconds`, then only snapshots.
 
-    One snapshot is kept for each of the latest hours, days and weeks, in these numbers.
+    `hourly`, `daily` and `weekly` say for how many of the latest hours, days and weeks one snapshot
+    each is kept.
     """
 
     seconds: float
@@ -95,7 +96,7 @@ def parse_age(text: str) -> float:
 
 
 def check_place(text: str) -> None:
-    """Check the place for backups. Raises ValueError.
+    """Check the directory or object store URL for backups. Raises ValueError.
 
     Secrets must not be in the URL, because process lists and logs show it; the error does not
     repeat them.

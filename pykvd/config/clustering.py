@@ -1,4 +1,4 @@
-"""Options about the other members: the first start, elections and discovery."""
+"""Options about the other members: bootstrap, elections and discovery."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ _CLIENT = "discovery-config.client."
 
 
 class ClusterOptions(Options):
-    """Forming the cluster, elections and changes of the members."""
+    """Bootstrap, elections and membership changes."""
 
     initial_advertise_peer_urls: tuple[URL, ...] = option(
         DEFAULT_PEER_URLS, URLS, "Peer addresses of this member for the other members."
@@ -55,8 +55,8 @@ class ClusterOptions(Options):
     bootstrap_expect: int = option(
         0,
         INT,
-        "This many members without data found the cluster together, where --join finds none that "
-        "runs. Ignored once there is data.",
+        "This many members without data bootstrap the cluster together if --join finds no running "
+        "cluster. Ignored once there is data.",
     )
     stabilization_time: float = option(
         10.0,
@@ -66,7 +66,7 @@ class ClusterOptions(Options):
     on_damage: str = option(
         "stop",
         choice("stop", "rejoin"),
-        "What a member with damaged data does: stop, or set it aside and join anew by --join.",
+        "What a member with corrupt data does: stop, or set it aside and join anew by --join.",
     )
     leave_on_stop: bool = option(
         False, BOOL, "Leave the cluster at SIGTERM, for machines that do not come back."

@@ -47,7 +47,7 @@ class AllOptions(
 
     @property
     def discovers(self) -> bool:
-        """Whether the other members are looked for, instead of listed in `initial_cluster`."""
+        """Whether the other members are discovered, instead of listed in `initial_cluster`."""
         # --discovery-srv-name alone finds no member, but shows that a cluster is wanted.
         named = self.discovery_srv_name and not self.initial_cluster_is_chosen
         return bool(self.discovery or self.discovery_endpoints or self.discovery_srv or named)
@@ -92,7 +92,7 @@ class AllOptions(
 
     @property
     def initial_members(self) -> dict[str, tuple[URL, ...]]:
-        """Peer URLs by member name to form the cluster from; empty with discovery.
+        """Peer URLs by member name to bootstrap the cluster from; empty with discovery.
 
         As in etcd it is enough to set --name: the default list then has this member with its
         advertised URLs.

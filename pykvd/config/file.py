@@ -141,7 +141,7 @@ def _entries(loader: GoLoader, mapping: yaml.MappingNode, above: Keys) -> Iterat
     """The values in a mapping and in its known sections, in order."""
     own = list(mapping.value)
     loader.flatten_mapping(mapping)
-    # What `<<` has merged comes first, and is meant to be overridden.
+    # Keys merged by `<<` come first, and are meant to be overridden.
     last = {str(pair[0].value): pair for pair in mapping.value}
     for pair in mapping.value:
         key, value = pair

@@ -48,7 +48,7 @@ class FeatureGates(NamedTuple):
         return chosen.get(name, by_stage.get(gate.stage, gate.default))
 
     def with_gates(self, gates: dict[str, bool]) -> FeatureGates:
-        """The same with further switches set."""
+        """Return a copy with further gates set."""
         return FeatureGates(tuple(sorted({**dict(self.chosen), **gates}.items())))
 
 

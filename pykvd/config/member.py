@@ -53,7 +53,7 @@ class AddressOptions(Options):
         0,
         UINT,
         "Processes that take the clients' connections, so that TLS, HTTP/2 and reads of single "
-        "keys can use more processors; 0 for none.",
+        "keys can use more CPUs; 0 for none.",
     )
     max_txn_ops: int = option(128, UINT, "Operations allowed in one branch of a transaction.")
     max_concurrent_streams: int = option(
@@ -142,7 +142,7 @@ class StorageOptions(Options):
 
 
 class TimingOptions(Options):
-    """Raft's clocks, the periods of the server's own work, and when slowness is reported."""
+    """Raft timing, the intervals of maintenance, and the thresholds for slowness warnings."""
 
     heartbeat_interval: int = option(100, UINT, "Milliseconds between a leader's heartbeats.")
     election_timeout: int = option(

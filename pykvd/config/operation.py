@@ -21,7 +21,7 @@ DEFAULT_LOG_ROTATION = (
 
 
 class UpkeepOptions(Options):
-    """Compaction and switches of single features."""
+    """Compaction and feature gates."""
 
     auto_compaction_mode: str = option(
         "periodic", TEXT, "How the retention is read: periodic (time) or revision (count)."

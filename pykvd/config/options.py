@@ -116,7 +116,7 @@ URLS: Kind[tuple[URL, ...]] = Kind("urls", parse_urls, format_urls)
 LIST: Kind[tuple[str, ...]] = Kind("list", _parse_list, ",".join, "[]string")
 #: Sorted and without duplicates as a flag; a YAML list in a file.
 LIST_SET: Kind[tuple[str, ...]] = Kind("list", _parse_set, ",".join, "[]string")
-#: The same, but one comma-separated string in a file.
+#: Like LIST_SET, but one comma-separated string in a file.
 TEXT_SET: Kind[tuple[str, ...]] = Kind("list", _parse_set, ",".join)
 ORIGINS: Kind[tuple[str, ...]] = Kind("list", _parse_origins, ",".join)
 
@@ -193,7 +193,7 @@ class Options:
         self.__post_init__()
 
     def __post_init__(self) -> None:
-        """Complete the values."""
+        """Fill in derived values; a hook for subclasses."""
 
     def __eq__(self, other: object) -> bool:
         return vars(self) == vars(other) if type(other) is type(self) else NotImplemented

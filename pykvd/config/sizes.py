@@ -10,7 +10,7 @@ from typing import Final
 MAX_REQUEST_BYTES: Final = 64 << 20
 #: etcd logs a warning above this.
 RECOMMENDED_REQUEST_BYTES: Final = 10 << 20
-#: Most bytes of a message between members beside its largest entry.
+#: The most bytes of a peer message in addition to its largest entry.
 PEER_OVERHEAD_BYTES: Final = 1 << 20
 #: Added to --max-request-bytes for gRPC messages and watch fragments, as in etcd.
 GRPC_OVERHEAD_BYTES: Final = 512 * 1024

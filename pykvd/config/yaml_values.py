@@ -33,7 +33,7 @@ _BOOLS = dict.fromkeys(("y", "yes", "true", "on"), True) | dict.fromkeys(
     ("n", "no", "false", "off"), False
 )
 _SIZE = re.compile(r"([0-9]{1,20}(?:\.[0-9]{1,20})?) ?([KMGT])(I?)B?", re.IGNORECASE)
-#: Texts with commas whose kind does not say so.
+#: Options that are comma-separated lists although their kind is not a list.
 _LISTS = frozenset({"initial-cluster", "feature-gates"})
 
 
