@@ -114,8 +114,8 @@ def _run(config: Config) -> int:
 def _report(error: ConfigError) -> None:
     """Report an error: wrong syntax as plain text, others as a log line with etcd's level."""
     if isinstance(error, UsageError):
-        question = f"Did you mean --{error.similar}? " if error.similar else ""
-        sys.stderr.write(f"{error}\n{question}`pykvd --help` lists all flags.\n")
+        suggestion = f"Did you mean --{error.similar}? " if error.similar else ""
+        sys.stderr.write(f"{error}\n{suggestion}`pykvd --help` lists all flags.\n")
         return
     with open_log():
         if isinstance(error, ShadowedVariableError):

@@ -1,4 +1,4 @@
-"""Backups from Python: the verbs of `pykvctl backup`.
+"""Backups from Python: the commands of `pykvctl backup`.
 
     import pykvd.backup
 
@@ -6,8 +6,8 @@
         print(stretch.since, stretch.until, stretch.gap)
     pykvd.backup.restore("s3://bucket/cluster", pykvd.backup.Target(data_dir=Path("new.etcd")))
 
-A place is a directory or a URL; `key_file` is what `--backup-key-file` was given. Errors are
-ArchiveError, and RestoreError for a target that cannot be made.
+`place` is a directory or an object store URL; `key_file` is what `--backup-key-file` was given.
+Errors are ArchiveError, and RestoreError for a target that cannot be made.
 """
 
 from pykvd.backup.moments import Restored

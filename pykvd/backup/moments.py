@@ -40,7 +40,7 @@ class Restored:
 
 @dataclass(frozen=True)
 class Moment:
-    """A revision or a time, or else the newest state, of the cluster that is meant.
+    """The point to restore: a revision, a time, or else the newest state.
 
     A time is a datetime or nanoseconds since the epoch. Among several clusters `history` chooses,
     or else `cluster_id`.
@@ -52,7 +52,7 @@ class Moment:
     cluster_id: int = 0
 
     def plan(self, catalog: Catalog) -> Plan:
-        """What to read. Raises ArchiveError."""
+        """Choose the objects to read. Raises ArchiveError."""
         if self.revision is not None and self.at is not None:
             raise ArchiveError("give a revision or a time, not both")
         time_ns = int(self.at.timestamp() * _NS) if isinstance(self.at, datetime) else self.at
@@ -71,7 +71,7 @@ def rebuild_moment(
     whole: bool = True,
     progress: Progress = no_progress,
 ) -> Restored:
-    """Make the data file of a moment in `directory`, going around objects that cannot be read.
+    """Make the data file of a moment in `directory`, avoiding objects that cannot be read.
 
     Unless it must be `whole`, users, roles and leases may be those of a later moment. Raises
     ArchiveError, RestoreError, OSError.
@@ -101,7 +101,7 @@ def rebuild_moment(
 
 
 def _inexact(plan: Plan, found: Rebuilt | None) -> ArchiveError:
-    """The refusal of a moment of which only the keys are known."""
+    """The error for a moment of which only the keys are known."""
     what = f"revision {plan.revision}" if plan.time_ns is None else show_time(plan.time_ns)
     known = max(each.last for each in (plan.snapshot, *plan.logs))
     if found and plan.time_ns is not None:

@@ -100,7 +100,7 @@ class _Builder:
         self._leases = dict(environment.table(LEASE_TABLE))
 
     def apply(self, name: Name, changes: Changes) -> bool:
-        """Apply a log as far as the plan goes; returns whether it goes on. Raises ArchiveError."""
+        """Apply a log up to the plan's end; returns whether to continue. Raises ArchiveError."""
         first = bisect_left(changes.ids, (self._at + 1) << MAIN_SHIFT)
         crc = self._digest.newest.crc
         for record in changes.records[first:]:
@@ -139,7 +139,7 @@ class _Builder:
         for key, _ in self._environment.table(ALARM_TABLE):
             if ALARM.unpack(key)[1] == NOSPACE:
                 entries[ALARM_TABLE, key] = None
-        # The use of quotas is that of the snapshot; without it the first start counts again.
+        # The quota usage is the snapshot's; without it the first start counts again.
         meta = self._environment.table(META_TABLE)
         entries |= {(META_TABLE, key): None for key, _ in meta if key.startswith(QUOTA_USE_KEY)}
         self._environment.write([], [], entries)

@@ -29,7 +29,7 @@ class Part(NamedTuple):
 
 
 class Replay:
-    """For format 2, in which every change has its place in the Raft log."""
+    """Replays format 2, in which every change has its position in the Raft log."""
 
     def __init__(self, environment: Environment, plan: Plan) -> None:
         self._plan = plan
@@ -52,9 +52,9 @@ class Replay:
     def _part(self, name: Name, changes: Changes, at: int) -> Part:
         revision, time_ns = min(self._plan.revision or name.last, name.last), self._plan.time_ns
         first, last, steps = self._entry, name.end, changes.steps
-        for place in range(0, len(steps), STEP) if time_ns is not None else ():
-            if steps[place] > first and steps[place + 1] > (time_ns or 0):
-                last, revision = steps[place] - 1, max(at, steps[place + 2])
+        for offset in range(0, len(steps), STEP) if time_ns is not None else ():
+            if steps[offset] > first and steps[offset + 1] > (time_ns or 0):
+                last, revision = steps[offset] - 1, max(at, steps[offset + 2])
                 break
         self._entry = last
         wanted = (each for each in changes.tables if first < each.entry <= last)
@@ -82,7 +82,7 @@ class Replay:
 
 
 class ReplayOfFormat1(Replay):
-    """For format 1, in which a table change has only a revision.
+    """Replays format 1, in which a table change has only a revision.
 
     The first log of each leader has the tables as it found them, which may be newer than most of
     its records. Where that or a missing time leaves a doubt, the result is `inexact`.
@@ -121,7 +121,7 @@ class ReplayOfFormat1(Replay):
         return Part(revision, entries, is_last)
 
     def _is_stale(self, name: Name, changes: Changes, at: int) -> bool:
-        """Whether a leader wrote it after it was replaced: its successor has all that is in it."""
+        """Whether a deposed leader wrote this log: its successor's logs have all that is in it."""
         if name.last > at:
             return False
         key, takeover = (AUTH_TABLE, REVISION), self._takeover

@@ -49,7 +49,7 @@ class Verified:
 
 
 def list(place: str, *, past: bool = False) -> builtins.list[Stretch]:  # noqa: A001 - the verb
-    """List what can be restored, and the gaps: a cluster at a time, in order.
+    """List what can be restored, and the gaps: cluster by cluster, in order.
 
     `past` adds the revisions before a cluster's oldest snapshot, of which only the keys are known.
     Raises ArchiveError.
@@ -58,7 +58,7 @@ def list(place: str, *, past: bool = False) -> builtins.list[Stretch]:  # noqa: 
 
 
 def _catalog(archive: Archive, place: str, history: str = "") -> Catalog:
-    """Read the catalog; raises ArchiveError if it is empty, as the place is probably wrong.
+    """Read the catalog; raises ArchiveError if it is empty, as the URL is probably wrong.
 
     Also if a part of it cannot be read, because the newest state may be there.
     """
@@ -122,7 +122,7 @@ def restore(
 
 
 def _bump(catalog: Catalog, plan: Plan) -> int:
-    """How far to raise the revision to exceed all in the archive by at least half a bump.
+    """How far to raise the revision to exceed every archived one by at least half a bump.
 
     It is a round number, so that all members get the same one while the archive grows.
     """
@@ -160,7 +160,7 @@ def reading(
     key_file: str | Path = "",
     progress: Progress = no_progress,
 ) -> Iterator[tuple[Restored, Iterator[KeyValue]]]:
-    """As `read`, with an iterator over the pairs, which wait in a file below TMPDIR."""
+    """Like `read`, but with an iterator over the pairs, which are kept in a file below TMPDIR."""
     archive = Archive.open(place, key_file)
     catalog = _catalog(archive, place, moment.history)
     with tempfile.TemporaryDirectory(prefix="pykvd-read-") as name:
@@ -265,8 +265,8 @@ def prune(
 ) -> builtins.list[tuple[str, int]]:
     """Remove what `keep` (as `--backup-keep`) does not keep; returns paths and sizes.
 
-    It applies to every cluster in the place, or to the one with `history`. `locked` is called with
-    the number of objects that the store refuses to remove. Raises ArchiveError.
+    It applies to every cluster in the archive, or to the one with `history`. `locked` is called
+    with the number of objects that the store refuses to remove. Raises ArchiveError.
     """
     try:
         rule = Keep.parse(keep)

@@ -204,7 +204,7 @@ class _Life:
 
     def post(self, step: Callable[[], object]) -> None:
         """Run a step on the loop, if it still runs."""
-        with contextlib.suppress(RuntimeError):  # closed
+        with contextlib.suppress(RuntimeError):  # the loop is closed
             self._loop.call_soon_threadsafe(step)
 
     def end(self, ending: Ending) -> None:

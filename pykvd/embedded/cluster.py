@@ -75,7 +75,7 @@ class ClusterMember(BackgroundServer):
         return self._server.leader_id if self.running and not self.paused else 0
 
     def campaign(self) -> None:
-        """As `Server.campaign`, soon."""
+        """Schedule `Server.campaign` on the member's loop."""
         if self._life:
             self._life.post(self._server.campaign)
 
@@ -118,7 +118,7 @@ class ClusterMember(BackgroundServer):
 
 
 class BackgroundCluster:
-    """Members that found a cluster together. Made by `pykvd.serve_cluster`.
+    """Members that bootstrap a cluster together. Made by `pykvd.serve_cluster`.
 
     Index or iterate it to get its members, each of which can be stopped, killed, paused and
     restarted.
@@ -163,7 +163,7 @@ class BackgroundCluster:
         return [member.config.listen_client_urls[0].authority for member in self.members]
 
     def client(self) -> Client:
-        """A client of all members, over sockets; `cluster[0].client()` is one of one member."""
+        """A client of all members, over sockets; `cluster[0].client()` reaches just one."""
         from pykvd.client import Client  # noqa: PLC0415 - servers run without it
 
         return Client(self.endpoints)
@@ -214,7 +214,7 @@ class BackgroundCluster:
             time.sleep(POLL_INTERVAL)
 
     def partition(self, *groups: Iterable[ClusterMember]) -> None:
-        """Cut the links between groups of members; one in no group is alone. Clients reach all."""
+        """Cut the links between groups; a member in no group is isolated. Clients reach all."""
         sides = [{member.id for member in group} for group in groups]
         for member in self.members:
             side = next((side for side in sides if member.id in side), {member.id})

@@ -220,7 +220,7 @@ class ThreadStream(_Waiting):
             return item
         if item is _INTERRUPTED:
             raise TimeoutError
-        self.heard.put(item)  # the end stays the end
+        self.heard.put(item)  # later receives must see the end too
         self._over(self)
         if item is None:
             return None

@@ -10,7 +10,7 @@ from pykvd.common.keyrange import FROM_KEY
 if TYPE_CHECKING:
     from pykvd.pb import rpc_pb2 as rpc
 
-#: Most cached answers, as in etcd.
+#: The maximum number of cached answers, as in etcd.
 CAPACITY = 2048
 #: Seconds that an answer is valid: other clients may write without this proxy. etcd has no such
 #: limit.

@@ -165,7 +165,7 @@ _TEXTS = {
     "experimental_serializable_ordering": "Never answer a serializable read from an older state "
     "than one before it.",
 }
-#: By the type of the default; durations are the only fractions among the options.
+#: Flag types by the type of the default; durations are the only floats among the options.
 _TYPES: dict[type, click.ParamType[Any]] = {
     str: click.STRING,
     int: click.IntRange(0),

@@ -40,7 +40,7 @@ class Subscriber(Protocol):
     start: int
     #: Lower bound of the revisions still to send; while it has a feed, that may be further.
     next: int
-    #: The newest revision of the store that a member has shown to it; 0 before the confirmation.
+    #: The newest store revision that a member has reported to it; 0 before the confirmation.
     revision: int
     feed: Feed | None
 
@@ -230,9 +230,9 @@ class Feed:
     async def _check_revision(
         self, subscriber: Subscriber, header: rpc.ResponseHeader, key: bytes, known: int
     ) -> None:
-        """Deal with a member that is behind what the client has seen, or the proxy has `known`.
+        """Handle a member that is behind the client's revision, or the proxy's (`known`).
 
-        A linearizable read tells a member that lags from a cluster that was restored.
+        A linearizable read distinguishes a lagging member from a cluster that was restored.
         """
         seen = max(subscriber.revision, self._revision)
         if header.revision >= (seen if self.next else known):
@@ -302,7 +302,7 @@ class Feed:
 
 
 def not_resumed(reason: str) -> RpcError:
-    """The end of a stream whose watches cannot continue; clients log in again and reconnect."""
+    """The error that ends a stream whose watches cannot resume; clients log in and reconnect."""
     return RpcError(Code.UNAVAILABLE, f"grpc-proxy: the watch cannot be resumed: {reason}")
 
 

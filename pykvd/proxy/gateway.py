@@ -115,9 +115,9 @@ async def _check_loop(endpoints: Iterable[Host], host: str, port: int, listen: s
     for endpoint in endpoints:
         for address in await _addresses(endpoint.name, "endpoint"):
             if endpoint.port == port and address in own:
-                place = f"{endpoint.name}:{port}->{address}:{port}"
+                route = f"{endpoint.name}:{port}->{address}:{port}"
                 raise GatewayError(
-                    f"SRV or endpoint ({place}) should not resolve to the gateway listen addr "
+                    f"SRV or endpoint ({route}) should not resolve to the gateway listen addr "
                     f"({listen})"
                 )
 

@@ -133,7 +133,7 @@ class GrpcProxy:
         self._leases.close()
         await self.upstream.close()
 
-    # Calls as they are
+    # Calls that are forwarded unchanged
 
     def _check_passes(self, path: str) -> None:
         if self.namespace.prefix and path not in WITHOUT_KEYS:
@@ -214,7 +214,7 @@ class GrpcProxy:
             methods.RANGE.path, request.SerializeToString(), deadline, metadata
         )
         if not self._note_order(answer) and local:
-            # By a member that is behind the one before it: have the cluster answer.
+            # This member is behind an earlier answer: repeat the read as linearizable.
             request.serializable = False
             answer = await self.upstream.unary(
                 methods.RANGE.path, request.SerializeToString(), deadline, metadata
@@ -230,7 +230,7 @@ class GrpcProxy:
         return answer
 
     def _note_order(self, answer: bytes) -> bool:
-        """Remember how new an answer is; False if one before it was newer, and that matters."""
+        """Record an answer's revision; False with `in_order` if an earlier answer was newer."""
         if not self._in_order:
             return True
         # A message that has only the header does not decode the pairs.

@@ -135,7 +135,7 @@ class _Renewer:
 
     @property
     def ended(self) -> bool:
-        """Whether another one is needed."""
+        """Whether the stream has ended, so that a new one is needed."""
         return self._task.done()
 
     async def renew(self, lease: int) -> bytes:

@@ -28,6 +28,6 @@ WITHOUT_KEYS: Final = frozenset(
 
 
 def outside(what: str) -> RpcError:
-    """The refusal of a request that would reach beyond the namespace."""
+    """The error for a request that would reach beyond the namespace."""
     text = f"grpc-proxy: {what} reaches outside the namespace; send it to a member"
     return RpcError(Code.PERMISSION_DENIED, text)

@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from pykvd.net.http import Head
     from pykvd.proxy.grpc import GrpcProxy
 
-#: Time for the read behind a health check, seconds (etcd's figure).
+#: Timeout of the read behind a health check, in seconds, as in etcd.
 PROBE_TIMEOUT = 1.0
 #: Seconds that a member may take to send its metrics.
 METRICS_TIMEOUT = 5.0

@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     from pykvd.client.wire.tls import TLS
     from pykvd.net.transport.limits import ClientLimits
 
-#: The time limit, in seconds, of calls without a deadline.
+#: The timeout, in seconds, of calls without a deadline.
 LONGEST_CALL: Final = 3600.0
 #: Metadata of a connection, which are not forwarded.
 _OWN: Final = frozenset({"te", "content-type", "user-agent", "host", GATEWAY})

@@ -212,7 +212,7 @@ class _WatchStream:
             watches = self._watches.values()
             feeds = {watch.feed for watch in watches if watch.feed}
             if not watches or not all(watch.feed for watch in watches):
-                return  # as a member, which answers only if all watches are up to date
+                return  # like a member, which answers only if all watches are up to date
             answers = pending = {feed.ask_progress() for feed in feeds}
             while pending and self._rounds == left:
                 _, pending = await asyncio.wait(pending, timeout=PROGRESS_TIMEOUT)
