@@ -5,6 +5,7 @@ It has everything for running a server in a program and for connecting to one:
 - `serve`: a server in its own thread; `serve_cluster`: several.
 - `Server`: a server on the running event loop.
 - `Config`, `URL`: its options, named as the flags of the command `pykvd`.
+- `ForkedError`: raised when a fork of the process uses its parent's server.
 - `Client`, `AsyncClient`: clients of this or any etcd v3 server; `pykvd.client` has the rest.
 
 Importing this package imports nothing else; each name is loaded when it is first used.
@@ -20,6 +21,7 @@ if TYPE_CHECKING:
     from pykvd.config import URL, Config
     from pykvd.embedded.background import BackgroundServer, serve
     from pykvd.embedded.cluster import BackgroundCluster, serve_cluster
+    from pykvd.embedded.door import ForkedError
     from pykvd.server.member import Server
 
     __version__: str
@@ -31,6 +33,7 @@ __all__ = [
     "BackgroundServer",
     "Client",
     "Config",
+    "ForkedError",
     "Server",
     "__version__",
     "serve",
@@ -44,6 +47,7 @@ _HOMES = {
     "BackgroundServer": "pykvd.embedded.background",
     "Client": "pykvd.client",
     "Config": "pykvd.config",
+    "ForkedError": "pykvd.embedded.door",
     "Server": "pykvd.server.member",
     "serve": "pykvd.embedded.background",
     "serve_cluster": "pykvd.embedded.cluster",
@@ -76,7 +80,7 @@ def _load(name: str) -> object:
 
 
 def _refuse_both_distributions() -> None:
-    """They own the same files: installing one mixes releases, and removing one breaks the other."""
+    """Refuse pykvd beside pykvd-client: they own the same files, so each breaks the other."""
     package = os.path.dirname(__file__)
     if not os.path.exists(os.path.join(package, "server", "member.py")):
         return
