@@ -1,4 +1,4 @@
-"""The error for a damaged directory of a member."""
+"""The error for a corrupt data directory."""
 
 ANY_WAY_OUT = (
     "while the other members work: `pykvctl member remove`, then `pykvctl member add`, "
@@ -6,14 +6,14 @@ ANY_WAY_OUT = (
     "`--initial-cluster-state=existing`; if there are no others: move them aside too, and "
     "`pykvctl snapshot restore` a backup"
 )
-#: Why a member cannot be reached whose address answers, but with an empty directory.
+#: The failure reason for a peer whose address answers, but whose data directory is empty.
 NO_DATA = "it has no data, and waits to join"
 
 
 class DamagedError(Exception):
-    """A part of a member's directory is damaged; nothing was changed on disk.
+    """A part of a member's directory is corrupt; nothing was changed on disk.
 
-    `way_out` is advice to the operator; the server puts commands there that can be copied.
+    `way_out` is advice to the operator; the server fills it with commands to paste.
     """
 
     def __init__(self, text: str) -> None:

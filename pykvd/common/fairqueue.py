@@ -23,7 +23,7 @@ class Client(NamedTuple):
 
 
 def client_of(peer: str, user: str = "") -> Client:
-    """The client at the address `peer` (see `transport.Call.peer`); `user` if auth is on."""
+    """The client at the address `peer` (see `net.transport.Call.peer`); `user` if auth is on."""
     return Client(f"user {user}" if user else peer.rpartition(":")[0] or peer, peer)
 
 
@@ -31,7 +31,7 @@ class _Shares:
     """One level: orders the waiting keys by the service that they have had, in virtual time."""
 
     def __init__(self) -> None:
-        #: The service of the last key that was first; a key that returns has at least this.
+        #: The service of the key last returned by `first`; a key that re-enters starts no lower.
         self._floor = 0.0
         #: Where unknown keys start. It rises with every charge, or a stream of new keys would
         #: always be ahead of an old one.
@@ -78,7 +78,7 @@ class _Shares:
         heapify(self._waiting)
 
     def charge(self, key: str, cost: float) -> None:
-        """Count service; it is free while no key waits."""
+        """Charge a key for service; nothing is charged while no key waits."""
         if self._waiting:
             self._served[key] = self._served.get(key, self._start) + cost
             self._start += cost / (len(self._waiting) + 1)
@@ -96,7 +96,7 @@ class FairQueue(Generic[T]):
 
     def __init__(self) -> None:
         self._shares = _Shares()
-        #: Those with items.
+        #: The tenants that have queued items.
         self._tenants: dict[str, _Tenant[T]] = {}
         self._length = 0
 

@@ -12,19 +12,19 @@ LOG = 2
 STORE = 2
 """In the store's table `meta`."""
 SNAPSHOT = 2
-"""Also there, because a snapshot file is a copy of the store with a digest behind it."""
+"""Also in `meta`, because a snapshot file is a copy of the store followed by a digest."""
 BACKUP = 2
 """In the name and the head of every object of an archive."""
 
 
 class NewerFormatError(Exception):
-    """A file needs a newer pykvd. It is undamaged, and nothing was changed."""
+    """A file needs a newer pykvd. It is intact, and nothing was changed."""
 
-    def __init__(self, place: object, version: int, known: int, what: str = "") -> None:
+    def __init__(self, source: object, version: int, known: int, what: str = "") -> None:
         """`what` is an unknown part; if it is given, `version` is a lower bound."""
         number = f"{version} or later" if what else str(version)
         super().__init__(
-            f"{place} was written by a newer pykvd, version {number} of its format"
+            f"{source} was written by a newer pykvd, version {number} of its format"
             f"{f' ({what})' if what else ''}, and this one knows version {known}: the data are "
             "whole and unchanged; start the newer pykvd again"
         )

@@ -28,7 +28,7 @@ class Histogram:
     def __init__(self, bounds: Sequence[float] = ()) -> None:
         """`bounds` ascend; larger values go to one more bucket.
 
-        Unpickling a compiled one calls this without arguments.
+        Unpickling a compiled histogram calls this without arguments.
         """
         self.bounds = bounds
         self.counts = [0] * (len(bounds) + 1)

@@ -10,7 +10,7 @@ class Level(IntEnum):
     """A feature level; its number is also that of the formats of log, store and snapshots."""
 
     BASE = 1
-    """What 0.1.0 and 0.2.0 both apply. They publish no level."""
+    """The features common to 0.1.0 and 0.2.0, which publish no level."""
     V0_3 = 2
     """What 0.3.0 adds."""
 

@@ -7,7 +7,7 @@ from pykvd.pb import rpc_pb2 as rpc
 
 
 def entering(key: bytes, lease: int, value: bytes, oldest: rpc.RangeRequest) -> rpc.TxnRequest:
-    """Make a contender's key, or find it; `oldest` reads the key that holds the name."""
+    """Create a contender's key, or read it if it exists; `oldest` reads the holder's key."""
     put = rpc.PutRequest(key=key, value=value, lease=lease)
     holder = rpc.RequestOp(request_range=oldest)
     return rpc.TxnRequest(
@@ -18,7 +18,7 @@ def entering(key: bytes, lease: int, value: bytes, oldest: rpc.RangeRequest) -> 
 
 
 def entered(answer: rpc.TxnResponse) -> tuple[int, bool]:
-    """The revision that created the contender's key, and whether it holds the name."""
+    """The revision that created the contender's key, and whether the contender is the holder."""
     revision = answer.header.revision
     if not answer.succeeded:
         revision = answer.responses[0].response_range.kvs[0].create_revision
@@ -27,7 +27,7 @@ def entered(answer: rpc.TxnResponse) -> tuple[int, bool]:
 
 
 def leaving(key: bytes, revision: int) -> rpc.TxnRequest:
-    """Delete a contender's key unless it is a later one."""
+    """Delete a contender's key, unless it was created again after `revision`."""
     delete = rpc.DeleteRangeRequest(key=key)
     return rpc.TxnRequest(
         compare=[created(key, revision)],

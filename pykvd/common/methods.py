@@ -14,8 +14,8 @@ from google.protobuf.message import Message
 from pykvd.pb import quota_pb2
 from pykvd.pb import rpc_pb2 as rpc
 
-#: Target of a comparison beside etcd's: the revision of the whole store, given as `mod_revision`.
-#: A transaction can so depend on nothing having changed. etcd takes an EQUAL of it to be true.
+#: pykvd extension: a compare target for the revision of the whole store, given as `mod_revision`.
+#: It lets a transaction require that nothing has changed. etcd treats EQUAL as always true.
 STORE_REVISION = 100
 
 Req = TypeVar("Req", bound=Message)

@@ -1,4 +1,4 @@
-"""Has Python load the sources of this package where compiled modules lie beside them.
+"""Makes Python import this package's sources instead of the compiled modules beside them.
 
 `pykvd/__init__.py` imports it if PYKVD_PURE=1 is set, before any other module of the package.
 """

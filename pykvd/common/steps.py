@@ -1,7 +1,8 @@
 """Long work as generators, so that the event loop can run between two steps of it.
 
 A step is bounded by items and bytes, not by a clock: the code that does the work stays pure, and
-its result does not depend on where it pauses. The caller decides how many steps run in one turn.
+its result does not depend on where it pauses. The caller decides how many steps run in one loop
+iteration.
 """
 
 import io
@@ -52,7 +53,7 @@ def finish(work: Generator[object, None, T]) -> T:
 
 
 def fitting(items: list[bytes], size: int) -> int:
-    """How many of the first items have at most `size` bytes together; at least one, if any."""
+    """The number of leading items that fit in `size` bytes; at least one, if there are any."""
     if sum(map(len, items)) <= size:
         return len(items)
     return max(1, bisect_right(list(accumulate(map(len, items))), size))
@@ -69,7 +70,7 @@ def portions(items: list[bytes], step: int) -> Iterator[list[bytes]]:
 
 
 def joined(pieces: list[bytes], budget: Budget) -> Work[bytes]:
-    """Join pieces, of which none is much larger than a request; the list is used up."""
+    """Join pieces, none much larger than a request, in steps; consumes the list."""
     size = sum(map(len, pieces))
     if size <= budget.step * ITEM_BYTES:
         return b"".join(pieces)
@@ -85,8 +86,8 @@ def joined(pieces: list[bytes], budget: Budget) -> Work[bytes]:
 def in_order(keys: Iterable[bytes], step: int) -> Iterator[list[bytes]]:
     """Sort keys; yields one portion a step, an empty one while none is ready.
 
-    The keys are taken in the first step. Runs of them are sorted, and then merged up to a key that
-    no run has many keys before.
+    The keys are taken in the first step. They are sorted in runs, and the runs are merged a bounded
+    number of keys at a time.
     """
     runs: list[list[bytes]] = []
     for run in portions(list(keys), _SORTED_STEPS * step):
@@ -96,7 +97,7 @@ def in_order(keys: Iterable[bytes], step: int) -> Iterator[list[bytes]]:
         runs.append(run)
     starts = [0] * len(runs)
     share = max(1, _SORTED_STEPS * step // max(1, len(runs)))
-    while left := [place for place, run in enumerate(runs) if starts[place] < len(run)]:
+    while left := [position for position, run in enumerate(runs) if starts[position] < len(run)]:
         last = min(runs[each][min(starts[each] + share, len(runs[each])) - 1] for each in left)
         merged: list[bytes] = []
         for each in left:

@@ -1,4 +1,4 @@
-"""What differs between Linux and macOS, and which machines the files' layout fits."""
+"""Differences between Linux and macOS, and a check that the machine fits the file layout."""
 
 import errno
 import fcntl

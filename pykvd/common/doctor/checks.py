@@ -11,18 +11,18 @@ from pykvd.common.doctor.facts import Facts, MemberFacts
 from pykvd.common.gotext.numbers import human_bytes
 
 DAY_S = 86400
-#: A write that is outstanding for so many seconds counts as hung.
+#: A write that is outstanding for this many seconds counts as hung.
 HUNG_S = 5.0
-#: Histograms of the disk, and the p99 in seconds from which they count as slow.
+#: Disk latency histograms, each with the p99 in seconds that counts as slow.
 SLOW_DISK = (
     ("etcd_disk_wal_fsync_duration_seconds", "log syncs", 0.5),
     ("etcd_disk_backend_commit_duration_seconds", "store commits", 1.0),
 )
-#: The median round trip from which a link counts as slow: the default heartbeat interval.
+#: The median round-trip time at which a link counts as slow: the default heartbeat interval.
 SLOW_LINK_S = 0.1
 #: Entries of the log that a member may be behind.
 LAG = 1000
-#: Shares of the quota from which there is a warning, and from which it is critical.
+#: The fractions of the quota at which use is a warning, and at which it is critical.
 FILLING, FULL = 0.8, 0.95
 #: Revisions of history that call for a compaction, if there was none for a week.
 HISTORY = 100_000
@@ -48,7 +48,7 @@ class Severity(IntEnum):
 
 
 class Finding(NamedTuple):
-    """The result of a check; commands in `advice` stand between backticks."""
+    """The result of a check; commands in `advice` are in backticks."""
 
     severity: Severity
     text: str
@@ -169,7 +169,7 @@ def lag(facts: Facts) -> Iterator[Finding]:
 
 
 def quota(facts: Facts) -> Iterator[Finding]:
-    """The room below the quota, on the member that has the least."""
+    """Free space below the quota, on the member that has the least."""
     limited = [each for each in facts.members if each.quota]
     if not limited:
         return
@@ -244,7 +244,7 @@ def _backup_age(member: MemberFacts) -> float | None:
 
 
 def certificates(facts: Facts) -> Iterator[Finding]:
-    """Certificates near their end; of a file of CAs the one that lasts longest counts."""
+    """Certificates that expire soon; in a CA bundle only the last one to expire counts."""
     ends: list[tuple[float, str]] = []
     for each in facts.members:
         files = defaultdict(list)
@@ -303,7 +303,7 @@ def _is_public(url: str) -> bool:
         return True
 
 
-#: Programs know a check by the name of its function.
+#: A check's function name is its name in machine-readable output.
 CHECKS: tuple[Callable[[Facts], Iterator[Finding]], ...] = (
     *(leader, members, alarms, disks, links, lag, quota),
     *(compaction, backups, certificates, releases, exposure),

@@ -135,7 +135,7 @@ class Facts:
         return member.answers or any(self.seen(member, "etcd_network_active_peers", "Remote"))
 
     def seen(self, member: MemberFacts, metric: str, label: str) -> list[float]:
-        """The values that the other members have for a member, whose ID is in `label`."""
+        """The values that other members report for a member, whose ID is in `label`."""
         return [
             value
             for other in self.members

@@ -6,12 +6,12 @@ from pykvd.common.gotext.quoting import quote
 
 _PREFIXED = {"0x": 16, "0o": 8, "0b": 2}
 _DIGITS = re.compile(r"[0-9a-z]+", re.ASCII)
-#: An unsigned integer as Go's source code has it: `10`, `0x0a`, `0o12`, `012`, `1_000`.
+#: An unsigned integer literal of Go: `10`, `0x0a`, `0o12`, `012`, `1_000`.
 _LITERAL = re.compile(
     r"0x_?[0-9a-f]+(_[0-9a-f]+)*|0b_?[01]+(_[01]+)*|0o?_?[0-7]+(_[0-7]+)*|[1-9][0-9]*(_[0-9]+)*|0",
     re.ASCII,
 )
-#: More than 64 bits have in any base; Python reads no integers of several thousand digits.
+#: More digits than 64 bits need in any base; Python refuses integers of several thousand digits.
 _MAX_DIGITS = 70
 _TRUE = frozenset({"1", "t", "T", "TRUE", "true", "True"})
 _FALSE = frozenset({"0", "f", "F", "FALSE", "false", "False"})

@@ -28,7 +28,7 @@ def quote(value: bytes | str) -> str:
 
 
 def visible(text: str) -> str:
-    """`text` with escapes for what does not print: line breaks and what commands a terminal."""
+    """Escape unprintable characters, such as line breaks and terminal control codes."""
     if text.isprintable():
         return text
     return "".join(char if char.isprintable() else _escape(char) for char in text)

@@ -74,7 +74,7 @@ class Logger:
         self._logger = logger
 
     def enabled(self, level: int) -> bool:
-        """Whether records of a level of `logging` are written; asked before costly fields."""
+        """Whether a level of `logging` is enabled; check it before computing costly fields."""
         return self._logger.isEnabledFor(level)
 
     def debug(self, text: str, /, **fields: object) -> None:
@@ -127,7 +127,7 @@ class JsonFormatter(logging.Formatter):
 
 
 class ConsoleFormatter(logging.Formatter):
-    """For people: the same separated by tabs, with the fields as a JSON object at the end."""
+    """For people: the same parts separated by tabs, with the fields as a JSON object last."""
 
     def format(self, record: logging.LogRecord) -> str:
         """The line for `record`, followed by its traceback."""
@@ -209,7 +209,7 @@ def open_log(
 
 
 class _StreamHandler(logging.StreamHandler[TextIO]):
-    """A standard stream; ignores that its reader has closed it."""
+    """A standard stream; ignores errors after its reader has closed it."""
 
     def handleError(self, record: logging.LogRecord) -> None:  # noqa: N802 - inherited
         if not isinstance(sys.exc_info()[1], BrokenPipeError):
@@ -230,7 +230,7 @@ def _open_handler(output: str, rotation: RotationConfig | None) -> logging.Handl
 
 
 def _printable(text: str) -> str:
-    """Escape as JSON does what could end a line or control a terminal: clients choose names."""
+    """JSON-escape line breaks and terminal control codes, since clients choose names."""
     if text.isprintable():
         return text
     return "".join(each if each.isprintable() else json.dumps(each)[1:-1] for each in text)
