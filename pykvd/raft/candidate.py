@@ -14,7 +14,7 @@ if TYPE_CHECKING:
 
 
 class Candidate(RoleState):
-    """A campaign, or with `pre_vote` the question whether one could be won.
+    """A campaign, or with `pre_vote` a poll of whether a campaign could be won.
 
     A candidate's own vote is a promise like the others and counts once it is durable. A pre-vote is
     not a promise and counts at once.

@@ -2,7 +2,7 @@
 
 All integers are big-endian. A message is a fixed head, then `context`, then the snapshot if the
 flag says so (head, configuration, data), then the entries (head and data each). Every length is
-checked against the remaining bytes, so that a damaged message raises an error instead of being
+checked against the remaining bytes, so that a corrupt message raises an error instead of being
 misread.
 """
 
@@ -25,7 +25,7 @@ _ENTRY = struct.Struct(">QQBI")
 _REJECT = 1
 _HAS_SNAPSHOT = 2
 _TRUNCATED = "message: truncated"
-#: By number, which is faster than calling the enumerations.
+#: A lookup by number is faster than calling the enums.
 _KINDS = {int(kind): kind for kind in MessageKind}
 _ENTRY_KINDS = {int(kind): kind for kind in EntryKind}
 

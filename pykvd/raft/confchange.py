@@ -1,4 +1,4 @@
-"""The arithmetic of membership change (section 6, thesis 4): pure functions of `ConfState`.
+"""Computes membership changes (section 6, thesis 4): pure functions of `ConfState`.
 
 A simple change adds or removes at most one voter, so that the majorities of the old and the new
 configuration overlap (thesis 4.1). Any other goes through a joint configuration, in which both

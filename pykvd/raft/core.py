@@ -207,7 +207,7 @@ class Raft:
         self.role.step(message)
 
     def _maybe_commit_by_vote(self, message: Message) -> None:
-        """Advance the commit index by that in a refused vote, if our log has the entry."""
+        """Adopt the commit index in a vote rejection, if our log has that entry."""
         log = self.log
         if self.role.kind is Role.LEADER or not log.matches(message.commit, message.log_term):
             return
@@ -331,7 +331,7 @@ class Raft:
         """Switch to the configuration after `change`, which is committed and being applied."""
         first = self.log.entries[0] if self.log.entries else None
         if not self.conf.voters and first is not None and first.kind is not EntryKind.CONF_CHANGE:
-            # Without the configuration before the change this member would believe to be the whole
+            # Without the previous configuration this member would take itself for the whole
             # cluster.
             raise InvariantError("the log has a membership change, but no configuration before it")
         self._change_conf(confchange.apply_change(self.conf, change))

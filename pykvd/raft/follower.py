@@ -43,7 +43,7 @@ class Follower(RoleState):
         raft, log = self.raft, self.raft.log
         raft.follow(message.sender)
         if message.index < log.commit:
-            # Delayed: our log already has everything in it.
+            # A delayed append: our log already has all its entries.
             self._accept(log.commit)
             return
         previous = EntryId(message.index, message.log_term)

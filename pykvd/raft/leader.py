@@ -21,7 +21,7 @@ from pykvd.raft.types import NONE, Entry, EntryKind, ReadState, Role
 if TYPE_CHECKING:
     from pykvd.raft.core import Raft
 
-#: Membership changes of followers that may wait for an earlier one.
+#: Most membership changes from followers that may wait for an earlier change.
 MAX_EARLY_CHANGES: Final = 16
 #: Data of followers' proposals that may wait for the end of a transfer, in bytes.
 MAX_HELD_BYTES: Final = 64 << 20
@@ -176,7 +176,7 @@ class Leader(RoleState):
         for entry in message.entries:
             early = entry.kind is EntryKind.CONF_CHANGE and self._changing
             if early and len(self._early_changes) < MAX_EARLY_CHANGES:
-                # A follower that has applied the change before cannot know that we have not.
+                # The follower has applied the previous change, and cannot know that we have not.
                 self._early_changes.append((message.sender, entry))
             else:
                 self._propose_for(message.sender, entry)
@@ -284,7 +284,7 @@ class Leader(RoleState):
         return bool(self.raft.reads.waiting) and self.raft.log.commit >= self.term_start
 
     def _start_reads(self) -> None:
-        """Make one round of all waiting reads (steps 2 and 3)."""
+        """Start one confirmation round for all waiting reads (steps 2 and 3)."""
         raft = self.raft
         number = raft.reads.start_round(raft.log.commit)
         raft.reads.acknowledge(raft.id, number)

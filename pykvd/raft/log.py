@@ -88,7 +88,7 @@ class RaftLog:
             self.entries.append(entry)
 
     def _commit_implied_by_conf_changes(self) -> int:
-        """The index of the last but one conf change in the log, which must be committed.
+        """The index of the second-to-last conf change in the log, which must be committed.
 
         A leader appends a change only when it has applied the one before. This matters after a
         crash that lost the commit index, because members must never be two changes apart.

@@ -1,7 +1,7 @@
 """The voters and learners of a cluster (`ConfState`), and requests to change them (`ConfChange`).
 
 Both are values with a binary encoding, because they travel in log entries, snapshots and the
-member's own disk. The arithmetic of applying a change is in `confchange`.
+member's own disk. `confchange` applies changes.
 """
 
 from __future__ import annotations

@@ -33,8 +33,10 @@ class MessageKind(IntEnum):
     `CAMPAIGN_TRANSFER` if the leader asked for this election (thesis 4.2.3)."""
     VOTE_RESPONSE = 4
     """Grants the vote unless `reject`. A refusal carries the voter's last committed entry
-    (`commit`, `log_term`). A candidate that has that entry may need to know (thesis 4.2.2:
-    the change that removed the last leader may be committed, and only that leader knows)."""
+    (`commit`, `log_term`). A candidate that has that entry may need to learn that it is committed
+    (thesis 4.2.2: the change that removed the last leader may be committed, and only that leader
+    knows).
+    """
     PRE_VOTE = 5
     """Ask for a promise to vote. As VOTE; `term` is that of the intended campaign (thesis 9.6)."""
     PRE_VOTE_RESPONSE = 6

@@ -16,7 +16,7 @@ if TYPE_CHECKING:
     from pykvd.raft.membership import ConfState
 
 UNBOUNDED = (1 << 64) - 1
-"""The index that a majority of no voters has reached."""
+"""The majority index of an empty set of voters: it constrains nothing."""
 
 
 class VoteResult(IntEnum):

@@ -90,7 +90,7 @@ class RawNode:
         self._raft.campaign()
 
     def delay_campaigns(self, timeouts: int) -> None:
-        """Wait this many election timeouts longer without a leader, so that others win first."""
+        """Delay campaigns by this many election timeouts, so that other members win first."""
         self._raft.campaign_delay = timeouts * self._raft.config.election_ticks
 
     def propose(self, data: bytes) -> None:
@@ -208,7 +208,7 @@ class RawNode:
     def persisted(self, ready_number: int) -> None:
         """Report that everything to write in Readys up to `ready_number` is durable.
 
-        Only then this member counts its own entries and its own vote.
+        Only then does this member count its own entries and its own vote.
         """
         if ready_number > self._number:
             raise InvariantError(f"Ready {ready_number} was never handed out")
@@ -264,7 +264,7 @@ class RawNode:
         return self._raft.log.term(index)
 
     def entries(self, after: int, last: int) -> list[Entry] | None:
-        """The entries after one index up to another; None if the log does not have all."""
+        """The entries after one index up to another; None if the log lacks any of them."""
         log = self._raft.log
         if after < log.offset or last > log.last_index:
             return None

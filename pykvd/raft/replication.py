@@ -151,7 +151,7 @@ class Replication:
             raft.logger.debug("%x sends no snapshot to %x: it is not active", raft.id, peer)
             return False
         if progress.transferring:
-            # With two at a time the end of one could be taken for that of the other.
+            # With two snapshots in flight, the end of one could be taken for the end of the other.
             raft.logger.debug("%x is still sending a snapshot to %x", raft.id, peer)
             return False
         index = raft.log.applied
@@ -208,7 +208,7 @@ class Replication:
             if index == progress.match:
                 progress.become_replicate()
         elif progress.state is ProgressState.SNAPSHOT:
-            # Any snapshot is enough after which our log has all entries; the driver may have sent a
+            # Any snapshot will do if our log has all entries after it; the driver may have sent a
             # newer one.
             if progress.match >= min(progress.pending_snapshot, self.raft.log.offset):
                 progress.become_replicate()
