@@ -1,7 +1,7 @@
-"""Advice for a member with a damaged directory, as commands that can be copied.
+"""Recovery advice for a corrupt data directory, as commands to paste.
 
 A member of a cluster is replaced: with an incomplete log it must not vote. A lone member is
-restored, from its own store if that is sound, else from a backup.
+restored, from its own store if that is intact, else from a backup.
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ if TYPE_CHECKING:
 def advise(config: Config, error: DamagedError, members: Sequence[Member] = ()) -> None:
     """Add the advice for this member to `error`.
 
-    `members` are those of a store that is open, which cannot be read here.
+    Pass `members` if the store is open, because it cannot be read here then.
     """
     directory = directory_of(config)
     store = _store_file(directory)
@@ -88,18 +88,18 @@ def _own_urls(config: Config) -> str:
 def _restoring(config: Config, source: list[str], members: dict[str, str]) -> str:
     """The command that restores this member's directory."""
     cluster = ",".join(f"{name}={url}" for name, urls in members.items() for url in urls.split(","))
-    places = [f"--data-dir={config.data_dir}"]
+    directories = [f"--data-dir={config.data_dir}"]
     if config.wal_dir:
-        places.append(f"--wal-dir={config.wal_dir}")
+        directories.append(f"--wal-dir={config.wal_dir}")
     return _typed(
         *("pykvctl", "snapshot", "restore", *source, f"--name={config.name}"),
         *(f"--initial-cluster={cluster}", f"--initial-advertise-peer-urls={_own_urls(config)}"),
-        *places,
+        *directories,
     )
 
 
 def _typed(*words: str) -> str:
-    """A command as it is typed in a shell."""
+    """Quote a command for a shell."""
     return shlex.join(words)
 
 
@@ -109,7 +109,7 @@ def _quoted(*commands: str) -> str:
 
 def _aside(directory: Directory) -> tuple[list[str], Path]:
     """Commands that set the data aside, and the new path of the member's folder."""
-    kept, kept_log = directory.places_aside()
+    kept, kept_log = directory.paths_aside()
     commands = [_typed("mv", str(directory.member), str(kept))] if directory.member.exists() else []
     if directory.has_own_log_directory and directory.wal.exists():
         commands.append(_typed("mkdir", str(kept_log)))
@@ -125,7 +125,7 @@ def _store_file(directory: Directory) -> Path | None:
 
 
 def _read_members(file: Path) -> list[Member]:
-    """The members in a store; none if it is damaged."""
+    """The members in a store; none if it is corrupt."""
     try:
         check_pages(file)
         environment = Environment(file, readonly=True)

@@ -1,7 +1,7 @@
 """Moves unusable data of a member aside, so that it can join as a new one.
 
 Nothing is deleted. If there is such data beside a directory, its cluster exists already: the member
-may only join it, and never found another one. A member that was told to leave stays out.
+may only join it, and never bootstrap another. A member that was asked to leave stays out.
 """
 
 from __future__ import annotations
@@ -19,16 +19,16 @@ from pykvd.store.wal.log import SUFFIX
 if TYPE_CHECKING:
     from pykvd.config import Config
 
-#: Seconds between two looks of a member that has left for its permission to return.
+#: Seconds between checks of whether a member that has left may return.
 LOOK_INTERVAL = 1.0
 
 _log = get_logger("server")
 
 
 def may_rejoin(config: Config, reason: BaseException) -> bool:
-    """Whether the options allow to join anew after this end of a start."""
+    """Whether the options allow rejoining as a new member after this error."""
     if config.force_new_cluster:
-        return False  # these data are the last that the cluster has
+        return False  # this is the cluster's last copy of the data
     if isinstance(reason, DamagedError):
         return config.on_damage == "rejoin"
     return bool(config.join)
@@ -40,7 +40,7 @@ def left_file(config: Config) -> Path:
 
 
 async def stay_out(config: Config, stop: asyncio.Task[bool]) -> bool:
-    """Wait for as long as a member that has left may not return; False if `stop` ends first."""
+    """Wait until a member that has left may return; False if `stop` finishes first."""
     path = left_file(config)
     if path.exists():
         _log.warn(
@@ -56,7 +56,7 @@ def set_aside(config: Config, reason: BaseException) -> None:
     """Rename the member's directory, and move its log if that is elsewhere. Raises OSError."""
     wal = Path(config.wal_dir) if config.wal_dir else None
     directory = Directory.of(Path(config.data_dir), wal)
-    kept, kept_log = directory.places_aside()
+    kept, kept_log = directory.paths_aside()
     with DataDirLock(directory.member):
         segments = directory.wal.glob(f"*{SUFFIX}") if directory.has_own_log_directory else ()
         for segment in sorted(segments):
@@ -72,5 +72,5 @@ def set_aside(config: Config, reason: BaseException) -> None:
 
 
 def was_set_aside(config: Config) -> bool:
-    """Whether an earlier life of this member was in a cluster."""
+    """Whether this member has set data aside, and so was in a cluster before."""
     return any(Path(config.data_dir).glob(f"member.{ASIDE}*"))

@@ -1,4 +1,4 @@
-"""What a member tells its peers about its feature level and its cluster's identity. Pure.
+"""The feature level and cluster identity that a member announces to its peers. Pure.
 
 Both decide whether two members may exchange Raft messages at all (docs/adr/0013-feature-levels.md).
 """
@@ -14,18 +14,18 @@ _LEFT_OVER = (
 
 
 class Announcement(NamedTuple):
-    """A member's state as it tells it to one peer. The defaults stand for 0.1.0 and 0.2.0."""
+    """A member's state as announced to one peer. The defaults stand for 0.1.0 and 0.2.0."""
 
     level: int = Level.BASE
-    """The agreed level, as far as it has applied the log."""
+    """The cluster's feature level at the member's applied index."""
     highest: int = Level.BASE
     """The highest level that it can apply."""
     holds: bool = False
     """Whether it runs with --hold-level."""
     identity: str = ""
-    """Of its cluster; empty in a new member, and in a cluster of 0.2.0 until its level rises."""
+    """The cluster's identity; empty in a new member, or a 0.2.0 cluster until its level rises."""
     started: bool = False
-    """Whether its store on disk has its own name: then it has taken part in a cluster."""
+    """Whether its store on disk has its own name, which proves that it was in a cluster."""
     peer_started: bool = False
     """Whether the peer has published its name in this member's cluster."""
     former: tuple[str, ...] = ()
@@ -33,7 +33,7 @@ class Announcement(NamedTuple):
 
     @property
     def is_silent(self) -> bool:
-        """Whether the member is of a release that announces nothing."""
+        """Whether the member runs a release that announces nothing."""
         return self.highest == Level.BASE
 
     @property
@@ -43,7 +43,7 @@ class Announcement(NamedTuple):
 
 
 def is_foreign(own: Announcement, other: Announcement) -> bool:
-    """Whether `other` is of a cluster that has no history in common with ours."""
+    """Whether `other` belongs to a cluster that shares no history with ours."""
     return bool(own.identity and other.identity) and other.identity not in (
         own.identity,
         *own.former,
@@ -69,7 +69,7 @@ def refusal(receiver: Announcement, sender: Announcement) -> str:
 
 
 def _disagree(identified: Announcement, other: Announcement) -> bool:
-    """Whether a member without an identity cannot be one that only lags behind `identified`."""
+    """Whether `other` has no identity, and lagging behind `identified` cannot explain that."""
     if not identified.identity or other.identity or other.is_silent:
         return False
     if other.started:

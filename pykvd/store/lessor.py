@@ -16,7 +16,7 @@ from pykvd.common.steps import STEP
 
 #: etcd's bound on a TTL, in seconds.
 MAX_TTL = 9_000_000_000
-#: The queue may always have this many entries of revoked leases.
+#: The queue is rebuilt when it has this many entries more than twice the number of leases.
 LEFTOVERS = 100
 TTL_BOUNDS = exponential(1, 2, 24)
 
@@ -74,7 +74,8 @@ class Lessor:
         # (due, id). A renewal only changes Lease.expiry; an entry that comes up too early is put
         # back with the newer time. Entries that differ from their lease's `due` are outdated.
         self._queue: list[tuple[float, int]] = []
-        #: Leases whose clocks `promote` has left to `start_clocks`, and from when those run.
+        #: Leases whose clocks `promote` has left for `start_clocks`, and the time that they run
+        #: from.
         self._unstarted: list[Lease] = []
         self._promoted = 0.0
         self.granted = self.revoked = self.renewed = 0
@@ -164,14 +165,14 @@ class Lessor:
     def promote(self, now: float, grace: float) -> None:
         """Start to expire leases, as the leader: every lease gets its time plus a grace period.
 
-        Of many leases only some clocks are started here, the others by `start_clocks`.
+        If there are many leases, only some clocks start here; `start_clocks` starts the rest.
         """
         self.primary = True
         self._unstarted, self._promoted = list(self.leases.values()), now + grace
         self.start_clocks()
 
     def start_clocks(self) -> bool:
-        """Start some clocks as of the promotion; returns whether more are left."""
+        """Start some clocks, backdated to the promotion; returns whether more are left."""
         for lease in self._unstarted[-STEP:]:
             lease.recording = 0
             # A renewal may have started it.
@@ -204,7 +205,7 @@ class Lessor:
     def expired(self, now: float, limit: int) -> list[int]:
         """Up to `limit` leases whose time is over, in order of expiry; each is reported once.
 
-        It examines at most STEP leases more, which were renewed; `has_due` tells whether others
+        It also examines at most STEP renewed leases; `has_due` tells whether others
         wait. A lease whose revoke fails is put back with `retry`.
         """
         found: list[int] = []
@@ -249,9 +250,9 @@ class Lessor:
     def to_checkpoint(
         self, now: float, at_least: float, among: Iterable[Lease] | None = None
     ) -> list[tuple[int, int]]:
-        """`(id, remaining)` of those of all leases, or of `among`, with over `at_least` s left.
+        """`(id, remaining)` of the leases (all, or `among`) with over `at_least` seconds left.
 
-        Without the grace period of a promotion, or it would accumulate from leader to leader.
+        The grace period of a promotion is left out, or it would accumulate from leader to leader.
         """
         return [
             (lease.id, min(lease.ttl, ceil(lease.expiry - now)))
@@ -264,8 +265,8 @@ def _by_expiry(leases: list[Lease], step: int) -> Iterator[list[int]]:
     runs = []
     for start in range(0, len(leases), step):
         some = enumerate(leases[start : start + step], start)
-        runs.append(sorted((lease.expiry, place) for place, lease in some))
+        runs.append(sorted((lease.expiry, position) for position, lease in some))
         yield []
     order = merge(*runs)
-    while ids := [leases[place].id for _, place in islice(order, step)]:
+    while ids := [leases[position].id for _, position in islice(order, step)]:
         yield ids

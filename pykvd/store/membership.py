@@ -57,7 +57,7 @@ class Action(IntEnum):
 
 
 class MemberChange(NamedTuple):
-    """A change of one member, with the member that proposed it and the number there.
+    """A change of one member, with its proposer and the proposer's sequence number.
 
     ADD uses all of `member`, UPDATE its id and peer URLs, the others its id.
     """
@@ -138,7 +138,7 @@ class Membership:
         return self.members[member.id]
 
     def can_add_voter(self) -> bool:
-        """Whether enough members have started for a new voter not to endanger the majority.
+        """Whether the started voters are still a majority after adding a voter.
 
         A cluster of one started voter may always grow (etcd's strict reconfiguration check).
         """
@@ -164,7 +164,7 @@ class Membership:
 def member_id(peer_urls: Iterable[str], token: str) -> int:
     """The id of a member: SHA-1 over its sorted peer URLs and a text.
 
-    For a founding member the text is the cluster token, for an added one the time in nanoseconds.
+    For an initial member the text is the cluster token, for an added one the time in nanoseconds.
     """
     text = "".join(sorted(peer_urls)) + token
     return int.from_bytes(sha1(text.encode(), usedforsecurity=False).digest()[:8], "big")

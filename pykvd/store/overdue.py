@@ -12,8 +12,9 @@ GROUP_S = 0.5
 class Overdue:
     """Expired leases that wait for their revoke.
 
-    The groups take turns, so a lease does not wait for a crowd that ended before it. Within a
-    group leases with keys come first, and of those the short ones: locks and registrations.
+    The groups take turns, so a lease does not wait for a mass of leases that expired before it.
+    Within a group leases with keys come first, and of those the short ones: locks and
+    registrations.
     """
 
     def __init__(self) -> None:

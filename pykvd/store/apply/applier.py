@@ -90,7 +90,7 @@ class Applier:
         self.large_changes = LARGE_CHANGES
         #: Called after the last change of a large write, which pauses until it returns True.
         self.may_show: Callable[[], bool] = lambda: True
-        #: The changes that the write in progress will make, where that is known before.
+        #: The number of changes that the write in progress will make, if known in advance.
         self._expected = 0
         self._clock = clock
         self._min_lease_ttl = min_lease_ttl
@@ -183,9 +183,9 @@ class Applier:
         return outcome if isinstance(outcome, bytes) else finish(outcome)
 
     def start(self, command: Command, request: Request, caller: Identity | None = None) -> Outcome:
-        """As `apply`, but of a long command it runs one step and returns the others.
+        """Like `apply`, but run only the first step of a long command and return the rest.
 
-        They may raise RpcError too, and must all be run before the next command starts.
+        The remaining steps may raise RpcError too, and must all run before the next command starts.
         """
         if type(request) in CONVERTERS:
             request = CONVERTERS[type(request)](request)
@@ -245,7 +245,7 @@ class Applier:
                 listener(self.store.revision, events)
 
     def changed(self, time_ns: int, before: int) -> None:
-        """Note, now and then, that the revision was `before` until a batch made at `time_ns`."""
+        """Sample the timeline if due: the revision was `before` until a batch made at `time_ns`."""
         if self.timeline.is_due(time_ns):
             self._save_times(self.timeline.note(time_ns, before))
             self._save_times(self.timeline.forget(0))
@@ -292,7 +292,7 @@ class Applier:
         return is_large and self.cluster.level >= Level.V0_3 and not self.filling.active
 
     def _show(self) -> Work[None]:
-        """End a write that was made in steps."""
+        """End a write that was made in steps, so that its revision becomes visible."""
         while self.in_large_write and not self.may_show():
             yield
         self._expected = 0
@@ -371,7 +371,7 @@ class Applier:
         return self._begin(self._revoke(request.ID))
 
     def _revoke(self, lease_id: int) -> Work[bytes]:
-        """Delete the keys of a lease in order. The lease keeps them all until it goes with them."""
+        """Delete a lease's keys in order. They stay attached until the lease itself is removed."""
         store, keys = self.store, self.lessor.leases[lease_id].keys
         if keys:
             budget = Budget(store.step)

@@ -40,7 +40,7 @@ class ClusterState:
         self.changed()
 
     def offer_identity(self, request: rpc.Member, *, is_new: bool) -> None:
-        """Apply an `identity_request`; of those in a cluster that `is_new` the first one counts."""
+        """Apply an `identity_request`; in a cluster that `is_new`, the first offer wins."""
         if request.isLearner or (is_new and not self.identity):
             self._identify(request.name)
             self.changed()

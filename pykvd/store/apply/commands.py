@@ -1,6 +1,6 @@
 """Commands and their encoding in log entries.
 
-A raft entry carries a batch: everything that was proposed in one turn of the event loop.
+A raft entry carries a batch: everything that was proposed in one event loop iteration.
 
     origin     u64   member that made the batch
     sequence   u64   number of the batch at that member, so that it finds its waiting callers
@@ -119,7 +119,7 @@ def sign(command: int, payload: bytes, caller: Identity | None) -> tuple[int, by
     return command | _SIGNED, caller.encode() + payload
 
 
-#: By number: calling the enumeration would take a third of the time to decode a Put.
+#: Keyed by number: calling the enum would take a third of the time to decode a Put.
 _PARSERS: dict[int, tuple[Command, Callable[[bytes], Request]]] = {
     int(command): (command, kind.FromString) for command, kind in REQUEST_TYPES.items()
 }

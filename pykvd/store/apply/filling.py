@@ -1,6 +1,6 @@
 """The state of a cluster that `migrate-from` fills, and the command FILL.
 
-A copy must not use a revision of its own, so its leases are frozen until the move is over: with
+A copy must not use a revision of its own, so its leases are frozen until the migration ends: with
 FINISH, or when a client changes a key or grants, renews or revokes a lease. The changes of one
 revision may exceed any request, so they can come in parts, which wait in the table `meta`.
 """
@@ -38,7 +38,10 @@ CHANGES_BYTES_MAX: Final = (1 << 31) - 1
 
 
 class Filling:
-    """`end_write` ends a write of the store, `compact` compacts it; `changed` follows `active`."""
+    """Applies FILL commands; `changed` is called whenever `active` changes.
+
+    `end_write` ends a write of the store, and `compact` compacts it.
+    """
 
     def __init__(
         self,
@@ -74,7 +77,7 @@ class Filling:
         self.follow_level()
 
     def follow_level(self) -> None:
-        """A restored store has the mark before its cluster has the level from which it counts."""
+        """Recompute `active`: a restored store is marked before its cluster reaches level 2."""
         is_marked = self._marked == self._store.revision
         self._activate(active=is_marked and self._cluster.level >= Level.V0_3)
 
@@ -85,7 +88,7 @@ class Filling:
         caller: Identity | None,
         run: Callable[..., bytes | Work[bytes]],
     ) -> bytes | Work[bytes]:
-        """Apply any other command while `active`; a client's write ends the move."""
+        """Apply any other command while `active`; a client's write ends the migration."""
         if command is Command.LEASE_REVOKE and caller == ITSELF:
             # The leader proposed this expiry before BEGIN was applied.
             raise RpcError(Code.FAILED_PRECONDITION, "pykvd: leases are frozen for migrate-from")

@@ -20,7 +20,7 @@ class HeaderEncoder:
         self._term = b""
         self._revision = -1
         self._last = b""
-        # The bytes before the revision, by its length.
+        # The bytes before the revision; they depend on the length of its varint.
         self._head = b""
         self._width = -1
         self.term = 0

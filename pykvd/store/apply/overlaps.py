@@ -48,7 +48,7 @@ class _Ranges:
         self.bounds: list[bytes] = []
 
     def add(self, start: bytes, end: bytes) -> None:
-        """Add the keys from `start` on, before `end`."""
+        """Add the range `[start, end)`."""
         if start >= end:
             return
         bounds = self.bounds
@@ -75,7 +75,7 @@ class _Touched:
         self.deletes = _Ranges()
 
     def check(self, other: "_Touched") -> None:
-        """Refuse keys that both put, or that one puts and the other deletes."""
+        """Refuse keys that both sides put, or that one puts and the other deletes."""
         few, many = sorted((self.puts, other.puts), key=len)
         if any(key in many for key in few) or self._deletes_any(other.puts):
             raise Failure.DUPLICATE_KEY.error()

@@ -84,7 +84,7 @@ class Permissions:
         lease.checked_by, lease.fresh = grants, set()
 
     def unsure_reads(self, caller: Caller, lease_ids: Iterable[int]) -> list[set[bytes]]:
-        """The keys of leases that must be checked one by one; for others the bounds are enough."""
+        """The keys of leases that need a check per key, because no grant covers their span."""
         if self._auth.is_admin(caller):
             return []
         found = map(self.lessor.leases.get, lease_ids)

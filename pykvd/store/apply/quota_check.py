@@ -62,7 +62,10 @@ class QuotaCheck:
         yield from self._check(sizes, [], budget)
 
     def _check(self, sizes: dict[bytes, int], deleted: list[_Range], budget: Budget) -> Work[None]:
-        """`sizes` are those of keys after the write, 0 if deleted; others in `deleted` go."""
+        """Check a write that leaves keys at `sizes` (0: deleted) and deletes the ranges.
+
+        For a key in one of the `deleted` ranges, an entry in `sizes` takes precedence.
+        """
         growths: dict[PrefixQuota, tuple[int, int]] = {}
         for key, new in sizes.items():
             covering = list(self._quotas.covering(key))
@@ -107,7 +110,7 @@ class QuotaCheck:
 
 
 def _excess(quota: PrefixQuota, size: int, keys: int) -> tuple[int, int]:
-    """By how many bytes and keys a growth is too large; 0 or less where it fits."""
+    """The bytes and keys by which a growth exceeds the quota; 0 or less if it fits."""
     if quota.uncounted:
         return 0, 0
     return (

@@ -22,7 +22,7 @@ from pykvd.store.mvcc.tables import META_TABLE, QUOTA_KEY, QUOTA_LIMITS, QUOTA_U
 
 MAX_QUOTAS: Final = 1000
 MAX_PREFIX_BYTES: Final = 256
-#: One command counts keys until it has reached either of these.
+#: One QUOTA_COUNT command stops at whichever of these limits it reaches first.
 COUNT_KEYS: Final = 1000
 COUNT_BYTES: Final = 4 << 20
 #: Looking up the size of a key costs about as much as this many items of a step.
@@ -83,9 +83,9 @@ class Quotas:
         self._prefixes: list[bytes] = []
         #: The quotas whose keys are still being counted, in the same order.
         self.counting: list[PrefixQuota] = []
-        #: From `prepare` until `change`.
+        #: Key sizes that `prepare` has read for the next `change`.
         self._sizes: dict[bytes, int] = {}
-        #: The simulation counts fewer keys a command.
+        #: Keys counted per command; the simulation lowers it.
         self.count_keys = COUNT_KEYS
         self.on_exceeded: Callable[[PrefixQuota], None] = lambda _: None
 
@@ -120,14 +120,14 @@ class Quotas:
 
     def covering(self, key: bytes) -> Iterator[PrefixQuota]:
         """The quotas whose prefix a key has, the longest prefix first."""
-        place = bisect_right(self._prefixes, key)
-        quota = _innermost(self.by_prefix[self._prefixes[place - 1]], key) if place else None
+        position = bisect_right(self._prefixes, key)
+        quota = _innermost(self.by_prefix[self._prefixes[position - 1]], key) if position else None
         while quota:
             yield quota
             quota = quota.parent
 
     def prepare(self, keys: list[bytes], budget: Budget) -> Work[None]:
-        """Read the sizes of keys that are deleted next; their values may be large (Accounts)."""
+        """`Accounts.prepare`: read the sizes of keys about to be deleted, which may be slow."""
         for key in keys:
             if any(self.covering(key)):
                 size = self._sizes[key] = self._store.size_of(key)
@@ -135,7 +135,7 @@ class Quotas:
                     yield
 
     def change(self, keys: Sequence[bytes], value: bytes | None) -> None:
-        """Update the use before the keys get a value, or with None are deleted (Accounts)."""
+        """`Accounts.change`: update the use before the keys get a value (None: are deleted)."""
         changed: dict[PrefixQuota, None] = {}
         for key in keys:
             old = self._sizes.pop(key, -1)

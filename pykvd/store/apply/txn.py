@@ -37,7 +37,7 @@ from pykvd.store.mvcc.store import Store
 
 #: etcd leaves the header of an inner transaction present and empty.
 _EMPTY_HEADER: Final = delimited(RESPONSE_HEADER, b"")
-#: Comparisons and operations of a brief transaction; each may read a value of the largest size.
+#: Most comparisons and operations in a brief transaction; each may read a maximum-size value.
 _BRIEF: Final = 8
 #: What a comparison or an operation costs apart from its bytes, in items of a budget.
 _OP: Final = 4
@@ -115,8 +115,8 @@ def check_plan(
 ) -> bytes | None:
     """Raise the API's error if one of the operations that will run would fail.
 
-    By then all keys from `deleted_from` on are deleted. Returns the same bound after these
-    operations.
+    Earlier operations have deleted all keys from `deleted_from` on. Returns that bound as it is
+    after these operations.
     """
     inner = 0
     for op in planned.ops:

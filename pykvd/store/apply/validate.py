@@ -29,8 +29,8 @@ def check_put(request: PutOp) -> None:
 def check_txn(request: TxnOp, max_ops: int) -> None:
     """Raise the API's error for a malformed Txn: counts, nesting, fields, duplicate keys.
 
-    A nested transaction may have as many operations as its parent's longest list leaves of
-    `max_ops`, as in etcd; those of all levels together are bounded too.
+    As in etcd, a nested transaction may have `max_ops` operations minus the length of its parent's
+    longest list. The total over all levels is bounded too.
     """
     _check_fields(request, max_ops, MAX_NESTED_TRANSACTIONS, TOGETHER * max_ops)
     if len(request.success) > 1 or len(request.failure) > 1 or not request.single_keys:
@@ -81,7 +81,7 @@ def _check_fields(request: TxnOp, max_ops: int, levels: int, left: int) -> int:
 
 
 def compares_store_revision(request: TxnOp) -> bool:
-    """Whether a checked transaction, or one in it, has the comparison that 0.1.0 takes as true."""
+    """Whether a checked Txn, at any level, compares STORE_REVISION (always true in 0.1.0)."""
     return any(compare.target == STORE_REVISION for compare in request.compare) or any(
         isinstance(op, TxnOp) and compares_store_revision(op)
         for op in request.success + request.failure
@@ -99,7 +99,7 @@ def is_read_only(request: TxnOp) -> bool:
 def is_serializable(request: TxnOp) -> bool:
     """Whether a read-only transaction needs no read barrier.
 
-    A transaction without a Range does need one: nothing in it allows an old answer (etcd gives
+    A transaction without a Range does need one: nothing in it allows a stale read (etcd serves
     one).
     """
     ops = request.success + request.failure

@@ -23,7 +23,7 @@ class Writer:
         self._check_key(request)
 
     def check_put_in_txn(self, request: PutOp) -> None:
-        """The same checks in the order that transactions have them (etcd up to 3.6)."""
+        """Like `check_put`, in the order of checks that etcd up to 3.6 uses in transactions."""
         self._check_key(request)
         self.check_lease(request.lease)
 

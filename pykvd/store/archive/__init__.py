@@ -1,8 +1,8 @@
 """The archive of a cluster: its objects, their names and their format.
 
-`names`, `line` and `catalog` find out from a listing what can be restored, `labels` which times can
-be trusted, `retention` what may be removed. `container` and `changes` are the formats of objects;
-`stores` and `object_store` read and write them. This package does not use a server:
+`names`, `history` and `catalog` find out from a listing what can be restored, `labels` which times
+can be trusted, `retention` what may be removed. `container` and `changes` are the formats of
+objects; `stores` and `object_store` read and write them. This package does not use a server:
 `pykvd.cluster.maintenance.archiver` fills an archive, `pykvd.backup` lists and restores.
 """
 
@@ -18,7 +18,7 @@ class ArchiveError(Exception):
 
 
 class NewerArchiveError(ArchiveError):
-    """A newer pykvd wrote the archive or an object in it, which is whole."""
+    """A newer pykvd wrote the archive or an object in it; the data is intact."""
 
     def __init__(self, name: object, version: int) -> None:
         super().__init__(
@@ -28,7 +28,7 @@ class NewerArchiveError(ArchiveError):
 
 
 class StoreError(ArchiveError):
-    """An operation on the archive's place failed, perhaps only for now."""
+    """An operation on the archive's directory or object store failed, perhaps temporarily."""
 
 
 class MissingError(ArchiveError):

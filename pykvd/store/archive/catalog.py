@@ -1,4 +1,4 @@
-"""The histories in a place: which of them belong to one cluster, and which one a restore means.
+"""Groups the histories of an archive by cluster, and chooses the one to restore.
 
 A restored cluster begins a new history, which names the one that it replaces. Such histories are a
 *lineage*. A restore chooses by itself only within one lineage.
@@ -13,7 +13,7 @@ from pykvd.store.archive.history import Archived, Plan, RestorableHistory, Stret
 from pykvd.store.archive.names import History, Name, show_time
 from pykvd.store.archive.stores import UNREADABLE
 
-#: A restored cluster begins a multiple of this above the restored revision.
+#: A restored cluster starts at the restored revision plus a multiple of this.
 BUMP_REVISION = 1_000_000_000
 #: Histories of format 1 that follow each other may overlap by this much: members' clocks differ,
 #: and a leader that was replaced may archive for a moment longer.
@@ -27,7 +27,7 @@ class Catalog:
         """`listing` has paths and sizes; other files than objects of an archive are ignored."""
         objects: dict[History, list[Archived]] = {}
         self.now_ns = now_ns
-        #: The highest format that an object has; those of newer ones are not in `lines`.
+        #: The highest format of any object; objects of unknown formats are not in `lines`.
         self.format = FORMAT
         #: Directories of histories that this user may not read.
         self.unreadable: list[str] = []
@@ -46,7 +46,7 @@ class Catalog:
         return chosen
 
     def without(self, bad: Container[Name]) -> "Catalog":
-        """What can be restored if these objects cannot be read."""
+        """A catalog of what can be restored if these objects cannot be read."""
         return self._with(RestorableHistory(each.objects, self.now_ns, bad) for each in self.lines)
 
     def line(self, history: History) -> RestorableHistory | None:
@@ -98,7 +98,7 @@ class Catalog:
     ) -> Plan:
         """Plan the restore of a revision or a time, or else of the newest state.
 
-        Among several clusters the one with `cluster_id` is meant. Raises ArchiveError.
+        `cluster_id` selects among several clusters. Raises ArchiveError.
         """
         lineage = self._only_lineage(cluster_id)
         if revision is None and time_ns is None:
@@ -112,7 +112,7 @@ class Catalog:
                 assert time_ns is not None
                 plan, decides = line.plan_time(time_ns), line.begin <= time_ns
             plans += [plan] if plan else []
-            # What an earlier history has for this moment is not what happened in this one.
+            # This history covers the moment, so earlier ones, which diverged from it, do not count.
             if decides:
                 break
         if not plans:
@@ -138,7 +138,7 @@ def _age(line: RestorableHistory) -> tuple[int, int]:
 
 
 def _replaces(later: RestorableHistory, line: RestorableHistory) -> bool:
-    """Whether a history took the place of another, which has not been written since."""
+    """Whether `later` replaced `line`, and `line` has not been written to since."""
     if _age(later) <= _age(line):
         return False
     if later.parent == line.history.number:
@@ -159,7 +159,7 @@ def _plan_newest(line: RestorableHistory) -> Plan:
         raise ArchiveError(f"history {line.history.short} has no snapshot that can be read")
     raise ArchiveError(
         f"the newest state, revision {line.newest.last}, cannot be restored: an object that it "
-        f"needs is missing or damaged; the newest that can is --revision "
+        f"needs is missing or corrupt; the newest that can is --revision "
         f"{line.runs[-1][-1].name.last}"
     )
 
@@ -184,7 +184,7 @@ def _missing(lineage: list[RestorableHistory], what: str, time_ns: int | None) -
 
 
 def _with_gaps(lines: list[RestorableHistory]) -> Iterator[Stretch]:
-    """The stretches of successive histories, and what lies between and after them."""
+    """The revision spans of successive histories, with the gaps between and after them."""
     stretches: list[Stretch] = []
     for line in lines:
         own = list(line.stretches())
@@ -193,7 +193,7 @@ def _with_gaps(lines: list[RestorableHistory]) -> Iterator[Stretch]:
             first = first or line.objects[0].name.first
             own.append(Stretch(line.history, first, line.newest.last, since, line.until, gap=True))
         if stretches and own[0].keys_only and own[0].first <= stretches[-1].last:
-            # The history before has more than the keys of this past.
+            # The previous history restores these revisions fully, not only their keys.
             past = own[0]._replace(first=stretches[-1].last, since=stretches[-1].until)
             own[:1] = [past] if past.first < past.last else []
         stretches += own

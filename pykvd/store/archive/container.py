@@ -1,4 +1,4 @@
-"""The format of an archived object: a head, compressed blocks, a checksum; encrypted with a key.
+"""The format of an archived object: a head, compressed blocks, a checksum; optional encryption.
 
     "pykvd archive ", the number of the format, end of line
     length of the head (4 bytes), head (JSON)
@@ -36,16 +36,16 @@ from pykvd.store.archive.stores import Data
 
 MAGIC = b"pykvd archive "
 KEY_BYTES = 32
-#: Among keys: objects that are not encrypted, a line `none` in a key file.
+#: Stands for unencrypted objects in a list of keys; a key file spells it `none`.
 PLAIN = b""
 DIGEST_BYTES = 32
 BLOCK_BYTES = 1 << 20
-#: The fastest level: half the size of a store for a tenth of the time of the best.
+#: The fastest zlib level: it halves a store's size in a tenth of the best level's time.
 LEVEL = 1
 _LENGTH = Struct(">I")
 _LAST = 1 << 31
 _PLAIN = 1 << 30
-#: Longer than any head or block: a damaged length must not allocate memory.
+#: Longer than any head or block: a corrupt length must not allocate memory.
 _HEAD_MAX = 1 << 16
 _BLOCK_MAX = 2 * BLOCK_BYTES
 
@@ -126,7 +126,7 @@ def _digest(head: bytes, version: int) -> _Digest:
 
 
 def _cut(pieces: Iterable[bytes]) -> Iterator[list[Data]]:
-    """The same bytes in blocks, each of which is a list of pieces.
+    """Regroup the pieces into blocks, each a list of pieces.
 
     Nothing is copied: that would cost a Put more than all the rest of its archiving.
     """
@@ -226,7 +226,7 @@ def _blocks(
 def _decrypted(
     ciphers: list["_Cipher"], content: bytes, number: int, name: str, marks: int
 ) -> bytes:
-    """Decrypt a block; only the cipher that can is left. Raises ArchiveError."""
+    """Decrypt a block, and keep only the matching cipher in `ciphers`. Raises ArchiveError."""
     for cipher in ciphers:
         with suppress(InvalidTag):
             decrypted = cipher.decrypt(content, number, marks)

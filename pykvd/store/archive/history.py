@@ -24,8 +24,8 @@ class Archived(NamedTuple):
 class Stretch(NamedTuple):
     """Revisions `first` to `last`, each of which can be restored; times are nanoseconds.
 
-    With `gap` it is what lies between two stretches, which cannot be restored, except for the keys
-    if it is `keys_only`. Unless it is `dated`, a clock was wrong: only revisions name its moments.
+    With `gap` it is the span between two restorable ones: nothing in it can be restored, or only
+    the keys if `keys_only`. If not `dated`, a clock was wrong: restore by revision, not by time.
     """
 
     history: History
@@ -40,7 +40,7 @@ class Stretch(NamedTuple):
     dated: bool = True
 
     def covers(self, time_ns: int) -> bool:
-        """Whether a time is in it, and it is not a gap."""
+        """Whether the span includes this time and is not a gap."""
         return not self.gap and self.since <= time_ns <= self.until
 
 
@@ -61,7 +61,8 @@ class Plan(NamedTuple):
 class Point(NamedTuple):
     """The end of an object in a run, and its time if that can be trusted.
 
-    `dated` says whether times can be restored from the point before, or of the first point itself.
+    `dated` says whether a restore by time works between the previous point and this one; for the
+    first point of a run, at the point itself.
     """
 
     name: Name
@@ -176,7 +177,7 @@ class RestorableHistory:
                 yield before
 
     def _split(self, run: Sequence[Point]) -> Iterator[Stretch]:
-        """A run, in parts that are dated or not."""
+        """Split a run into dated and undated spans."""
         start = run[0]
         for dated, group in groupby(run, lambda point: point.dated):
             points = list(group)
@@ -206,26 +207,28 @@ class RestorableHistory:
     def plan_time(self, time_ns: int) -> Plan | None:
         """Plan the restore of the state at a time; None if that is not possible."""
         for run in reversed(self.runs):
-            for place in reversed(range(len(run))):
-                since, until = run[max(place - 1, 0)].time_ns or 0, run[place].time_ns or 0
-                if run[place].dated and since <= time_ns <= until:
-                    return self._plan_between(run, place, time_ns)
+            for position in reversed(range(len(run))):
+                since, until = run[max(position - 1, 0)].time_ns or 0, run[position].time_ns or 0
+                if run[position].dated and since <= time_ns <= until:
+                    return self._plan_between(run, position, time_ns)
         for run in self.runs:
             if run[0].dated and run[0].name.since <= time_ns < run[0].name.until:
                 is_past = not any(each.covers(time_ns) for each in self.stretches())
                 return Plan(run[0].name, (), time_ns=time_ns, keys_only=True) if is_past else None
         return None
 
-    def _plan_between(self, run: Sequence[Point], place: int, time_ns: int) -> Plan:
-        """The plan for a time between the point at `place` and the one before."""
-        point = run[place]
+    def _plan_between(self, run: Sequence[Point], position: int, time_ns: int) -> Plan:
+        """Plan the restore of a time between the point at `position` and the previous one."""
+        point = run[position]
         reached = time_ns == point.time_ns
-        base, logs = self._chain(run, place + reached)
+        base, logs = self._chain(run, position + reached)
         if self.history.format > 1:
             logs = [each for each in logs if each.start < point.name.end]
             return Plan(base, logs, time_ns=time_ns)
         # Format 1 does not say whether users changed between the last log and a snapshot.
-        unknown = not reached and all(each.name.kind is ObjectKind.SNAPSHOT for each in run[place:])
+        unknown = not reached and all(
+            each.name.kind is ObjectKind.SNAPSHOT for each in run[position:]
+        )
         logs = [each for each in logs if each.since <= time_ns]
         return Plan(base, logs, time_ns=time_ns, keys_only=unknown)
 
@@ -239,13 +242,13 @@ class RestorableHistory:
 
     def _chain(self, run: Sequence[Point], count: int) -> tuple[Name, list[Name]]:
         """The last snapshot among the first points of a run, and the logs from there to the end."""
-        place = max(each for each in range(count) if self._is_base(run[each].name))
-        at, logs = run[place].name.span[1], []
-        for name, *_ in run[place + 1 :]:
+        position = max(each for each in range(count) if self._is_base(run[each].name))
+        at, logs = run[position].name.span[1], []
+        for name, *_ in run[position + 1 :]:
             start, end = name.span
             # In format 1 a log without a new revision may have later changes of leases or users.
             if start <= at and (end > at or self.history.format == 1):
                 at = end
                 if name.kind is ObjectKind.LOG:
                     logs.append(name)
-        return run[place].name, logs
+        return run[position].name, logs

@@ -8,10 +8,10 @@ from pykvd.store.mvcc.timeline import TOLERANCE_NS
 
 
 def trusted(labels: Sequence[int], now_ns: int) -> list[int | None]:
-    """Labels in the order of the log, with None for wrong ones; the rest never descends.
+    """Return the labels, in log order, with None for wrong ones; the rest never descend.
 
-    Wrong are those in the future, and the fewest that have to be left out for the others to ascend.
-    A label slightly before the previous one counts as that: the members' clocks differ.
+    A label is wrong if it is in the future, or among the fewest that must be dropped for the others
+    to ascend. A label slightly before the previous one is raised to it: members' clocks differ.
     """
     times: list[int] = []
     for label in labels:
@@ -20,15 +20,15 @@ def trusted(labels: Sequence[int], now_ns: int) -> list[int | None]:
     # The longest ascending subsequence, by patience sorting: the best end of each length.
     ends: list[int] = []
     before: dict[int, int] = {}
-    for place, time_ns in enumerate(times):
+    for position, time_ns in enumerate(times):
         if time_ns <= now_ns + TOLERANCE_NS:
             length = bisect_right(ends, time_ns, key=times.__getitem__)
-            before[place] = ends[length - 1] if length else -1
-            ends[length : length + 1] = [place]
+            before[position] = ends[length - 1] if length else -1
+            ends[length : length + 1] = [position]
     found: list[int | None] = [None] * len(times)
-    place = ends[-1] if ends else -1
-    while place >= 0:
-        found[place], place = times[place], before[place]
+    position = ends[-1] if ends else -1
+    while position >= 0:
+        found[position], position = times[position], before[position]
     return found
 
 

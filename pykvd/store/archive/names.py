@@ -79,7 +79,7 @@ class Name(NamedTuple):
     crc: int
     writer: int
     start: int = 0
-    """The index at which the predecessor ends. For a snapshot: nothing has changed since then."""
+    """The index at which the predecessor ends; for a snapshot, nothing has changed since then."""
     end: int = 0
     """The index of the last entry."""
     term: int = 0
@@ -89,14 +89,14 @@ class Name(NamedTuple):
 
     @property
     def span(self) -> tuple[int, int]:
-        """The positions in its history that it leads from and to: indexes, or revisions."""
+        """The start and end of the object in its history: log indexes, or revisions in format 1."""
         if self.history.format > 1:
             return self.start, self.end
         return self.first if self.kind is ObjectKind.LOG else self.last, self.last
 
     @property
     def order(self) -> tuple[int, int]:
-        """What objects are sorted by; times only order those that end at the same position."""
+        """The sort key; times only break ties between objects that end at the same position."""
         return self.span[1], self.until
 
     def __str__(self) -> str:

@@ -1,4 +1,4 @@
-"""Buckets of S3, Google Cloud Storage and Azure as the place of an archive, by way of `obstore`."""
+"""Stores an archive in an S3, Google Cloud Storage or Azure bucket, through `obstore`."""
 
 import os
 import re
@@ -14,24 +14,24 @@ from pykvd.store.archive import ArchiveError, MissingError, StoreError
 from pykvd.store.archive.names import History
 from pykvd.store.archive.stores import Data
 
-#: A part of an upload: ten thousand of them, which is S3's bound, make 80 GB.
+#: The part size of an upload; S3 allows 10,000 parts, which makes 80 GB.
 PART_BYTES = 8 << 20
 PARTS_AT_ONCE = 2
 #: Bytes of a download that are received at once; a dropped connection loses no more.
 RECEIVED_BYTES = 64 << 10
 #: A request fails after this long without an answer, or without further bytes of it.
 STALL_TIMEOUT = timedelta(seconds=60)
-#: The library cannot see the progress of an upload: this is the limit for more than SMALL_BYTES.
+#: The timeout for uploads above SMALL_BYTES, whose progress the library cannot see.
 UPLOAD_TIMEOUT = timedelta(minutes=10)
 SMALL_BYTES = 1 << 20
 #: The limit of the library's own retries; the archiver tries again later.
 RETRY_TIMEOUT = timedelta(seconds=20)
-#: The pauses, in seconds, before attempts to resume a download that bring no progress.
+#: Seconds to wait before successive attempts to resume a download that makes no progress.
 RESUME_PAUSES_S = (0.0, 1.0, 2.0, 4.0, 8.0, 15.0)
-#: After this many refused deletions in a row the later, younger objects count as locked too.
+#: After this many refused deletions in a row, assume that the newer objects are locked too.
 LOCKED_MAX = 20
 _NO_TIMEOUT = timedelta(days=7)
-#: Variables that name another server than the provider's own.
+#: Environment variables that override the provider's endpoint.
 _ENDPOINTS = (
     *("AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL", "AWS_ENDPOINT"),
     *("GOOGLE_BASE_URL", "AZURE_STORAGE_ENDPOINT", "AZURE_ENDPOINT"),
@@ -95,7 +95,7 @@ class ObjectStore:
             raise ArchiveError(f"{self._url}: {_explain(error)}") from None
 
     def list(self, directory: str = "", after: str = "") -> Iterator[tuple[str, int]]:
-        """The objects, but for foreign keys such as `a//b`, for which the library fails a page."""
+        """List objects. Skips foreign keys such as `a//b`, on which the library fails a page."""
         with self._failing("list"):
             try:
                 found = self._list(directory, after)
@@ -114,7 +114,7 @@ class ObjectStore:
         return [(each["path"], each["size"]) for page in pages for each in page]
 
     def read(self, path: str) -> Iterator[bytes]:
-        """Download an object; after an interruption, the range from there on."""
+        """Download an object; after an interruption, resume with a range request."""
         done, size, pauses = 0, None, iter(RESUME_PAUSES_S)
         with self._failing(f"read {path} of"):
             while size is None or done < size:

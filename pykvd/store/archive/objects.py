@@ -16,7 +16,7 @@ from pykvd.store.archive.stores import DirectoryStore, Store
 
 
 class BadObjectError(ArchiveError):
-    """The object `name` is missing, damaged, or encrypted with an unknown key."""
+    """The object `name` is missing, corrupt, or encrypted with an unknown key."""
 
     def __init__(self, name: Name, text: str) -> None:
         super().__init__(text)
@@ -34,9 +34,9 @@ class Archive:
         self._time_ns = time_ns or time.time_ns
 
     @classmethod
-    def open(cls, place: str, key_file: str | Path = "") -> "Archive":
+    def open(cls, location: str, key_file: str | Path = "") -> "Archive":
         """Open a directory or URL; nothing is contacted yet. Raises ArchiveError."""
-        return cls(open_store(place), read_keys(Path(key_file)) if key_file else ())
+        return cls(open_store(location), read_keys(Path(key_file)) if key_file else ())
 
     def catalog(self, since: Name | None = None) -> Catalog:
         """List all objects, or a history's from one object's revision on. Raises StoreError."""
@@ -68,17 +68,17 @@ class Archive:
         return [each for each in objects if str(each.name) not in locked]
 
 
-def open_store(place: str) -> Store:
+def open_store(location: str) -> Store:
     """The store at a directory or URL; nothing is contacted yet. Raises ArchiveError."""
     try:
-        check_place(place)
+        check_place(location)
     except ValueError as error:
         raise ArchiveError(str(error)) from None
-    scheme, separator, rest = place.partition("://")
+    scheme, separator, rest = location.partition("://")
     if not separator:
-        return DirectoryStore(Path(place))
+        return DirectoryStore(Path(location))
     if scheme.lower() == "file":
         if not rest.startswith("/"):
-            raise ArchiveError(f"{place}: a file URL has three slashes, as file:///backups")
+            raise ArchiveError(f"{location}: a file URL has three slashes, as file:///backups")
         return DirectoryStore(Path(unquote(rest)))
-    return ObjectStore(place)
+    return ObjectStore(location)

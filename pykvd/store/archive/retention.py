@@ -1,7 +1,7 @@
 """Decides which objects of an archive to remove.
 
-No single reading of a clock makes a snapshot old. Its age is what the clock says, but at most the
-time that later snapshots bear out: each counts for no more than the usual interval.
+No single reading of a clock makes a snapshot old. Its age by the clock is capped by the sum of the
+intervals between later snapshots, each counted as at most the usual interval.
 """
 
 from collections.abc import Iterator, Sequence
@@ -37,7 +37,7 @@ def to_remove(
     """
     snapshots = [each.name for line in lineage for each in line.snapshots]
     ages = _ages(snapshots, now_ns, every_ns, waited_ns)
-    # The first moments of the kept time need the last snapshot before it.
+    # Restoring the start of the retention period needs the last snapshot before it.
     base, age = next((each for each in ages if each[1] >= keep.seconds * _NS), (None, 0))
     if base is None:
         return []
@@ -52,7 +52,7 @@ def to_remove(
 
 
 def _before(line: RestorableHistory, base: Name | None, kept: set[Name]) -> list[Archived]:
-    """The objects that a restore from `base` does not need; all without one."""
+    """The objects that a restore from `base` does not need; all of them if `base` is None."""
     old = (each for each in line.objects if base is None or each.name.order < base.order)
     return [each for each in old if each.name not in kept]
 
@@ -60,7 +60,7 @@ def _before(line: RestorableHistory, base: Name | None, kept: set[Name]) -> list
 def _ages(
     snapshots: Sequence[Name], now_ns: int, every_ns: int, waited_ns: int
 ) -> Iterator[tuple[Name, int]]:
-    """The snapshots with the ages that they have at least, the newest first."""
+    """Each snapshot with a lower bound on its age, newest first."""
     intervals = [max(0, later.until - each.until) for each, later in pairwise(snapshots)]
     usual = every_ns or median_low(intervals[-_INTERVALS:] or [0])
     age, doubted = waited_ns, False
@@ -68,7 +68,7 @@ def _ages(
         yield name, min(age, now_ns - name.until)
         interval = intervals.pop() if intervals else 0
         if interval > 2 * usual and not doubted:
-            doubted = True  # it may be a jump of the clock, and no time at all
+            doubted = True  # perhaps a clock jump, with no time passed
         else:
             age += min(interval, usual)
 

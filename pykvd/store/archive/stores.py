@@ -1,4 +1,4 @@
-"""The interface of the places of archives, and the one for directories.
+"""The storage interface of archives, and its implementation for directories.
 
 All calls block, and are made from a thread or a command. Each raises StoreError for errors that may
 be temporary.
@@ -22,7 +22,7 @@ from pykvd.store.mvcc.environment import fsync_directory
 READ_BYTES = 1 << 20
 #: In a listing: the size of a history's directory that this user may not read.
 UNREADABLE = -1
-#: Unfinished files of a directory; never listed.
+#: The suffix of unfinished files, which are never listed.
 _PART = ".part"
 #: Seconds without a write after which such a file is abandoned.
 _PART_SECONDS = 86_400

@@ -65,9 +65,9 @@ class IntervalSet:
         )
 
     def covers_all(self, keys: Collection[bytes]) -> bool:
-        """Whether all of some keys, at least one, are in the set.
+        """Whether every one of `keys`, which must not be empty, is in the set.
 
-        Mostly they have a common prefix; then checking the first and the last is enough.
+        Usually they share a prefix; then checking the first and the last is enough.
         """
         if self.covers(min(keys), max(keys) + b"\x00"):
             return True

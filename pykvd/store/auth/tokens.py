@@ -12,7 +12,7 @@ PREFIX_LETTERS = 16
 DEFAULT_TTL = 300
 #: Expired tokens are only removed once there are more tokens than this.
 SWEEP_FROM = 1024
-#: Most tokens kept per user; a further login drops one that the same user has not used lately.
+#: Most tokens kept per user; a further login evicts one of that user's idle tokens.
 MAX_PER_USER = 1 << 14
 _INDEX_DIGITS = len(str((1 << 64) - 1))
 
@@ -27,7 +27,7 @@ class Tokens(Protocol):
         """The log index that must be applied before the token can be checked, or 0."""
 
     def assign(self, user: str, prefix: str, index: int) -> str:
-        """Record the login at `index` of the log; returns the token if this makes it."""
+        """Record the login at log `index`; returns the token if it is created at this point."""
 
     def issue(self, user: str, revision: int) -> str:
         """Make a token for a login, if `assign` does not. Slow: call it in a thread. May raise."""
@@ -89,7 +89,7 @@ class SimpleTokens:
         self._ttl = ttl if ttl > 0 else DEFAULT_TTL
         self._clock = clock
         self._entries: dict[str, _Entry] = {}
-        # By user; the first ones are the next to be dropped.
+        # Each user's tokens, in eviction order.
         self._of: dict[str, dict[str, None]] = {}
         self._sweep_at = SWEEP_FROM
 
@@ -126,7 +126,7 @@ class SimpleTokens:
         return token
 
     def _make_room(self, mine: dict[str, None]) -> None:
-        """Drop the user's first token without a use since the last such check."""
+        """Evict the user's first token that was unused since the last check (second chance)."""
         while self._entries[token := next(iter(mine))].used:
             self._entries[token].used = False
             del mine[token]

@@ -22,8 +22,8 @@ class StoreFacts(NamedTuple):
 
     applied: EntryId
     """The last entry that it holds."""
-    foundation: EntryId
-    """The (index, term) that members were founded with."""
+    bootstrap_entry: EntryId
+    """The (index, term) that bootstrapped members start from."""
     installed: EntryId | None
     """Its last entry when it was received from another member, if it was."""
     cluster_id: int | None
@@ -48,13 +48,13 @@ def check_together(replay: Replay, log_cluster_id: int, store: StoreFacts) -> No
             f"the store is at entry {index}, but the log begins behind entry {mark.index}: "
             "the store is an old one"
         )
-    # Founding wrote the commit index before the mark, and a crash may have come between the two.
+    # A bootstrap writes the commit index before the mark, and may have crashed between the two.
     committed = replay.hard_state.commit
-    if committed > max(replay.last_index, store.foundation[0]):
+    if committed > max(replay.last_index, store.bootstrap_entry[0]):
         raise ReplayError(
             f"the log ends with entry {replay.last_index}, but entry {committed} was committed"
         )
-    if store.applied in (store.foundation, store.installed) or store.may_be_received:
+    if store.applied in (store.bootstrap_entry, store.installed) or store.may_be_received:
         return
     if index > replay.last_index:
         raise ReplayError(

@@ -9,16 +9,16 @@ from pykvd.store.datadir.storage import APPLIED
 from pykvd.store.mvcc.backend import Backend
 from pykvd.store.mvcc.tables import APPLIED_KEY, META_TABLE
 
-#: Bytes of records after which the log is released in any case. An entry is a batch of requests, so
-#: their number alone bounds neither the log's memory nor the time for reading it at a start.
+#: Release the log after this many bytes of records at the latest. An entry is a batch of requests,
+#: so the entry count alone bounds neither the log's memory nor its replay time.
 RELEASE_BYTES = 32 << 20
 
 
 class Committer:
     """Commits the backend's pending batch every `interval` seconds or `limit` records.
 
-    The applied index travels in the same transaction. `advanced(index, term)` is called after a
-    commit that lies `snapshot_count` entries or RELEASE_BYTES behind the last such call: the store
+    The applied index is written in the same transaction. `advanced(index, term)` is called after a
+    commit that is `snapshot_count` entries or RELEASE_BYTES past the last such call: the store
     is the snapshot, and the log before it is not needed for recovery any more.
     """
 
@@ -71,7 +71,7 @@ class Committer:
 
     @property
     def reached(self) -> int:
-        """The last entry of which anything is applied."""
+        """The last entry that is at least partly applied."""
         return self.index + self.paused
 
     @property

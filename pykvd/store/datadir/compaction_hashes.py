@@ -1,7 +1,7 @@
 """The hashes that compactions take before removing records, for HashKV and comparing members.
 
-As in etcd: until a compaction has removed anything it hashes the records up to its revision, under
-the compaction before it. So members give the same HashKV at that revision before and after
+As in etcd: before a compaction removes anything, it hashes the records up to its revision as the
+previous compaction left them. So members give the same HashKV at that revision before and after
 compacting, and also after the next compaction, unless the revision deletes the last key. The last
 hashes are kept in memory.
 """
@@ -122,7 +122,7 @@ class CompactionHashes:
 
 
 def _end(revision: int) -> int:
-    """All ids up to a revision are below this one."""
+    """The exclusive upper bound of the record ids up to a revision."""
     return (revision + 1) << MAIN_SHIFT
 
 

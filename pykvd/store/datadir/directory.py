@@ -1,6 +1,6 @@
 """Tells whether a member's directory is empty, whole, or broken and why.
 
-Founding, starting and restoring all call `Directory.examine`, so that they agree on what is new. It
+Bootstrap, start and restore all call `Directory.examine`, so that they agree on what is new. It
 checks which parts exist; their content is checked when they are opened.
 
 <data-dir>/member/LOCK           held while a process uses the directory
@@ -38,11 +38,11 @@ class State(Enum):
     """What a start can do with a directory."""
 
     EMPTY = "empty"
-    """It has no part of a member, so a member may be founded in it."""
+    """It has no part of a member, so a member may be bootstrapped in it."""
     WHOLE = "whole"
     """It has all parts."""
     BROKEN = "broken"
-    """A part is missing, so it is unsafe to found a member in it or to start from it."""
+    """A part is missing, so it is unsafe to bootstrap in it or to start from it."""
 
 
 class Condition(NamedTuple):
@@ -54,7 +54,7 @@ class Condition(NamedTuple):
 
 @dataclass(frozen=True)
 class Directory:
-    """Where the parts of a member are. `log_files` is the disk that the log is on."""
+    """The paths of a member's parts. `log_files` is the file system of the log."""
 
     member: Path
     wal: Path
@@ -92,7 +92,7 @@ class Directory:
         """Whether the log is elsewhere than the store."""
         return not self.wal.resolve().is_relative_to(self.member.resolve())
 
-    def places_aside(self) -> tuple[Path, Path]:
+    def paths_aside(self) -> tuple[Path, Path]:
         """Unused paths to which `member` and the segments of a log elsewhere can be moved."""
         for number in count(1):
             name = f"{ASIDE}{number}"
@@ -107,10 +107,10 @@ class Directory:
             shutil.rmtree(path)
 
     def vacate_store(self) -> Path:
-        """Make the directory for the store of a member that is being founded."""
+        """Make the directory for the store of a member that is being bootstrapped."""
         path = self.db / BOOTSTRAP_NAME
         if path.exists():
-            shutil.rmtree(path)  # from a founding that was interrupted before it had a log
+            shutil.rmtree(path)  # from a bootstrap that was interrupted before it had a log
         path.mkdir(parents=True, mode=0o700)
         return path
 

@@ -1,4 +1,4 @@
-"""Remembers that a member without data has met a cluster with data, so that it starts no second."""
+"""Remembers that a member without data has seen a live cluster, so that it bootstraps no other."""
 
 from pathlib import Path
 
@@ -36,7 +36,7 @@ class KnownCluster:
         self._path.unlink(missing_ok=True)
 
     def refusal(self) -> str:
-        """Why this member bootstraps no cluster; empty if it may."""
+        """Why this member must not bootstrap a cluster; empty if it may."""
         try:
             evidence = self._path.read_text(errors="replace")
         except FileNotFoundError:

@@ -1,4 +1,4 @@
-"""Opens a member's directory (`datadir.directory`), or founds a member in an empty one."""
+"""Opens a member's directory (`datadir.directory`), or bootstraps a member in an empty one."""
 
 import json
 import struct
@@ -54,9 +54,9 @@ CLUSTER = Struct(">Q")
 CLUSTER_KEY = b"cluster"
 #: The `APPLIED` of a store when it was received from another member.
 INSTALLED_KEY = b"installed"
-#: Index and term from which every founding member starts; not (0, 0), so that a member added later
-#: gets a snapshot, and with it the configuration.
-FOUNDATION = (1, 1)
+#: The index and term that every bootstrapped member starts from; not (0, 0), so that a member added
+#: later gets a snapshot, and with it the configuration.
+BOOTSTRAP_ENTRY = (1, 1)
 
 
 class StorageMismatchError(DamagedError):
@@ -83,7 +83,7 @@ class Identity(NamedTuple):
 class Bootstrap(NamedTuple):
     """What is written to an empty directory.
 
-    A founding member knows the first configuration; a joining one gets it with a snapshot.
+    An initial member knows the first configuration; a joining one gets it with a snapshot.
     """
 
     identity: Identity
@@ -95,7 +95,7 @@ class Bootstrap(NamedTuple):
 
 @dataclass(slots=True)
 class Storage:
-    """An open directory. `replay` is the log behind `applied`, as (index, term)."""
+    """An open directory. `replay` is the log after `applied`, an (index, term)."""
 
     lock: DataDirLock
     identity: Identity
@@ -110,14 +110,14 @@ class Storage:
     scratch: Path
     """A directory for temporary files, on the same disk."""
     altered: str
-    """Why some records cannot be what was written; empty if that is not known."""
+    """How some records differ from what was written; empty if no difference is known."""
 
     @property
     def never_took_part(self) -> bool:
-        """Whether the member has neither voted nor stored anything since it was founded."""
-        bootstrapped = HardState(FOUNDATION[1], 0, FOUNDATION[0])
+        """Whether the member has neither voted nor stored anything since its bootstrap."""
+        bootstrapped = HardState(BOOTSTRAP_ENTRY[1], 0, BOOTSTRAP_ENTRY[0])
         return (self.applied, self.hard_state) == (
-            FOUNDATION,
+            BOOTSTRAP_ENTRY,
             bootstrapped,
         ) and not self.replay.entries
 
@@ -140,11 +140,11 @@ def open_storage(
     segment_bytes: int = SEGMENT_BYTES,
     make_backend: Callable[..., Backend] = Backend,
 ) -> Storage:
-    """Open the directory; `founding` is written to an empty one first.
+    """Open the directory; `bootstrap` is written to an empty one first.
 
     The simulation passes its own disk and store thread as `log_files` and `make_backend`. Raises
     DataDirLocked if another process uses the directory, WalDamaged or StoreDamagedError for a
-    damaged log or store, StorageMismatchError if a part is missing or does not fit the other, and
+    corrupt log or store, StorageMismatchError if a part is missing or does not fit the other, and
     NewerFormatError. Nothing has been changed then.
     """
     check_machine()
@@ -230,7 +230,7 @@ def _facts(meta: dict[bytes, bytes]) -> StoreFacts:
     cluster, installed = meta.get(CLUSTER_KEY), meta.get(INSTALLED_KEY)
     return StoreFacts(
         applied=APPLIED.unpack(meta[APPLIED_KEY]),
-        foundation=FOUNDATION,
+        bootstrap_entry=BOOTSTRAP_ENTRY,
         installed=APPLIED.unpack(installed) if installed else None,
         cluster_id=CLUSTER.unpack(cluster)[0] if cluster else None,
         # Version 0.1.0 did not mark stores that it had received.
@@ -296,7 +296,7 @@ def state_of(meta: Mapping[bytes, bytes]) -> tuple[tuple[int, int], ConfState]:
 def fill(
     directory: Directory, bootstrap: Bootstrap, *, sync: bool, segment_bytes: int = SEGMENT_BYTES
 ) -> None:
-    """Found a member in an empty directory.
+    """Bootstrap a member in an empty directory.
 
     The store gets its final name once the log exists, so that after a crash the directory counts
     either as empty or as whole.
@@ -322,7 +322,7 @@ def bootstrap_again(directory: Directory, bootstrap: Bootstrap, *, sync: bool) -
 
 def _write_store(environment: Environment, bootstrap: Bootstrap) -> None:
     voters = () if bootstrap.joining else sorted(member.id for member in bootstrap.members)
-    # Restored data keep their feature level: they may use what it has brought.
+    # Restored data keeps its feature level, because it may use that level's features.
     number = dict(environment.table(META_TABLE)).get(FORMAT_KEY, b"1")
     meta: dict[tuple[str, bytes], bytes | None] = {
         (META_TABLE, APPLIED_KEY): APPLIED.pack(*_start(bootstrap)),
@@ -359,4 +359,4 @@ def _write_log(
 
 def _start(bootstrap: Bootstrap) -> tuple[int, int]:
     """The index and term that the member starts from."""
-    return (0, 0) if bootstrap.joining else FOUNDATION
+    return (0, 0) if bootstrap.joining else BOOTSTRAP_ENTRY

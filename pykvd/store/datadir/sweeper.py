@@ -41,7 +41,7 @@ class Sweeper:
         self._compacted, self._complete = -1, False
         #: The revision of the last pass over all keys.
         self._removed = -1
-        #: Callers of `swept`, such as a physical compaction.
+        #: The number of callers waiting in `swept`, such as a physical compaction.
         self.waiting = 0
         self._batch = batch
         self._pause = pause
@@ -88,7 +88,8 @@ class Sweeper:
                 await self._hashes.take(revision, previous)
         while self._store.held_before(revision):
             self._released.clear()
-            # The archiver may always be behind the newest compaction: remove what it has passed.
+            # The archiver may lag behind the newest compaction for ever: remove what it has
+            # archived.
             if self._store.sweepable > self._removed:
                 await self._remove(self._store.sweepable)
             else:

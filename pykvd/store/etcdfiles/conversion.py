@@ -66,7 +66,7 @@ _TABLES = (
 def fill_store(database: EtcdDatabase, directory: Path, progress: Progress) -> None:
     """Copy a whole database to a new store in `directory`, synced.
 
-    Raises BoltError for damage, OSError and lmdb.Error if it cannot be written.
+    Raises BoltError for corruption, OSError and lmdb.Error if it cannot be written.
     """
     # The directory is not used before it is complete, so one sync at the end is enough.
     environment = Environment(directory, sync=False)

@@ -56,7 +56,7 @@ _MAIN_MAX, _SUB_MAX = (1 << 63) - 1, (1 << MAIN_SHIFT - SUB_SHIFT) - 1
 
 
 class EtcdDatabase:
-    """An open database file, or a snapshot of one. Every method raises BoltError for damage."""
+    """An open database file, or a snapshot of one. Every method raises BoltError for corruption."""
 
     def __init__(self, path: Path) -> None:
         self._data = open_map(path)
@@ -213,7 +213,7 @@ def _buckets(data: "mmap") -> dict[bytes, Bucket]:
 
 
 def is_etcd(path: Path) -> bool:
-    """Whether a file is a database of etcd's, a damaged one included. Raises OSError."""
+    """Whether a file is a database of etcd's, a corrupt one included. Raises OSError."""
     try:
         with open_map(path) as data:
             return is_bolt(data)

@@ -40,7 +40,7 @@ class LogTail:
     """The member's raft log after `start`, which is the last entry in the database."""
 
     start: int
-    """Later than requested if the member installed another one's snapshot since."""
+    """Later than requested if the member has since installed a snapshot from a peer."""
     commit: int = 0
     """The last entry that the member knew was committed."""
     entries: list[Entry] = field(default_factory=list)
@@ -67,13 +67,13 @@ class LogTail:
             self.entries.append(entry)
 
     def add_state(self, state: HardState) -> None:
-        """Take the commit index; a received snapshot counts once that has reached it."""
+        """Record the commit index; a received snapshot counts once the commit index reaches it."""
         self.commit = state.commit
         if self._received and state.commit >= self._received.index:
             self._install(self._received)
 
     def add_snapshot(self, snapshot: Snapshot) -> None:
-        """Take the record of a snapshot; one of the member's own log changes nothing."""
+        """Process a snapshot record; a snapshot of the member's own log changes nothing."""
         position = snapshot.index - self.start - 1
         matches = 0 <= position < len(self.entries) and self.entries[position].term == snapshot.term
         if snapshot.index > self.commit and not matches:
@@ -82,7 +82,7 @@ class LogTail:
     def finish(self) -> None:
         """End the log. Raises LogError if committed entries are missing."""
         if self._received:
-            # The leader sent a snapshot because this log does not lead to its own.
+            # The leader sent a snapshot because this log does not match the leader's.
             self._truncate(self.commit)
         if self.commit > self.last:
             raise LogError(
@@ -124,7 +124,7 @@ def _files(directory: Path, index: int) -> list[Path]:
     )
     if not found:
         raise LogError(f"{directory} holds no log of etcd's")
-    older = [place for place, (_, first, _) in enumerate(found) if first <= index + 1]
+    older = [position for position, (_, first, _) in enumerate(found) if first <= index + 1]
     if not older:
         raise LogError(
             f"{directory} begins with entry {found[0][1]}, but the database is at entry {index}"
@@ -159,7 +159,7 @@ class _Reader:
             if record is None:
                 if is_last and (padded > len(data) or _is_torn(data, start, padded)):
                     return
-                raise LogError("a record is damaged")
+                raise LogError("a record is corrupt")
             if record.type == _METADATA:
                 if self._metadata not in (b"", record.data):
                     raise LogError("it belongs to another member than the files before it")
@@ -168,7 +168,7 @@ class _Reader:
             following = padded
 
     def _read(self, data: bytes) -> Record | None:
-        """Parse a record; None if it is damaged."""
+        """Parse a record; None if it is corrupt."""
         try:
             record = Record.FromString(data)
         except DecodeError:
@@ -187,8 +187,8 @@ class _Reader:
 
 def _is_torn(data: mmap, start: int, end: int) -> bool:
     """Whether a sector of a record was never written: such a record was not acknowledged."""
-    places = [start, *range(start - start % _SECTOR + _SECTOR, end, _SECTOR), end]
-    return any(not any(data[a:b]) for a, b in pairwise(places))
+    bounds = [start, *range(start - start % _SECTOR + _SECTOR, end, _SECTOR), end]
+    return any(not any(data[a:b]) for a, b in pairwise(bounds))
 
 
 def _take(record: Record, tail: LogTail) -> None:

@@ -45,12 +45,12 @@ T = TypeVar("T")
 RECENT_BYTES = 32 << 20
 #: Approximate overhead of a record in memory: dict slot, int id, bytes header.
 RECORD_OVERHEAD = 150
-#: The same for a committed batch: a list, a tuple, a place in the queue.
+#: The same for a committed batch: a list, a tuple, a slot in the queue.
 BATCH_OVERHEAD = 150
-#: Committed records that are dropped from memory in one turn of the loop.
+#: Committed records that are dropped from memory in one loop iteration.
 DROPPED_TOGETHER = 10_000
 DIGEST_KEY = b"digest"
-#: Seconds between two checks of a writer that waits for the loop whether that has ended.
+#: Seconds between the checks of a waiting writer thread for whether the loop has ended.
 LOOP_CHECK_S = 0.05
 
 
@@ -104,7 +104,7 @@ class Backend:
         #: Called with every change of a small table, while they are archived.
         self.observer: Callable[[str, bytes, bytes | None], object] | None = None
         self.statistics = BackendStatistics()
-        #: Long reads that wait or are in progress.
+        #: The number of long reads that are queued or in progress.
         self.reading = 0
         self._recent: dict[int, bytes] = {}
         self._pending = Batch()
@@ -170,7 +170,8 @@ class Backend:
             if pending.records and record_id >= pending.records[0]:
                 pending.dropped[record_id] = self._recent[record_id]
             elif batch and batch.records and batch.records[0] <= record_id <= batch.records[-1]:
-                # In this order, because the writer looks here for records that are missing there.
+                # Add before popping: the writer looks in `removed` for records missing from
+                # `_recent`.
                 batch.removed[record_id] = self._recent[record_id]
             self._recent.pop(record_id, None)
             self._pending.deleted.append(record_id)
@@ -182,7 +183,7 @@ class Backend:
             self.observer(table, key, value)
 
     def get(self, record_id: int) -> bytes:
-        """A record that the index knows."""
+        """Read a record, which must be in the index."""
         framed = self._recent.get(record_id)
         if framed is None:
             framed = self.environment.get(record_id)
@@ -191,11 +192,11 @@ class Backend:
         return framed
 
     def head(self, record_id: int, size: int) -> bytes:
-        """At least the first `size` bytes of a record that the index knows."""
+        """Read at least the first `size` bytes of a record, which must be in the index."""
         return self._recent.get(record_id) or self.environment.head(record_id, size)
 
     def get_some(self, record_ids: list[int], size: int) -> list[bytes]:
-        """The first of some records that the index knows: one, and more up to `size` bytes."""
+        """Read a prefix of these indexed records: at least one, and more up to `size` bytes."""
         oldest, recent = self._oldest_recent(), self._recent
         found: list[bytes | None]
         if not record_ids or min(record_ids) >= oldest:
@@ -230,9 +231,10 @@ class Backend:
         yield self._pending.records
 
     def slice_since(self, first: int, limit: int, size: int) -> tuple[list[int], list[bytes]]:
-        """Ids >= `first`, ascending, and their records: some of the next ones, none at the end.
+        """The next ids >= `first`, ascending, and their records; empty at the end.
 
-        They are at most `limit`, and only the last one may take them above `size` bytes.
+        Returns at most `limit` records, and only the last one may take the total above `size`
+        bytes.
         """
         oldest = self._oldest_recent()
         if first < oldest:
@@ -275,9 +277,9 @@ class Backend:
         self._jobs.put(job)
 
     def writing(self) -> tuple[int, int]:
-        """A number for the unfinished commit or installation, 0 if there is none, and bytes.
+        """Describe the unfinished commit or installation as (id, bytes); id 0 if there is none.
 
-        The bytes are those of the file that is being copied or read before a commit can begin.
+        `bytes` is the size of the files that must be copied or read before a commit can begin.
         """
         job = self._commit_job
         if job is not None and job is self._jobs.running:
@@ -380,7 +382,8 @@ class Backend:
         `meta` has table entries that are written to the file before the switch.
 
         No commit begins during this, because it would write old changes to the new file. `reload`
-        runs in the same turn as the switch, so that no reader looks up old ids in the new file.
+        runs in the same loop iteration as the switch, so that no reader looks up old ids in the new
+        file.
         """
 
         def forget() -> None:
@@ -436,7 +439,7 @@ class Backend:
         return exporting(opening, self._check, self._close_export, self.statistics.copy_seconds)
 
     async def _check(self, export: Export) -> None:
-        """Raise ExportEndedError for corrupt data, which must not spread to other places."""
+        """Raise ExportEndedError for corrupt data, which must not spread to copies."""
         if not self.altered and (difference := await _difference(export)):
             self.altered = difference
         if self.altered:
@@ -500,7 +503,7 @@ class Backend:
         return self.environment.table(name)
 
     def _exclusively(self, work: Callable[[], None]) -> None:
-        """Run work for the writer's thread on the loop's thread, while nothing reads the file.
+        """Run the writer thread's `work` on the loop's thread, while nothing reads the file.
 
         Running exports are ended.
         """
@@ -578,7 +581,7 @@ async def _difference(export: Export) -> str:
 
 
 async def _sum(records: Iterable[tuple[int, bytes]]) -> Seal:
-    """Sum records, with other work in between."""
+    """Checksum records in steps, with other work in between."""
     seal = Seal()
     for each in sums(records):
         seal = each

@@ -6,7 +6,7 @@ on all of it. It takes one call per commit, on the store's thread, and no readin
 never disappears, so a later comparison finds it too.
 
 Two digests can be compared only if they started at the same record: those of members that were
-founded together, or that got their store from each other.
+bootstrapped together, or that got their store from each other.
 """
 
 from bisect import bisect_left, bisect_right
@@ -18,7 +18,7 @@ import google_crc32c
 
 from pykvd.store.mvcc.record import MAIN_SHIFT
 
-#: The CRC is remembered each time after this many revisions.
+#: The CRC is remembered at intervals of this many revisions.
 STEP = 1024
 #: How many CRCs are remembered: members that lag behind by fewer revisions can be compared.
 REMEMBERED = 512

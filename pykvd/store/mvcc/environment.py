@@ -111,7 +111,7 @@ def _open(path: Path, **options: Any) -> lmdb.Environment:
 
 
 def _limited() -> bool:
-    """Whether the process may only use so much address space (`ulimit -v`)."""
+    """Whether the process has a limit on its address space (`ulimit -v`)."""
     return resource.getrlimit(resource.RLIMIT_AS)[0] != resource.RLIM_INFINITY
 
 
@@ -134,7 +134,7 @@ class Environment:
         Raises `lmdb.Error` if it is not an environment, StoreDamagedError, NewerFormatError.
         """
         self.path = path
-        #: Runs work while nothing reads the file, as is needed for growing.
+        #: Runs work while nothing reads the file; growing the map needs that.
         self.exclusively: Callable[[Callable[[], None]], None] = lambda work: work()
         self._env = _open(
             path,
@@ -164,7 +164,7 @@ class Environment:
         self.scanning = ReadAhead(data_file(path))
         self._exports = 0
         self._removed = False
-        self._lock = Lock()  # for the two
+        self._lock = Lock()  # guards `_exports` and `_removed`
 
     def _check_format(self) -> None:
         """Refuse a file from a newer version, before anything is written."""
@@ -180,7 +180,7 @@ class Environment:
                 raise NewerFormatError(self.path, int(number), formats.STORE)
         unknown = [name for name in names if name not in TABLES]
         if unknown and not set(TABLES).issubset(names):
-            # A newer version would keep the old tables, so the name of one is damaged.
+            # A newer version would keep the old tables, so the name of one is corrupt.
             raise StoreDamagedError(self.path, -1, f"its tables are called {', '.join(names)}")
         if unknown:
             what = f"table {unknown[0]}"
@@ -269,7 +269,7 @@ class Environment:
         return found
 
     def existing(self, record_ids: Iterable[int]) -> Iterator[tuple[int, bytes]]:
-        """Those of some records that are in the file, one at a time, with their ids."""
+        """Yield the id and value of each of these records that is in the file."""
         with self._env.begin(self._kv) as txn, txn.cursor() as cursor:
             for record_id in record_ids:
                 if value := cursor.get(record_id.to_bytes(ID_BYTES, "big")):
@@ -371,7 +371,7 @@ class Environment:
             if meta:
                 successor.write([], [], meta)
         except BaseException:
-            # On a full disk it uses the space that the next commit needs.
+            # On a full disk the leftover would take the space that the next commit needs.
             shutil.rmtree(temporary, ignore_errors=True)
             raise
         try:

@@ -18,7 +18,7 @@ class UncertainTimeError(Exception):
 
 
 class StoreDamagedError(DamagedError):
-    """A data file is damaged; nothing was changed on disk."""
+    """A data file is corrupt; nothing was changed on disk."""
 
     def __init__(self, file: Path, offset: int, reason: str) -> None:
         where = f"{file} at byte {offset}" if offset >= 0 else str(file)

@@ -115,7 +115,7 @@ class Export:
         return self._reader
 
     def _write(self, descriptor: int) -> None:
-        # An error means that the reader has left, or shows as an early end.
+        # The reader has either closed the pipe, or will see the error as an early end.
         with suppress(lmdb.Error):
             self._environment.copyfd(descriptor, compact=True, txn=self._transaction)
         os.close(descriptor)
@@ -149,7 +149,7 @@ class Export:
     def check_growth(self, total: int, in_use: int) -> None:
         """End the export if the store's file has grown too much because of it.
 
-        It can only be the cause of growth by unused pages.
+        Only growth by unused pages can be its fault.
         """
         unused = (total - in_use) - (self.total - self.size)
         held = min(total - self.total, unused)

@@ -29,8 +29,8 @@ Page = tuple[list[bytes], list[LiveEntry]]
 #: A key and an end, as in requests.
 Resume = tuple[bytes, bytes]
 
-#: Records in order: their ids, their keys, and their entries for `live`, which for tombstones are
-#: the ids; None instead where all created a key.
+#: Records in order: their ids, their keys, and their entries for `live` (the id, for a tombstone).
+#: The entries are None if every record created a key.
 Slice = tuple[list[int], list[bytes], list[LiveEntry] | None]
 
 #: Bytes of the keys of a page, unless it has only one.
@@ -104,7 +104,7 @@ class Index:
     def delete(self, keys: Sequence[bytes], main: int, sub: int) -> tuple[list[int], list[bytes]]:
         """Record the deletion of live keys; returns the tombstones' ids, and the keys with a lease.
 
-        `sub` is the first one's.
+        `sub` is the sub-revision of the first deletion.
         """
         live, past = self.live, self.past
         first = main << MAIN_SHIFT | sub << SUB_SHIFT | TOMBSTONE
@@ -170,7 +170,7 @@ class Index:
         return entry if isinstance(entry, int) else entry[0]
 
     def deletes(self, key: bytes, revision: int) -> bool:
-        """Whether a revision deletes the key; it may make it again."""
+        """Whether a revision deletes the key, even if it then creates it again."""
         ids = self.past.get(key, ())
         first, last = (bisect_left(ids, each << MAIN_SHIFT) for each in (revision, revision + 1))
         return any(record_id & TOMBSTONE for record_id in ids[first:last])
@@ -230,7 +230,7 @@ class Index:
         entries: list[LiveEntry] = []
         get, bound = self.live.get, (revision + 1) << MAIN_SHIFT
         for name in names:
-            # As `entry_at`, without a call for those that have not changed since.
+            # Inlines `entry_at` for keys that have not changed since.
             entry = get(name, bound)
             if (entry if isinstance(entry, int) else entry[0]) >= bound:
                 entry = self._past_at(name, bound)

@@ -1,4 +1,4 @@
-"""The thread of the store: runs the jobs that it is given, one after the other."""
+"""The store's thread: runs jobs one at a time, in order."""
 
 import threading
 from collections.abc import Callable
@@ -7,7 +7,7 @@ from typing import Protocol
 
 
 class Jobs(Protocol):
-    """What runs a backend's jobs; the simulation has one without a thread."""
+    """Runs a backend's jobs; the simulation's runner has no thread."""
 
     running: Callable[[], None] | None
     """The job in progress."""
@@ -30,11 +30,11 @@ class JobThread:
         self._thread.start()
 
     def put(self, job: Callable[[], None]) -> None:
-        """As `Jobs.put`."""
+        """Run a job after all earlier ones."""
         self._jobs.put(job)
 
     def finish(self) -> None:
-        """As `Jobs.finish`."""
+        """Return when every job is done; no more may follow."""
         self._jobs.put(None)
         self._thread.join()
 

@@ -1,8 +1,8 @@
-"""Keys without values, as Ranges return them, kept until they change.
+"""A cache of encoded keys for keys-only Ranges.
 
 Clients that list all keys do so repeatedly: kube-apiserver counts and measures its resources like
-this. A run is some neighbouring keys. It is encoded once, and compared with the index when it is
-asked for: comparing costs a fifth of encoding.
+this. A run is a sequence of adjacent keys. It is encoded once, and compared with the index on every
+read: comparing costs a fifth of encoding.
 """
 
 from typing import NamedTuple
@@ -12,12 +12,12 @@ from pykvd.store.mvcc.index import Index, Page, Resume
 
 #: Memory for encoded runs, with the lists that they are compared with.
 KEPT_BYTES = 16 << 20
-#: What those lists take for a key.
+#: Bytes per key in those lists.
 LISTED_BYTES = 16
 
 
 class _Run(NamedTuple):
-    """What was found from one key to another."""
+    """The keys from a start key up to `end`, as an index page and encoded."""
 
     end: bytes
     page: Page
@@ -29,17 +29,17 @@ class _Run(NamedTuple):
 
 
 class KeyRuns:
-    """The runs that were read lately, by the key from which they were read."""
+    """Recently read runs, by start key."""
 
     def __init__(self) -> None:
         self._runs: dict[bytes, _Run] = {}
-        #: What all runs take.
+        #: The total size of the cached runs.
         self.kept_bytes = 0
 
     def page(self, index: Index, start: Resume, limit: int) -> tuple[Page, Resume | None]:
-        """As `Index.page`, but up to where the run ended before, so that the next one is found too.
+        """Like `Index.page`, but end where the cached run ends, so that the next run hits too.
 
-        It may have grown to twice the limit since.
+        If the run has grown since, the page may have up to twice `limit` keys.
         """
         key, end = start
         known = self._runs.get(key)
@@ -49,7 +49,7 @@ class KeyRuns:
         return page, (rest[0] if rest else known.end, end)
 
     def find(self, key: bytes, page: Page) -> bytes | None:
-        """The encoded run from a key on, if it is still as this page of the index."""
+        """The cached encoding of the run at `key`, if the run still equals this index page."""
         known = self._runs.get(key)
         return known.encoded if known and known.page == page else None
 

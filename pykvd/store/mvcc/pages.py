@@ -30,7 +30,7 @@ _END: Final = Struct("<QQ")  # last page, transaction
 _NUMBER: Final = Struct("<Q")
 #: A node with an id: two bytes of its size, ten that most records share, and the rest of the id.
 _RECORD: Final = Struct(">BB10sQ")
-#: Those ten: a size below 64 kB, no flags, the size of an id, and a revision below 2 ** 32.
+#: Those ten bytes: a size below 64 kB, no flags, the size of an id, and a revision below 2 ** 32.
 _USUAL: Final = _NODE.pack(0, 0, ID_BYTES)[2:] + bytes(4)
 
 _MAGIC: Final = 0xBEEFC0DE
@@ -56,7 +56,7 @@ class _Tree(NamedTuple):
 
 
 class _Meta(NamedTuple):
-    """The content of one of the two first pages; that of the later transaction is valid."""
+    """One of the two meta pages; the one with the later transaction is current."""
 
     transaction: int
     last_page: int
@@ -83,7 +83,7 @@ def check_tables(file: Path) -> None:
 def read_records(file: Path, together: int, size: int | None = None) -> Iterator[Records]:
     """As `check_pages`, and yield the ids and values of all records, ascending.
 
-    They come a page at a time, as soon as there are `together` of them, or fewer large ones.
+    A batch ends with the page that brings it to `together` records, or sooner if they are large.
     """
     with file.open("rb") as source:
         walk = _Walk(file, source.fileno(), size)
@@ -136,7 +136,7 @@ class _Walk:
     """One pass over the trees of a file."""
 
     def __init__(self, file: Path, descriptor: int, size: int | None) -> None:
-        check_machine()  # or a sound file would be called damaged
+        check_machine()  # otherwise an intact file would be reported as corrupt
         self._file = file
         self._descriptor = descriptor
         self._size = os.fstat(descriptor).st_size if size is None else size
@@ -182,14 +182,14 @@ class _Walk:
             yield ids, values
 
     def _any_records(self, number: int, page: bytes) -> Iterator[Records]:
-        """The records of a leaf, in parts if their values are large; raises for damaged ones."""
+        """The records of a leaf, in parts if their values are large; raises for corrupt ones."""
         ids: list[int] = []
         values: list[bytes] = []
         size = 0
         for node in self._nodes(number, page):
             flags, key, value = self._entry(number, page, node)
             if flags == _TABLE or len(key) != ID_BYTES:
-                raise self._damage(number, f"a record of page {number} is damaged")
+                raise self._corruption(number, f"a record of page {number} is damaged")
             ids.append(int.from_bytes(key))
             values.append(value)
             size += len(value)
@@ -226,7 +226,7 @@ class _Walk:
             reason = f"its pages have {found} entries instead of {tree.entries}"
             raise StoreDamagedError(self._file, -1, reason)
 
-    def _damage(self, number: int, reason: str) -> StoreDamagedError:
+    def _corruption(self, number: int, reason: str) -> StoreDamagedError:
         return StoreDamagedError(self._file, number * self._page_size, reason)
 
     def _read_meta(self, offset: int) -> _Meta:
@@ -246,29 +246,29 @@ class _Walk:
         return _Meta(transaction, last, size, free, tables)
 
     def _read(self, number: int, size: int) -> bytes:
-        """Up to `size` bytes from a page on that is in the file and has its own number."""
+        """Read up to `size` bytes from a page; check that it is in the file and has its number."""
         last, offset = self._meta.last_page, number * self._page_size
         if number > last:
-            raise self._damage(number, f"page {number} is in use, but the last one is {last}")
+            raise self._corruption(number, f"page {number} is in use, but the last one is {last}")
         if offset + self._page_size > self._size:
-            raise self._damage(
+            raise self._corruption(
                 number, f"the file is cut short: it ends at byte {self._size}, in or before a page"
             )
         page = os.pread(self._descriptor, min(size, self._size - offset), offset)
         (stored,) = _NUMBER.unpack_from(page)
         if stored != number:
-            raise self._damage(number, f"this should be page {number}, and says it is {stored}")
+            raise self._corruption(number, f"this should be page {number}, and says it is {stored}")
         return page
 
     def _page(self, number: int) -> tuple[int, int, bytes]:
         """Kind, number of entries and content of a page of a tree."""
         self._left -= 1
         if self._left < 0:
-            raise self._damage(number, "its pages refer to each other in a cycle")
+            raise self._corruption(number, "its pages refer to each other in a cycle")
         page = self._read(number, self._page_size)
         _, _, kind, lower, upper = _PAGE.unpack_from(page)
         if not _HEAD <= lower <= upper <= len(page) or lower % 2 or kind not in (_BRANCH, _LEAF):
-            raise self._damage(number, f"the head of page {number} is damaged")
+            raise self._corruption(number, f"the head of page {number} is damaged")
         return kind, (lower - _HEAD) // 2, page
 
     def _nodes(self, number: int, page: bytes) -> list[int]:
@@ -276,7 +276,7 @@ class _Walk:
         _, _, _, lower, upper = _PAGE.unpack_from(page)
         nodes: list[int] = memoryview(page)[_HEAD:lower].cast("H").tolist()
         if nodes and not (upper <= min(nodes) and max(nodes) + _NODE.size <= len(page)):
-            raise self._damage(number, f"the pointers of page {number} are damaged")
+            raise self._corruption(number, f"the pointers of page {number} are damaged")
         return nodes
 
     def _entry(self, number: int, page: bytes, node: int) -> tuple[int, bytes, bytes]:
@@ -285,9 +285,9 @@ class _Walk:
         start = node + _NODE.size + key_size
         end = start + (_NUMBER.size if flags == _BIG else _TREE.size if flags else length)
         if flags not in (0, _BIG, _TABLE) or (flags and end > len(page)):
-            raise self._damage(number, f"a record of page {number} is damaged")
+            raise self._corruption(number, f"a record of page {number} is damaged")
         if end > len(page):
-            raise self._damage(number, f"a record of page {number} is longer than the page")
+            raise self._corruption(number, f"a record of page {number} is longer than the page")
         value = page[start:end]
         if flags == _BIG:
             value = self._big_value(_NUMBER.unpack(value)[0], length)
@@ -295,15 +295,15 @@ class _Walk:
 
     def _big_value(self, first: int, length: int) -> bytes:
         """A value that has pages of its own."""
-        # A damaged length must not decide how much memory is taken.
+        # A corrupt length must not decide how much memory is taken.
         page = self._read(first, _HEAD + (length if length <= _PART_BYTES else 0))
         _, _, kind, low, high = _PAGE.unpack_from(page)
         count = low | high << 16
         if not kind & _OVERFLOW or count * self._page_size < _HEAD + length:
-            raise self._damage(first, f"the head of page {first} is damaged")
+            raise self._corruption(first, f"the head of page {first} is damaged")
         end = first + count
         if end * self._page_size > self._size or end > self._meta.last_page + 1:
-            raise self._damage(first, f"the file is cut short: it ends at byte {self._size}")
+            raise self._corruption(first, f"the file is cut short: it ends at byte {self._size}")
         if length <= _PART_BYTES:
             return page[_HEAD:]
         return os.pread(self._descriptor, length, first * self._page_size + _HEAD)

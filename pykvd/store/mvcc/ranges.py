@@ -31,8 +31,8 @@ from pykvd.store.mvcc.record import (
 
 T = TypeVar("T")
 
-#: Bytes of records read in a step, unless one is larger. So few are still in the CPU's
-#: cache when they are joined.
+#: Bytes of records read in a step, unless one record is larger. Small enough to be still in the
+#: CPU's cache when they are joined.
 STEP_BYTES = 128 << 10
 #: Records looked up at once.
 READ_TOGETHER = 64
@@ -66,7 +66,7 @@ class Totals(NamedTuple):
     total: int
 
 
-#: Framed KeyValues, those of a step together and often none, and in the end the totals.
+#: Yields each step's framed KeyValues, often none, and returns the totals.
 Steps = Generator[list[bytes], None, Totals]
 
 
@@ -83,8 +83,8 @@ class Row(NamedTuple):
 #: The sort value of a row and its position in the order of keys, as one number if possible: numbers
 #: are compared fastest, and the garbage collector ignores them.
 _Rank = int | tuple[bytes, int]
-_PLACE_BITS = 40
-_PLACES = (1 << _PLACE_BITS) - 1
+_POSITION_BITS = 40
+_POSITIONS = (1 << _POSITION_BITS) - 1
 
 
 class RangeReader:
@@ -102,7 +102,7 @@ class RangeReader:
         self._descending = request.sort_order == RangeRequest.DESCEND
         #: For sorting: the keys and entries of the ranked rows, by position. Tuples of both would
         #: keep the garbage collector busy.
-        self._placed: Page = [], []
+        self._ranked: Page = [], []
         self._mod_bounds = (request.min_mod_revision, request.max_mod_revision or UNLIMITED)
         self._create_bounds = (
             request.min_create_revision,
@@ -119,7 +119,7 @@ class RangeReader:
         return self.guarded(self._work())
 
     def guarded(self, work: Generator[list[bytes], None, T]) -> Generator[list[bytes], None, T]:
-        """Run steps that read the revision; raises CompactedError as `steps`."""
+        """Run steps that read the revision; raises CompactedError as `steps` does."""
         while True:
             try:
                 kvs = next(work)
@@ -142,7 +142,7 @@ class RangeReader:
         return (yield from self._sorted())
 
     def _count_back(self) -> Generator[list[bytes], None, None]:
-        """Compute the number of keys from the present one, if few keys have changed."""
+        """Derive the key count at the revision from the current count, if few keys changed."""
         index, key, end = self._store.index, self._request.key, self._request.range_end
         then, now = self._revision, self._store.newest
         total, turned = index.count(key, end), index.turned_since(then)
@@ -203,13 +203,13 @@ class RangeReader:
 
     @property
     def _lists_keys(self) -> bool:
-        """Whether it is all keys of the newest state that are asked for, and nothing else."""
+        """Whether the Range lists all keys of a range, ascending, and their count is known."""
         request = self._request
         plain = not (self._limit or self._filtered or self._descending)
         return plain and request.keys_only and bool(request.range_end) and self._total is not None
 
     def _all_keys(self) -> Steps:
-        """Keys alone, of which many are as they were when they were last asked for."""
+        """Read keys without values, reusing the encoded runs that have not changed."""
         store, runs = self._store, self._store.key_runs
         rest: Resume | None = (self._request.key, self._request.range_end)
         while rest is not None:
@@ -250,10 +250,10 @@ class RangeReader:
                 break
         self._finish(runs[-1])
         order = islice(merge(*runs, reverse=self._descending), limit or None)
-        keys, entries = self._placed
-        while places := [self._place(rank) for rank in islice(order, self._comparable)]:
+        keys, entries = self._ranked
+        while positions := [self._position(rank) for rank in islice(order, self._comparable)]:
             yield from self._read(
-                ([keys[each] for each in places], [entries[each] for each in places])
+                ([keys[each] for each in positions], [entries[each] for each in positions])
             )
         # Freeing all values takes long too.
         while len(runs) > 1:
@@ -266,9 +266,9 @@ class RangeReader:
         """How many rows a step sorts: comparing two values may read both to their ends."""
         return max(1, min(self._step, SORTED_BYTES // self._largest))
 
-    def _place(self, rank: _Rank) -> int:
-        place = rank & _PLACES if isinstance(rank, int) else rank[1]
-        return _PLACES - place if self._descending else place
+    def _position(self, rank: _Rank) -> int:
+        position = rank & _POSITIONS if isinstance(rank, int) else rank[1]
+        return _POSITIONS - position if self._descending else position
 
     def _finish(self, run: list[_Rank]) -> None:
         """Sort a run, and drop rows that cannot be among the first `limit`."""
@@ -281,12 +281,12 @@ class RangeReader:
         rows = yield from self.rows(page)
         if self._filtered:
             rows = list(filter(self._passes, rows))
-        first = len(self._placed[0])
-        places = range(first, first + len(rows))
+        first = len(self._ranked[0])
+        positions = range(first, first + len(rows))
         if self._descending:
-            places = range(_PLACES - first, _PLACES - first - len(rows), -1)
-        self._placed[0].extend([row.key for row in rows])
-        self._placed[1].extend([row.entry for row in rows])
+            positions = range(_POSITIONS - first, _POSITIONS - first - len(rows), -1)
+        self._ranked[0].extend([row.key for row in rows])
+        self._ranked[1].extend([row.entry for row in rows])
         ranks: Iterable[int]
         match self._request.sort_target:
             case RangeRequest.VERSION:
@@ -298,8 +298,11 @@ class RangeReader:
             case _:
                 values = yield from self.convert([row.record_id for row in rows], value_of)
                 self._largest = max([self._largest, *map(len, values)])
-                return list(zip(values, places, strict=True))
-        return [rank << _PLACE_BITS | place for rank, place in zip(ranks, places, strict=True)]
+                return list(zip(values, positions, strict=True))
+        return [
+            rank << _POSITION_BITS | position
+            for rank, position in zip(ranks, positions, strict=True)
+        ]
 
     def _passing(self, page: Page) -> Generator[list[bytes], None, Page]:
         rows = yield from self.rows(page)
@@ -365,7 +368,7 @@ class RangeReader:
         store, live = self._store, self._store.index.live
         kvs: list[bytes] = []
         #: The positions and records of keys whose entries in the index are incomplete.
-        places, ids = [], []
+        positions, ids = [], []
         for key, entry in zip(*wanted, strict=True):
             if isinstance(entry, int):
                 record_id, create, version = entry, entry >> MAIN_SHIFT, 1
@@ -378,12 +381,12 @@ class RangeReader:
                 lease = store.lease_of[key]
                 kvs.append(encode_key_value(key, create, mod, version, b"", lease))
             else:
-                places.append(len(kvs))
+                positions.append(len(kvs))
                 ids.append(record_id)
                 kvs.append(b"")
         read = yield from self.convert(ids, without_value)
-        for place, framed in zip(places, read, strict=True):
-            kvs[place] = framed
+        for position, framed in zip(positions, read, strict=True):
+            kvs[position] = framed
         return kvs
 
 

@@ -25,7 +25,7 @@ from pykvd.store.mvcc.store import Store
 
 _SORT_ORDERS: Final = frozenset(RangeRequest.SortOrder.values())
 _SORT_TARGETS: Final = frozenset(RangeRequest.SortTarget.values())
-#: The bytes of an operation's header before the revision, by the length of that.
+#: The bytes before the revision in an operation's header, by the revision's encoded length.
 _OP_HEADERS: Final = tuple(
     RESPONSE_HEADER + SMALL_VARINTS[width + 1] + HEADER_REVISION for width in range(11)
 )
@@ -84,7 +84,7 @@ def op_prefix(tag: bytes, size: int) -> bytes:
     return TXN_RESPONSES + varint(len(inner) + size) + inner
 
 
-#: The bytes before the revision in the response to a put without `prev_kv`, by the length of that.
+#: The bytes before the revision in a put response without `prev_kv`, by its encoded length.
 _PUT_RESPONSES: Final = tuple(
     op_prefix(RESPONSE_PUT, len(head) + width) + head for width, head in enumerate(_OP_HEADERS)
 )

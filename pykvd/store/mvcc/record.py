@@ -36,7 +36,7 @@ _SHORT: Final = (1 << 14) - 32
 
 
 def are_fresh(ids: list[int]) -> bool:
-    """Whether all records did no more than create a key."""
+    """Whether every record only created a key."""
     return {each & FLAGS for each in ids} == {FRESH}
 
 
@@ -48,7 +48,7 @@ def encode_key_value(
     create_text = mod_text if create == mod else varint(create)
     key_size, size = len(key), len(value)
     if size and not lease and key_size + size < _SHORT and version < _SHORT:
-        # Most puts: the table has their numbers, which saves four calls.
+        # Fast path for most puts: looking the varints up in the table saves four calls.
         head = b"\n%b%b\x10%b\x18%b %b*%b" % (
             SMALL_VARINTS[key_size],
             key,
@@ -122,7 +122,7 @@ def key_of(framed: bytes) -> bytes:
 
 
 def keys_of(records: list[bytes]) -> list[bytes]:
-    """As `key_of`, of many: the usual sizes, a varint of one byte or two, are read in place."""
+    """`key_of` for many records; the usual sizes, varints of one or two bytes, are read inline."""
     return [
         framed[4 : 4 + framed[3]]
         if framed[1] < 128

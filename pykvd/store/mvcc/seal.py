@@ -57,7 +57,7 @@ def total(records: Iterable[tuple[int, bytes]]) -> Seal:
 
 
 def sums(records: Iterable[tuple[int, bytes]]) -> Iterator[Seal]:
-    """The seal of ever more of the records, a step at a time; the last is that of all."""
+    """Yield the running seal after each step; the last one covers all records."""
     seal, size = Seal(), 0
     ids: list[int] = []
     values: list[bytes] = []

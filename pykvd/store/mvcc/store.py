@@ -106,7 +106,7 @@ class Accounts(Protocol):
         """Do the long part of the next `change`, which deletes these keys, in steps."""
 
     def change(self, keys: Sequence[bytes], value: bytes | None) -> None:
-        """Note that keys are about to get a value, or with None to be deleted."""
+        """Note that keys are about to get a value, or to be deleted if it is None."""
 
 
 class Store:
@@ -131,7 +131,8 @@ class Store:
         self.accounts: Accounts | None = None
         #: Lease id of each live key that has one.
         self.lease_of: dict[bytes, int] = {}
-        #: Whether a write in progress has paused, so that callers are not part of it.
+        #: Whether a write in progress is paused; reads then come from outside it and must not see
+        #: it.
         self.suspended = False
         self._main = 0
         self._sub = 0
@@ -168,7 +169,7 @@ class Store:
         self.swept_revision = self.compact_revision
 
     def _slices(self, seen: Callable[[list[int], list[bytes]], None]) -> Iterator[Slice]:
-        """The records as the index wants them; notes leases and the revision."""
+        """Yield the records in the form that the index loads; note leases and the revision."""
         for ids, records in self.backend.environment.slices(LOADED_TOGETHER):
             keys = keys_of(records)
             seen(ids, records)
@@ -179,21 +180,21 @@ class Store:
                 yield ids, keys, self._entries(ids, keys, records)
 
     def _entries(self, ids: list[int], keys: list[bytes], records: list[bytes]) -> list[LiveEntry]:
-        """The index's entries; parses the records whose ids do not tell all, and notes leases."""
+        """Build the index entries; parse the records whose ids are not enough, and note leases."""
         entries: list[LiveEntry] = list(ids)
-        places = [
-            place
-            for place, each in enumerate(ids)
+        positions = [
+            position
+            for position, each in enumerate(ids)
             if each & LEASED or not each & (FRESH | TOMBSTONE)
         ]
-        # One message of many is parsed in a fraction of the time that many messages take.
-        parsed = RangeResponse.FromString(b"".join(map(records.__getitem__, places)))
-        for place, kv in zip(places, parsed.kvs, strict=True):
-            each = ids[place]
+        # Parsing many records as one message takes a fraction of the time of one by one.
+        parsed = RangeResponse.FromString(b"".join(map(records.__getitem__, positions)))
+        for position, kv in zip(positions, parsed.kvs, strict=True):
+            each = ids[position]
             if not each & FRESH:
-                entries[place] = each, kv.create_revision, kv.version
+                entries[position] = each, kv.create_revision, kv.version
             if each & LEASED:
-                self.lease_of[keys[place]] = kv.lease
+                self.lease_of[keys[position]] = kv.lease
         return entries
 
     # Reads
@@ -330,7 +331,7 @@ class Store:
 
     @property
     def sweepable(self) -> int:
-        """The highest revision that a sweep may be for now."""
+        """The highest revision that may be swept now."""
         return min([self.compact_revision, *self._held.values()])
 
     def _plain(self, request: RangeRequest) -> RangeResult | None:
@@ -434,7 +435,8 @@ class Store:
         self.swept_revision = max(self.swept_revision, revision)
         past, records = self.index.past, 0
         for position, key in enumerate(list(past), 1):
-            # A sweep may be given up at any yield, so each part is a whole, earlier compaction.
+            # A sweep may stop at any yield, so each part is a complete compaction at an earlier
+            # revision.
             while len(ids := past.get(key, [])) > SWEPT_TOGETHER:
                 earlier = ids[SWEPT_TOGETHER] >> MAIN_SHIFT
                 if earlier >= revision or not self._sweep_key(key, earlier):

@@ -46,7 +46,7 @@ def write_entries(
     tables: Mapping[str, lmdb._Database],
     entries: Mapping[tuple[str, bytes], bytes | None],
 ) -> None:
-    """Put or delete table entries and update the seal; deleting the seal has it computed anew."""
+    """Put or delete table entries and update the seal; a deleted seal is recomputed."""
     meta = tables[META_TABLE]
     seal = None
     if (META_TABLE, TABLE_SEAL_KEY) not in entries:

@@ -26,7 +26,8 @@ RESOLUTION_NS = 1_000_000_000
 TOLERANCE_NS = 10 * RESOLUTION_NS
 #: Enough for three days with a change every second; the oldest are dropped first.
 MAX_SAMPLES = 1 << 18
-#: So many samples do not outvote earlier ones: a wrong clock may come right after the first change.
+#: Overriding earlier samples takes more than this many: a wrong clock may come right after the
+#: first change.
 FEW = 3
 #: Most breaks that are remembered separately.
 MAX_BREAKS = 8
@@ -97,9 +98,9 @@ class Timeline:
 
     def _disputed(self, position: int) -> tuple[int, int]:
         """The range (from, to) of samples that contradict each other at a break."""
-        times, place = self._times, self._breaks.index(position)
-        start = self._breaks[place - 1] if place else 0
-        end = self._breaks[place + 1] if place + 1 < len(self._breaks) else len(times)
+        times, at = self._times, self._breaks.index(position)
+        start = self._breaks[at - 1] if at else 0
+        end = self._breaks[at + 1] if at + 1 < len(self._breaks) else len(times)
         return (
             bisect_right(times, times[position], start, position),
             bisect_left(times, times[position - 1], position, end),
@@ -159,8 +160,8 @@ class Timeline:
             since = times[first - 1] + RESOLUTION_NS if first else 0
             if since <= time_ns and (last == end or time_ns < times[last]):
                 raise UncertainTimeError
-        places = ((bisect_right(times, time_ns, *run), run[1]) for run in self._runs())
-        following = next((place for place, run_end in places if place < run_end), end)
+        candidates = ((bisect_right(times, time_ns, *run), run[1]) for run in self._runs())
+        following = next((at for at, run_end in candidates if at < run_end), end)
         if not following:
             oldest = revisions[0] if revisions else newest
             return oldest if oldest <= EMPTY else None

@@ -42,14 +42,14 @@ class WalDamaged(WalError, DamagedError):  # noqa: N818
 
 
 class WalNewer(WalError, NewerFormatError):  # noqa: N818
-    """A newer pykvd has written to the log, which is undamaged and was not modified."""
+    """A newer pykvd has written to the log, which is intact and was not modified."""
 
 
 class WalFailed(WalError):  # noqa: N818
     """A write or a sync failed; only data up to the last successful sync is safe.
 
-    It is final for this `Wal`: after a failed fsync the kernel may have dropped the dirty pages and
-    would report success the next time (Rebello et al., "Can Applications Recover from fsync
+    The `Wal` cannot be used again: after a failed fsync the kernel may have dropped the dirty pages
+    and would report success the next time (Rebello et al., "Can Applications Recover from fsync
     Failures?", ATC 2020), so no call is ever repeated.
     """
 

@@ -44,7 +44,7 @@ class FileSystem(Protocol):
     def pwritev(
         self, fd: int, buffers: Sequence[bytes], offset: int, *, durable: bool = False
     ) -> int:
-        """Write at most all of the buffers; return how many bytes were written.
+        """Write the buffers, perhaps only in part; return how many bytes were written.
 
         With `durable` those bytes are on the disk on return, as after `fdatasync`.
         """
@@ -59,7 +59,7 @@ class FileSystem(Protocol):
         """Close the descriptor, without making anything durable."""
 
     def rename(self, source: Path, target: Path) -> None:
-        """Rename in place of any `target`."""
+        """Rename, replacing `target` if it exists."""
 
     def unlink(self, path: Path) -> None:
         """Remove the name."""
@@ -74,12 +74,12 @@ def kind_of_file_system(path: Path) -> str:
         lines = Path("/proc/self/mountinfo").read_text().splitlines()
     except OSError:
         return ""
-    place, found, kind = path.resolve(), 0, ""
+    resolved, found, kind = path.resolve(), 0, ""
     for line in lines:
         left, _, right = line.partition(" - ")
         mounted = Path(left.split()[4].encode().decode("unicode_escape"))
         # Of several mounts on one path the last one is visible.
-        if place.is_relative_to(mounted) and len(mounted.parts) >= found:
+        if resolved.is_relative_to(mounted) and len(mounted.parts) >= found:
             found, kind = len(mounted.parts), right.split()[0]
     return kind
 

@@ -86,7 +86,7 @@ class _Segment:
 
 
 class _DiskGuard:
-    """Stands around disk operations. Refuses them after a failure; an `OSError` counts as one."""
+    """Guards disk operations: after one raises `OSError`, all later ones are refused."""
 
     def __init__(self, directory: Path) -> None:
         self._directory = directory
@@ -125,7 +125,7 @@ class Wal:
         self._hard_state: HardState | None = None
         self._snapshot: Snapshot | None = None
         self._last_index = 0
-        #: The format of the last segment, and that which the next records need.
+        #: The format of the last segment, and the format that the next records need.
         self._format = self._required_format = 1
         # Invariant: _synced <= _offset <= _extent, all within the last segment.
         self._synced = 0
@@ -259,7 +259,7 @@ class Wal:
             self.sync()
 
     def sync(self) -> None:
-        """Return when everything appended is durable; raises `WalFailed`, for good."""
+        """Return when everything appended is durable; raises `WalFailed`, which is permanent."""
         with self._disk:
             if self._synced < self._offset:
                 self._fdatasync()
@@ -433,11 +433,11 @@ class Wal:
         self, path: Path, reader: SegmentReader, replay: Replay, size: int, *, is_last: bool
     ) -> None:
         """Check the end of the segment, and continue from its position."""
-        damage = reader.damage
-        if damage is not None:
-            if not (is_last and damage.torn):
-                raise WalDamaged(path, damage.offset, damage.reason)
-            replay.torn = f"{path} at byte {damage.offset}: {damage.reason}"
+        corruption = reader.corruption
+        if corruption is not None:
+            if not (is_last and corruption.torn):
+                raise WalDamaged(path, corruption.offset, corruption.reason)
+            replay.torn = f"{path} at byte {corruption.offset}: {corruption.reason}"
         self._encoder = FrameEncoder(reader.seed, reader.chain)
         self._offset = reader.end
         self._synced = reader.synced

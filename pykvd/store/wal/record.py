@@ -4,14 +4,15 @@ A frame is a 20-byte header and a payload, little-endian, without padding:
 
     length  u32   bytes of payload
     kind    u8    one of `RecordKind`
-    magic   3 B   lets a scan find frames behind a damaged one
+    magic   3 B   lets a scan find frames behind a corrupt one
     synced  u32   when this was written, all before this offset of the segment was durable
     prev    u32   checksum of the frame before (across segments): the chain
     crc     u32   CRC32C of the 16 bytes above and the payload, started from the segment's seed
 
 The seed of a segment is the checksum of its first frame, the head, which has a random salt. So
-bytes in a client's value cannot look like a frame. `synced` distinguishes a torn batch from damage
-(see `segment`): a crash may lose any sector written since the last sync, but none before it.
+bytes in a client's value cannot look like a frame. `synced` distinguishes a torn batch from
+corruption (see `segment`): a crash may lose any sector written since the last sync, but none before
+it.
 
 Pure: bytes and values only.
 """
@@ -123,7 +124,7 @@ class FrameError(Exception):
 
 
 class NewerRecordError(Exception):
-    """A frame is undamaged, but from a version of the log's format that is unknown here."""
+    """A frame is intact, but from a version of the log's format that is unknown here."""
 
     def __init__(self, version: int, what: str = "") -> None:
         super().__init__(version, what)

@@ -16,7 +16,7 @@ NO_SNAPSHOT = Snapshot(0, 0)
 
 
 class ReplayError(Exception):
-    """The records are undamaged but do not form a log; the text says why."""
+    """The records are intact but do not form a log; the text says why."""
 
 
 @dataclass(slots=True)

@@ -5,11 +5,11 @@ An end is one of these:
 - torn: a crash came between a write and its sync. Any of the sectors written since the last sync
   may be missing, in any order, so good records may follow a bad one. None of the batch was
   acknowledged, and all of it is cut;
-- damaged: according to `synced` in a later good record, the bad bytes were durable before it was
+- corrupt: according to `synced` in a later good record, the bad bytes were durable before it was
   written. A crash cannot cause that, and nothing may be cut.
 
-Damage in the very last batch of a log that was not closed cannot be recognised, because there is no
-later record. It is treated as torn.
+Corruption in the very last batch of a log that was not closed cannot be recognised, because there
+is no later record. It is treated as torn.
 
 Pure: bytes and values only.
 """
@@ -42,7 +42,7 @@ _ZEROS = bytes(1 << 16)
 
 
 def _content_end(data: bytes) -> int:
-    """The offset behind the last byte that is not zero; `rstrip` alone would copy the segment."""
+    """The offset after the last byte that is not zero; `rstrip` alone would copy the segment."""
     end = len(data)
     while data.endswith(_ZEROS, 0, end):
         end -= len(_ZEROS)
@@ -61,7 +61,7 @@ class Corruption(NamedTuple):
 class SegmentReader:
     """Walks the records of one segment's bytes.
 
-    After `records()` is exhausted, `end` is the offset behind the last good record, `chain` its
+    After `records()` is exhausted, `end` is the offset after the last good record, `chain` its
     checksum, `synced` the highest offset that a good record confirms as durable, and `damage` is
     None for a clean end.
     """
@@ -75,7 +75,7 @@ class SegmentReader:
         self.chain = 0
         self.end = 0
         self.synced = 0
-        self.damage: Corruption | None = None
+        self.corruption: Corruption | None = None
 
     def read_head(self) -> SegmentHead:
         """Read the first frame, which is synced before the file gets its name.
@@ -94,14 +94,14 @@ class SegmentReader:
     def records(self) -> Iterator[tuple[int, Record]]:
         """Yield (offset, record) of every good record; call `read_head` first.
 
-        Raises `NewerRecordError` for an undamaged record of an unknown kind.
+        Raises `NewerRecordError` for an intact record of an unknown kind.
         """
         while self.end < self._content_end:
             offset = self.end
             try:
                 frame, record = self._next(offset)
             except FrameError as bad:
-                self.damage = self._classify(offset, str(bad))
+                self.corruption = self._classify(offset, str(bad))
                 return
             self.chain = frame.crc
             self.end = frame.end

@@ -30,10 +30,10 @@ __all__ = ["WalWriter"]
 
 
 QUICK_S = 0.0005
-"""The caller's thread may wait for a disk whose syncs are faster on average (`commit_now`)."""
+"""`commit_now` syncs on the caller's thread only if the average latency is below this."""
 _SMOOTHING = 0.1
 STALL_S = 1.0
-"""A sync on the caller's thread that takes this long is logged by the writer's."""
+"""The writer thread logs a sync on the caller's thread that takes this long."""
 
 _log = get_logger("disk")
 
@@ -71,7 +71,7 @@ class WalWriter:
         #: When the caller's thread began the write that it waits for; 0 if there is none.
         self._caller_since = 0.0
         self.sync_seconds = Histogram(DISK_BOUNDS)
-        """Seconds until a batch was durable: its write and its sync, which are one call."""
+        """The latency until a batch is durable, in seconds; its write and sync are one call."""
         self._worker = threading.Thread(target=self._run, name="pykvd-wal", daemon=True)
         self._worker.start()
 

@@ -1,1 +1,1 @@
-"""Watches: the watchers of keys, and the revision up to which each has got events."""
+"""Watches: the watchers of keys, and the revision that each has reached."""

@@ -1,6 +1,6 @@
 """The hub: sends the events of every revision to the watchers.
 
-A watcher is in one of four states. *Synced* ones get events as they are applied. **Unsynced* ones
+A watcher is in one of four states. *Synced* ones get events as they are applied. *Unsynced* ones
 need history: `catch_up` reads it for all of them together, a slice at a time. *Future* ones wait
 for their start revision. *Ended* ones, whose history is compacted, wait for the client to cancel
 them.
@@ -33,9 +33,9 @@ CATCH_UP_RECORDS = 1000
 CATCH_UP_BYTES = 6 << 20
 #: Watchers served by one slice (etcd's figure).
 CATCH_UP_WATCHERS = 512
-#: A turn of the loop has at most this many steps, and starts none after this many seconds.
-TURN_STEPS: Final = 8
-TURN_S: Final = 0.004
+#: A loop iteration runs at most this many steps, and starts none after this many seconds.
+ITERATION_STEPS: Final = 8
+ITERATION_S: Final = 0.004
 
 
 class Hub:
@@ -44,7 +44,7 @@ class Hub:
     `header(revision)` returns the framed ResponseHeader, `schedule` runs a step soon, and
     responses above `fragment_bytes` are split for watchers that want fragments. `failed` gets
     an error that has kept events from synced watchers, such as one of reading the store.
-    `note_step` gets the seconds, by `stopwatch`, of a turn that ran out of time.
+    `note_step` gets the seconds, by `stopwatch`, of a loop iteration that ran out of time.
     """
 
     def __init__(
@@ -69,11 +69,11 @@ class Hub:
         self._unsynced: dict[Watcher, None] = {}
         self._future: list[tuple[int, int, Watcher]] = []
         self._sequence = 0
-        #: Applied revisions that synced watchers have not got, and the first of them.
+        #: Applied revisions not yet sent to synced watchers, and the first of these revisions.
         self._applied: list[Events] = []
         self._first_applied = 0
         self._touched: dict[Group, None] = {}
-        #: The rest of sending them, and of a slice of history with its first revision.
+        #: The remaining work of sending them, and of a slice of history with its first revision.
         self._sending: Work[None] | None = None
         self._slice: tuple[int, Work[None]] | None = None
         self._when_served: list[Callable[[], None]] = []
@@ -83,8 +83,8 @@ class Hub:
         self._compacted = -2
         #: Events sent, counted for every watcher.
         self.events_sent = 0
-        #: Seconds spent on responses: with events, per response and per event, on average of those
-        #: sent together; to requests; for progress.
+        #: Latencies in seconds: of event responses (per response and per event, averaged over those
+        #: sent together), of responses to requests, and of progress notifications.
         self.response_seconds = Histogram(DISK_BOUNDS)
         self.event_seconds = Histogram(DISK_BOUNDS)
         self.control_seconds = Histogram(DISK_BOUNDS)
@@ -108,7 +108,7 @@ class Hub:
 
     @property
     def busy(self) -> bool:
-        """Whether synced watchers lack events after `flush`; later turns of the loop send them."""
+        """Whether synced watchers lack events after `flush`; later loop iterations send them."""
         return self._sending is not None
 
     def when_served(self, callback: Callable[[], None]) -> None:
@@ -177,7 +177,7 @@ class Hub:
     # Live events
 
     def notify(self, main: int, events: Events) -> None:
-        """Take the events of one revision; `flush` sends them."""
+        """Queue the events of one revision; `flush` sends them."""
         while self._future and self._future[0][0] <= main:
             watcher = heappop(self._future)[2]
             if watcher.active:
@@ -188,9 +188,10 @@ class Hub:
             self._applied.append(events)
 
     def flush(self) -> None:
-        """Send what `notify` took, one response per watcher, or as much as fits a step."""
+        """Send the queued events, one response per watcher, or as much as fits a step."""
         if self._applied and self._sending is None:
-            # A compaction may have been applied since, but its sweep runs in a later turn.
+            # A compaction may have been applied since, but its sweep runs in a later loop
+            # iteration.
             needed, work = self._first_applied - 1, self._send_applied()
             if self._send_step(work):
                 self._sending = self._holding(needed, work)
@@ -207,7 +208,7 @@ class Hub:
             return False
 
     def stop(self) -> None:
-        """Send no more events that wait: the store is about to be closed."""
+        """Stop sending queued events: the store is about to be closed."""
         self._sending = self._slice = None
         self._applied.clear()
 
@@ -249,7 +250,7 @@ class Hub:
         previous_from: int,
         budget: Budget,
     ) -> Work[None]:
-        """Add events to the `pending` of their groups, and those to `touched`."""
+        """Add events to their groups' `pending`, and those groups to `touched`."""
         for event in events:
             main = event.record_id >> MAIN_SHIFT
             plain = with_previous = b""
@@ -303,7 +304,7 @@ class Hub:
                 yield
 
     def _congested(self, watcher: Watcher, revision: int) -> None:
-        """Leave a watcher without the events from a revision on; it reads them from the store."""
+        """Unsync a congested watcher: it reads the events from a revision on from the store."""
         watcher.next = max(watcher.next, revision)
         if watcher.synced:
             self._unsync(watcher)
@@ -358,7 +359,7 @@ class Hub:
             watcher.session.compacted(watcher, compacted)
 
     def _next_slice(self) -> tuple[int, Work[None]] | None:
-        """Serve by turns those that lag most, and those that lag least: they need not wait."""
+        """Alternate between the most and the least lagging watchers, so the latter never wait."""
         newest, self._newest_next = self._newest_next, not self._newest_next
         lagging: Iterator[Watcher] = reversed(self._unsynced) if newest else iter(self._unsynced)
         # Not a generator expression, which compiled code would evaluate to its end.
@@ -410,19 +411,19 @@ class Hub:
         return events, newest
 
     def _advance(self, watcher: Watcher, last: int) -> None:
-        """A lagging watcher has got the history up to a revision."""
+        """Record that a lagging watcher has received the history up to a revision."""
         watcher.next = max(watcher.next, last + 1)
         if watcher.active and watcher.next > self._store.revision:
             del self._unsynced[watcher]
             self._sync(watcher)
 
     def _pauses(self, work: Work[None]) -> bool:
-        """Run the steps of one turn; returns whether there are more."""
+        """Run the steps of one loop iteration; returns whether there are more."""
         started = self._stopwatch()
         for count, _ in enumerate(work, 1):
             seconds = self._stopwatch() - started
-            if seconds > TURN_S:
+            if seconds > ITERATION_S:
                 self._note_step(seconds)
-            if seconds > TURN_S or count == TURN_STEPS:
+            if seconds > ITERATION_S or count == ITERATION_STEPS:
                 return True
         return False

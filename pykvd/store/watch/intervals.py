@@ -18,13 +18,13 @@ Bound = tuple[bool, bytes]
 class _Node(Generic[T]):
     """A range with its items, and the subtrees of ranges before and after it."""
 
-    __slots__ = ("end", "items", "last_end", "left", "place", "rank", "right")
+    __slots__ = ("end", "items", "last_end", "left", "position", "rank", "right")
 
     def __init__(self, key: bytes, end: Bound) -> None:
-        self.place = key, end
+        self.position = key, end
         self.end = self.last_end = end
         #: A random rank balances the tree: no node ranks above its parent.
-        self.rank = hash(self.place)
+        self.rank = hash(self.position)
         self.items: list[T] = []
         self.left: _Node[T] | None = None
         self.right: _Node[T] | None = None
@@ -49,20 +49,20 @@ class Intervals(Generic[T]):
 
     def add(self, key: bytes, end: bytes, item: T) -> None:
         """Add an item for `[key, end)`; FROM_KEY as `end` means all keys from `key` on."""
-        place = key, _bound(end)
-        node = self._nodes.get(place)
+        position = key, _bound(end)
+        node = self._nodes.get(position)
         if node is None:
-            node = self._nodes[place] = _Node(*place)
+            node = self._nodes[position] = _Node(*position)
             self._root = _insert(self._root, node)
         node.items.append(item)
 
     def remove(self, key: bytes, end: bytes, item: T) -> None:
         """Remove an item that was added for this range."""
-        place = key, _bound(end)
-        node = self._nodes[place]
+        position = key, _bound(end)
+        node = self._nodes[position]
         node.items.remove(item)
         if not node.items:
-            del self._nodes[place]
+            del self._nodes[position]
             self._root = _remove(self._root, node)
 
     def holding(self, key: bytes) -> Iterator[T]:
@@ -73,7 +73,7 @@ class Intervals(Generic[T]):
             if node is None or node.last_end <= bound:
                 continue
             waiting.append(node.left)
-            if node.place[0] <= key:
+            if node.position[0] <= key:
                 if node.end > bound:
                     yield from node.items
                 waiting.append(node.right)
@@ -87,9 +87,9 @@ def _insert(root: _Node[T] | None, node: _Node[T]) -> _Node[T]:
     if root is None:
         return node
     if node.rank > root.rank:
-        node.left, node.right = _split(root, node.place)
+        node.left, node.right = _split(root, node.position)
         return node.update()
-    if node.place < root.place:
+    if node.position < root.position:
         root.left = _insert(root.left, node)
     else:
         root.right = _insert(root.right, node)
@@ -97,15 +97,15 @@ def _insert(root: _Node[T] | None, node: _Node[T]) -> _Node[T]:
 
 
 def _split(
-    root: _Node[T] | None, place: tuple[bytes, Bound]
+    root: _Node[T] | None, position: tuple[bytes, Bound]
 ) -> tuple[_Node[T] | None, _Node[T] | None]:
     """Split a tree into the nodes before and after a position."""
     if root is None:
         return None, None
-    if root.place < place:
-        root.right, behind = _split(root.right, place)
+    if root.position < position:
+        root.right, behind = _split(root.right, position)
         return root.update(), behind
-    before, root.left = _split(root.left, place)
+    before, root.left = _split(root.left, position)
     return before, root.update()
 
 
@@ -113,7 +113,7 @@ def _remove(root: _Node[T] | None, node: _Node[T]) -> _Node[T] | None:
     assert root
     if root is node:
         return _join(node.left, node.right)
-    if node.place < root.place:
+    if node.position < root.position:
         root.left = _remove(root.left, node)
     else:
         root.right = _remove(root.right, node)

@@ -16,7 +16,7 @@ _JOINED: Final = 16
 def encode_event(event: Event, store: Store, previous_from: int | None) -> bytes:
     """The event as field 11 of a WatchResponse.
 
-    With `previous_from` it has the key's value before, if that revision is not older.
+    With `previous_from` it includes `prev_kv`, if the event is newer than that revision.
     """
     main = event.record_id >> MAIN_SHIFT
     body = encode_delete_event(event.key, main) if event.record_id & TOMBSTONE else event.framed
@@ -52,13 +52,13 @@ def responses(
     built, first = [], 0
     if 0 < limit <= empty + sum(sizes):
         size = empty = empty + len(WATCH_FRAGMENT)
-        for place, length in enumerate(sizes):
-            if place > first and size + length >= limit:
-                piece = b"".join([WATCH_FRAGMENT, *events[first:place]])
+        for position, length in enumerate(sizes):
+            if position > first and size + length >= limit:
+                piece = b"".join([WATCH_FRAGMENT, *events[first:position]])
                 built.append(response_head(header, watch_id, len(piece)) + piece)
-                if budget.spend((place - first) // 4, 2 * size):
+                if budget.spend((position - first) // 4, 2 * size):
                     yield
-                first, size = place, empty
+                first, size = position, empty
             size += length
     pieces = [response_head(header, watch_id, sum(sizes[first:]))]
     for start in range(first, len(events), _JOINED):

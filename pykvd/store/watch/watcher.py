@@ -75,7 +75,7 @@ class Watcher:
 
 
 class Group:
-    """The watchers with the same selector, and their events in the current turn."""
+    """The watchers with the same selector, and their events in the current loop iteration."""
 
     __slots__ = (
         "end",
@@ -111,7 +111,7 @@ class WatcherSet:
         self._prefix: dict[bytes, list[Group]] = {}
         self._lengths: Counter[int] = Counter()
         self._others: Intervals[Group] = Intervals()
-        #: The number of groups that are not of one key.
+        #: The number of groups that watch a range instead of a single key.
         self._ranges = 0
 
     def __len__(self) -> int:
@@ -126,7 +126,7 @@ class WatcherSet:
         group = self.groups.get(watcher.selector)
         if group is None:
             group = self.groups[watcher.selector] = Group(watcher.selector)
-            self._place(group)
+            self._insert(group)
         group.watchers[watcher] = None
 
     def remove(self, watcher: Watcher) -> None:
@@ -149,7 +149,7 @@ class WatcherSet:
             if not self._lengths[len(prefix)]:
                 del self._lengths[len(prefix)]
 
-    def _place(self, group: Group) -> None:
+    def _insert(self, group: Group) -> None:
         prefix = _prefix_of(group)
         if not group.end:
             self._exact.setdefault(group.key, []).append(group)
@@ -181,7 +181,7 @@ def _prefix_of(group: Group) -> bytes | None:
     return group.key if prefix_end(group.key) == group.end else None
 
 
-def _remove(places: dict[bytes, list[Group]], key: bytes, group: Group) -> None:
-    places[key].remove(group)
-    if not places[key]:
-        del places[key]
+def _remove(groups: dict[bytes, list[Group]], key: bytes, group: Group) -> None:
+    groups[key].remove(group)
+    if not groups[key]:
+        del groups[key]

@@ -120,5 +120,5 @@ def test_damage_is_told_with_its_place(tmp_path: Path) -> None:
     content = bytearray(path.read_bytes())
     content[content.index(b"3" * 200) + 50] ^= 1
     path.write_bytes(content)
-    with pytest.raises(LogError, match=rf"^{path} at byte \d+: a record is damaged$"):
+    with pytest.raises(LogError, match=rf"^{path} at byte \d+: a record is corrupt$"):
         read_tail(tmp_path, 0)

@@ -36,7 +36,7 @@ META_BYTES = _META.size + _CHECKSUM.size
 
 
 class BoltError(ValueError):
-    """The file is damaged or of another kind; `page` is the damaged one, -1 for the whole file."""
+    """The file is corrupt or of another kind; `page` is the corrupt one, -1 for the whole file."""
 
     def __init__(self, page: int, text: str) -> None:
         super().__init__(f"page {page}: {text}" if page >= 0 else text)
@@ -63,7 +63,7 @@ class Meta(NamedTuple):
 
 
 def decode_meta(data: bytes) -> Meta | None:
-    """Decode a meta; None if it is damaged or of another version."""
+    """Decode a meta; None if it is corrupt or of another version."""
     try:
         magic, version, page_size, _, root, _, freelist, pages, txid = _META.unpack_from(data)
         (checksum,) = _CHECKSUM.unpack_from(data, _META.size)

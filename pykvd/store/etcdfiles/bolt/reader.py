@@ -1,6 +1,6 @@
 """Reads bbolt files on a memory map.
 
-Pages are checked as they are read, so that a damaged file gives a BoltError with the page's number:
+Pages are checked as they are read, so that a corrupt file gives a BoltError with the page's number:
 positions must be inside the page, keys must ascend, which also excludes cycles, and the depth is
 limited.
 """
@@ -35,10 +35,10 @@ HELD_BYTES = 32 << 20
 
 
 def is_bolt(data: mmap | bytes) -> bool:
-    """Whether it looks like a bbolt file, damaged ones included."""
+    """Whether it looks like a bbolt file, corrupt ones included."""
     magic = MAGIC.to_bytes(4, "little")
-    places = (place + HEADER.size for place in (0, *PAGE_SIZES))
-    return any(data[place : place + len(magic)] == magic for place in places)
+    offsets = (offset + HEADER.size for offset in (0, *PAGE_SIZES))
+    return any(data[offset : offset + len(magic)] == magic for offset in offsets)
 
 
 def open_map(path: Path) -> mmap:
@@ -54,13 +54,13 @@ def read_meta(data: mmap | bytes) -> Meta:
     """The current meta, which is the valid one written last. Raises BoltError."""
     metas = [
         meta
-        for place in (0, *PAGE_SIZES)
-        if (meta := decode_meta(data[place + HEADER.size : place + HEADER.size + META_BYTES]))
+        for offset in (0, *PAGE_SIZES)
+        if (meta := decode_meta(data[offset + HEADER.size : offset + HEADER.size + META_BYTES]))
         and meta.page_size in PAGE_SIZES
-        and place in (0, meta.page_size)
+        and offset in (0, meta.page_size)
     ]
     if not metas:
-        raise BoltError(-1, "both metas are damaged, or it is not a bbolt file")
+        raise BoltError(-1, "both metas are corrupt, or it is not a bbolt file")
     meta = max(metas, key=lambda each: each.txid)
     if meta.pages * meta.page_size > len(data):
         raise BoltError(
@@ -80,7 +80,7 @@ class _Page(NamedTuple):
 
 
 class Bucket:
-    """A tree of keys, values and buckets. All methods raise BoltError for damage."""
+    """A tree of keys, values and buckets. All methods raise BoltError for corruption."""
 
     def __init__(self, data: mmap | bytes, meta: Meta, root: int, *, inline: int = 0) -> None:
         """Read the tree from page `root`, or if that is 0 the one at byte `inline` of `data`."""
@@ -110,9 +110,9 @@ class Bucket:
             if not page.elements:
                 return None
             if page.is_leaf:
-                place = page.start + HEADER.size + (page.elements - 1) * ELEMENT_BYTES
-                _, position, size, _ = LEAF_ELEMENT.unpack_from(self._data, place)
-                return self._data[place + position : min(place + position + size, page.end)]
+                offset = page.start + HEADER.size + (page.elements - 1) * ELEMENT_BYTES
+                _, position, size, _ = LEAF_ELEMENT.unpack_from(self._data, offset)
+                return self._data[offset + position : min(offset + position + size, page.end)]
             page = self._page(self._children(page, b"")[-1])
         raise _too_deep(page)
 
@@ -120,10 +120,10 @@ class Bucket:
         """Elements with these flags from `start` on, in a single loop, as files have millions."""
         data, previous = self._data, b""
         for page in self._leaves(start):
-            place, end = page.start + HEADER.size, page.end
-            heads = data[place : place + page.elements * ELEMENT_BYTES]
+            offset, end = page.start + HEADER.size, page.end
+            heads = data[offset : offset + page.elements * ELEMENT_BYTES]
             for flags, position, key_size, value_size in LEAF_ELEMENT.iter_unpack(heads):
-                key_start = place + position
+                key_start = offset + position
                 key_end = key_start + key_size
                 value_end = key_end + value_size
                 if value_end > end:
@@ -134,10 +134,10 @@ class Bucket:
                 if flags == wanted and key >= start:
                     yield key, data[key_end:value_end]
                 previous = key
-                place += ELEMENT_BYTES
+                offset += ELEMENT_BYTES
 
     def _leaves(self, start: bytes) -> Iterator[_Page]:
-        """The leaves, from the one that may have `start` on."""
+        """The leaves, starting with the one that may contain `start`."""
         levels = [iter([self.root])]
         read = 0
         while levels:
@@ -160,16 +160,16 @@ class Bucket:
                 levels.append(iter(self._children(page, start)))
 
     def _children(self, page: _Page, start: bytes) -> list[int]:
-        """Pages below a branch, from the one that may have `start` on."""
-        place = page.start + HEADER.size
-        heads = self._data[place : place + page.elements * ELEMENT_BYTES]
+        """The children of a branch, starting with the one that may contain `start`."""
+        offset = page.start + HEADER.size
+        heads = self._data[offset : offset + page.elements * ELEMENT_BYTES]
         elements = list(BRANCH_ELEMENT.iter_unpack(heads))
         first = 0
         if start:
-            places = range(place, place + len(heads), ELEMENT_BYTES)
+            offsets = range(offset, offset + len(heads), ELEMENT_BYTES)
             keys = [
                 self._data[at + position : min(at + position + size, page.end)]
-                for at, (position, size, _) in zip(places, elements, strict=True)
+                for at, (position, size, _) in zip(offsets, elements, strict=True)
             ]
             first = max(0, bisect_right(keys, start) - 1)
         return [child for _, _, child in elements[first:]]

@@ -8,7 +8,7 @@ import pytest
 from pykvd.pb.rpc_pb2 import RangeRequest
 from pykvd.raft import ConfState
 from pykvd.server.offline.restore import RestoreError, Target, UsageError, restore, snapshot_status
-from pykvd.store.datadir.storage import FOUNDATION, Bootstrap, Storage, open_storage
+from pykvd.store.datadir.storage import BOOTSTRAP_ENTRY, Bootstrap, Storage, open_storage
 from pykvd.store.mvcc.environment import Environment
 from pykvd.store.mvcc.errors import CompactedError
 from pykvd.store.wal import Wal
@@ -84,7 +84,7 @@ def test_members_start_alike_from_the_foundation(old: Old, tmp_path: Path) -> No
         storage = opened(target(tmp_path, name))
         try:
             assert storage.identity == bootstrap.identity
-            assert storage.applied == FOUNDATION == (storage.hard_state.commit, 1)
+            assert storage.applied == BOOTSTRAP_ENTRY == (storage.hard_state.commit, 1)
             voters = tuple(sorted(member.id for member in bootstrap.members))
             assert storage.conf_state == ConfState(voters=voters)
             assert storage.store.revision == REVISION
