@@ -1,7 +1,8 @@
-"""Members that come back with their data at other peer URLs than the membership has.
+"""Handles members that restart with their data at peer URLs other than the recorded ones.
 
-Such a member tells its URLs in its greetings, so that it can be answered. With --join it also has
-them recorded, and looks for the others there while it has no leader: they may have moved too.
+Such a member sends its URLs in its handshakes, so that peers can reach it. With --join it also has
+them recorded, and while it has no leader it searches the --join addresses for the others, which may
+have moved too.
 """
 
 from __future__ import annotations
@@ -15,7 +16,7 @@ from pykvd.common.logs import get_logger
 from pykvd.common.logs.repeats import Repeats
 from pykvd.config.member import DEFAULT_PEER_URLS
 from pykvd.config.urls import URL
-from pykvd.server.peer_urls import look_up, same_places
+from pykvd.server.peer_urls import look_up, same_listeners
 from pykvd.store.membership import Action, Member
 
 if TYPE_CHECKING:
@@ -49,17 +50,17 @@ class Addresses:
             node.network.advertise(self._urls)
 
     def find_others(self) -> None:
-        """Begin to look for members that have moved."""
+        """Start searching for members that have moved."""
         if self._config.join:
             self._begin(self._search())
 
     def record_own(self) -> None:
-        """Begin to compare this member's URLs with the recorded ones; it has started."""
+        """Start comparing this member's URLs with the recorded ones; call it after the start."""
         if self._urls and self._node.network and set(self._urls) != set(self._recorded):
             self._begin(self._record())
 
     def stop(self) -> None:
-        """Stop both."""
+        """Cancel the search and the URL update."""
         for task in self._tasks:
             task.cancel()
 
@@ -72,10 +73,10 @@ class Addresses:
         return own.peer_urls if own else self._urls
 
     async def _record(self) -> None:
-        with suppress(ValueError):  # `member update` records any text
+        with suppress(ValueError):  # `member update` accepts invalid URLs
             recorded = [URL.parse(url) for url in self._recorded]
             own = self._config.initial_advertise_peer_urls
-            if same_places(own, recorded, await asyncio.to_thread(look_up, [*own, *recorded])):
+            if same_listeners(own, recorded, await asyncio.to_thread(look_up, [*own, *recorded])):
                 return
         fields = {"recorded": self._recorded, "advertised": self._urls}
         if not self._config.join:
@@ -114,23 +115,23 @@ class Addresses:
             await asyncio.sleep(INTERVAL)
             if node.leader or not node.network:
                 continue
-            places = await find_places(config.join, config.initial_advertise_peer_urls[0], {})
-            answers = await asyncio.gather(*map(self._members_at, places))
+            addresses = await find_places(config.join, config.initial_advertise_peer_urls[0], {})
+            answers = await asyncio.gather(*map(self._members_at, addresses))
             found: dict[int, set[str]] = {}
             for member in (member for answer in answers for member in answer):
                 found.setdefault(member.id, set()).update(member.peer_urls)
             for member_id, urls in found.items():
                 node.network.hint(member_id, sorted(urls))
 
-    async def _members_at(self, place: JoinAddress) -> list[Member]:
-        """The members as one of this cluster at `place` reaches them; none if there is no such."""
+    async def _members_at(self, address: JoinAddress) -> list[Member]:
+        """Ask `address` for the members' current URLs; empty on error or from another cluster."""
         from pykvd.cluster.peer import ask, wire  # noqa: PLC0415 - a lone member starts without it
 
         try:
             answer = await ask(
-                *(place.url, wire.MEMBERS, wire.PRESENT_URLS, ASK_TIMEOUT),
+                *(address.url, wire.MEMBERS, wire.PRESENT_URLS, ASK_TIMEOUT),
                 tls=self._tls,
-                server_name=place.server_name,
+                server_name=address.server_name,
             )
             cluster_id, members = wire.decode_members(answer)
             return list(map(Member.decode, members)) if cluster_id == self._node.cluster_id else []

@@ -1,4 +1,4 @@
-"""What a member starts from: a cluster that it founds or joins, or its own data."""
+"""What a member starts from: a cluster that it bootstraps or joins, or its own data."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from pykvd.common.logs import get_logger
 from pykvd.config.urls import URL
 from pykvd.config.values import quote
 from pykvd.server.etcd_directory import conversion_advice
-from pykvd.server.peer_urls import missing_from, resolve, same_places, spelled
+from pykvd.server.peer_urls import missing_from, resolve, same_listeners, spelled
 from pykvd.server.rejoining import was_set_aside
 from pykvd.store.datadir.directory import Directory, State
 from pykvd.store.datadir.known_cluster import KnownCluster
@@ -35,16 +35,16 @@ if TYPE_CHECKING:
         [Mapping[str, UnaryHandler], Mapping[str, StreamHandler]], AbstractAsyncContextManager[None]
     ]
 
-#: Seconds that a joining member spends asking the others for the members.
+#: The timeout, in seconds, for a joining member to get the member list from its peers.
 JOIN_TIMEOUT = 10.0
-#: Seconds that a member without data waits for others who may know it already.
+#: Seconds that a member without data waits for peers that may already know it.
 ASKING_TIMEOUT = 1.0
 ASKING_PAUSE = 0.05
 ASKING_PAUSE_MAX = 1.0
 #: Longest time, in seconds, between two log lines about members that do not answer.
 SILENCE_MAX = 600.0
 
-#: File with what a member without data has promised to others; removed once it has data.
+#: The file with a member's bootstrap promises to its peers; removed once it has data.
 PROMISES = "founders.json"
 
 #: Logged if a discovery option is set although there is data.
@@ -54,7 +54,7 @@ _log = get_logger("bootstrap")
 
 
 class BootstrapError(Exception):
-    """The configuration does not describe a cluster that this member can found or join."""
+    """The configuration does not describe a cluster that this member can bootstrap or join."""
 
 
 class FullClusterError(BootstrapError):
@@ -86,7 +86,7 @@ def directory_of(config: Config) -> Directory:
 
 
 def has_data(config: Config) -> bool:
-    """Whether there is a member's log or store, whole or damaged."""
+    """Whether there is a member's log or store, whole or corrupt."""
     return directory_of(config).examine().state is not State.EMPTY
 
 
@@ -98,9 +98,9 @@ async def bootstrap_member(
 ) -> Bootstrap | None:
     """Decide what a member without data starts from; returns None if there is data.
 
-    `answering` is a context that serves calls on the peer port, which --join needs; `on_wait` gets
-    what that waits for.
-    Raises BootstrapError, or RpcError if the cluster to join does not answer.
+    `answering` is a context that serves calls on the peer port, which --join needs; `on_wait` is
+    called with what the join is waiting for. Raises BootstrapError, or RpcError if the cluster to
+    join does not answer.
     """
     if advice := conversion_advice(config):
         raise BootstrapError(advice)
@@ -116,12 +116,12 @@ async def bootstrap_member(
         )
     if config.join:
         assert answering
-        return await _gather(config, tls, answering, on_wait)
+        return await _join_or_bootstrap(config, tls, answering, on_wait)
     initial = await _initial(config)
     named = initial.named
     own = named.get(config.name, ())
     addresses: Mapping[str, frozenset[str]] = {}
-    if own and not same_places(own, initial.advertised, addresses):
+    if own and not same_listeners(own, initial.advertised, addresses):
         addresses = await resolve([*own, *initial.advertised])
     check_named(config.name, named, initial.advertised, addresses)
     if config.initial_cluster_state == "existing":
@@ -132,30 +132,28 @@ async def bootstrap_member(
     return bootstrap
 
 
-async def _gather(
+async def _join_or_bootstrap(
     config: Config, tls: TlsClient | None, answering: Answering, on_wait: Callable[[str], None]
 ) -> Bootstrap:
-    """Join the cluster that --join leads to, or found one with others."""
+    """Join the cluster that --join leads to, or bootstrap one with others."""
     from pykvd.cluster.discovery.acceptor import BootstrapAcceptor  # noqa: PLC0415
     from pykvd.cluster.discovery.join_loop import Bootstrapped, JoinLoop  # noqa: PLC0415 - as below
     from pykvd.cluster.peer import wire  # noqa: PLC0415
 
     own = BootstrapMember(config.name, _texts(config.initial_advertise_peer_urls))
-    acceptor_service = BootstrapAcceptor(
+    acceptor = BootstrapAcceptor(
         own, config.initial_cluster_token, directory_of(config).member / PROMISES
     )
     if was_set_aside(config):
-        acceptor_service.known_cluster.note("it was a member, and has set its data aside")
-    async with answering(
-        {wire.MEET: acceptor_service.serve}, {wire.STREAM: acceptor_service.refuse_stream}
-    ):
-        outcome = await JoinLoop(config, acceptor_service, tls, on_wait).run()
+        acceptor.known_cluster.note("it was a member, and has set its data aside")
+    async with answering({wire.MEET: acceptor.serve}, {wire.STREAM: acceptor.refuse_stream}):
+        outcome = await JoinLoop(config, acceptor, tls, on_wait).run()
     if isinstance(outcome, Bootstrapped):
         named = {
             each.name: [URL.parse(url) for url in each.urls] for each in outcome.initial_members
         }
         bootstrap = new_cluster(config.name, named, config.initial_cluster_token)
-        acceptor_service.known_cluster.forget()  # a cluster seen since its vote was this one
+        acceptor.known_cluster.forget()  # any cluster seen since its vote is this one
         identity = bootstrap.identity._replace(cluster_id=outcome.cluster_id)
         return bootstrap._replace(identity=identity)
     members = [Member.decode(data) for data in outcome.members]
@@ -182,7 +180,7 @@ def _never_seen(known_cluster: KnownCluster) -> Iterator[None]:
 
 
 class _Initial(NamedTuple):
-    """The members to found with or join; `advertised` has this member's URLs to list there."""
+    """The members to bootstrap with or join; `advertised` are the URLs to list for this one."""
 
     named: Mapping[str, Sequence[URL]]
     advertised: Sequence[URL]
@@ -224,7 +222,7 @@ async def _initial(config: Config) -> _Initial:
 
 
 def new_cluster(name: str, named: Mapping[str, Sequence[URL]], token: str) -> Bootstrap:
-    """Make the founding state of member `name`; the cluster is the same on all members."""
+    """Make the bootstrap state of member `name`; the cluster is the same on all members."""
     members = [Member(member_id(_texts(urls), token), "", _texts(urls)) for urls in named.values()]
     own = member_id(_texts(named[name]), token)
     identity = Identity(own, cluster_id(member.id for member in members))
@@ -244,8 +242,8 @@ async def ask_others(
 
     Asks all members, since one alone may be out of date, and returns the errors of those that did
     not answer. This member may have another id there if it was replaced since the cluster was
-    founded. Raises ForgottenError if they have seen it run, and BootstrapError if it `is_listed`
-    among the first members and they no longer have it.
+    bootstrapped. Raises ForgottenError if they have seen it run, and BootstrapError if it
+    `is_listed` among the initial members and they no longer have it.
     """
     failures: list[str] = []
     if not others:
@@ -255,7 +253,7 @@ async def ask_others(
     asked = (fetch_members(each.peer_urls, ASKING_TIMEOUT, tls=tls) for each in others)
     for answer in await asyncio.gather(*asked, return_exceptions=True):
         if isinstance(answer, RpcError):
-            failures.append(answer.message)  # it may not run yet
+            failures.append(answer.message)  # it may not be running yet
             continue
         if isinstance(answer, BaseException):
             raise answer
@@ -404,7 +402,9 @@ def match_members(
     left = {member: [URL.parse(url) for url in member.peer_urls] for member in existing}
     matched = {}
     for name, urls in named.items():
-        member = next((each for each, at in left.items() if same_places(at, urls, addresses)), None)
+        member = next(
+            (each for each, at in left.items() if same_listeners(at, urls, addresses)), None
+        )
         if member is None:
             raise BootstrapError(
                 "error validating peerURLs: PeerURLs: no match found for existing member "

@@ -14,7 +14,7 @@ _OPEN_MAX = 10_240
 
 
 class Connections(NamedTuple):
-    """Most connections of the listeners for clients, and of those for peers."""
+    """Connection limits of the client listeners and of the peer listeners."""
 
     clients: int
     peers: int
@@ -30,7 +30,7 @@ def raise_limit() -> None:
 
 
 def connections() -> Connections:
-    """Divide what the limit leaves for connections, so that the disk always has descriptors.
+    """Divide the descriptors that are not reserved for files between clients and peers.
 
     Raises OSError if there are none.
     """

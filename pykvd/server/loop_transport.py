@@ -142,7 +142,7 @@ class LoopStream:
             return item
         if item is _INTERRUPTED:
             raise TimeoutError
-        self._heard.appendleft(item)  # the end stays the end
+        self._heard.appendleft(item)  # every later receive gets the same end
         self._siblings.pop(self, None)
         if item is None:
             return None

@@ -29,7 +29,7 @@ _log = get_logger("server")
 
 
 class MaintenanceTasks:
-    """The background work of one member; made before the member answers others' calls."""
+    """The background work of one member; created before the member answers peer calls."""
 
     def __init__(
         self,
@@ -97,7 +97,7 @@ class MaintenanceTasks:
         _log.info("defragmented before the start", before=before, after=backend.size)
 
     def start(self) -> None:
-        """Begin; the node has started."""
+        """Start the background tasks; the node must have started."""
         self._compactor.start()
         self._space.start()
         self._prober.start()
@@ -135,7 +135,7 @@ class MaintenanceTasks:
 
 
 def open_archive(config: Config) -> "Archive | None":
-    """Open the place of `--backup-to`, if it is set. Raises ConfigError if it cannot be used."""
+    """Open the archive at `--backup-to`, if it is set. Raises ConfigError if it is unusable."""
     if not config.backup_to:
         return None
     from pykvd.store.archive import ArchiveError  # noqa: PLC0415 - others start sooner

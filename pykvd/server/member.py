@@ -67,7 +67,7 @@ class Server:
 
     @property
     def in_process(self) -> InProcessServices | None:
-        """The entry for calls from this process, while the server runs."""
+        """The entry point for calls from this process, while the server runs."""
         return self._running.in_process if self._running else None
 
     @property
@@ -125,7 +125,7 @@ class Server:
 
     @property
     def damage(self) -> DamagedError | None:
-        """Corruption that the running member knows of, and continues with."""
+        """Corruption that the member has detected and keeps running with."""
         text = self._node.corruption if self._node else ""
         return DamagedError(text) if text else None
 
@@ -172,7 +172,8 @@ class Server:
             if isinstance(error, DamagedError):
                 _advise(self.config, error)
             raise
-        # Again: a stop during the bootstrap found nothing to close, and did not end the start.
+        # Set it again: a stop during the bootstrap found nothing to close and did not end the
+        # start.
         self._running = running
 
     async def _clean_up(self, running: RunningMember) -> None:
@@ -186,9 +187,9 @@ class Server:
 
     def _failed(self, error: BaseException) -> None:
         if isinstance(error, InvariantError):
-            damaged = DamagedError(f"the log does not fit what the other members have: {error}")
-            _advise(self.config, damaged, self._node.membership.in_order() if self._node else ())
-            error = damaged
+            corruption = DamagedError(f"the log does not fit what the other members have: {error}")
+            _advise(self.config, corruption, self._node.membership.in_order() if self._node else ())
+            error = corruption
         self._failure = self._failure or error
         self._ended.set()
 

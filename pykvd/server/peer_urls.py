@@ -1,4 +1,4 @@
-"""Compares peer URLs that may be written differently but lead to the same place.
+"""Compares peer URLs that may be written differently but reach the same listener.
 
 As in etcd all spellings of an IP address are equal, and host names are resolved where spelling
 alone does not show that two URLs are the same; `localhost` is not resolved.
@@ -26,7 +26,7 @@ RETRY = 1.0
 _log = get_logger("bootstrap")
 
 
-def same_place(left: URL, right: URL, addresses: Mapping[str, frozenset[str]]) -> bool:
+def same_listener(left: URL, right: URL, addresses: Mapping[str, frozenset[str]]) -> bool:
     """Whether two URLs lead to one listener; `addresses` are those of host names, by name."""
     if left.scheme != right.scheme or left.port != right.port:
         return False
@@ -46,18 +46,18 @@ def missing_from(
     wanted: Iterable[URL], present: Sequence[URL], addresses: Mapping[str, frozenset[str]]
 ) -> list[URL]:
     """The URLs in `wanted` without an equivalent in `present`."""
-    return [url for url in wanted if not any(same_place(url, to, addresses) for to in present)]
+    return [url for url in wanted if not any(same_listener(url, to, addresses) for to in present)]
 
 
-def same_places(
+def same_listeners(
     left: Sequence[URL], right: Sequence[URL], addresses: Mapping[str, frozenset[str]]
 ) -> bool:
-    """Whether two lists of URLs lead to the same places."""
+    """Whether two lists of URLs reach the same listeners."""
     return not (missing_from(left, right, addresses) or missing_from(right, left, addresses))
 
 
 def spelled(url: URL) -> str:
-    """The URL in normal form: equal texts mean the same place, without a look-up."""
+    """Normalize a URL, so that equal texts mean the same address without a look-up."""
     return str(url) if url.is_unix else f"{url.scheme}://{_host(url)} {url.port}"
 
 

@@ -35,17 +35,17 @@ from pykvd.store.wal import WalError
 #: (docs/adr/0002-wal-format.md has the measurement).
 SWITCH_INTERVAL_S = 0.0002
 
-#: Freed memory that stays with the process.
+#: Bytes of freed memory that the C library should keep for reuse.
 KEPT_BYTES = 48 << 20
 
-#: Logged when a member ends because it was removed, which may have been wanted.
+#: Logged when a member exits because it was removed, which may be intended.
 GONE = "this member was removed from its cluster and ends"
 
 #: A file of this name in --data-dir stands for --force-new-cluster at the next start only.
 FORCE_ONCE = "force-new-cluster"
 
-#: Seconds between two checks for damage that the member runs on with.
-DAMAGE_INTERVAL = 1.0
+#: Seconds between checks for corruption that the running member has detected.
+CORRUPTION_INTERVAL = 1.0
 
 _log = get_logger()
 
@@ -122,7 +122,7 @@ def _make_server(config: Config) -> Server:
 
 
 async def _forward(config: Config, peer_urls: Sequence[str], signalled: asyncio.Task[bool]) -> int:
-    """Forward clients to the members of a full cluster; the exit code."""
+    """Forward clients to the members of a full cluster; returns the exit code."""
     from pykvd.proxy.fallback import FallbackProxy  # noqa: PLC0415 - few need it
 
     _log.info("discovery cluster full, falling back to proxy")
@@ -151,9 +151,9 @@ class _RemovedBeforeError(Exception):
 
 
 async def _live(server: Server, signalled: asyncio.Task[bool]) -> int:
-    """Start, serve and stop once; the exit code.
+    """Start, serve and stop once; returns the exit code.
 
-    Raises what keeps the member from starting, and damage after which it may join again.
+    Raises errors that prevent the start, and corruption after which the member may rejoin.
     """
     loop = asyncio.get_running_loop()
     failing = loop.create_task(server.wait_failed())
@@ -161,13 +161,14 @@ async def _live(server: Server, signalled: asyncio.Task[bool]) -> int:
     tasks = [starting, failing]
     try:
         await asyncio.wait((starting, signalled, failing), return_when=asyncio.FIRST_COMPLETED)
-        # A removed member fails what waits in it, its start too: the removal is the reason.
+        # Removal fails everything that waits in the member, including its start: report the
+        # removal.
         started = starting.done() and not (failing.done() and starting.exception())
         if started:
             await starting
             _started(server.config)
             if server.config.on_damage == "rejoin":
-                tasks.append(loop.create_task(_leave_when_damaged(server)))
+                tasks.append(loop.create_task(_leave_when_corrupt(server)))
             await asyncio.wait((signalled, failing), return_when=asyncio.FIRST_COMPLETED)
         if failing.done():
             return _ended(server, failing.result(), started=started)
@@ -179,7 +180,7 @@ async def _live(server: Server, signalled: asyncio.Task[bool]) -> int:
     finally:
         for task in tasks:
             task.cancel()
-        # Also takes its error, which the reason above has caused.
+        # This also retrieves the start's error, which only follows from the reason above.
         await asyncio.gather(starting, return_exceptions=True)
         await server.stop()
 
@@ -188,7 +189,7 @@ def _started(config: Config) -> None:
     if config.force_new_cluster:
         (Path(config.data_dir) / FORCE_ONCE).unlink(missing_ok=True)
         fsync_directory(Path(config.data_dir))
-    left_file(config).unlink(missing_ok=True)  # it is a member still, so that request has failed
+    left_file(config).unlink(missing_ok=True)  # still a member, so a request to leave has failed
     gc.freeze()
     _keep_freed_memory()
     if notify(READY):
@@ -210,8 +211,8 @@ def _ended(server: Server, failure: BaseException, *, started: bool) -> int:
     return 1
 
 
-async def _leave_when_damaged(server: Server) -> None:
-    """Leave once there is damage that the member could run on with, if the others can spare it."""
+async def _leave_when_corrupt(server: Server) -> None:
+    """Leave the cluster once corruption is detected, if the others can keep a quorum."""
     repeats = Repeats()
     while True:
         try:
@@ -219,12 +220,12 @@ async def _leave_when_damaged(server: Server) -> None:
                 await server.leave()
         except RpcError as error:
             if repeats.wants(error.message):
-                _log.warn("cannot leave the cluster to replace damaged data", error=error.message)
-        await asyncio.sleep(DAMAGE_INTERVAL)
+                _log.warn("cannot leave the cluster to replace corrupt data", error=error.message)
+        await asyncio.sleep(CORRUPTION_INTERVAL)
 
 
 async def _leave(server: Server, failing: asyncio.Task[BaseException]) -> None:
-    """Leave at a stop. The news of the removal may come before the answer, or instead of it."""
+    """Leave the cluster at a stop; the removal may be seen before the response, or without it."""
     leaving = asyncio.ensure_future(server.leave())
     await asyncio.wait((leaving, failing), return_when=asyncio.FIRST_COMPLETED)
     leaving.cancel()
@@ -236,16 +237,16 @@ async def _leave(server: Server, failing: asyncio.Task[BaseException]) -> None:
 
 
 def _describe(error: Exception) -> str:
-    """The text of an error; those of the system are in Go's words."""
+    """The text of an error; OS errors are worded as in Go."""
     if not isinstance(error, OSError) or not error.filename:
         return str(error)
     return opening(error) + (_owner(error.filename) if isinstance(error, PermissionError) else "")
 
 
 def _owner(path: str) -> str:
-    """What to do about a directory of another user, such as a volume of a container."""
-    place = Path(path).absolute()
-    directory = next(each for each in (place, *place.parents) if os.access(each, os.F_OK))
+    """Advice for a directory that another user owns, such as a container's volume."""
+    absolute = Path(path).absolute()
+    directory = next(each for each in (absolute, *absolute.parents) if os.access(each, os.F_OK))
     owner, user = directory.stat().st_uid, os.geteuid()
     if owner == user:
         return ""

@@ -110,7 +110,7 @@ class RunningMember:
         """Run the phases of a start; raises what `Server.start` lists."""
         config = self._config
         _warn_of_large_requests(config)
-        # First what can refuse the configuration without leaving anything behind.
+        # First the steps that can reject the configuration without leaving anything behind.
         archive = open_archive(config)
         self._tls = None if config.needs_no_tls else _member_tls(config)
         tokens = _tokens(config)
@@ -153,7 +153,7 @@ class RunningMember:
     # The phases of a start
 
     async def _open_storage(self) -> tuple[Storage, Mapping[str, str]]:
-        """Bootstrap if there are no data. Also returns the names of members learnt on the way."""
+        """Open the storage, bootstrapping if it is empty; also returns member names it learnt."""
         config, loop = self._config, asyncio.get_running_loop()
         if not (has_data(config) or config.socket_reuse_port):
             # A failed start must leave neither a directory nor a registration for discovery.
@@ -236,7 +236,8 @@ class RunningMember:
             budget=self._budget,
         )
         self._closing.push_async_callback(listener.close)
-        # Again, to come before its listener: peers then get the reason, not a cut connection.
+        # Pushed again to close before its listener: peers then get the reason, not a cut
+        # connection.
         self._closing.push_async_callback(network.close)
         for url in self._config.listen_peer_urls:
             await listen(self._config, listener, [url], self._tls and self._tls.peers)
@@ -276,10 +277,10 @@ class RunningMember:
         self._refusing.callback(self.in_process.close)
         self._closing.push_async_callback(_seal, self.in_process)
 
-    # What the phases use
+    # Helpers of the phases
 
     def _add(self, part: Listener | Endpoints | Workers) -> None:
-        """Have a stop drain and close a part that serves clients."""
+        """Register a part that serves clients, so that a stop drains and closes it."""
         self._draining.append(part.drain)
         self._closing.push_async_callback(part.close)
 

@@ -51,7 +51,7 @@ class ReservedPort:
 
 
 class EmbeddedSettings:
-    """Owns an embedded server's temporary directory and port, as far as none were given.
+    """Owns an embedded server's temporary directory and port, unless they were given.
 
     config: ready for `pykvd.server.member.Server`.
 

@@ -1,4 +1,4 @@
-"""Tells the log what a member has found in its data directory."""
+"""Logs what a member has found in its data directory."""
 
 from typing import TYPE_CHECKING
 
@@ -15,7 +15,7 @@ _log = get_logger("server")
 
 
 def report_opened(storage: "Storage", config: "Config") -> None:
-    """Log what was found."""
+    """Log the state of the opened storage."""
     path = config.data_dir
     if storage.replay.torn:
         _log.warn("cut the torn tail of the write-ahead log", found=storage.replay.torn)
@@ -43,7 +43,7 @@ def report_opened(storage: "Storage", config: "Config") -> None:
 
 
 def _report_altered(storage: "Storage", config: "Config") -> None:
-    """Log that the store has changed on disk; the member continues, as most of it is right."""
+    """Log that the store has changed on disk; the member continues, as most of it is intact."""
     from pykvd.server.advice import advise  # noqa: PLC0415 - sound members start without
 
     file = storage.backend.environment.path / "data.mdb"

@@ -21,7 +21,7 @@ from pykvd.store.mvcc.environment import fsync_directory
 from pykvd.store.mvcc.tables import META_TABLE, QUOTA_KEY
 
 Progress = Callable[[int, int], object]
-"""Called with the number of bytes done, and of all bytes."""
+"""Called with the bytes done and the total bytes."""
 
 
 def format_of(path: Path) -> str:
@@ -62,7 +62,7 @@ def convert_snapshot(
 
 @contextmanager
 def _appearing(target: Path) -> Iterator[Path]:
-    """A temporary file to write to; it gets its digest and its name after success."""
+    """Yield a temporary file; on success append its digest and rename it to `target`."""
     try:
         with tempfile.TemporaryDirectory(prefix=f".{target.name}-", dir=target.parent) as scratch:
             part = Path(scratch) / "data.mdb"

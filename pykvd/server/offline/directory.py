@@ -73,7 +73,7 @@ def stopped_member(data_dir: Path, wal_dir: Path | None = None) -> Iterator[Memb
 def unused(path: Path) -> Iterator[Path]:
     """Lock the member to which a data file belongs, if there is one; raises InUseError.
 
-    The value is `data_file(path)`.
+    Yields `data_file(path)`.
     """
     file = data_file(path)
     member = next((each for each in file.absolute().parents if (each / LOCK_NAME).is_file()), None)
@@ -89,7 +89,7 @@ def unused(path: Path) -> Iterator[Path]:
 
 
 def data_file(path: Path) -> Path:
-    """The same path, or pykvd's file for `member/snap/db`, where etcd has its own."""
+    """Map etcd's path `member/snap/db` to pykvd's data file; return any other path unchanged."""
     db = path.parent.parent / "db"
     if path.parts[-2:] == ("snap", "db") and not path.exists() and db.is_dir():
         store = latest(db)

@@ -37,7 +37,7 @@ class RestoreReport(Protocol):
 
 
 Progress = Callable[[int, int], object]
-"""Called with the number of bytes done, and of all bytes."""
+"""Called with the bytes done and the total bytes."""
 
 
 def fill_from_snapshot(

@@ -8,7 +8,7 @@ class Severity(StrEnum):
     """How bad a finding is."""
 
     DAMAGE = "damage"
-    """The data is damaged; the member must not start."""
+    """The data is corrupt; the member must not start."""
     NEWER = "newer"
     """A newer pykvd wrote the data; this one must not start."""
     NOTE = "note"

@@ -30,7 +30,7 @@ from pykvd.server.offline.snapshot_file import (
     snapshot_hash,
     snapshot_status,
 )
-from pykvd.server.peer_urls import look_up, same_places
+from pykvd.server.peer_urls import look_up, same_listeners
 from pykvd.store.datadir.directory import ASIDE, Directory, State
 from pykvd.store.datadir.storage import Bootstrap, bootstrap_again
 from pykvd.store.mvcc.environment import Environment, fsync_directory
@@ -90,7 +90,7 @@ def restore(
     report: RestoreReport = _silent,
     progress: Progress = lambda _done, _total: None,
 ) -> Bootstrap:
-    """Make the data directory of one member of a new cluster; returns what it was founded with.
+    """Make the data directory of one member of a new cluster; returns its bootstrap state.
 
     `snapshot` is a file, or the data directory of a stopped etcd; then `from_wal_dir` is the
     directory of its log, if that is separate, and `skip_v2` leaves its v2 keys behind.
@@ -138,13 +138,13 @@ def make_member(
         raise UsageError("--mark-compacted required if --revision-bump > 0")
     bootstrap = _bootstrap(target)
     _check_vacant(target)
-    place = {
+    fields = {
         "path": source,
         "wal_dir": str(target.wal),
         "data_dir": str(target.data_dir),
         "snap_dir": str(target.data_dir / "member" / "db"),
     }
-    report("restoring snapshot", **place)
+    report("restoring snapshot", **fields)
     with _appearing(target) as (member_dir, wal_dir):
         store = member_dir / "db" / "1"
         fill(store)
@@ -162,7 +162,7 @@ def make_member(
                 added_peer_peer_urls=list(member.peer_urls),
                 added_peer_is_learner=member.is_learner,
             )
-    report("restored snapshot", **place)
+    report("restored snapshot", **fields)
     return bootstrap
 
 
@@ -171,7 +171,7 @@ def _bootstrap(target: Target) -> Bootstrap:
         advertised = parse_urls(target.initial_advertise_peer_urls)
         named = parse_members(target.initial_cluster)
         own = named.get(target.name, ())
-        same = same_places(own, advertised, {})
+        same = same_listeners(own, advertised, {})
         addresses = {} if same or not own else look_up([*own, *advertised])
         check_named(target.name, named, advertised, addresses)
     except (ValueError, BootstrapError) as error:
@@ -180,7 +180,7 @@ def _bootstrap(target: Target) -> Bootstrap:
 
 
 def _check_vacant(target: Target) -> None:
-    """Refuse existing directories as etcd does, but for those from which data were set aside."""
+    """Refuse existing directories as etcd does, except those whose data was set aside."""
     data_dir, wal_dir = target.data_dir, target.wal_dir
     free = Directory.of(data_dir, wal_dir).examine().state is State.EMPTY
     taken = os.path.lexists(data_dir) and not (data_dir.is_dir() and not any(data_dir.iterdir()))
@@ -192,7 +192,7 @@ def _check_vacant(target: Target) -> None:
 
 @contextmanager
 def _appearing(target: Target) -> Iterator[tuple[Path, Path]]:
-    """Temporary directories for `member` and the log; they get their names after success.
+    """Yield temporary directories for `member` and the log; rename them on success.
 
     A kill between the two renames leaves an incomplete member, which cannot be started.
     """
@@ -209,13 +209,13 @@ def _appearing(target: Target) -> Iterator[tuple[Path, Path]]:
         fsync_directory(new_member)
         target.data_dir.mkdir(parents=True, exist_ok=True, mode=0o700)
         moves = _log_moves(new_wal, target.wal) if apart else {}
-        for source, place in moves.items():
-            _move(source, place)
+        for source, destination in moves.items():
+            _move(source, destination)
         try:
             _move(new_member, member_dir)
         except OSError:
-            for source, place in moves.items():
-                place.rename(source)
+            for source, destination in moves.items():
+                destination.rename(source)
             raise
     fsync_directory(target.data_dir.parent)
 
@@ -229,7 +229,7 @@ def _scratch_near(path: Path) -> Iterator[Path]:
 
 
 def _log_moves(source: Path, target: Path) -> dict[Path, Path]:
-    """What to rename to what; an existing directory stays, because a disk may be mounted there."""
+    """The renames for the log; an existing directory stays, since it may be a mount point."""
     if not target.exists():
         return {source: target}
     return {path: target / path.name for path in source.iterdir()}

@@ -53,7 +53,7 @@ class SnapshotStatus:
     total_size: int
     """Bytes of the data file, without the digest."""
     version: str = STORAGE_VERSION
-    """Of the storage; empty in files of etcd before 3.6."""
+    """The storage version; empty in files of etcd before 3.6."""
 
 
 @dataclass(frozen=True)
@@ -182,7 +182,7 @@ def opened_snapshot(path: Path) -> Iterator[Environment | EtcdDatabase]:
 
 @contextmanager
 def opened_file(path: Path, size: int) -> Iterator[Environment | EtcdDatabase]:
-    """Open a snapshot or data file of pykvd or etcd for reading; raises RestoreError for damage."""
+    """Open a snapshot or data file of pykvd or etcd to read; raises RestoreError if corrupt."""
     if is_etcd(path):
         with opened_etcd(path) as database:
             yield database
@@ -193,7 +193,7 @@ def opened_file(path: Path, size: int) -> Iterator[Environment | EtcdDatabase]:
 
 @contextmanager
 def opened_etcd(path: Path) -> Iterator[EtcdDatabase]:
-    """Open a file of etcd; damage that is found until the end raises RestoreError.
+    """Open a file of etcd; corruption found while it is open raises RestoreError.
 
     So does a database in use, because etcd overwrites free pages.
     """
@@ -212,7 +212,7 @@ def opened_etcd(path: Path) -> Iterator[EtcdDatabase]:
             finally:
                 database.close()
         except BoltError as error:
-            raise RestoreError(f"{path} is damaged: {error}\n{_WAY_OUT}") from None
+            raise RestoreError(f"{path} is corrupt: {error}\n{_WAY_OUT}") from None
 
 
 def revision_of(environment: StoreFile) -> int:

@@ -1,6 +1,6 @@
 """Checks a data file record by record: their encoding, and the rules between records.
 
-LMDB has no checksums and trusts its pages, so a damaged file may crash the process that reads it.
+LMDB has no checksums and trusts its pages, so a corrupt file may crash the process that reads it.
 `check_store` therefore runs this module in a separate process (`python -m
 pykvd.server.offline.store_check FILE`), which prints one JSON object.
 """
@@ -250,16 +250,16 @@ class _Chains:
 
     def check(self, record_id: int, framed: bytes) -> Iterator[str]:
         """Find the problem of the next record, if any."""
-        place = f"record {record_id >> MAIN_SHIFT}.{(record_id & _SUB_MASK) >> SUB_SHIFT}"
+        record_name = f"record {record_id >> MAIN_SHIFT}.{(record_id & _SUB_MASK) >> SUB_SHIFT}"
         try:
             kv = _parse(framed)
         except (ValueError, IndexError, DecodeError) as error:
-            yield f"{place} cannot be parsed: {error}"
+            yield f"{record_name} cannot be parsed: {error}"
             return
         before = self.live.get(kv.key)
         complaint = self._complaint(record_id, kv, before)
         if complaint:
-            yield f"{place} of key {kv.key!r}: {complaint}"
+            yield f"{record_name} of key {kv.key!r}: {complaint}"
         if record_id & TOMBSTONE:
             self.live.pop(kv.key, None)
         else:

@@ -101,7 +101,7 @@ def _events(replay: V2Replay) -> Iterator[tuple[bytes, bytes]]:
             previous = old.previous and _as_clients_see(old.previous)
             event = replace(old, node=_as_clients_see(old.node), previous=previous)
         else:
-            # A change of members or users only holds its index: no watcher gets a refresh.
+            # A change of members or users only reserves its index: watchers never get refreshes.
             event = Event("set", {"key": "/", "modifiedIndex": old.index}, refresh=True)
         yield records.event_key(event.index), records.encode_event(event)
 

@@ -34,7 +34,7 @@ class V2Replay:
     def __init__(self, saved: dict[str, Any] | None, now: float) -> None:
         self.tree = Tree()
         self.history: deque[Event] = deque(maxlen=CAPACITY)
-        #: Whether the log has told the time of day since there are nodes with a TTL.
+        #: Whether the log has given the time of day since the first node with a TTL appeared.
         self.has_time = False
         self._now = now
         self._serials = count(1)

@@ -83,8 +83,8 @@ def verify(member: MemberDirectory) -> Verification:
     _check_log(member.wal, result)
     if member.store is None:
         text = "there is no store"
-        place = str(member.path / "db")
-        result.findings.append(Finding(Severity.DAMAGE, place, -1, text, ANY_WAY_OUT))
+        db = str(member.path / "db")
+        result.findings.append(Finding(Severity.DAMAGE, db, -1, text, ANY_WAY_OUT))
     else:
         report, findings = check_store(member.store / DATA_FILE)
         result.findings += findings

@@ -1,11 +1,11 @@
-"""Worker processes: they take the clients' connections; the main process remains the member.
+"""Worker processes: they serve client connections; the main process remains the member.
 
-`--workers N` starts them. A worker speaks TLS, HTTP/2 and gRPC. What calls ask for is done by the
-main process, whose handlers check and carry out everything as for connections of its own.
+`--workers N` starts them. A worker speaks TLS, HTTP/2 and gRPC. The main process checks and runs
+the calls, with the same handlers as for its own connections.
 
-- `channel` carries records between the two, a batch for each turn of the loop.
+- `channel` carries records between the two, one batch per loop iteration.
 - `link` is the main process's end of a channel, `front` the worker's.
-- `copies` lets a worker answer Ranges of single keys without the main process.
-- `http` passes connections on that speak HTTP/1.1.
-- `processes` starts, replaces and ends the workers; `__main__` is one, and `setup` its settings.
+- `read_cache` lets a worker answer Ranges of single keys without the main process.
+- `http_relay` forwards HTTP/1.1 connections to the main process.
+- `processes` starts, replaces and stops the workers; `__main__` runs one, `setup` has its settings.
 """

@@ -28,7 +28,7 @@ if TYPE_CHECKING:
 
 #: How often the counters are sent to the main process, in seconds.
 COUNT_S = 1.0
-#: As the server's own: what stays is made at the start.
+#: The same as the main process's: long-lived objects are created at the start.
 GC_THRESHOLDS = (50_000, 20, 1000)
 
 
@@ -83,7 +83,7 @@ class Worker:
         return server
 
     def _count(self, counters: Counters, sent: int) -> None:
-        """Tell the counters if anything has happened."""
+        """Send the counters to the main process if there was any traffic."""
         received = counters.bytes_received + counters.connections_accepted
         if received != sent:
             self._channel.send(kind.COUNTERS, 0, 0, pickle.dumps(counters))
@@ -102,12 +102,12 @@ async def _listen(server: Server, setup: Setup) -> None:
 
 
 def main() -> None:
-    """Run until the channel ends; signals are for the main process, which tells its workers."""
+    """Run until the channel closes; ignore signals, since the main process stops its workers."""
     for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
         signal.signal(number, signal.SIG_IGN)
     descriptor, version = sys.argv[1:]
     if version != VERSION:
-        # The channel is not the same in all versions.
+        # The channel protocol differs between versions.
         sys.exit(f"pykvd {version} runs, but {VERSION} is installed by now: restart the server")
     gc.set_threshold(*GC_THRESHOLDS)
     uvloop.run(_run(int(descriptor)))

@@ -1,8 +1,8 @@
-"""The channel between the main process and a worker: a stream of batches, one a turn of the loop.
+"""The channel between the main process and a worker: one batch of records per loop iteration.
 
 A batch is a head (bytes that follow, number of records), a table of four integers for each record
-(kind, number, extra, bytes of its payload), then all payloads. Both ends are of the same version on
-the same machine, so integers are as the machine has them.
+(kind, number, extra, bytes of its payload), then all payloads. Both ends run the same version on
+the same machine, so integers are in native byte order.
 """
 
 from __future__ import annotations
@@ -17,42 +17,42 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
 
     Handler = Callable[[int, int, bytes], None]
-    """Takes number, extra and payload of a record."""
+    """Called with a record's number, extra and payload."""
 
-# Records of a worker. The number is that of a call, stream, head or question.
+# Records from a worker. The number identifies a call, a stream or a head.
 HEAD: Final = 1  # headers that calls refer to; payload: pickled `link.Head`
 FORGET_HEADS: Final = 2
 CALL: Final = 3  # extra: its head; payload: the request
 STREAM: Final = 4  # extra: its head
 REQUEST: Final = 5  # payload: a message of a stream
-LAST: Final = 6  # no more of them
-CONSUMED: Final = 7  # extra: bytes of a stream that the client's connection has taken
+LAST: Final = 6  # the client has half-closed the stream
+CONSUMED: Final = 7  # extra: bytes of a stream that the client's connection has consumed
 GONE: Final = 8  # the client's call or stream is over
-COPY: Final = 9  # payload: a key of which a copy is wanted
-ASK: Final = 10  # may copies be read now? extra: for how many Ranges
+COPY: Final = 9  # payload: a key that the worker wants to cache
+ASK: Final = 10  # may the cache be read now? extra: the number of waiting Ranges
 DROP_COPIES: Final = 11  # extra: the epoch that begins
 COUNTERS: Final = 12  # payload: pickled `Counters`
-READY: Final = 13  # it serves
+READY: Final = 13  # the worker is serving
 
-# Records of the main process.
-SETUP: Final = 14  # payload: pickled `front.Setup`
+# Records from the main process.
+SETUP: Final = 14  # payload: pickled `setup.Setup`
 REPLY: Final = 15  # payload: the response
-FAILURE: Final = 16  # of a call; extra: the status; payload: its text
-HEADERS: Final = 17  # of a stream
+FAILURE: Final = 16  # a call failed; extra: the status; payload: its text
+HEADERS: Final = 17  # send a stream's response headers
 MESSAGE: Final = 18  # payload: a framed message
 OWN_MESSAGE: Final = 19  # payload: a message that goes to one client alone, not framed
-AGAIN: Final = 20  # the last MESSAGE, on another stream
-FINISH: Final = 21  # of a stream; as FAILURE
+AGAIN: Final = 20  # repeat the last MESSAGE on another stream
+FINISH: Final = 21  # end a stream; fields as in FAILURE
 PAUSE: Final = 22  # do not read the client's messages
 RESUME: Final = 23
-ANSWER: Final = 24  # to ASK; extra: 1 for yes; payload: the response header
+ANSWER: Final = 24  # answers ASK; extra: 1 for yes; payload: the response header
 COPIED: Final = 25  # number: bytes of the key; extra: epoch; payload: key and copy
-TOO_LARGE: Final = 26  # extra: epoch; payload: a key of which there is no copy any more
-DRAIN: Final = 27  # extra: milliseconds that calls have to end
-REFUSAL: Final = 28  # instead of ANSWER, for all reads that wait for it; as FAILURE
+TOO_LARGE: Final = 26  # extra: epoch; payload: a key whose record is too large to cache
+DRAIN: Final = 27  # extra: the grace period for calls, in milliseconds
+REFUSAL: Final = 28  # instead of ANSWER: fail all waiting reads; fields as in FAILURE
 HOLD: Final = 29  # extra: 1 to stop reading a connection, 0 to resume; payload: its address
 
-#: A channel has the loop for so many seconds, and then to the end of a batch.
+#: After this many seconds a channel yields to the loop, at the end of the current batch.
 SLICE: Final = 0.01
 
 #: Unsent bytes above which a channel is congested.
@@ -82,7 +82,7 @@ class Channel(asyncio.Protocol):
     # Output
 
     def send(self, kind: int, number: int = 0, extra: int = 0, payload: bytes = b"") -> None:
-        """Add a record to this turn's batch."""
+        """Add a record to the batch of this loop iteration."""
         self._table.extend((kind, number, extra, len(payload)))
         if payload:
             self._payloads.append(payload)
@@ -100,20 +100,20 @@ class Channel(asyncio.Protocol):
     # asyncio.Protocol
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """Begin."""
+        """Keep the transport, and set its congestion threshold."""
         self._transport = cast("asyncio.Transport", transport)
         self._transport.set_write_buffer_limits(high=CONGESTED_BYTES)
 
     def pause_writing(self) -> None:
-        """The other end has fallen behind."""
+        """Report that the other end has fallen behind."""
         self.on_congestion(True)
 
     def resume_writing(self) -> None:
-        """It has caught up."""
+        """Report that the other end has caught up."""
         self.on_congestion(False)
 
     def data_received(self, data: bytes) -> None:
-        """Hand the records of complete batches over."""
+        """Dispatch the records of all complete batches."""
         if self._rest:
             self._rest += data
             if len(self._rest) < self._need:
@@ -140,7 +140,7 @@ class Channel(asyncio.Protocol):
             self._rest += memoryview(data)[position:]
 
     def _continue_later(self) -> None:
-        """Let others have the loop; what has come already waits in `_rest`."""
+        """Yield to the loop; data already received waits in `_rest`."""
         assert self._transport
         self._transport.pause_reading()
         self._loop.call_soon(self._continue)
@@ -160,13 +160,13 @@ class Channel(asyncio.Protocol):
             start += size
 
     def connection_lost(self, exc: Exception | None) -> None:
-        """The other process has ended, or ends."""
+        """Report that the other process has exited, or is exiting."""
         del exc
         self._transport = None
         self._lost()
 
     def close(self) -> None:
-        """Hang up."""
+        """Abort the connection."""
         if self._transport:
             self._transport.abort()
 

@@ -25,12 +25,12 @@ if TYPE_CHECKING:
     from pykvd.net.transport.calls import GrpcStream
     from pykvd.net.transport.request import RequestHead
 
-#: Heads that the main process is to remember for one worker.
+#: Most request heads that the main process remembers for one worker.
 MAX_HEADS = 4096
-#: After so many bytes that a client has taken the main process is notified. It stops sending at a
-#: far larger number of unread bytes.
+#: Report consumed bytes to the main process at this threshold. It stops sending at a far larger
+#: number of unread bytes.
 CONSUMED_BYTES = 32 << 10
-#: How long reads go to the main process after it refused to let copies be read, in seconds.
+#: Seconds for which reads bypass the cache after the main process has denied reading it.
 REFUSED_S = 1.0
 _LAST_NUMBER = (1 << 32) - 1
 
@@ -40,18 +40,18 @@ _Read: TypeAlias = "tuple[Call, bytes, bytes]"
 
 
 class Front:
-    """Sends calls to the main process and answers to their clients; reads copies where it may."""
+    """Relays calls to the main process and responses to clients; serves cached reads itself."""
 
     def __init__(self, others: Mapping[int, kind.Handler], lost: Callable[[], None]) -> None:
-        """`others` take what is not about clients; `lost` is as `Channel` has it."""
+        """`others` handles control messages; `lost` runs when the main process is gone."""
         self._loop = asyncio.get_running_loop()
         self._heads: dict[RequestHead, int] = {}
         self._number = 0
         self._calls: dict[int, Call] = {}
         self._streams: dict[int, _Receiver] = {}
         self._message = b""
-        self._copies = ReadCache()
-        #: Reads for the next question, and those that wait for the answer to the last one.
+        self._cache = ReadCache()
+        #: Reads for the next ASK, and those that wait for the answer to the last ASK.
         self._reads: list[_Read] = []
         self._asked: list[_Read] = []
         self._armed = False
@@ -69,7 +69,7 @@ class Front:
             kind.ANSWER: self._answer,
             kind.REFUSAL: self._refuse,
             kind.COPIED: self._copied,
-            kind.TOO_LARGE: lambda _, epoch, key: self._copies.put(key, None, epoch),
+            kind.TOO_LARGE: lambda _, epoch, key: self._cache.put(key, None, epoch),
             **others,
         }
         self.channel = kind.Channel(handlers, lost)
@@ -127,16 +127,16 @@ class Front:
 
     def _range(self, call: Call, request: bytes) -> None:
         key = key_to_copy(request) if self._loop.time() >= self._refused_until else None
-        if key is not None and key not in self._copies:
+        if key is not None and key not in self._cache:
             self.tell(kind.COPY, 0, 0, key)
-        elif key is None or self._copies.get(key) is None:
+        elif key is None or self._cache.get(key) is None:
             self._relay(call, request)
             return
         self._reads.append((call, request, key))
         self._ask_soon()
 
     def _ask_soon(self) -> None:
-        """Put one question for all reads of this turn, when the last one is answered."""
+        """Send one ASK for all reads of this loop iteration, once the last ASK is answered."""
         if self._reads and not self._armed and not self._asked:
             self._armed = True
             self._loop.call_soon(self._ask)
@@ -149,9 +149,9 @@ class Front:
     def _answer(self, _number: int, allowed: int, header: bytes) -> None:
         reads, self._asked = self._asked, []
         if not allowed:
-            self._drop_copies()
+            self._drop_cache()
             self._refused_until = self._loop.time() + REFUSED_S
-        get = self._copies.get
+        get = self._cache.get
         for call, request, key in reads:
             answer = get(key)
             if answer is not None:
@@ -167,12 +167,12 @@ class Front:
         self._ask_soon()
 
     def _copied(self, size: int, epoch: int, payload: bytes) -> None:
-        self._copies.put(payload[:size], payload[size:], epoch)
-        if self._copies.full:
-            self._drop_copies()
+        self._cache.put(payload[:size], payload[size:], epoch)
+        if self._cache.full:
+            self._drop_cache()
 
-    def _drop_copies(self) -> None:
-        self.tell(kind.DROP_COPIES, 0, self._copies.clear())
+    def _drop_cache(self) -> None:
+        self.tell(kind.DROP_COPIES, 0, self._cache.clear())
 
     # Streams
 
@@ -184,7 +184,7 @@ class Front:
         return receiver
 
     def forget(self, number: int) -> None:
-        """The client of a stream is gone."""
+        """Drop a stream whose client is gone, and notify the main process."""
         if self._streams.pop(number, None):
             self.tell(kind.GONE, number)
 
@@ -212,7 +212,7 @@ class Front:
 
 
 class _Receiver:
-    """Forwards the events of a client's stream to the main process (`transport.StreamReceiver`)."""
+    """Forwards a client stream's events to the main process (a `StreamReceiver`)."""
 
     __slots__ = ("_front", "_number", "_taken", "stream")
 
@@ -224,24 +224,24 @@ class _Receiver:
         self._taken = 0
 
     def sent(self, size: int) -> None:
-        """So many bytes have gone to the client's connection."""
+        """Count bytes that were written to the client's connection."""
         self._taken += size
         if self._taken >= CONSUMED_BYTES and not self.stream.congested:
             self.writable()
 
     def writable(self) -> None:
-        """The client's connection has taken enough of what was sent."""
+        """Report the consumed bytes to the main process."""
         taken, self._taken = self._taken, 0
         self._front.tell(kind.CONSUMED, self._number, taken)
 
     def message_received(self, message: bytes) -> None:
-        """Pass a message on."""
+        """Forward a request message."""
         self._front.tell(kind.REQUEST, self._number, 0, message)
 
     def half_closed(self) -> None:
-        """There will be no more."""
+        """Forward the client's half-close."""
         self._front.tell(kind.LAST, self._number)
 
     def closed(self) -> None:
-        """The client is gone."""
+        """Drop the stream: the client is gone."""
         self._front.forget(self._number)

@@ -1,8 +1,8 @@
-"""Connections that do not speak gRPC: a worker passes their bytes to the main process, and back.
+"""Relays connections that do not speak gRPC between a worker and the main process.
 
 Each has a connection of its own to a unix socket that only this server's user can reach. A first
-line says where the client is and whether it came through TLS. Requests on HTTP/2 share a connection
-with others, so their clients are asked to use HTTP/1.1 (RFC 9113 7, HTTP_1_1_REQUIRED).
+line gives the client's address and whether it came through TLS. Requests on HTTP/2 share a
+connection with others, so their clients are asked to use HTTP/1.1 (RFC 9113 7, HTTP_1_1_REQUIRED).
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ _BUFFER_BYTES = 256 << 10
 
 
 class HttpRelay:
-    """The HTTP of a worker's listener (`transport.Http`)."""
+    """The HTTP handler of a worker's listener (`net.transport.Http`)."""
 
     def __init__(self, path: str) -> None:
         self._path = path
@@ -33,7 +33,7 @@ class HttpRelay:
 
     @property
     def connections(self) -> int:
-        """Connections that are relayed."""
+        """The number of relayed connections."""
         return len(self._clients)
 
     def make_protocol(self, peer: str) -> asyncio.Protocol:
@@ -41,7 +41,7 @@ class HttpRelay:
         return SplicedSocket(lambda client: self._relay(client, peer), self._clients.discard)
 
     def open_stream(self, head: RequestHead) -> None:
-        """Have a request on HTTP/2 sent again on a connection of its own."""
+        """Ask the client to repeat an HTTP/2 request over HTTP/1.1."""
         head.open, head.target = _Elsewhere, None
 
     def _relay(self, client: SplicedSocket, peer: str) -> None:
@@ -65,7 +65,7 @@ class HttpRelay:
 
 
 class _Elsewhere(Http2Stream):
-    """A request that has to come by HTTP/1.1."""
+    """An HTTP/2 request that is refused with HTTP_1_1_REQUIRED."""
 
     __slots__ = ()
 
@@ -77,7 +77,7 @@ class _Elsewhere(Http2Stream):
 
 
 class RelayedConnection(asyncio.Protocol):
-    """At the main process: one connection from a worker, which becomes the HTTP server's."""
+    """A connection from a worker, which the main process hands to its HTTP server."""
 
     def __init__(self, http: Http) -> None:
         self._http = http
@@ -89,7 +89,7 @@ class RelayedConnection(asyncio.Protocol):
         self._transport = cast("asyncio.Transport", transport)
 
     def data_received(self, data: bytes) -> None:
-        """Hand the socket over once it is known whose it is."""
+        """Hand the socket to the HTTP server once the first line has identified the client."""
         self._line += data
         line, end, rest = self._line.partition(b"\n")
         if not end:

@@ -23,20 +23,20 @@ if TYPE_CHECKING:
 
 
 class Head(NamedTuple):
-    """What calls have in common that came with the same headers on one connection (a `Caller`)."""
+    """Request headers shared by calls on one connection (a `Caller`)."""
 
     path: str
     metadata: Mapping[str, str | bytes]
     peer: str
     common_name: str
     deadline: float | None = None
-    """The worker watches the clock."""
+    """Always None: the worker enforces deadlines."""
 
 
 class Link:
     """One worker as the main process sees it.
 
-    `counters` are kept up to date with its listener's; `ready` is called when it serves.
+    `counters` mirrors those of the worker's listener; `ready` is called once it is serving.
     """
 
     def __init__(
@@ -49,7 +49,7 @@ class Link:
         self._calls: dict[int, LocalCall] = {}
         self._streams: dict[int, RelayedStream] = {}
         self._copied = CachedKeys()
-        #: Of the store when the copies were made: another one has other keys.
+        #: The store's index when the cache was filled; a replaced store has another index.
         self._index: Index | None = node.store.index
         self._message = b""
         self.channel = kind.Channel(
@@ -128,20 +128,20 @@ class Link:
             self.channel.send(kind.MESSAGE, number, 0, framed)
 
     def finished(self, number: int, end: RpcError | None) -> None:
-        """A stream is over, with OK or an error."""
+        """End a stream, with OK or an error."""
         self._streams.pop(number, None)
         code, text = (end.code, end.message) if end else (0, "")
         self.channel.send(kind.FINISH, number, code, text.encode())
 
-    # Copies
+    # Read cache
 
     def _copy(self, _number: int, _extra: int, key: bytes) -> None:
-        # While auth is on every read is judged where the rights are.
+        # With auth on, every read goes to the main process, which checks permissions.
         if not self._node.auth.enabled:
             self._send_copy(key, self._copied.add(key, self._node.store.get(key)))
 
     def changed(self, events: Events) -> None:
-        """Send new copies of keys that have changed; after a long write all copies are void."""
+        """Send the changes of cached keys; a long write invalidates the whole cache."""
         if not isinstance(events, list):
             self._copied.clear(0)
             self._index = None
@@ -162,14 +162,14 @@ class Link:
         if self._node.is_learner or not self._node.leader:
             self._deny(number)
             return
-        query = _Question(partial(self._allow, number, extra), partial(self._refuse, number))
+        barrier = _ReadBarrier(partial(self._allow, number, extra), partial(self._refuse, number))
         try:
-            self._node.read_later(query, lambda: b"")
+            self._node.read_later(barrier, lambda: b"")
         except RpcError as error:
             self._refuse(number, error.code, error.message)
 
     def _allow(self, number: int, reads: int) -> None:
-        """The state is recent enough: let the worker read its copies, if they are of this state."""
+        """After the read barrier: let the worker read its cache, unless that is invalid."""
         store = self._node.store
         if self._node.auth.enabled or self._index is not store.index:
             self._deny(number)
@@ -178,19 +178,19 @@ class Link:
         self.channel.send(kind.ANSWER, number, 1, self._node.header(store.revision))
 
     def _deny(self, number: int) -> None:
-        """Have the worker send its reads here, and drop its copies."""
+        """Have the worker drop its cache and send its reads here."""
         self._copied.clear(0)
         self._index = self._node.store.index
         self.channel.send(kind.ANSWER, number, 0)
 
     def _refuse(self, number: int, code: int, text: str) -> None:
-        """The reads cannot be answered by anyone here."""
+        """Fail the worker's waiting reads: this member cannot serve them."""
         self.channel.send(kind.REFUSAL, number, code, text.encode())
 
-    # The end
+    # Shutdown
 
     def _ended(self) -> None:
-        """The worker is gone, and with it its clients."""
+        """Cancel the calls and streams of a worker that is gone."""
         calls, streams = list(self._calls.values()), list(self._streams.values())
         self._calls.clear()
         self._streams.clear()
@@ -218,28 +218,28 @@ class RelayedStream(LocalStream):
             self._link.finished(self._number, heard)
 
     def send_headers(self) -> None:
-        """As `Stream.send_headers`."""
+        """Have the worker send the response headers."""
         self._link.channel.send(kind.HEADERS, self._number)
 
     def send_shared(self, framed: bytes) -> None:
-        """As `Stream.send_shared`: as it is."""
+        """Send a message that is already framed."""
         if not self.done:
             self.count(len(framed))
             self._link.message(self._number, framed)
 
     def pause_reading(self) -> None:
-        """As `Stream.pause_reading`."""
+        """Have the worker stop reading the client's messages."""
         super().pause_reading()
         self._link.channel.send(kind.PAUSE, self._number)
 
     def resume_reading(self) -> None:
-        """As `Stream.resume_reading`."""
+        """Have the worker read the client's messages again."""
         super().resume_reading()
         self._link.channel.send(kind.RESUME, self._number)
 
 
-class _Question:
-    """Waits until local state is recent enough (`node.Responder`)."""
+class _ReadBarrier:
+    """Waits until the local state is recent enough for a linearizable read (a `Responder`)."""
 
     done = False
 

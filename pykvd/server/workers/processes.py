@@ -1,4 +1,4 @@
-"""The worker processes of a server: started, replaced when one dies, and ended."""
+"""Starts and stops a server's worker processes, and replaces those that die."""
 
 from __future__ import annotations
 
@@ -34,16 +34,16 @@ if TYPE_CHECKING:
 
 #: Connections that wait in the kernel while a worker is busy, or is being replaced.
 BACKLOG = 1024
-#: A worker that has lived shorter is replaced after so long, seconds.
+#: A worker that dies within this many seconds is restarted after a delay of the same length.
 RESTART_S = 1.0
-#: What a worker has beyond the time that its calls get at the end, seconds.
+#: Seconds that a worker gets to exit, on top of the grace period for its calls.
 LEAVE_S = 2.0
 
 _log = get_logger("workers")
 
 
 class Parts(NamedTuple):
-    """Of the member: what the workers serve, and how its own listener is set up."""
+    """The parts of the member that the workers serve, and its listener's settings."""
 
     node: Node
     services: Services
@@ -57,8 +57,9 @@ class Parts(NamedTuple):
 class Workers:
     """`config.workers` processes that listen at all TCP addresses for clients.
 
-    Each has sockets of its own, among which the kernel spreads new connections. They are open here
-    too: where a worker dies its clients lose their connections, and new ones wait for the next.
+    Each has sockets of its own, among which the kernel spreads new connections. The main process
+    keeps them open too: if a worker dies its clients lose their connections, and new connections
+    wait for its replacement.
     """
 
     def __init__(self, config: Config, parts: Parts) -> None:
@@ -80,7 +81,7 @@ class Workers:
         """Bind the one address of `urls` for every worker; returns it. Raises OSError."""
         url = urls[0]
         if not self._config.socket_reuse_port:
-            # Sockets that share a port would share it with those of another server, too.
+            # With SO_REUSEPORT the bind would succeed even if another server has the port.
             check_free([url])
         secure = any(each.is_secure for each in urls)
         plain = not all(each.is_secure for each in urls)
@@ -127,7 +128,7 @@ class Workers:
         )
 
     async def _keep(self, slot: int, ready: asyncio.Future[None]) -> None:
-        """Have a worker run in this place until the server stops."""
+        """Keep a worker running in this slot until the server stops."""
         counters = Counters()
         self._parts.counters.append(counters)
         while not self._stopping:
@@ -149,7 +150,7 @@ class Workers:
                 await asyncio.sleep(RESTART_S)
 
     async def _live(self, slot: int, counters: Counters, ready: asyncio.Future[None]) -> str:
-        """Run one worker; returns how it ended. Raises OSError where it cannot be started."""
+        """Run one worker; returns how it ended. Raises OSError if it cannot be started."""
         link = self._links[slot] = Link(
             self._parts.node,
             self._parts.services,
@@ -193,7 +194,7 @@ class Workers:
     # Stop
 
     async def drain(self, seconds: float) -> None:
-        """Have the workers send their clients away; calls may take so long to end."""
+        """Have the workers drain their connections; calls get `seconds` to finish."""
         self._stopping = True
         for link in self._links.values():
             link.channel.send(kind.DRAIN, 0, int(seconds * 1000))
@@ -201,7 +202,7 @@ class Workers:
             await asyncio.wait(self._tasks, timeout=seconds + LEAVE_S)
 
     async def close(self) -> None:
-        """End what is left."""
+        """Kill the remaining workers and close the sockets."""
         self._stopping = True
         for task in self._tasks:
             task.cancel()
@@ -216,7 +217,7 @@ class Workers:
 
 
 async def _end(process: asyncio.subprocess.Process) -> None:
-    """Make sure that a process is gone."""
+    """Kill a process if it is still running, and wait for it."""
     if process.returncode is None:
         with suppress(ProcessLookupError):
             process.kill()
@@ -224,7 +225,7 @@ async def _end(process: asyncio.subprocess.Process) -> None:
 
 
 def _bind(host: str, port: int) -> list[socket.socket]:
-    """Listening sockets at all addresses of a host, which share the port with others like them."""
+    """Listen on all addresses of a host, with SO_REUSEPORT."""
     bound: list[socket.socket] = []
     try:
         for family, kind, protocol, _, address in dict.fromkeys(

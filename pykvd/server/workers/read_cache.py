@@ -1,11 +1,11 @@
-"""Copies of single keys, by which a worker answers the Ranges of them itself.
+"""A worker's cache of single keys, from which it answers Ranges itself.
 
 A worker asks for a copy when a client reads a key. From then on the main process sends every change
 of that key. Records arrive in the order in which they were sent. So once the main process has
 confirmed that the worker may read, the worker has received all changes applied before that: one
-confirmation serves all reads of a turn, and they are linearizable. All copies are dropped when they
-take too much memory, and when the store is replaced. The worker counts these drops as epochs, to
-ignore copies that were sent before the last one.
+confirmation serves all reads of a loop iteration, and they are linearizable. All copies are dropped
+when they take too much memory, and when the store is replaced. The worker counts these drops as
+epochs, to ignore copies that were sent before the last one.
 """
 
 from __future__ import annotations
@@ -23,9 +23,9 @@ if TYPE_CHECKING:
 
     from pykvd.store.mvcc.store import Event
 
-#: Larger records are not copied.
+#: Larger records are not cached.
 RECORD_BYTES = 16 << 10
-#: What the copies of one worker may take, with the cost of each beside its bytes.
+#: The size limit of one worker's cache, including COPY_OVERHEAD for each key.
 TOTAL_BYTES = 64 << 20
 COPY_OVERHEAD = 250
 
@@ -44,21 +44,21 @@ def key_to_copy(payload: bytes) -> bytes | None:
 
 
 class CachedKeys:
-    """At the main process: the keys of which one worker has copies."""
+    """The main process's record of the keys that one worker has cached."""
 
     def __init__(self) -> None:
         self.epoch = 1
         self._keys: set[bytes] = set()
 
     def add(self, key: bytes, framed: bytes | None) -> bytes | None:
-        """Follow a key, with its record if it lives; returns the copy, None if it is too large."""
+        """Track a key, with its record if it exists; returns the copy, None if it is too large."""
         if framed and len(framed) > RECORD_BYTES:
             return None
         self._keys.add(key)
         return framed + RANGE_COUNT_ONE if framed else b""
 
     def changes(self, events: Iterable[Event]) -> Iterator[tuple[bytes, bytes | None]]:
-        """Keys whose copies are out of date, and the new ones; None as with `add`."""
+        """Yield each changed key that is cached, with its new copy; None if that is too large."""
         keys = self._keys
         for event in events:
             key = event.key
@@ -69,7 +69,7 @@ class CachedKeys:
                 yield key, copy
 
     def clear(self, epoch: int) -> None:
-        """All copies are void; those of the worker's `epoch` count from now on, of 0 none do."""
+        """Forget all keys, and tag later copies with `epoch`; the worker ignores epoch 0."""
         self.epoch = epoch
         self._keys.clear()
 
@@ -77,7 +77,7 @@ class CachedKeys:
 class ReadCache:
     """At a worker: RangeResponses without their headers, by key.
 
-    None stands for one that is too large: the main process has to be asked.
+    None marks a response that is too large to cache: such reads go to the main process.
     """
 
     def __init__(self, total_bytes: int = TOTAL_BYTES) -> None:
@@ -92,11 +92,11 @@ class ReadCache:
 
     @property
     def full(self) -> bool:
-        """Whether they take too much."""
+        """Whether the cache exceeds its size limit."""
         return self._held > self._total
 
     def put(self, key: bytes, copy: bytes | None, epoch: int) -> None:
-        """Take a copy that was made in `epoch`."""
+        """Store a copy, unless it is from another epoch."""
         if epoch == self.epoch:
             before = self._copies.get(key)
             if before is None and key not in self._copies:
@@ -105,7 +105,7 @@ class ReadCache:
             self._copies[key] = copy
 
     def clear(self) -> int:
-        """Drop all; returns the epoch that begins."""
+        """Drop all copies; returns the new epoch."""
         self._copies.clear()
         self._held = 0
         self.epoch = self.epoch % 0xFFFFFFFF + 1

@@ -1,4 +1,4 @@
-"""What a worker has to know to begin."""
+"""The settings that a worker starts with."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ if TYPE_CHECKING:
 
 
 class Address(NamedTuple):
-    """A listening socket, by its descriptor, and what is spoken there."""
+    """A listening socket's descriptor, and whether it accepts TLS and plain connections."""
 
     descriptor: int
     secure: bool
@@ -39,4 +39,4 @@ class Setup(NamedTuple):
     http: str
     """Path of the unix socket for connections that speak HTTP/1.1; empty if they are refused."""
     counters: Counters
-    """Of the worker before: totals only ever grow."""
+    """The counters of the worker that it replaces, so that totals never fall."""

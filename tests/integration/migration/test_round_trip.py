@@ -85,7 +85,7 @@ def test_damage_is_told_with_its_page_and_leaves_nothing(
     out, err, status = run_cli([str(word) for word in words], {})
     assert (out, status) == (b"", 1)
     told, way_out = err.decode().splitlines()[-2:]
-    assert re.fullmatch(rf"Error: {damaged} is damaged: page \d+: .+", told)
+    assert re.fullmatch(rf"Error: {damaged} is corrupt: page \d+: .+", told)
     assert way_out.startswith("way out: ")
     for command in ("status", "verify", "hashkv"):
         assert run_cli(["snapshot", command, str(damaged)], {})[2] == 1

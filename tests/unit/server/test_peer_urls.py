@@ -6,7 +6,7 @@ import pytest
 
 from pykvd.config.urls import URL, parse_members, parse_urls
 from pykvd.server.bootstrap import BootstrapError, check_named, match_members
-from pykvd.server.peer_urls import resolve, same_places
+from pykvd.server.peer_urls import resolve, same_listeners
 from pykvd.store.membership import Member
 
 ADDRESSES = {
@@ -36,8 +36,8 @@ ADDRESSES = {
         ("http://unknown:1", "http://10.0.0.1:1", False),
     ],
 )
-def test_same_places(left: str, right: str, same: bool) -> None:
-    assert same_places(parse_urls(left), parse_urls(right), ADDRESSES) is same
+def test_same_listeners(left: str, right: str, same: bool) -> None:
+    assert same_listeners(parse_urls(left), parse_urls(right), ADDRESSES) is same
 
 
 def test_one_place_is_not_two_members() -> None:
@@ -67,4 +67,4 @@ async def test_a_name_that_resolves_late_is_waited_for(monkeypatch: pytest.Monke
     monkeypatch.setattr(socket, "getaddrinfo", getaddrinfo)
     monkeypatch.setattr("pykvd.server.peer_urls.RETRY", 0.001)
     urls = [URL.parse("http://late:1"), URL.parse("http://10.0.0.7:1")]
-    assert same_places(urls[:1], urls[1:], await resolve(urls))
+    assert same_listeners(urls[:1], urls[1:], await resolve(urls))
