@@ -33,8 +33,8 @@ def test_deleted_keys_come_back_together(tab: Console, client: Client) -> None:
     page.get_by_role("checkbox", name="/lost/b").wait_for()
     page.get_by_label("All shown").check()
     page.get_by_role("checkbox", name="/lost/c").uncheck()
-    page.get_by_role("button", name="Bring back 2 keys").click()
-    page.get_by_text("2 keys brought back").wait_for()
+    page.get_by_role("button", name="Restore 2 keys").click()
+    page.get_by_text("2 keys restored").wait_for()
     assert client.get("/lost/a").value == b"value of a"
     assert client.get("/lost/c") is None
 

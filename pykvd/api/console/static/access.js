@@ -3,7 +3,7 @@
 import { call, session } from "./api.js";
 import { fromText, prefixEnd, show, toBase64 } from "./bytes.js";
 import { button, dialog, failure, h, replace, tell } from "./dom.js";
-import { may, rangesOf } from "./rights.js";
+import { may, rangesOf } from "./permissions.js";
 
 const ENDLESS = (end) => end.length === 1 && end[0] === 0;
 
@@ -140,8 +140,8 @@ export function mount(root) {
     );
   }
 
-  function roleCard(name, rights, admin) {
-    const lines = allowed(rights);
+  function roleCard(name, permissions, admin) {
+    const lines = allowed(permissions);
     const grant = (key, prefix, permType) => {
       const start = fromText(key);
       const all = prefix && !start.length;
@@ -156,7 +156,7 @@ export function mount(root) {
         ? h("p", { class: "note" }, "may do everything")
         : lines.length
           ? h("ul", { class: "links" }, lines.map(([told, range, kinds]) => h("li", { class: "line" }, h("span", { class: "note" }, kinds), h("code", {}, told), admin && button(`Take ${told} from ${name}`, () => call("auth/role/revoke", { role: name, key: toBase64(range[0]), range_end: toBase64(range[1]) }).then(read).catch(fail), { symbol: "close", quiet: true }))))
-          : h("p", { class: "note" }, "no rights yet"),
+          : h("p", { class: "note" }, "no permissions yet"),
       admin &&
         name !== "root" &&
         h(

@@ -1,4 +1,4 @@
-// The JSON gateway, as every other client uses it. The token lives in this variable alone.
+// Calls the JSON gateway, like any other client. The token is kept only in this variable.
 
 import { fromBase64, prefixEnd, toBase64 } from "./bytes.js";
 
@@ -45,11 +45,11 @@ export const session = {
   },
 };
 
-/** Calls that change nothing. They wait for a server that does not answer, and are sent again. */
+/** Read-only calls. They are retried while the server does not answer. */
 const READS = /^(kv\/range|overview\/|timeline\/|tree\/|lease\/(leases|timetolive)|cluster\/member\/list|maintenance\/status|auth\/(status|user\/get|user\/list|role\/get|role\/list))/;
 const PAUSE_MS = 200;
 const PAUSE_MAX_MS = 3000;
-/** After this time a read is sent again. */
+/** The timeout after which a read is sent again. */
 const PATIENCE_MS = 30000;
 const UNAVAILABLE = 14;
 
@@ -89,7 +89,7 @@ async function request(path, body, { signal, streams, waits = READS.test(path) }
     }
     // A learner never answers reads, however long one waits.
     const passing = error.code === UNAVAILABLE && !error.message.includes("learner");
-    // The first time may be a change of networks, at which browsers drop all they are loading.
+    // The first failure may be a network change, at which browsers drop all requests.
     if (passing && (streams || pause > PAUSE_MS)) {
       reached(error.status ? `The server cannot answer (${error.message}).` : error.message);
     }
@@ -161,7 +161,7 @@ export async function verdict() {
   return response.json();
 }
 
-/** A pair of the API with bytes and numbers in place of texts. Leases stay texts: they are 64 bits. */
+/** Decode a key-value pair of the API to bytes and numbers. Leases stay strings: they are 64 bits. */
 export const pair = (kv) => ({
   key: fromBase64(kv.key),
   value: fromBase64(kv.value),

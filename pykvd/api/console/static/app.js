@@ -1,4 +1,4 @@
-// Shows the page that the address names, and what all pages have in common.
+// Shows the page that the URL names, and what all pages have in common.
 
 import { session } from "./api.js";
 import { button, failure, h, replace } from "./dom.js";
@@ -8,7 +8,7 @@ import { routeOf } from "./route.js";
 import { arrive } from "./start.js";
 import { showVerdict } from "./verdict.js";
 
-/** Name in addresses, title, module; pages other than the first are loaded when they are opened. */
+/** Name in URLs, title, module; pages other than the first are loaded when they are opened. */
 const PAGES = [
   ["keys", "Keys", async () => keys],
   ["watch", "Watch", () => import("./watch.js")],
@@ -24,7 +24,7 @@ const links = document.querySelector("header nav");
 const who = document.querySelector("#who");
 let current = null;
 
-/** Go to an address; `quiet` only changes it, because the page shows it already. */
+/** Navigate to a URL; `quiet` only changes the URL, because the page shows it already. */
 function go(address, { quiet = false } = {}) {
   if (quiet) history.replaceState(null, "", address);
   else if (location.hash === address) show();

@@ -1,4 +1,4 @@
-// Keys and values are bytes. This file turns them into text, base64 and addresses, and back.
+// Keys and values are bytes. This file converts them to text, base64 and URL parts, and back.
 
 const strict = new TextDecoder("utf-8", { fatal: true, ignoreBOM: true });
 const encoder = new TextEncoder();
@@ -7,7 +7,7 @@ export const EMPTY = new Uint8Array();
 
 export const fromText = (text) => encoder.encode(text);
 
-/** The text in UTF-8 bytes; null where they hold something else. */
+/** Decode UTF-8; null if the bytes are not valid UTF-8. */
 export function toText(bytes) {
   try {
     return strict.decode(bytes);
@@ -53,7 +53,7 @@ export function concat(...parts) {
   return all;
 }
 
-/** The first key behind all that begin with `prefix`; a zero byte stands for "no end" in the API. */
+/** The first key after all that begin with `prefix`; a zero byte stands for "no end" in the API. */
 export function prefixEnd(prefix) {
   for (let at = prefix.length - 1; at >= 0; at -= 1) {
     if (prefix[at] < 0xff) {
@@ -68,7 +68,7 @@ export function prefixEnd(prefix) {
 /** The range of all keys with a prefix, as `[start, end]`; the empty prefix stands for all keys. */
 export const prefixRange = (prefix) => [prefix.length ? prefix : new Uint8Array(1), prefixEnd(prefix)];
 
-/** The smallest key behind `key`. */
+/** The smallest key after `key`. */
 export const after = (key) => concat(key, new Uint8Array(1));
 
 const hex = (byte) => byte.toString(16).padStart(2, "0");
@@ -93,7 +93,7 @@ export const fromShown = (text) =>
 
 const PLAIN = /[A-Za-z0-9\-._~/:@!$'()*+,;=]/;
 
-/** Encode any bytes as a part of an address. */
+/** Encode any bytes as a part of a URL. */
 export const toAddress = (bytes) =>
   Array.from(bytes, (byte) => {
     const character = String.fromCharCode(byte);
@@ -123,13 +123,13 @@ export function hexDump(bytes, start = 0) {
   return lines.join("\n");
 }
 
-/** Bytes as pairs of digits, for editing binary values. */
+/** Format bytes as hexadecimal, for editing binary values. */
 export const toHex = (bytes) =>
   Array.from(bytes, hex)
     .join(" ")
     .replace(/(.{47}) /g, "$1\n");
 
-/** The bytes in pairs of digits; null where the text holds something else. */
+/** Parse hexadecimal; null if the text is not valid. */
 export function fromHex(text) {
   const digits = text.replace(/\s+/g, "");
   if (digits.length % 2 || /[^0-9a-fA-F]/.test(digits)) return null;

@@ -1,12 +1,12 @@
-// The cluster: who is in it, how each member is, how the last hour was, and what can be done.
+// The cluster page: members and their health, the last hour's statistics, and maintenance.
 
 import { call, isLacking, session } from "./api.js";
 import { button, failure, h, icon, replace } from "./dom.js";
 import { count, hex, hour, seconds, size, time } from "./format.js";
+import * as maintenance from "./maintenance.js";
+import { permissions } from "./permissions.js";
 import { plot } from "./plot.js";
 import { drawQuotas } from "./quotas.js";
-import { rights } from "./rights.js";
-import * as upkeep from "./upkeep.js";
 
 const LOOK_MS = 3000;
 const PLOT_MS = 10000;
@@ -63,7 +63,7 @@ export function mount(root) {
   async function look() {
     if (!document.hidden) {
       try {
-        const [found, allowed] = await Promise.all([members(signal), rights()]);
+        const [found, allowed] = await Promise.all([members(signal), permissions()]);
         draw(found, allowed.root);
         // Not awaited: without a majority these calls get no answer, and the page must still show.
         call("maintenance/alarm", {}, { signal }).then((reply) => warn(reply.alarms ?? [], found, allowed.root), () => {});
@@ -97,10 +97,10 @@ export function mount(root) {
       tools.dataset.admin = String(admin);
       replace(
         tools,
-        button("Add a member …", () => upkeep.add(again), { symbol: "plus", disabled: !admin }),
-        button("Compact …", () => upkeep.compact(again), { disabled: !admin }),
-        button("Defragment …", () => upkeep.defragment(name(here), again), { disabled: !admin }),
-        button("Take a snapshot …", () => upkeep.snapshot(), { disabled: !admin }),
+        button("Add a member …", () => maintenance.add(again), { symbol: "plus", disabled: !admin }),
+        button("Compact …", () => maintenance.compact(again), { disabled: !admin }),
+        button("Defragment …", () => maintenance.defragment(name(here), again), { disabled: !admin }),
+        button("Take a snapshot …", () => maintenance.snapshot(), { disabled: !admin }),
         !admin && h("span", { class: "note" }, `These need the role root, which ${session.user} does not have.`),
       );
     }
@@ -108,7 +108,7 @@ export function mount(root) {
 
   function warn(raised, { members: all }, admin) {
     const name = (id) => all.find(({ member }) => member.ID === id)?.member.name || hex(id);
-    replace(alarms, raised.map((alarm) => upkeep.advice(alarm, name(alarm.memberID), admin, () => look())));
+    replace(alarms, raised.map((alarm) => maintenance.advice(alarm, name(alarm.memberID), admin, () => look())));
   }
 
   /** The lines of all members' logs about elections and each other, the newest first. */
@@ -221,9 +221,9 @@ function card({ member, status, version, build, error, ...levels }, { here, lead
       "div",
       { class: "actions" },
       whole && status && url && member.ID !== here && /^https?:/.test(url) && h("a", { href: `${url}/ui/#/cluster` }, "Open its console"),
-      admin && member.isLearner && button("Promote …", () => upkeep.promote(member, again)),
-      admin && leader && !member.isLearner && !leads && (status || !whole) && button("Make leader …", () => upkeep.lead(member, again), deaf && { disabled: true, title: "etcd's leader alone can hand over: open this page for it" }),
-      admin && button("Remove …", () => upkeep.remove(member, again)),
+      admin && member.isLearner && button("Promote …", () => maintenance.promote(member, again)),
+      admin && leader && !member.isLearner && !leads && (status || !whole) && button("Make leader …", () => maintenance.lead(member, again), deaf && { disabled: true, title: "etcd's leader alone can hand over: open this page for it" }),
+      admin && button("Remove …", () => maintenance.remove(member, again)),
     ),
   );
 }

@@ -1,4 +1,4 @@
-// What differs between two revisions, a part at a time.
+// Lists the keys that differ between two revisions, a batch at a time.
 
 import { below, range } from "./api.js";
 import { compare, show, toBase64 } from "./bytes.js";

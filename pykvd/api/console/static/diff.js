@@ -4,7 +4,7 @@ import { h } from "./dom.js";
 
 const EDITS_MAX = 1500;
 const CONTEXT = 3;
-/** Equal parts that are not longer are shown. */
+/** Unchanged runs up to this length are shown in full. */
 const SHORT = 4;
 
 /** Steps that lead from `a` to `b`: `[sign, line]` with " ", "-" or "+". */

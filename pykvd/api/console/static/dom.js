@@ -15,7 +15,7 @@ function fill(element, attributes, children) {
   return element;
 }
 
-/** An element with attributes (`onclick` and its like are listeners) and children. */
+/** An element with attributes (`onclick` and the like are listeners) and children. */
 export const h = (tag, attributes, ...children) =>
   fill(document.createElement(tag), attributes, children);
 
@@ -66,7 +66,7 @@ export const button = (text, onclick, { symbol, quiet, kind = "", ...more } = {}
     quiet ? null : text,
   );
 
-/** For a button that a real etcd has no use for: greyed out, with the reason. */
+/** Attributes that disable a button which a real etcd does not support, with the reason. */
 export const only = (there, why) => (there ? {} : { disabled: true, title: why });
 
 export function replace(element, ...children) {
@@ -74,7 +74,7 @@ export function replace(element, ...children) {
   return element;
 }
 
-/** How long ago something was, in milliseconds since the epoch; the text keeps up with the time. */
+/** Show how long ago a time (milliseconds since the epoch) was; the text keeps updating. */
 export const since = (moment) => h("time", { "data-moment": moment, title: time(moment) }, ago(moment));
 
 setInterval(() => {

@@ -145,7 +145,7 @@ export function remove(pair, restore) {
       },
       { kind: "danger", autofocus: true },
     );
-    form.append(h("div", {}), h("p", {}, "It can be brought back until its history is compacted."));
+    form.append(h("div", {}), h("p", {}, "It can be restored until its history is compacted."));
     form.append(h("footer", {}, button("Cancel", () => close()), confirm));
     return form;
   });
@@ -166,7 +166,7 @@ export function removeAll(prefix) {
       typed.addEventListener("input", () => (confirm.disabled = typed.value.replace(/\D/g, "") !== String(keys)));
       replace(
         form,
-        h("p", {}, `This deletes ${counted(keys, "key")}. They can be brought back until their history is compacted.`),
+        h("p", {}, `This deletes ${counted(keys, "key")}. They can be restored until their history is compacted.`),
         keys > 1 && h("label", { class: "field" }, `Type ${keys} to confirm`, typed),
         h("footer", {}, button("Cancel", () => close()), confirm),
       );

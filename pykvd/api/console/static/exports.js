@@ -5,7 +5,7 @@
 import { fromBase64, fromText, show, toBase64, toText } from "./bytes.js";
 import { jsonFault, yamlLibrary } from "./syntax.js";
 
-/** Names by extension. */
+/** Names of the formats, by file extension. */
 export const FORMATS = { yaml: "YAML", json: "JSON", jsonl: "JSON Lines" };
 const BINARY_KEY = "base64:";
 const NESTED = "a value must be text; put a nested document into quotes";
@@ -67,7 +67,7 @@ function bytesOf(text, isBase64, line) {
   }
 }
 
-/** The tokens of JSON text. JSON.parse tells no lines, hides duplicate names and rounds numbers. */
+/** Tokenize JSON text. JSON.parse reports no lines, hides duplicate names and rounds numbers. */
 class JsonReader {
   constructor(text) {
     this.tokens = text.matchAll(/"[^"\\\n]*(?:\\.[^"\\\n]*)*"|[\w.+-]+|\S/g);

@@ -9,7 +9,7 @@ import { counted } from "./format.js";
 import { showListing } from "./listing.js";
 import { askMoment } from "./moment.js";
 import { showDeleted } from "./past.js";
-import { may, rights } from "./rights.js";
+import { may, permissions } from "./permissions.js";
 import { addressOf } from "./route.js";
 import { exportFrom, importInto, relocate, upload } from "./transfer.js";
 
@@ -41,7 +41,7 @@ export function showFolder(pane, heading, route, go) {
   const tab = (text, name, action, more) => button(text, action, { "aria-current": (query.tab ?? "") === name && "true", ...more });
 
   async function read() {
-    const [allowed, plain] = await Promise.all([rights(), isPlain()]);
+    const [allowed, plain] = await Promise.all([permissions(), isPlain()]);
     signal.throwIfAborted();
     if (!may(allowed, "read", ...prefixRange(prefix))) {
       replace(body, h("p", { class: "note" }, prefix.length ? "Your roles do not let you read all keys here." : "The tree shows the keys that your roles let you read."));

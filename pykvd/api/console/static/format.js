@@ -1,4 +1,4 @@
-// Numbers, sizes and times in the reader's own format.
+// Formats numbers, sizes and times in the user's locale.
 
 const number = new Intl.NumberFormat();
 const short = new Intl.NumberFormat(undefined, { maximumSignificantDigits: 3 });

@@ -8,9 +8,9 @@ import { showFolder } from "./folder.js";
 import { count, hex, seconds, size } from "./format.js";
 import { foldersOf } from "./level.js";
 import { Live } from "./live.js";
-import { may, readable, rights } from "./rights.js";
 import { askMoment } from "./moment.js";
 import { momentOf, showHistory } from "./past.js";
+import { may, permissions, readable } from "./permissions.js";
 import { addressOf } from "./route.js";
 import { search } from "./search.js";
 import { fileName, relocate, upload } from "./transfer.js";
@@ -67,7 +67,7 @@ export function mount(root, route, { go }) {
     searching?.abort();
     const text = box.value;
     found.hidden = !text;
-    // The address leads to the search too.
+    // The URL includes the search too.
     if (text !== searched) go(addressOf(route.path, route.folder, { ...route.query, find: text }), { quiet: true });
     searched = text;
     if (tree) tree.element.hidden = Boolean(text);
@@ -89,7 +89,7 @@ export function mount(root, route, { go }) {
   const split = h("label", { class: "split-at" }, "split at ", separator);
   side.append(h("div", { class: "tools" }, icon("search"), box, split, travel), banner, found);
 
-  /** Say that this is the past, and how to leave it. */
+  /** Show that a past revision is displayed, and how to return to the present. */
   async function warn() {
     const { revision, query } = route;
     banner.hidden = !revision;
@@ -116,12 +116,12 @@ export function mount(root, route, { go }) {
     side.append(made.element);
     let roots = null;
     try {
-      const allowed = await rights();
+      const allowed = await permissions();
       if (!may(allowed, "read", ...prefixRange(EMPTY))) {
         roots = readable(allowed);
       }
     } catch {
-      // The tree says what is wrong.
+      // The tree shows the error.
     }
     // A login may have replaced the tree in the meantime.
     if (made === tree) await made.start(roots);
@@ -187,7 +187,7 @@ const facts = (pairs) =>
     pairs.filter(Boolean).map(([name, value, more]) => h("div", { title: more }, h("dt", {}, name), h("dd", {}, value))),
   );
 
-/** The way back to the tree, where there is room for one pane only. */
+/** A link back to the tree, for screens with room for one pane only. */
 const backTo = (folder, query) =>
   h("a", { class: "back", href: addressOf(folder, true, { ...query, tab: "" }) }, icon("back"), "Keys");
 
@@ -237,7 +237,7 @@ function showKey(pane, route, go) {
     clearInterval(timer);
     body.classList.remove("changed");
     body.removeAttribute("aria-busy");
-    const allowed = await rights();
+    const allowed = await permissions();
     const writes = !route.revision && may(allowed, "write", key);
     if (!current) {
       replace(

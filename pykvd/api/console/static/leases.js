@@ -4,7 +4,7 @@ import { below, call, isDenied, range, times } from "./api.js";
 import { after, EMPTY, equal, fromBase64, fromText, prefixEnd, show, startsWith, toBase64, toText } from "./bytes.js";
 import { button, dialog, failure, h, replace, since, table, tell } from "./dom.js";
 import { count, counted, hex, seconds } from "./format.js";
-import { may, readableBelow, rights } from "./rights.js";
+import { may, permissions, readableBelow } from "./permissions.js";
 import { addressOf } from "./route.js";
 import { preview } from "./value.js";
 
@@ -19,7 +19,7 @@ const PAGE = 1000;
 async function ownLeases(signal) {
   const keys = new Map();
   let left = SCANNED;
-  for (let [start, end] of readableBelow(await rights(), EMPTY)) {
+  for (let [start, end] of readableBelow(await permissions(), EMPTY)) {
     while (start && left > 0) {
       const { pairs } = await range({ key: toBase64(start), range_end: toBase64(end), limit: PAGE, keys_only: true }, { signal });
       for (const { key, lease } of pairs) {
@@ -91,7 +91,7 @@ export function mount(root) {
     if (!document.hidden) {
       try {
         const { total, limit, found } = await leases(signal);
-        const allowed = await rights();
+        const allowed = await permissions();
         limits.textContent = limit;
         note.textContent = total > SHOWN ? `${SHOWN} of ${count(total)}` : total ? counted(total, "lease") : "There are none.";
         replace(rows, found.toSorted((a, b) => a.ttl - b.ttl).map((lease) => row(lease, allowed)));

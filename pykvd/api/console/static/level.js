@@ -8,7 +8,7 @@ const ROWS = 100;
 const KEYS = 100;
 const FEW = 8;
 
-/** Where the name that `key` has below `prefix` ends, and whether more follows: a folder then. */
+/** Where the name of `key` below `prefix` ends, and whether more follows, which makes it a folder. */
 function cut(key, prefix, separator) {
   let start = prefix.length;
   while (start < key.length && startsWith(key.subarray(start), separator)) start += separator.length;
@@ -51,7 +51,7 @@ export async function stretch(start, range_end, size, signal) {
   return { range_end: toBase64(next), next };
 }
 
-/** Keys from `start` on, some at least unless there are none: `{pairs, next, revision}`. */
+/** Read keys from `start` on, at least one if there are any: `{pairs, next, revision}`. */
 async function read(start, range_end, size, revision, signal) {
   const limits = { limit: size, keys_only: true, revision };
   if (!revision) {
@@ -70,7 +70,7 @@ async function read(start, range_end, size, revision, signal) {
 
 const isEnd = (key) => key.length === 1 && key[0] === 0;
 
-/** A page as the server lists it. Throws what `isLacking` recognises where it does not. */
+/** Have the server list a page. If it cannot, throws an error that `isLacking` recognises. */
 async function list(prefix, { separator, from, revision, signal }) {
   const body = { prefix: toBase64(prefix), separator: toBase64(separator), start: from ? toBase64(from) : "", limit: ROWS, revision };
   let { header, names = [], next } = await call("tree/names", body, { signal });

@@ -20,7 +20,7 @@ const CONTEXT = 30;
 
 const lenient = new TextDecoder();
 
-/** What finds `text` in a value, in any case, and shows it in its context; null if it is not there. */
+/** A function that finds `text` in a value, ignoring case, and shows it in context, or returns null. */
 function finder(text) {
   const pattern = new RegExp(text.replace(/[\\^$.*+?()[\]{}|]/g, "\\$&"), "i");
   return (bytes) => {

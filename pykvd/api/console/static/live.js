@@ -18,7 +18,7 @@ export class Live {
     this.ranges = ranges;
     this.stale = stale;
     this.current = null;
-    /** All that are open, the newest last. */
+    /** The open streams, the newest last. */
     this.streams = [];
     this.followed = new Set();
     this.timer = 0;
@@ -44,7 +44,7 @@ export class Live {
     for (const each of this.streams.splice(0, Math.max(0, count))) each.abort();
   }
 
-  /** What is to be followed has changed. */
+  /** Handle a change of the ranges to follow. */
   renew(delay = SETTLE_MS) {
     clearTimeout(this.timer);
     if (document.hidden) this.drop();
@@ -73,7 +73,7 @@ export class Live {
     const levels = new Map();
     let begun = 0;
     let lost = false;
-    /** All that came before the stream began has been delivered by now, by this one or the old one. */
+    /** All events from before this stream began are delivered by now, by it or by the old stream. */
     const settle = () => {
       if (!this.streams.includes(controller)) return;
       this.end(this.streams.indexOf(controller));

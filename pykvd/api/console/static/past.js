@@ -1,4 +1,4 @@
-// The past of keys: what changed a key and when, which keys are gone, and how to have them back.
+// The history of keys: what changed a key and when, which keys were deleted, and restoring them.
 
 import { below, call, isLacking, pair, range, times } from "./api.js";
 import { fromBase64, show, toBase64 } from "./bytes.js";
@@ -6,7 +6,7 @@ import { sideBySide } from "./diff.js";
 import { button, failure, h, replace, since, tell } from "./dom.js";
 import { guarded, putting } from "./edit.js";
 import { counted, time } from "./format.js";
-import { may, rights } from "./rights.js";
+import { may, permissions } from "./permissions.js";
 import { addressOf } from "./route.js";
 import { comparable } from "./value.js";
 
@@ -55,7 +55,7 @@ async function stateAfter(key, change, compacted) {
   return change.pair;
 }
 
-/** The timeline of a key in `root`; `chosen` is the revision that the address names. */
+/** Show the timeline of a key in `root`; `chosen` is the revision in the URL. */
 export function showHistory(root, key, { chosen, signal, choose }) {
   const list = h("ul", { role: "listbox", class: "timeline", "aria-label": "Changes", tabindex: 0 });
   const detail = h("div", { class: "detail" });
@@ -90,12 +90,12 @@ export function showHistory(root, key, { chosen, signal, choose }) {
 
   async function pick(at, told) {
     const change = all[at];
-    [...list.children].forEach((each, place) => each.setAttribute("aria-selected", String(place === at)));
+    [...list.children].forEach((each, index) => each.setAttribute("aria-selected", String(index === at)));
     list.children[at].scrollIntoView({ block: "nearest" });
     if (at === all.length - 1 && !more.hidden) await read();
     const [after, before] = [await stateAfter(key, change, compacted), await stateAfter(key, all[at + 1], compacted)];
     if (signal.aborted) return;
-    const allowed = await rights();
+    const allowed = await permissions();
     const newest = all[0];
     const restores = after && at > 0 && may(allowed, "write", key);
     replace(
@@ -132,11 +132,11 @@ async function restore(key, old, newest) {
   }
 }
 
-/** Keys below `prefix` that are deleted and still held, to be chosen and brought back. */
+/** List deleted keys below `prefix` that are not compacted yet, to choose and restore. */
 export function showDeleted(root, prefix, { signal, query }) {
   const list = h("ul", { class: "links choices" });
   const state = h("p", { class: "note", role: "status" }, "Looking …");
-  const back = button("Bring back", bring, { kind: "primary", symbol: "refresh", disabled: true });
+  const back = button("Restore", restoreChosen, { kind: "primary", symbol: "refresh", disabled: true });
   const all = h("input", { type: "checkbox", onchange: () => check(() => all.checked) });
   const more = button("More", () => read().catch(fail));
   const bounds = below(prefix);
@@ -156,7 +156,7 @@ export function showDeleted(root, prefix, { signal, query }) {
   function count() {
     const chosen = [...boxes.keys()].filter((box) => box.checked).length;
     back.disabled = !chosen;
-    back.lastChild.textContent = chosen ? `Bring back ${counted(chosen, "key")}` : "Bring back";
+    back.lastChild.textContent = chosen ? `Restore ${counted(chosen, "key")}` : "Restore";
   }
 
   async function read() {
@@ -177,11 +177,11 @@ export function showDeleted(root, prefix, { signal, query }) {
       );
       list.append(box.item);
     }
-    state.textContent = boxes.size || next ? "They can be brought back until their history is compacted." : "None that could be brought back.";
+    state.textContent = boxes.size || next ? "They can be restored until their history is compacted." : "None that could be restored.";
     all.parentElement.parentElement.hidden = !boxes.size;
   }
 
-  async function bring() {
+  async function restoreChosen() {
     const chosen = [...boxes].filter(([box]) => box.checked);
     back.disabled = true;
     let done = 0;
@@ -204,7 +204,7 @@ export function showDeleted(root, prefix, { signal, query }) {
       }
     }
     count();
-    tell([`${counted(done, "key")} brought back.`, ...new Set(kept)].join(" "));
+    tell([`${counted(done, "key")} restored.`, ...new Set(kept)].join(" "));
   }
 
   read().catch(fail);

@@ -1,4 +1,4 @@
-// Lines over time, as drawings that say in words what they show.
+// Line charts over time, with a text description of what they show.
 
 import { h, svg } from "./dom.js";
 import { exact, hour } from "./format.js";
@@ -15,7 +15,7 @@ function ceiling(value, base) {
   return [1, 2, 5, 10].map((each) => each * unit).find((each) => each >= value);
 }
 
-/** Lines through the values that are there. */
+/** Split the values into runs without a missing one; each run is drawn as a line. */
 function pieces(values) {
   const found = [[]];
   values.forEach((value, at) => {
@@ -44,8 +44,8 @@ export function plot(title, moments, series, { write = String, marks = [], base 
   const tell = (at) =>
     legend.replaceChildren(
       h("span", { class: "note" }, at === null ? "now" : clock(moments[at])),
-      ...series.map(({ name, values }, place) =>
-        h("span", { class: `series series-${place}` }, `${name} ${told(values, at ?? -1)}`),
+      ...series.map(({ name, values }, index) =>
+        h("span", { class: `series series-${index}` }, `${name} ${told(values, at ?? -1)}`),
       ),
       ...(seen.length ? [h("span", { class: "series marked" }, "election")] : []),
     );
@@ -62,11 +62,11 @@ export function plot(title, moments, series, { write = String, marks = [], base 
       svg("text", { x: x(first + (last - first) * part), y: HEIGHT - 4, class: `axis ${["", "middle", "end"][part * 2]}` }, clock(first + (last - first) * part)),
     ),
     seen.map(({ time, text }) => svg("line", { class: "mark", x1: x(time), x2: x(time), y1: 8, y2: HEIGHT - BOTTOM }, svg("title", {}, text))),
-    series.map(({ values }, place) =>
+    series.map(({ values }, index) =>
       pieces(values).map((piece) => {
         const points = piece.map(([at, value]) => `${x(moments[at]).toFixed(1)},${y(value).toFixed(1)}`);
         // A line needs two points.
-        return svg("polyline", { class: `line-${place}`, points: [points[0], ...points].join(" ") });
+        return svg("polyline", { class: `line-${index}`, points: [points[0], ...points].join(" ") });
       }),
     ),
     hair,

@@ -4,35 +4,35 @@ import { call, isLacking } from "./api.js";
 import { fromBase64, fromShown, show, toBase64 } from "./bytes.js";
 import { button, failure, h, replace, table } from "./dom.js";
 import { count, size } from "./format.js";
-import { confirm } from "./upkeep.js";
+import { confirm } from "./maintenance.js";
 
 const UNITS = [["GiB", 2 ** 30], ["MiB", 2 ** 20], ["KiB", 2 ** 10], ["bytes", 1]];
 
 const nameOf = (quota) => show(fromBase64(quota.prefix)) || "all keys";
 
-/** Fill `place` with the quotas; it is redrawn only if they changed, so that the focus stays. */
-export async function drawQuotas(place, admin, signal) {
-  const again = () => drawQuotas(place, admin, signal);
+/** Fill `container` with the quotas; it is redrawn only if they changed, so that the focus stays. */
+export async function drawQuotas(container, admin, signal) {
+  const again = () => drawQuotas(container, admin, signal);
   let quotas;
   try {
     ({ quotas = [] } = await call("quota/list", {}, { signal }));
   } catch (error) {
-    delete place.dataset.state;
-    if (!signal.aborted) replace(place, isLacking(error) ? h("p", { class: "note" }, "This server has no quotas for prefixes.") : failure(error));
+    delete container.dataset.state;
+    if (!signal.aborted) replace(container, isLacking(error) ? h("p", { class: "note" }, "This server has no quotas for prefixes.") : failure(error));
     return;
   }
   const state = JSON.stringify([quotas, admin]);
-  if (place.dataset.state === state) return;
-  place.dataset.state = state;
-  const focused = place.contains(document.activeElement) && document.activeElement.title;
+  if (container.dataset.state === state) return;
+  container.dataset.state = state;
+  const focused = container.contains(document.activeElement) && document.activeElement.title;
   replace(
-    place,
+    container,
     quotas.length
       ? table("Quotas", "quotas", ["Prefix", "Bytes", "Keys", "State", ""], h("tbody", {}, quotas.map((quota) => row(quota, admin, again))))
       : h("p", { class: "note" }, "No prefix has a quota."),
     admin && h("div", { class: "actions" }, button("Set a quota …", () => edit(null, again), { symbol: "plus", title: "Limit a prefix" })),
   );
-  if (focused) [...place.querySelectorAll("button")].find((each) => each.title === focused)?.focus();
+  if (focused) [...container.querySelectorAll("button")].find((each) => each.title === focused)?.focus();
 }
 
 function row(quota, admin, again) {

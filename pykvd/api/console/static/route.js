@@ -1,8 +1,8 @@
-// Addresses inside the page: #/PAGE/PATH?QUERY. Every view has one, so all can be shared.
+// URLs inside the page: #/PAGE/PATH?QUERY. Every view has one, so all can be shared.
 
 import { fromAddress, toAddress } from "./bytes.js";
 
-/** The address of a key, or of the folder of a prefix. */
+/** The URL of a key, or of the folder of a prefix. */
 export function addressOf(path, folder, query = {}) {
   const given = Object.entries(query).filter(([, value]) => value);
   const rest = given.length ? `?${new URLSearchParams(given)}` : "";

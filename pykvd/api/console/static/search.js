@@ -1,4 +1,4 @@
-// Finds keys: those that begin with a text at once, those that hold it by reading on, a part at a time.
+// Finds keys: those that begin with a text at once, those that contain it by scanning in batches.
 
 import { below, range } from "./api.js";
 import { after, show, toBase64, toText } from "./bytes.js";
@@ -13,7 +13,7 @@ const READ = 20000;
 
 const link = (key, query) => h("li", {}, h("a", { href: addressOf(key, false, query) }, show(key)));
 
-/** Fill `root` with the keys that begin with `text`, and those below `within` that hold it. */
+/** Fill `root` with the keys that begin with `text`, and those below `within` that contain it. */
 export async function search(root, text, { within, revision, signal, query }) {
   const begin = h("div", {});
   const hold = h("div", {});
@@ -39,11 +39,11 @@ async function holding(root, text, within, revision, signal, query) {
   const list = h("ul", { class: "links" });
   const more = button("Continue searching", () => read().catch((error) => signal.aborted || replace(root, failure(error))));
   const bounds = below(within);
-  const place = within.length ? `below ${show(within)}` : "in all keys";
+  const scope = within.length ? `below ${show(within)}` : "in all keys";
   let next = within.length ? within : new Uint8Array(1);
   let seen = 0;
   let hits = 0;
-  replace(root, h("h2", {}, `Containing it, ${place}`), state, list);
+  replace(root, h("h2", {}, `Containing it, ${scope}`), state, list);
 
   async function read() {
     more.remove();

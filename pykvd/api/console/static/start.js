@@ -1,10 +1,10 @@
 // Starts the program. Browsers drop what they are loading when the machine changes networks, so a
-// part of the program that does not arrive is asked for again.
+// module that fails to load is requested again.
 
 const TRIES = 10;
 const PAUSE_MS = 300;
 
-/** What `load()` imports. Throws its error when the parts do not arrive after some seconds. */
+/** Return what `load()` imports. Throws its error if the modules do not arrive within some seconds. */
 export async function arrive(load) {
   for (let left = TRIES; ; left -= 1) {
     try {

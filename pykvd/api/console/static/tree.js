@@ -57,7 +57,7 @@ class Row {
     return idOf(this);
   }
 
-  /** Take what was written later; return whether there is anything new. */
+  /** Apply a newer write; return whether there is anything new. */
   take(pair) {
     if (this.folder || pair.modified <= this.pair.modified) return false;
     this.pair = pair;
@@ -273,7 +273,7 @@ class Level {
     }));
   }
 
-  /** A key was written or deleted. */
+  /** Apply the put or deletion of a key. */
   apply({ type, pair }) {
     const made = rowOf(pair, this.prefix, this.tree.separator);
     const at = this.rows.findIndex((row) => row.folder === made.folder && equal(row.path, made.path));
@@ -286,10 +286,10 @@ class Level {
       return;
     }
     const row = new Row(this, made);
-    let place = this.rows.findIndex((each) => compare(each.path, made.path) > 0);
-    if (place < 0) place = this.rows.length;
-    const before = this.rows[place]?.element ?? (this.next ? this.more : null);
-    this.rows.splice(place, 0, row);
+    let index = this.rows.findIndex((each) => compare(each.path, made.path) > 0);
+    if (index < 0) index = this.rows.length;
+    const before = this.rows[index]?.element ?? (this.next ? this.more : null);
+    this.rows.splice(index, 0, row);
     this.list.querySelector(":scope > .empty")?.remove();
     this.list.insertBefore(row.element, before);
     row.flash();
@@ -301,7 +301,7 @@ class Level {
 }
 
 /**
- * `select(row)` is called when the reader picks a key or folder.
+ * `select(row)` is called when the user picks a key or folder.
  * At a `revision` other than 0 the tree is that of the past, which does not change.
  */
 export class Tree {
@@ -387,7 +387,7 @@ export class Tree {
     if (this.live && !document.hidden) {
       for (const level of this.open()) await level.check().catch(() => {});
     }
-    // Counting is slow on a large etcd, which then is asked less; waiting for a server does not count.
+    // Counting is slow on a large etcd, so it is done less often there; waiting for a server does not count.
     const taken = this.interrupted ? 0 : performance.now() - begun;
     if (!this.signal.aborted) this.timer = setTimeout(() => this.poll(), Math.max(POLL_MS, 20 * taken));
   }

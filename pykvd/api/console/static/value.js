@@ -88,7 +88,7 @@ export function kubernetes(bytes) {
   };
 }
 
-/** A long text a piece at a time: browsers are slow with megabytes at once. */
+/** Show a long text a piece at a time: browsers are slow with megabytes at once. */
 function pieces(text, paint = (piece) => piece, unit = 1) {
   const block = h("pre", { class: "value", tabindex: 0, "aria-label": "Value" });
   const element = h("div", {}, block);

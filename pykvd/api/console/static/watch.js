@@ -4,7 +4,7 @@ import { isDenied, pair, range, stream } from "./api.js";
 import { fromText, prefixRange, show, toAddress, toBase64, toText } from "./bytes.js";
 import { button, failure, h, replace, table } from "./dom.js";
 import { count, counted, exact, time } from "./format.js";
-import { may, readable, readableBelow, rights } from "./rights.js";
+import { may, permissions, readable, readableBelow } from "./permissions.js";
 import { addressOf } from "./route.js";
 import { preview } from "./value.js";
 
@@ -77,7 +77,7 @@ export function mount(root, route, { go }) {
   async function permitted(signal) {
     // A watch does not ask for a login; a read does.
     await range({ key: "AA==", count_only: true, serializable: true }, { signal }).catch((error) => isDenied(error) || Promise.reject(error));
-    const allowed = await rights();
+    const allowed = await permissions();
     signal.throwIfAborted();
     const ranges = readableBelow(allowed, route.path);
     const links = readable(allowed).map(({ path }) => h("a", { href: `#/watch/${toAddress(path)}` }, show(path)));

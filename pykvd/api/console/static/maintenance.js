@@ -1,4 +1,4 @@
-// What can be done to a cluster. Each dialog says first what it will do.
+// Maintenance of a cluster. Each dialog says first what it will do.
 
 import { call, isLacking, isPlain, stream } from "./api.js";
 import { fromBase64 } from "./bytes.js";
@@ -8,7 +8,7 @@ import { revisionAt } from "./past.js";
 
 const nameOf = (member) => member.name || hex(member.ID);
 
-/** Ask for confirmation, run the action, and show the result. `act` gets the dialog's place for progress. */
+/** Ask for confirmation, run the action, and show the result. `act` gets the dialog's progress element. */
 export async function confirm(title, texts, action, act, { kind = "primary", fields = [], done, again = () => {} } = {}) {
   const acted = await dialog(title, (close) => {
     const told = h("div", { role: "status" });
@@ -144,7 +144,7 @@ export const defragment = async (name, again) => {
   );
 };
 
-/** Where a snapshot goes: a file that the reader picks, or else the browser's memory and downloads. */
+/** Where a snapshot goes: a file that the user picks, or else the browser's memory and downloads. */
 async function target(name) {
   if (window.showSaveFilePicker) {
     const file = await (await window.showSaveFilePicker({ suggestedName: name })).createWritable();
@@ -191,7 +191,7 @@ export const snapshot = () =>
     },
   );
 
-/** What an alarm means, and the way out, a button a step. */
+/** Explain an alarm and how to clear it, with a button for each step. */
 export function advice(alarm, name, admin, again) {
   const disarm = button("3. Clear the alarm", () =>
     call("maintenance/alarm", { action: "DEACTIVATE", memberID: alarm.memberID, alarm: alarm.alarm }).then(again, (error) => tell(error.message)),

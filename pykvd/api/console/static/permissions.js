@@ -1,12 +1,12 @@
 // What the user may do, so that the page offers nothing that the server would refuse.
-// The server decides all the same.
+// The server still enforces the permissions.
 
 import { call, session } from "./api.js";
 import { after, compare, equal, fromBase64, prefixRange, startsWith } from "./bytes.js";
 
 const ALL = { root: true, read: [], write: [] };
 
-let known = { user: null, rights: ALL };
+let known = { user: null, permissions: ALL };
 
 const ending = (end) => end.length === 1 && end[0] === 0;
 
@@ -19,9 +19,9 @@ const covers = (ranges, start, end) =>
   });
 
 /** The ranges of a role, by what they allow. */
-export function rangesOf(permissions) {
+export function rangesOf(perm) {
   const found = { read: [], write: [] };
-  for (const { permType = "READ", key, range_end } of permissions ?? []) {
+  for (const { permType = "READ", key, range_end } of perm ?? []) {
     const range = [fromBase64(key), fromBase64(range_end)];
     if (permType !== "WRITE") found.read.push(range);
     if (permType !== "READ") found.write.push(range);
@@ -29,10 +29,10 @@ export function rangesOf(permissions) {
   return found;
 }
 
-/** Read the rights of the user who is logged in; without users everyone has all. */
-export async function rights() {
+/** Read the permissions of the user who is logged in; without auth everything is allowed. */
+export async function permissions() {
   const { user } = session;
-  if (known.user === user) return known.rights;
+  if (known.user === user) return known.permissions;
   if (!user) return ALL;
   const { roles = [] } = await call("auth/user/get", { name: user });
   const found = { root: roles.includes("root"), read: [], write: [] };
@@ -43,7 +43,7 @@ export async function rights() {
       found.write.push(...write);
     }
   }
-  known = { user, rights: found };
+  known = { user, permissions: found };
   return found;
 }
 
@@ -78,4 +78,4 @@ export function readableBelow({ root, read }, prefix) {
 
 const NONE = new Uint8Array();
 
-export const may = (rights, kind, start, end = NONE) => rights.root || covers(rights[kind], start, end);
+export const may = (allowed, kind, start, end = NONE) => allowed.root || covers(allowed[kind], start, end);
