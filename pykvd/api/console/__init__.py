@@ -1,8 +1,8 @@
-"""The console: pages for a browser that show the data, its past and the cluster.
+"""The console: browser pages that show the data, its history and the cluster.
 
 The server only serves files. The pages read and write through the JSON gateway, with the
-permissions of the user who is logged in. `files` has the answers, `hosts` checks by which names a
-browser calls the server, and `static` is the program in the browser.
+permissions of the user who is logged in. `files` serves them, `hosts` checks the Host header, and
+`static/` is the program in the browser.
 """
 
 from pykvd.api.console.files import ROOT, console_routes, disabled_routes

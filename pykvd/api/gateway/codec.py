@@ -162,8 +162,8 @@ def load(body: bytes) -> Iterator[object]:
         try:
             value, at = _decoder.raw_decode(text, at)
         except json.JSONDecodeError as error:
-            place = f"line {error.lineno}:{error.colno}"
-            raise JsonError(f"proto: syntax error ({place}): {error.msg}") from None
+            position = f"line {error.lineno}:{error.colno}"
+            raise JsonError(f"proto: syntax error ({position}): {error.msg}") from None
         except RecursionError:
             raise JsonError(_TOO_DEEP) from None
         yield value
@@ -223,7 +223,7 @@ def _enum_numbers(field: FieldDescriptor) -> dict[str, int]:
     return {value.name: value.number for value in field.enum_type.values}
 
 
-# Values in.
+# Parsing of JSON values
 
 
 def _refuse(kind: str, name: str, value: object) -> NoReturn:
@@ -293,7 +293,7 @@ def _parse_integer(field: FieldDescriptor, low: int, high: int, value: object) -
 
 
 def _whole(value: object) -> int | None:
-    """The integer in a number or in a text of one; `1.0` and `1e2` are integers too."""
+    """Return the integer in a JSON number or string; `1.0` and `1e2` are integers too."""
     if type(value) is int:
         return value
     if type(value) is str:
@@ -343,7 +343,7 @@ def _parse_unusual_bytes(name: str, value: str) -> bytes:
         _refuse("bytes", name, value)
 
 
-# Values out, as JSON text.
+# Formatting of values as JSON text
 
 
 def _writer(field: FieldDescriptor) -> Callable[[Any], str]:

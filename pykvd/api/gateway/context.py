@@ -50,7 +50,7 @@ class CallContext:
             seconds = parse_timeout(timeout)
         except ValueError:
             raise RpcError(Code.INVALID_ARGUMENT, f"invalid grpc-timeout: {timeout}") from None
-        # Not `loop.time`, which stands still during a turn of uvloop; its timers round to 1 ms.
+        # Not `loop.time`: uvloop updates it once per loop iteration, and rounds timers to 1 ms.
         self.deadline = monotonic() + seconds
         self._timer = asyncio.get_running_loop().call_at(self.deadline + 0.001, self._out_of_time)
 
@@ -70,12 +70,12 @@ class CallContext:
     def common_name(self) -> str:
         """Always empty: browsers send client certificates for any page, so they log no user in.
 
-        etcd does not take a certificate for a user here either; it takes tokens.
+        etcd's gateway also authenticates by token only.
         """
         return ""
 
     def gone(self) -> None:
-        """The client has left."""
+        """Handle the client's disconnect."""
         if not self.done:
             self.settle(Code.CANCELLED)
             self.abandoned()
@@ -99,7 +99,7 @@ class CallContext:
         raise NotImplementedError
 
     def abandoned(self) -> None:
-        """Notify the service that the call was ended for it."""
+        """Notify the service that the call has ended without its answer."""
         raise NotImplementedError
 
 

@@ -46,7 +46,7 @@ def error_response(code: int, message: str, *, status: int = 0, extra: Headers =
 
 
 def stream_error(code: int, message: str) -> bytes:
-    """The last line of a stream that failed, with the names of all releases as above."""
+    """Return the last line of a failed stream, with the field names of all etcd releases."""
     status = http_status(code)
     error = {
         "code": code,
@@ -59,6 +59,6 @@ def stream_error(code: int, message: str) -> bytes:
 
 
 def _dump(value: object) -> bytes:
-    """JSON; half a surrogate pair, which a client may send escaped, stays escaped."""
+    """Encode JSON; half a surrogate pair, which a client may send escaped, stays escaped."""
     text = json.dumps(value, separators=(",", ":"), ensure_ascii=False)
     return text.encode("utf-8", "backslashreplace")

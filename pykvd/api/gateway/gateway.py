@@ -44,8 +44,8 @@ class _Kind(NamedTuple):
 class Gateway:
     """Answers `POST` below `/v3/` with the handlers that gRPC calls too, including all checks.
 
-    `max_message_bytes` bounds a request as it does for gRPC; calls are counted in `counters`, and
-    with `timed` timed, like those of a listener.
+    `max_message_bytes` bounds a request as it does for gRPC. Calls are counted in `counters` like
+    those of a listener; with `timed`, their latency is recorded too.
     """
 
     def __init__(

@@ -93,7 +93,7 @@ def describe() -> Schema:
 
 
 def _reachable(roots: Iterable[Descriptor]) -> dict[str, Descriptor]:
-    """All messages inside these, by full name."""
+    """Return all message types reachable from `roots`, by full name."""
     found: dict[str, Descriptor] = {}
     waiting = list(roots)
     while waiting:

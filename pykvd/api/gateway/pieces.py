@@ -43,7 +43,7 @@ class Pieces:
         yield (self._close() + ("}" if separator == "," else "{}")).encode()
 
     def _piece(self, member: str, separator: str) -> str:
-        """One member; its list is left open for elements in the next part."""
+        """Convert one JSON member; its list is left open for elements in the next part."""
         name, _, text = member.partition(":")
         if not text.startswith("["):
             return f"{self._close()}{separator}{member}"

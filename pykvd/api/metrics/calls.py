@@ -104,7 +104,7 @@ def _sent(path: str, method: MethodCounters) -> int:
 
 
 def _handled(by_path: _ByPath) -> list[tuple[Labels, float]]:
-    """Half of all samples. Most of them are 0, and the same at every scrape."""
+    """Count handled calls by code: half of all samples, mostly 0 and the same at every scrape."""
     samples: list[tuple[Labels, float]] = []
     for path, found in by_path.items():
         zeros = _zeros(path)

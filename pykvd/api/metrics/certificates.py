@@ -1,4 +1,4 @@
-"""The metric of when certificates expire."""
+"""The metric of certificate expiry times."""
 
 from collections.abc import Iterator, Mapping
 
@@ -7,7 +7,7 @@ from pykvd.net.tls.inventory import certificates
 
 
 def families(files: Mapping[str, str]) -> Iterator[Family]:
-    """One sample for each certificate that the files, given by flag, hold now."""
+    """Yield a sample for each certificate now in `files`, which maps flags to paths."""
     samples = {
         labels(flag=each.flag, subject=each.subject, serial=each.serial): each.expires
         for each in certificates(files)

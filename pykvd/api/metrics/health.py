@@ -27,7 +27,7 @@ class HealthCounts:
         self._checks[endpoint, check] = (ok, passed + ok, failed + (not ok))
 
     def families(self) -> Iterator[Family]:
-        """The samples."""
+        """Yield the metrics of the health endpoints."""
         yield counter(
             "etcd_server_health_success", "Successful answers of /health.", self.successes
         )

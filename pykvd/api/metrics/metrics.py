@@ -25,8 +25,7 @@ if TYPE_CHECKING:
 class Metrics:
     """The metrics of one server; belongs to its event loop.
 
-    `clients` are the counters of the listeners for clients, `health` is counted by what serves
-    the health endpoints.
+    `clients` are the counters of the client listeners; the health endpoints update `health`.
     """
 
     def __init__(
@@ -48,7 +47,7 @@ class Metrics:
         self._lag = LoopLag()
 
     def start(self) -> None:
-        """Begin to measure how late the loop is."""
+        """Start measuring the event loop's lag."""
         self._lag.start()
 
     def stop(self) -> None:
@@ -81,7 +80,7 @@ class Metrics:
         yield from self._lag.families()
 
     def _comparisons(self) -> Iterator[Family]:
-        """Comparisons of members, which the leader makes."""
+        """Yield the metrics of the leader's consistency checks."""
         yield counters(
             "pykvd_consistency_checks_total",
             "Comparisons of this member, as leader, with the others.",

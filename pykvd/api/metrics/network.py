@@ -1,4 +1,4 @@
-"""The links to the other members."""
+"""Metrics of the connections to the other members."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 
 
 def families(node: Node, prober: Prober) -> Iterator[Family]:
-    """The samples; `To` and `From` are ids of members, in hexadecimal."""
+    """Yield the peer metrics; `To` and `From` are member ids in hexadecimal."""
     network = cast("PeerNetwork | None", node.network)
     yield histogram(
         "etcd_snap_db_fsync_duration_seconds",

@@ -26,7 +26,7 @@ class LoopLag:
         self._timer: asyncio.TimerHandle | None = None
 
     def start(self) -> None:
-        """Begin to measure."""
+        """Start the timer that measures the lag."""
         due = self._loop.time() + LOOK_INTERVAL
         self._timer = self._loop.call_at(due, self._look, due)
 
@@ -40,14 +40,14 @@ class LoopLag:
             self._timer.cancel()
 
     def families(self) -> Iterator[Family]:
-        """The samples."""
+        """Yield the metrics of the loop's lag."""
         yield histogram(
             "pykvd_loop_lag_seconds", "How late a timer of the event loop fired.", self.seconds
         )
 
 
 def families() -> Iterator[Family]:
-    """Memory, time and descriptors; nothing without /proc."""
+    """Yield metrics of memory, CPU time and file descriptors; none without /proc."""
     try:
         fields = (_PROC / "stat").read_text().rpartition(")")[2].split()
         descriptors = len(os.listdir(_PROC / "fd"))
@@ -79,7 +79,7 @@ def families() -> Iterator[Family]:
 
 
 def _virtual_limit() -> int:
-    """The limit on address space; the largest number without one, as Go's client has it."""
+    """Return the address space limit; the largest number if unlimited, as Go's client does."""
     limit = resource.getrlimit(resource.RLIMIT_AS)[0]
     return _NO_LIMIT if limit == resource.RLIM_INFINITY else limit
 

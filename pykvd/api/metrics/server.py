@@ -90,7 +90,7 @@ def _raft(node: Node) -> Iterator[Family]:
     )
     yield counter(
         "etcd_server_heartbeat_send_failures_total",
-        "Turns in which a leader's heartbeats were late.",
+        "Ticks at which a leader's heartbeats were late.",
         node.late_ticks,
     )
     yield gauge(

@@ -33,14 +33,14 @@ if TYPE_CHECKING:
     Listen = Callable[[Listener, list[URL]], Awaitable[object]]
 
 #: Election timeouts after which a member that has not started answers probes on its client ports.
-#: Not at once: scripts take an open port for a member that serves.
+#: Not at once: scripts assume that a member with an open port is serving.
 START_PATIENCE = 3
 
 _log = get_logger("http")
 
 
 class Endpoints:
-    """The HTTP of one member.
+    """The HTTP endpoints of one member.
 
     `clients` belongs to the client port, or, with --listen-client-http-urls, to ports of its own;
     `peers` to the peer port.
@@ -78,13 +78,13 @@ class Endpoints:
         return self._servers
 
     async def listen_early(self, listen: Listen) -> None:
-        """Serve probes and metrics before the node starts, which takes a majority."""
+        """Serve probes and metrics before the node has started, which needs a quorum."""
         _, _, config, _, _ = self._parts
         await self._listen(listen, config.listen_metrics_urls, self._metrics)
         self._standing_in = asyncio.create_task(self._stand_in(listen))
 
     async def _stand_in(self, listen: Listen) -> None:
-        """Serve them on the client ports too, until it is cancelled."""
+        """Serve probes and metrics on the client ports too, until cancelled."""
         node, _, config, _, budget = self._parts
         await asyncio.sleep(START_PATIENCE * node.config.election_timeout)
         http = self._made().starting

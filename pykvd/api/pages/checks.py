@@ -76,7 +76,7 @@ class HealthChecks:
         return bool(self._node.leader)
 
     def leaderless(self) -> str:
-        """Which members do and do not answer, if no leader is known; else empty."""
+        """Describe which members are reachable if no leader is known; else return ""."""
         return "" if self.has_leader else self._node.event_log.leaderless(self._node.network)
 
     def backups(self) -> dict[str, object] | None:

@@ -65,7 +65,7 @@ class Doctor:
         return json.dumps({"metrics": self._metrics().decode(), "health": health}).encode()
 
     async def answer(self, exchange: Exchange) -> Response:
-        """Return the verdict; without a login only on what `/health` and `/metrics` show."""
+        """Return the verdict; without a login it is based only on `/health` and `/metrics`."""
         if exchange.head.method != "GET":
             return method_not_allowed("GET")
         facts = await (self._all() if self._is_logged_in(exchange) else self._public())
@@ -112,7 +112,7 @@ class Doctor:
 
     def _without_status(self, member: Member, error: RpcError) -> MemberFacts:
         if error.code == Code.UNIMPLEMENTED:
-            # 0.1.0 has no such call. It is connected to this member, so it is given our leader.
+            # Release 0.1.0 lacks this call. The peer is connected to us, so assume our leader.
             status = rpc.StatusResponse(leader=self._node.leader)
             return MemberFacts(message_of(member), status, _release("0.1.0"))
         network = self._node.network
@@ -120,7 +120,7 @@ class Doctor:
         return MemberFacts(message_of(member), error=reason)
 
     async def _ask(self, member: Member, name: str) -> bytes | RpcError:
-        """A member's answer, or why there is none."""
+        """Return a member's answer, or the reason why there is none."""
         try:
             return await ask_member(self._node, member, name)
         except RpcError as error:

@@ -1,4 +1,4 @@
-"""`/debug/pprof/`: profiles under the paths of Go's, as far as Python has them.
+"""`/debug/pprof/`: profiles under Go's paths, as far as Python has equivalents.
 
 All answers are text. Stacks are one line each, outermost call first, with a count: the form that
 flame graph tools read.

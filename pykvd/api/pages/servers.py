@@ -107,7 +107,7 @@ class HttpServers:
 
 
 def _console(config: Config) -> dict[str, Handler]:
-    """The console, or a page that names the flags that it needs."""
+    """Return the console's routes, or a page that names the flags that enable it."""
     urls = config.listen_client_http_urls or config.listen_client_urls
     asked = config.enable_ui
     local = any(is_loopback(url.host) for url in urls if not url.is_unix)

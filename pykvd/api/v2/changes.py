@@ -39,7 +39,7 @@ class KeyRequest:
     refresh: bool = False
     previous_value: str = ""
     previous_index: int = 0
-    #: Replaces the path of an expired node.
+    #: For an expiry: the lease of the node, given instead of its path.
     lease: int = 0
 
 

@@ -1,4 +1,4 @@
-"""Reads the parameters of a request for keys, with the refusals of etcd."""
+"""Parses the parameters of a request for keys, with etcd's errors."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ _BOOLEANS: Final = dict.fromkeys(("1", "t", "T", "TRUE", "true", "True"), True) 
 
 
 class Form:
-    """Parameters by name, the first of each; those of the body come before those of the query."""
+    """Parameters by name; the first value counts, and the body takes precedence over the query."""
 
     def __init__(self, exchange: Exchange) -> None:
         head = exchange.head

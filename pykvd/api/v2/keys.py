@@ -40,7 +40,7 @@ class Keys:
         self._users = users
         self._directory = directory
         self._cluster = cluster_header(store.node)
-        self._turns = ReadScheduler(store.node.machine.stopwatch)
+        self._read_scheduler = ReadScheduler(store.node.machine.stopwatch)
         self._answer: Handler = async_handler(self._respond)
 
     def __call__(self, exchange: Exchange) -> None:
@@ -113,7 +113,9 @@ class Keys:
             node, self._store.now, recursive=request.recursive, ordered=query.in_order
         )
         if node.is_dir:
-            return Response(200, headers, await self._turns.run(work, lambda _: None, lambda: None))
+            return Response(
+                200, headers, await self._read_scheduler.run(work, lambda _: None, lambda: None)
+            )
         return Response(200, headers, finish(work))
 
     def _headers(self, index: int = 0) -> Headers:

@@ -43,7 +43,7 @@ class Node:
         return self.children is not None
 
     def below(self) -> Iterator[Node]:
-        """All nodes in this directory, at any depth, each after its children; then itself."""
+        """Yield all nodes below this one, each after its children, and then this node."""
         found, waiting = [], [self]
         while waiting:
             found.append(waiting.pop())

@@ -32,8 +32,8 @@ class Record(NamedTuple):
 class State:
     """The tree, the watches and the users.
 
-    `clock` is the loop's, `stamp(seconds)` the text of the time of day in so many seconds. A TTL
-    counts from when this member received it, so it does not depend on other members' clocks.
+    `clock` is the loop's clock; `stamp(seconds)` formats the wall-clock time `seconds` from now. A
+    TTL counts from when this member received it, so it does not depend on other members' clocks.
     """
 
     def __init__(self, clock: Callable[[], float], stamp: Callable[[float], str]) -> None:
@@ -54,7 +54,7 @@ class State:
         return self.auth.get("enabled") is True
 
     def expiry_in(self, seconds: float) -> Expiry:
-        """When a node expires that has so many seconds left."""
+        """Return the expiry of a node that has `seconds` left."""
         return Expiry(self._clock() + seconds, self._stamp(seconds))
 
     def load(self, found: Iterable[Record]) -> list[int]:
@@ -78,7 +78,7 @@ class State:
         return [lease for lease in self.tree.leased if records.lease_key(lease) not in alive]
 
     def apply(self, changed: Iterable[Record]) -> list[int]:
-        """Take the records of one revision; returns the leases that have ended.
+        """Apply the records of one revision; returns the leases that have ended.
 
         Each change of nodes ends with its event.
         """
@@ -97,7 +97,7 @@ class State:
         return [lease for lease in ended if lease in self.tree.leased]
 
     def _complete(self, event: Event | None, changed: list[Record]) -> None:
-        """Take the nodes of one change, and tell the watchers of its event."""
+        """Apply the nodes of one change, and deliver its event to the watchers."""
         if event and event.previous:
             self._localise(event.previous, event.key)
         removed = [path for path in map(self._take, changed) if path]

@@ -34,7 +34,7 @@ if TYPE_CHECKING:
 
 #: Seconds that followers wait for the leader to write that a node has expired, and that all members
 #: wait after a failure.
-EXPIRY_TURN: Final = 1.0
+EXPIRY_WAIT: Final = 1.0
 
 OPEN: Final = (
     "v3 auth is on and v2 auth is off: any client can read and write the v2 keys; "
@@ -82,7 +82,7 @@ class V2Store:
             _log.warn(OPEN)
 
     def stamp(self, seconds: float = 0.0) -> str:
-        """Return the time of day in so many seconds, in Go's format."""
+        """Return the wall-clock time `seconds` from now, in Go's format."""
         return self.stamp_of(self.node.machine.time_ns() + int(seconds * 1e9))
 
     def stamp_of(self, nanoseconds: int) -> str:
@@ -128,7 +128,7 @@ class V2Store:
     # The watcher's session
 
     def send_shared(self, framed: bytes) -> None:
-        """Take the events of one or more revisions."""
+        """Apply the events of one or more revisions."""
         response = rpc.WatchResponse.FromString(framed[PREFIX_BYTES:])
         changed = [
             Record(
@@ -170,7 +170,7 @@ class V2Store:
     # Reads and writes
 
     async def settle(self) -> None:
-        """Wait until `state` is as new as the cluster's. Raises V2Error."""
+        """Wait until `state` has caught up with the cluster. Raises V2Error."""
         try:
             await self.node.read_barrier()
         except RpcError as error:
@@ -221,7 +221,7 @@ class V2Store:
         async with self._writing:
             return await self.commit(key, [operation])
 
-    # Ends
+    # Expiry
 
     def _end(self, leases: list[int]) -> None:
         for lease in leases:
@@ -230,15 +230,15 @@ class V2Store:
     async def _expire(self, lease: int) -> None:
         """Write that the node of an ended lease has expired, unless another member does."""
         if not self.node.is_leader:
-            await asyncio.sleep(EXPIRY_TURN)
+            await asyncio.sleep(EXPIRY_WAIT)
         while lease in self.state.tree.leased:
             if self.node.applier.filling.active:  # the source writes the expiry
-                await asyncio.sleep(EXPIRY_TURN)
+                await asyncio.sleep(EXPIRY_WAIT)
                 continue
             try:
                 await self.change(KeyRequest("expire", "", lease=lease))
             except V2Error:
-                await asyncio.sleep(EXPIRY_TURN)
+                await asyncio.sleep(EXPIRY_WAIT)
 
     async def _learn_times(self) -> None:
         """Get the remaining time of nodes that existed before this member started."""

@@ -73,7 +73,7 @@ class Users:
                 handlers[f"/v2/auth/{name}/"] = self._handler(page)
         return handlers
 
-    # Rights
+    # Permissions
 
     @property
     def _enabled(self) -> bool:

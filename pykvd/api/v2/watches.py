@@ -43,7 +43,7 @@ class Watches:
 
     @property
     def count(self) -> int:
-        """Watchers that wait."""
+        """The number of waiting watchers."""
         return sum(map(len, self._watchers.values()))
 
     def add(self, watcher: Watcher) -> None:

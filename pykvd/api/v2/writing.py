@@ -27,7 +27,7 @@ if TYPE_CHECKING:
     from pykvd.api.v2.state import State
     from pykvd.cluster.node.node import Node
 
-#: The most that one transaction has; a single larger change is written alone.
+#: Most changes in one transaction; a single larger change is written alone.
 CHANGES_AT_ONCE: Final = 64
 BYTES_AT_ONCE: Final = 256 << 10
 #: Waiting changes that are looked at for one transaction.
@@ -44,7 +44,7 @@ class Store(Protocol):
         """Run a task until the store stops."""
 
     async def settle(self) -> None:
-        """Wait until `state` is as new as the cluster's. Raises V2Error."""
+        """Wait until `state` has caught up with the cluster. Raises V2Error."""
 
     async def commit(self, guard: bytes, success: list[rpc.RequestOp]) -> bool:
         """Run the operations if `guard` has the revision in `state`; returns whether they ran."""
@@ -58,7 +58,7 @@ class _Asked:
     lease: int
     answer: asyncio.Future[Event]
     granted: bool = False
-    #: `state` has everything that was committed when the change was asked for.
+    #: Whether `state` has everything that was committed when the change was requested.
     settled: bool = False
 
 
@@ -71,7 +71,7 @@ class Writer:
         self._state = store.state
         self._loop = asyncio.get_running_loop()
         self._waiting: FairQueue[_Asked] = FairQueue()
-        #: The changes that have had their turn, and are not written yet.
+        #: Changes that were admitted from the clients' fair queue and are not written yet.
         self._queue: list[_Asked] = []
         self._is_writing = False
 
@@ -112,9 +112,9 @@ class Writer:
             self._queue.append(asked)
 
     def _plan(self) -> tuple[list[tuple[_Asked, Change]], bool]:
-        """Choose changes that do not depend on each other; the others wait for the next turn.
+        """Choose changes that do not depend on each other; the others wait for the next batch.
 
-        Also returns whether something was refused by a state that may be too old for that.
+        Also returns whether a change was refused on the basis of a state that may be stale.
         """
         chosen: list[tuple[_Asked, Change]] = []
         touched: list[str] = []
@@ -149,7 +149,7 @@ class Writer:
         return Planner(self._state.tree, self._loop.time(), asked.lease, expiry, ahead)
 
     async def _settle(self) -> None:
-        """Learn what other members have written, before anything is refused."""
+        """Catch up with what other members have written before refusing anything."""
         present = list(self._queue)
         try:
             await self._store.settle()
@@ -178,14 +178,14 @@ class Writer:
             self._finish(asked, change)
 
     def _grant(self, asked: _Asked) -> None:
-        """Have a lease granted; the log has it before the change that needs it."""
+        """Propose a lease; it precedes the change that needs it in the log."""
         request = rpc.LeaseGrantRequest(ID=asked.lease, TTL=min(asked.request.ttl or 0, MAX_TTL))
         payload = request.SerializeToString()
         self._node.propose(Command.LEASE_GRANT, payload, request, IGNORED, caller=ITSELF)
         asked.granted = True
 
     def _operations(self, change: Change, lease: int) -> list[rpc.RequestOp]:
-        """What a change writes, its event last."""
+        """Return the operations of a change, with its event last."""
         now = self._loop.time()
         found = [
             put(records.node_key(node.path), records.encode_node(node, now)) for node in change.puts

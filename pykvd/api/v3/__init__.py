@@ -1,1 +1,1 @@
-"""The services of the etcd v3 API: one file a service, requests in, commands or replies out."""
+"""The services of the etcd v3 API, one per file: requests in, commands or replies out."""

@@ -36,7 +36,7 @@ class Asking(Protocol):
 
 
 class Access:
-    """Identifies callers and checks their rights; does nothing while auth is off."""
+    """Identifies callers and checks their permissions; does nothing while auth is off."""
 
     def __init__(self, node: Node, *, client_cert_auth: bool = False) -> None:
         self._node = node
@@ -101,7 +101,7 @@ class Access:
         return self.permit(call, action, self._auth.check_admin)
 
     def recheck(self, caller: Caller) -> None:
-        """Raise if auth has changed since `permit`; for reads of several turns of the loop."""
+        """Raise if auth has changed since `permit`; for reads that span loop iterations."""
         if caller is not None and caller.revision != self._auth.revision:
             raise Failure.AUTH_OLD_REVISION.error()
 

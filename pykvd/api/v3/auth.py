@@ -150,7 +150,7 @@ class AuthService:
         return reply + rpc.AuthenticateResponse(token=token).SerializeToString()
 
     async def _check_password(self, call: Call, name: str, password: str) -> int:
-        """Check the password; returns the auth revision for which it was right. Raises RpcError."""
+        """Check the password; returns the auth revision at which it was valid. Raises RpcError."""
         if not self._auth.enabled:
             raise Failure.AUTH_NOT_ENABLED.error()
         user, revision = self._auth.users.get(name), self._auth.revision

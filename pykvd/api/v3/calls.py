@@ -25,8 +25,8 @@ if TYPE_CHECKING:
 
 ClientEvent: TypeAlias = bytes | RpcError | None
 
-#: Unread bytes of a stream above which it counts as slow, and at which it is writable again: the
-#: figures of the network path (`pykvd.net.transport.Limits`).
+#: Unread bytes of a stream above which it counts as slow, and at which it is writable again; the
+#: same values as on the network (`pykvd.net.transport.Limits`).
 HIGH_WATER = 1 << 20
 LOW_WATER = 256 << 10
 
@@ -57,7 +57,7 @@ class LocalCall:
         self.done = False
         self.on_done: Callable[[], None] | None = None
         self.on_end: EndListener | None = None
-        #: For the owner of the call, which no longer needs to keep it.
+        #: Tells the owner of the call that it no longer needs to keep it.
         self.release: Callable[[LocalCall], None] | None = None
 
     def run(self, handler: UnaryHandler, request: bytes) -> None:
@@ -172,24 +172,24 @@ class LocalStream:
         """As `Stream.resume_reading`."""
         if self._paused:
             self._paused = False
-            # In a later turn: the service may be in the middle of handling a message.
+            # In a later loop iteration: the service may be in the middle of handling a message.
             asyncio.get_running_loop().call_soon(self._hand_over)
 
     def start(self, handler: StreamHandler) -> None:
-        """Begin the call."""
+        """Run the service's handler for this stream."""
         self._guarded(partial(self._begin, handler))
 
     def _begin(self, handler: StreamHandler) -> None:
         self._receiver = handler(self)
 
     def request(self, message: bytes, *, last: bool) -> None:
-        """The client sends a message; `last` if it is its last."""
+        """Pass on a message from the client; with `last`, half-close after it."""
         self._requests.append(message)
         self._half_closed = self._half_closed or last
         self._hand_over()
 
     def half_close(self) -> None:
-        """The client sends no more messages."""
+        """End the client's side: it sends no more messages."""
         self._half_closed = True
         self._hand_over()
 
@@ -207,7 +207,7 @@ class LocalStream:
         return self._receiver
 
     def consumed(self, size: int) -> None:
-        """The client has read messages of so many bytes."""
+        """Record that the client has read `size` bytes of messages."""
         self.buffered -= size
         if self.congested and self.buffered <= LOW_WATER:
             self.congested = False
@@ -215,7 +215,7 @@ class LocalStream:
                 self._guarded(self._receiver_or_fail().writable)
 
     def cancel(self) -> None:
-        """The client is gone."""
+        """End the call because the client has gone."""
         if not self.done:
             self._end()
             if self._receiver is not None:

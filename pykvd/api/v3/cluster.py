@@ -21,7 +21,7 @@ from pykvd.store.membership import Action, Member, member_id
 CONNECTED_FOR = 5.0
 #: A learner may vote when it has this share of the leader's log (etcd's figure).
 READY_SHARE = 0.9
-#: The kind of call by which a member asks the leader to promote a learner.
+#: The peer call that asks the leader to promote a learner.
 PROMOTE = "promote"
 
 
@@ -101,7 +101,7 @@ class ClusterService:
         self._tasks.run_while_wanted(call, remove())
 
     async def _record_leaving(self) -> None:
-        """Keep this member out after a restart; first, as it ends once it is removed."""
+        """Record the removal on disk so that it outlasts a restart; first, as removal stops us."""
         try:
             await asyncio.to_thread(record_leaving, self._node.directory)
         except OSError as error:
@@ -191,7 +191,7 @@ def _checked_urls(urls: Iterable[str]) -> tuple[str, ...]:
 
 
 def message_of(member: Member) -> rpc.Member:
-    """A member as the API has it."""
+    """Convert a member to its protobuf message."""
     return rpc.Member(
         ID=member.id,
         name=member.name,

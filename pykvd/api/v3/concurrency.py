@@ -15,7 +15,7 @@ if TYPE_CHECKING:
 
 
 def add_layers(unary: dict[str, UnaryHandler], streams: dict[str, StreamHandler]) -> None:
-    """Add both services; they find the handlers that they call in the same tables."""
+    """Add the Lock and Election services, which call other handlers in the same tables."""
 
     @cache
     def election() -> ElectionService:

@@ -15,7 +15,7 @@ _log = get_logger("api")
 
 
 class DeferredStream:
-    """Keeps what the client sends until `ready` has happened, then hands everything over.
+    """Buffers what the client sends until `ready` completes, then starts the handler.
 
     `ready` may raise RpcError, which ends the stream, and so may the handler.
     """
@@ -66,12 +66,12 @@ class DeferredStream:
             self._receiver.half_closed()
 
     def closed(self) -> None:
-        """The client is gone."""
+        """Handle the client's disconnect."""
         self._task.cancel()
         if self._receiver:
             self._receiver.closed()
 
     def writable(self) -> None:
-        """Pass it on; nothing was sent before the handler has started."""
+        """Notify the handler, if it has started; nothing was sent before that."""
         if self._receiver:
             self._receiver.writable()

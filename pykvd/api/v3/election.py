@@ -28,7 +28,7 @@ LEADER_MISSING = '"leader" field must be provided'
 class ElectionService:
     """Campaign, Proclaim, Leader, Observe, Resign.
 
-    The tables hold the services that it is built on.
+    `calls` and `streams` hold the handlers of the services that it is built on.
     """
 
     def __init__(
@@ -57,12 +57,12 @@ class ElectionService:
         self._tasks.run_while_wanted(call, self._campaign(call, request))
 
     async def _campaign(self, call: Call, request: electionpb.CampaignRequest) -> None:
-        contest = self._recipe(call, request.name)
-        lease = await contest.own_lease(request.lease)
-        candidate = await contest.enter(lease, request.value)
+        recipe = self._recipe(call, request.name)
+        lease = await recipe.own_lease(request.lease)
+        candidate = await recipe.enter(lease, request.value)
         if candidate.value != request.value:
-            await _proclaim(contest, candidate.key, candidate.revision, lease, request.value)
-        if await contest.win(candidate) is None:
+            await _proclaim(recipe, candidate.key, candidate.revision, lease, request.value)
+        if await recipe.win(candidate) is None:
             raise RpcError(Code.UNKNOWN, NOT_LEADER)
         leader = electionpb.LeaderKey(
             name=request.name, key=candidate.key, rev=candidate.revision, lease=lease
@@ -76,9 +76,9 @@ class ElectionService:
         leader = _leader_of(request)
 
         async def proclaim() -> None:
-            contest = self._recipe(call, leader.name)
-            lease = await contest.own_lease(leader.lease)
-            header = await _proclaim(contest, leader.key, leader.rev, lease, request.value)
+            recipe = self._recipe(call, leader.name)
+            lease = await recipe.own_lease(leader.lease)
+            header = await _proclaim(recipe, leader.key, leader.rev, lease, request.value)
             call.reply(electionpb.ProclaimResponse(header=header).SerializeToString())
 
         self._tasks.run_while_wanted(call, proclaim())
@@ -128,9 +128,9 @@ def _leader_of(
 
 
 async def _proclaim(
-    contest: LockRecipe, key: bytes, revision: int, lease: int, value: bytes
+    recipe: LockRecipe, key: bytes, revision: int, lease: int, value: bytes
 ) -> rpc.ResponseHeader:
-    header = await contest.write(key, revision, lease, value)
+    header = await recipe.write(key, revision, lease, value)
     if header is None:
         raise RpcError(Code.UNKNOWN, NOT_LEADER)
     return header

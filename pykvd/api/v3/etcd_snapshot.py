@@ -22,15 +22,15 @@ _CHUNK = 1 << 20
 
 @asynccontextmanager
 async def etcd_database(
-    backend: Backend, scratch: Path, turn: asyncio.Lock
+    backend: Backend, scratch: Path, lock: asyncio.Lock
 ) -> AsyncIterator[tuple[BinaryIO, int]]:
     """The committed state as etcd's database, and its size. Raises OSError, lmdb.Error.
 
-    `turn` is held during the conversion, so that concurrent calls do not fill the disk together.
+    `lock` is held during the conversion, so that concurrent calls do not fill the disk together.
     """
     with tempfile.TemporaryFile(dir=scratch) as database:
-        async with turn:
-            # A start removes `snapshot-*` after a crash.
+        async with lock:
+            # After a crash, the next start removes `snapshot-*`.
             with tempfile.TemporaryDirectory(dir=scratch, prefix="snapshot-") as folder:
                 copy = Path(folder) / "data.mdb"
                 with copy.open("wb") as file:

@@ -41,7 +41,7 @@ LEARNER_STREAMS = frozenset({methods.SNAPSHOT.path})
 
 
 class Guard:
-    """Wraps handlers; usually costs a call only some attribute reads and its timing.
+    """Wraps handlers; usually adds only a few attribute reads and the timing to a call.
 
     The usual case: this member votes, knows a leader, and auth is off.
     """
@@ -56,11 +56,11 @@ class Guard:
         self._timer: asyncio.TimerHandle | None = None
 
     def unary(self, handlers: Mapping[str, UnaryHandler]) -> dict[str, UnaryHandler]:
-        """The handlers, guarded."""
+        """Wrap unary handlers in the checks."""
         return {path: self._guard_unary(path, handler) for path, handler in handlers.items()}
 
     def streams(self, handlers: Mapping[str, StreamHandler]) -> dict[str, StreamHandler]:
-        """The handlers, guarded."""
+        """Wrap streaming handlers in the checks."""
         return {path: self._guard_stream(path, handler) for path, handler in handlers.items()}
 
     def _guard_unary(self, path: str, handler: UnaryHandler) -> UnaryHandler:
@@ -139,7 +139,7 @@ class Guard:
             self._schedule()
 
     def stop(self) -> None:
-        """End the checks."""
+        """Stop the periodic check for a leader."""
         if self._timer:
             self._timer.cancel()
 

@@ -24,7 +24,7 @@ _numbers = count(1)
 
 
 def new_peer() -> str:
-    """An address for a client in this process; clients take turns by it."""
+    """Return a new peer address for a client in this process; fair queues are keyed by it."""
     return f"in-process:{next(_numbers)}"
 
 
@@ -39,7 +39,7 @@ class ForkedError(RuntimeError):
 
 
 class _Program(NamedTuple):
-    """The `Caller` of all calls that come this way; `peer` is what logs and services see."""
+    """The `Caller` of all in-process calls; `peer` is what logs and services see."""
 
     metadata: Mapping[str, str]
     deadline: float | None
@@ -48,7 +48,7 @@ class _Program(NamedTuple):
 
 
 class Host(Protocol):
-    """A server that a program holds; it may stop and start again until it is closed for good."""
+    """An embedded server; it may stop and start again until it is closed for good."""
 
     @property
     def in_process(self) -> InProcessServices | None:
@@ -126,7 +126,7 @@ class InProcessServices:
         return stream
 
     def send(self, stream: LocalStream, message: bytes, *, last: bool) -> None:
-        """A client's message on its stream."""
+        """Pass a client's message to its stream."""
         if stream.done:
             return
         if len(message) > self._max_message_bytes:
@@ -158,7 +158,7 @@ class InProcessServices:
             stream.refuse(Failure.STOPPED.error())
 
     def seal(self) -> None:
-        """End all remaining calls. Steps posted before still run in the loop's next turn."""
+        """End all remaining calls. Steps posted before still run in the next loop iteration."""
         self.close()
         for call in list(self._calls):
             call.abandon()

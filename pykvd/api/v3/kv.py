@@ -221,7 +221,7 @@ class _PhysicalCompaction:
         return self._call.done
 
     def reply(self, message: bytes) -> None:
-        """The compaction is applied: wait until its records are removed."""
+        """Wait until the records of the applied compaction are removed, then answer."""
         self._tasks.run(self._call, self._reply_when_swept(message))
 
     async def _reply_when_swept(self, message: bytes) -> None:

@@ -28,7 +28,7 @@ from pykvd.net.transport import Call, Stream, StreamHandler, StreamReceiver, Una
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.store.apply.commands import Command
 
-#: The kinds of calls that members make to the leader.
+#: The peer calls that members make to the leader.
 TIME_TO_LIVE = "lease-time-to-live"
 KEEP_ALIVE = "lease-keep-alive"
 #: etcd's bookkeeping cost of a lease against the quota, in bytes.
@@ -38,7 +38,7 @@ _log = get_logger("lease")
 
 
 class LeaseIds:
-    """Makes ids for leases without one from the client: member, milliseconds, counter."""
+    """Generates lease ids for clients that give none: member, milliseconds, counter."""
 
     def __init__(self, member_id: int, time_ns: int) -> None:
         milliseconds = time_ns // 1_000_000 & (1 << 40) - 1
@@ -62,7 +62,7 @@ class LeaseService:
         self._new_id = LeaseIds(node.member_id, node.machine.time_ns())
         self._now = asyncio.get_running_loop().time
         self._tasks = CallTasks()
-        self._turns = ReadScheduler(node.machine.stopwatch)
+        self._read_scheduler = ReadScheduler(node.machine.stopwatch)
         node.answers[TIME_TO_LIVE] = self._answer_time_to_live
         node.answers[KEEP_ALIVE] = self._answer_keep_alive
 
@@ -91,7 +91,7 @@ class LeaseService:
         self._node.propose(Command.LEASE_GRANT, payload, request, call, caller=caller)
 
     def revoke(self, call: Call, payload: bytes) -> None:
-        """Propose the end of a lease."""
+        """Propose the revocation of a lease."""
         request = decode(rpc.LeaseRevokeRequest, payload)
         caller = self._access.require_user(call, "lease_revoke")
         self._node.admission.check_size(payload, caller)
@@ -115,7 +115,7 @@ class LeaseService:
             # The keys of the answer are checked: this member's lease may have others.
             keys = rpc.LeaseTimeToLiveResponse.FromString(answer).keys
             caller = self._access.require_user(call, "lease_time_to_live")
-            await self._turns.run(
+            await self._read_scheduler.run(
                 self._check_reads(call, "lease_time_to_live", keys),
                 lambda _: None,
                 lambda: check_still_wanted(self._access, call, caller),
@@ -140,7 +140,7 @@ class LeaseService:
         later = FutureResponder()
         fields = self._node.between_writes(later, read)
         steps = _with_keys(await later.future if fields is None else fields, keys)
-        return await self._turns.run(steps, lambda _: None, lambda: None)
+        return await self._read_scheduler.run(steps, lambda _: None, lambda: None)
 
     async def look_again(self, lease_id: int) -> None:
         """Apply all committed entries before answering that a lease does or does not exist.
@@ -174,12 +174,12 @@ class LeaseService:
         return response.SerializeToString()
 
     def leases(self, call: Call, _payload: bytes) -> bytes | None:
-        """List all leases, those that end first in front."""
+        """List all leases, the soonest to expire first."""
         caller = self._access.require_user(call, "lease_leases")
         steps = self._list(call, list(self._lessor.leases), self._lessor.by_expiry(STEP))
         if len(self._lessor.leases) <= STEP and not self._node.auth.enabled:
             return self._header() + b"".join(chain.from_iterable(steps))
-        self._tasks.run(call, self._answer_in_turns(call, caller, steps))
+        self._tasks.run(call, self._answer_in_slices(call, caller, steps))
         return None
 
     def _list(
@@ -210,12 +210,12 @@ class LeaseService:
             self._access.permit(call, action, check, keys[start : start + STEP])
             yield []
 
-    async def _answer_in_turns(
+    async def _answer_in_slices(
         self, call: Call, caller: Caller, steps: Generator[list[bytes], None, None]
     ) -> None:
         answer = ResponseBuilder(call)
         answer.add([self._header()])
-        await self._turns.run(
+        await self._read_scheduler.run(
             steps, answer.add, lambda: check_still_wanted(self._access, call, caller)
         )
         answer.reply()
@@ -296,7 +296,7 @@ class _KeepAlive:
         self._half_closed = False
         self._tasks: set[asyncio.Task[None]] = set()
         self._now = asyncio.get_running_loop().time
-        # The last request, its lease, and that in an answer: clients repeat one request.
+        # The last request, its lease id, and the id encoded for an answer: clients repeat requests.
         self._request: bytes | None = None
         self._lease_id = 0
         self._identity = b""
@@ -360,12 +360,12 @@ class _KeepAlive:
         self._stream.finish(code, message)
 
     def half_closed(self) -> None:
-        """After the client's last request: end the stream with the last answer."""
+        """End the stream once the client's last request is answered."""
         self._half_closed = True
         self.send_answers()
 
     def closed(self) -> None:
-        """The client is gone."""
+        """Handle the client's disconnect."""
         for task in self._tasks:
             task.cancel()
 
@@ -379,7 +379,7 @@ def _lasting(ttl: int) -> bytes:
 
 
 class _Renewal:
-    """A request of a stream and, in the end, its answer."""
+    """One keep-alive request of a stream, and its answer once that is known."""
 
     def __init__(self, stream: _KeepAlive, start: bytes) -> None:
         """`start` is the answer without the TTL."""
@@ -393,10 +393,10 @@ class _Renewal:
         return self._stream.done
 
     def reply(self, ttl: bytes) -> None:
-        """Take the new TTL; 0 if the lease is gone."""
+        """Record the new TTL, 0 if the lease is gone."""
         self.answer = self._start + _lasting(int(ttl))
         self._stream.send_answers()
 
     def fail(self, code: int, message: str) -> None:
-        """Take the error of a renewal that the log or the leader did not answer in time."""
+        """Record the error of a renewal that the log or the leader did not answer in time."""
         self._stream.refused(code, message)

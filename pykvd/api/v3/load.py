@@ -22,12 +22,12 @@ from pykvd.pb import pykvd_pb2 as pb
 
 R = TypeVar("R", bound=Message)
 
-#: The kinds of calls by which a member asks the others.
+#: The peer calls that collect the load and the slow requests of other members.
 TOP: Final = "top"
 SLOW: Final = "slow"
 MAX_MILLISECONDS: Final = 60_000
 MAX_DEPTH: Final = 16
-#: Rows of a member, and of the response.
+#: Most rows from one member, and in the response.
 MAX_LIMIT: Final = 1000
 #: Samples in progress on one member; each adds to the cost of every request.
 MAX_SAMPLES: Final = 8
@@ -134,7 +134,7 @@ class LoadService:
         reply: type[R],
         silent: MutableSequence[str],
     ) -> list[tuple[str, R]]:
-        """The members' names and answers, which take `seconds`; `silent` gets the others."""
+        """Return the members' names and answers, which take `seconds`; failures go to `silent`."""
         node = self._node
 
         async def ask(member_id: int) -> bytes | None:
@@ -157,7 +157,7 @@ class LoadService:
 
 
 def _weight(row: pb.Usage) -> tuple[float, int, int]:
-    """Orders rows by cost, in which bytes count as they do for the turns of clients."""
+    """Return a row's cost for sorting; bytes are weighted as in the clients' fair queue."""
     return row.time_us / 1e6 + row.bytes / SECOND_COST, row.watches, row.requests
 
 

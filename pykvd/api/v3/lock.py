@@ -16,7 +16,7 @@ SESSION_EXPIRED = "mutex: session is expired"
 
 
 class LockService:
-    """Lock, Unlock. The tables hold the services that it is built on."""
+    """Lock, Unlock. `calls` and `streams` hold the handlers that it is built on."""
 
     def __init__(
         self, calls: Mapping[str, UnaryHandler], streams: Mapping[str, StreamHandler]
@@ -35,10 +35,10 @@ class LockService:
         self._tasks.run_while_wanted(call, self._lock(call, request))
 
     async def _lock(self, call: Call, request: lockpb.LockRequest) -> None:
-        contest = LockRecipe(self._client(call), request.name)
-        lease = await contest.own_lease(request.lease)
-        contender = await contest.enter(lease)
-        header = await contest.win(contender)
+        recipe = LockRecipe(self._client(call), request.name)
+        lease = await recipe.own_lease(request.lease)
+        contender = await recipe.enter(lease)
+        header = await recipe.win(contender)
         if header is None:
             raise RpcError(Code.UNKNOWN, SESSION_EXPIRED)
         answer = lockpb.LockResponse(header=header, key=contender.key)

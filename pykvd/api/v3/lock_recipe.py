@@ -2,10 +2,10 @@
 
 A contender's key is `<name>/<its lease in hexadecimal>`; it lives as long as the lease. The owner
 of the key with the lowest create revision holds the name, and that revision is the fencing token: a
-key that was lost and made again has a higher one. Each contender waits for the deletion of the one
-before it only, so that a release wakes only the next contender.
+key that was lost and made again has a higher one. Each contender waits only for the deletion of its
+predecessor, so that a release wakes only the next contender.
 
-etcd's own client library makes the same keys, so its contenders take part in the same contest.
+etcd's own client library makes the same keys, so its clients compete for the same locks.
 """
 
 import asyncio
@@ -22,7 +22,7 @@ from pykvd.pb import rpc_pb2 as rpc
 
 Holder = tuple[rpc.ResponseHeader, kvpb.KeyValue]
 
-#: Seconds that a lease is granted for when the client brings none.
+#: TTL in seconds of the lease that is granted when the client gives none.
 LEASE_TTL_S = 60
 
 
@@ -42,7 +42,7 @@ class Contender:
 
 
 class LockRecipe:
-    """The contest for one name, as seen by one caller. All methods raise RpcError."""
+    """The lock or election of one name, for one caller. All methods raise RpcError."""
 
     def __init__(self, client: LocalClient, name: bytes) -> None:
         self._client = client
@@ -76,7 +76,7 @@ class LockRecipe:
         return Contender(key, revision, lease, value, answer.header, answer.succeeded, holds)
 
     async def leave(self, key: bytes, revision: int) -> rpc.ResponseHeader:
-        """Delete a contender's key unless it is a later one."""
+        """Delete a contender's key, unless it has been created anew since."""
         answer = await self._txn(leaving(key, revision))
         return answer.header
 
@@ -135,13 +135,13 @@ class LockRecipe:
             await anext(responses)
 
     async def holder(self) -> rpc.RangeResponse:
-        """The oldest key with its pair, or none."""
+        """Read the oldest key and its value, if there is one."""
         return await self._client.call(RANGE, self._oldest(), rpc.RangeResponse)
 
     async def holders(self) -> AsyncGenerator[Holder, None]:
         """Yield the holder, each new value of its key, and its successors.
 
-        A compaction while we are behind may cost values in between, never the last one.
+        A compaction while we lag behind may skip intermediate values, but never the last.
         """
         while True:
             found = await self.holder()

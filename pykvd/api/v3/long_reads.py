@@ -1,7 +1,7 @@
-"""Reads that take several turns of the loop: long Ranges, transactions of them, RangeStream.
+"""Reads that span several loop iterations: long Ranges, transactions of them, RangeStream.
 
 Each read sees one revision. The store keeps that revision until the read is done, even if a
-compaction comes between two turns.
+compaction runs in between.
 """
 
 import asyncio
@@ -30,7 +30,7 @@ STREAM_HOLD_S = 5.0
 
 
 class LongReads:
-    """Answers long reads a turn at a time, alternating with each other."""
+    """Answers long reads in time slices, alternating between them."""
 
     def __init__(self, node: Node, access: Access) -> None:
         self._node = node
@@ -65,7 +65,7 @@ class LongReads:
         return request.revision
 
     async def txn(self, call: Call, request: TxnOp) -> None:
-        """Run a transaction of Ranges alone; comparisons and answers are of one revision."""
+        """Run a transaction that has only Ranges; comparisons and answers see one revision."""
         caller = self._access.permit(call, "txn", self._permissions.check_txn, request)
         started = perf_counter()
         answer = ResponseBuilder(call)
@@ -111,7 +111,7 @@ class _Messages:
         self._waiting: list[list[bytes]] = []
 
     def add(self, kvs: list[bytes]) -> None:
-        """Take the records of a step."""
+        """Append the records that one step has read."""
         self._waiting += _split(kvs, self._size)
 
     async def send(self) -> None:

@@ -30,7 +30,7 @@ from pykvd.store.datadir.disk_errors import explained
 SNAPSHOT_CHUNK = 32 * 1024
 #: Bytes of a snapshot read from the store in one step.
 SNAPSHOT_READ = 1 << 20
-#: Seconds after which a snapshot ends whose client reads nothing: the store keeps its pages.
+#: Timeout in seconds for a snapshot client that reads nothing: meanwhile the store keeps its pages.
 SNAPSHOT_PATIENCE_S = 60.0
 #: Seconds that a defragmentation waits for a running compaction; tools allow five seconds for both
 #: together.

@@ -24,7 +24,7 @@ _log = get_logger("migration")
 
 
 class MigrationService:
-    """Fill."""
+    """The Fill method, which writes migrated data."""
 
     def __init__(self, node: Node, quota: SpaceQuota, access: Access) -> None:
         self._node = node

@@ -41,7 +41,7 @@ _log = get_logger("api")
 
 
 class Observer:
-    """Gets the calls of all ways in from the `Guard`."""
+    """Receives the calls of every transport from the `Guard`."""
 
     def __init__(self, node: Node, access: Access) -> None:
         self._user = access.user
@@ -62,7 +62,7 @@ class Observer:
             usage.add(call.peer, user, key, requests=1, size=len(payload), seconds=seconds)
 
     def held(self, path: str, call: Call, payload: bytes, seconds: float) -> None:
-        """Note a handler that has held the event loop for some time."""
+        """Record that a handler has blocked the event loop."""
         request = _parse(path, payload) if seconds > LONG_S else None
         method = path.rpartition("/")[2]
         self._timings.loop_steps.note(seconds, method, request, call.peer, self._user(call))

@@ -1,4 +1,4 @@
-"""The Overview service: the members' status and log lines, this member's last hour, the lead."""
+"""The Overview service: members' status and event logs, recent statistics, leader transfer."""
 
 import asyncio
 from collections.abc import Callable
@@ -19,13 +19,13 @@ from pykvd.pb import pykvd_pb2 as pb
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.store.membership import Member
 
-#: The kind of call by which a member asks another for its status.
+#: The peer call that asks a member for its status.
 STATUS: Final = "status"
-#: The kind of call by which it asks another for log lines about elections and members.
+#: The peer call that asks a member for its event log: elections and membership changes.
 EVENT_LOG: Final = "story"
-#: The kind of call by which it asks the leader to hand over.
+#: The peer call that asks the leader to transfer leadership.
 LEAD: Final = "lead"
-#: The kind of call by which it asks another for its metrics and health.
+#: The peer call that asks a member for its metrics and health.
 EXAMINE: Final = "examine"
 #: Seconds that a member may take to answer.
 PATIENCE_S: Final = 2.0
@@ -68,7 +68,7 @@ class OverviewService:
         ).SerializeToString()
 
     def members(self, call: Call, _payload: bytes) -> None:
-        """Return the status of each member, which this one asks for it."""
+        """Collect and return the status of each member."""
         self._access.require_user(call, "members")
 
         async def work() -> None:

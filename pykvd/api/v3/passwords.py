@@ -1,4 +1,4 @@
-"""Makes and checks password hashes without blocking the loop or using all processors.
+"""Makes and checks password hashes without blocking the loop or using all CPUs.
 
 bcrypt is slow on purpose (65 ms at cost 10). It runs in a few threads with a bounded queue. Correct
 passwords are remembered for a short while, so that clients which log in repeatedly do not cost a
@@ -63,13 +63,13 @@ class Passwords:
             cost = DEFAULT_COST
         self._cost = cost
         self._clock = clock
-        # The loop needs a processor, too.
+        # Leave a CPU for the event loop.
         threads = max(1, (os.cpu_count() or 1) // 2)
         self._pool = ThreadPoolExecutor(threads, thread_name_prefix="pykvd-bcrypt")
         self._free = asyncio.Semaphore(threads)
         self._admitted = 0
         self._stopped = False
-        #: Hashes that were computed.
+        #: Number of hashes computed.
         self.computed = 0
         self._key = secrets.token_bytes(32)
         self._right: dict[str, _Right] = {}
@@ -97,7 +97,7 @@ class Passwords:
         """
         if self._remembers(name, password, revision):
             return True
-        async with self._turn():
+        async with self._thread_slot():
             # Another call with the same password may have been checked in the meantime.
             if gone():
                 raise RpcError(Code.CANCELLED, GAVE_UP)
@@ -110,11 +110,11 @@ class Passwords:
 
     async def run(self, work: Callable[[], T]) -> T:
         """Run slow work in these threads. Raises RpcError if too many requests wait."""
-        async with self._turn():
+        async with self._thread_slot():
             return await self._work(work)
 
     @asynccontextmanager
-    async def _turn(self) -> AsyncIterator[None]:
+    async def _thread_slot(self) -> AsyncIterator[None]:
         if self._admitted >= QUEUE_MAX:
             raise Failure.TOO_MANY_REQUESTS.error()
         self._admitted += 1
@@ -175,7 +175,7 @@ def _hashed(password: str, cost: int) -> bytes:
 
 
 def _matches(password: str, stored: bytes | None, cost: int) -> bool:
-    """Check a password; slow, and equally so if `hashed` is invalid."""
+    """Check a password; slow, and equally so if `stored` is invalid."""
     import bcrypt  # noqa: PLC0415
 
     # Too long for any password, so wrong: bcrypt would cut it before comparing.

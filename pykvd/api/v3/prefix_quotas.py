@@ -90,7 +90,7 @@ class QuotaService:
         return None
 
     def _visible(self, caller: Caller) -> Iterator[pb.Quota]:
-        """The quotas over any of the caller's keys; with the use if it may read all their keys."""
+        """List the quotas that cover a key the caller may access; usage only if it may read all."""
         grants = self._node.auth.grants_of(caller) if caller else None
         for quota in self._node.applier.quotas.by_prefix.values():
             shown, keys = quota.message(), (quota.prefix or b"\0", prefix_end(quota.prefix))

@@ -1,4 +1,4 @@
-"""Long reads take turns of a few milliseconds, so that other requests run in between."""
+"""Runs long reads in time slices of a few milliseconds, with other requests in between."""
 
 import asyncio
 import io
@@ -15,7 +15,7 @@ from pykvd.store.mvcc.errors import CompactedError
 T = TypeVar("T")
 R = TypeVar("R")
 
-#: Length of a turn in seconds; a step that has begun is finished.
+#: Length of a time slice in seconds; a step that has begun is finished.
 TURN_S = 0.005
 #: Pieces are joined at once up to this many bytes, which takes less than a millisecond.
 JOINED_BYTES = 1 << 20
@@ -35,11 +35,11 @@ def check_still_wanted(access: Access, call: Call, caller: Caller) -> None:
 
 
 async def _nothing() -> None:
-    """Do nothing between turns."""
+    """Do nothing between time slices."""
 
 
 class ReadScheduler:
-    """Lets one long read run in each pass of the loop, in rotation."""
+    """Runs one long read in each loop iteration, round-robin."""
 
     def __init__(self, stopwatch: Callable[[], float]) -> None:
         self._lock = asyncio.Lock()
@@ -54,8 +54,8 @@ class ReadScheduler:
     ) -> R:
         """Give every result of `steps` to `take`, and return what the steps return.
 
-        `check` is called before each turn but the first and may raise. `between` is awaited after
-        each turn but the last. Raises RpcError if the revision was compacted before the end.
+        `check` is called before each time slice but the first and may raise. `between` is awaited
+        after each slice but the last. Raises RpcError if the revision was compacted before the end.
         """
         first = True
         while True:
@@ -77,9 +77,9 @@ class ReadScheduler:
 
 
 class ResponseBuilder:
-    """The answer of a call, built piece by piece; a long one is never copied as a whole.
+    """Builds a response from chunks; a long response is never copied as a whole.
 
-    A call from the network is given the pieces, any other one buffer.
+    Network calls get the chunks; other calls get one buffer.
     """
 
     def __init__(self, call: Call) -> None:

@@ -12,7 +12,7 @@ from pykvd.api.v3.decode import decode
 from pykvd.common.errors import Code, RpcError
 from pykvd.net.transport import AsyncStream, StreamHandler, async_stream
 
-# The pool knows the files that are loaded, and these services are loaded for their first call.
+# Register these descriptors in the pool: their services are only imported at their first call.
 from pykvd.pb import (
     health_pb2,  # noqa: F401
     reflection_pb2,

@@ -1,6 +1,6 @@
 """The Timeline service: history that the etcd API does not offer.
 
-When revisions were written, when one key was changed, and which keys are gone but still held.
+When revisions were written, when a key was changed, and which deleted keys are not yet compacted.
 """
 
 from collections.abc import Callable, Generator
@@ -23,9 +23,9 @@ from pykvd.store.mvcc.errors import UncertainTimeError
 from pykvd.store.mvcc.index import PAGE_BYTES
 from pykvd.store.mvcc.record import MAIN_SHIFT, TOMBSTONE
 
-#: Changes, or keys, in one answer.
+#: Most changes, or keys, in one response.
 MOST: Final = 1000
-#: Revisions in one request for their times.
+#: Most revisions in one Times request.
 MOST_TIMES: Final = 10_000
 TOO_MANY_TIMES = f"pykvd: too many revisions: at most {MOST_TIMES} are allowed in one request"
 UNCERTAIN = "pykvd: the members' clocks disagreed about that time; name a revision instead"
@@ -41,7 +41,7 @@ class TimelineService:
         self._timeline = node.applier.timeline
         self._time_ns = node.machine.time_ns
         self._tasks = CallTasks()
-        self._turns = ReadScheduler(node.machine.stopwatch)
+        self._read_scheduler = ReadScheduler(node.machine.stopwatch)
 
     def unary(self) -> dict[str, UnaryHandler]:
         """The service's methods by path."""
@@ -94,7 +94,7 @@ class TimelineService:
         if revisions:
             caller = self._access.permit(call, "times", self._access.permissions.check_any_read)
         newest, times = self._store.revision, pb.TimesResponse()
-        await self._turns.run(
+        await self._read_scheduler.run(
             self._times(revisions, newest),
             times.times_ns.extend,
             lambda: check_still_wanted(self._access, call, caller),

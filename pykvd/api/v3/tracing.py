@@ -1,8 +1,8 @@
 """OpenTelemetry traces of calls, sent to a collector. The extra `tracing` has the packages.
 
-A call is traced if its client asks for it (a sampled `traceparent`, W3C Trace Context); of the
-others `--distributed-tracing-sampling-rate` in a million are. A call that is not traced costs one
-look at its metadata; without `--enable-distributed-tracing` this module is not imported.
+A call is traced if its client asks for it (a sampled `traceparent`, W3C Trace Context); other calls
+are sampled at `--distributed-tracing-sampling-rate` per million. A call that is not traced costs
+one look at its metadata; without `--enable-distributed-tracing` this module is not imported.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ if TYPE_CHECKING:
 #: The client's `traceparent`; the last bit of the flags says whether the call is sampled.
 TRACE_PARENT = "traceparent"
 MILLION = 1_000_000
-#: How long a collector may take to accept spans, repeats included, in seconds.
+#: Timeout in seconds for a collector to accept spans, retries included.
 EXPORT_TIMEOUT_S = 1.0
 #: Seconds that a stopping server waits for its last spans to be sent.
 LAST_SPANS_S = 0.5
@@ -72,7 +72,7 @@ def make_provider(config: Config) -> TracerProvider:
 
 
 class CallTracer:
-    """Wraps handlers so that each sampled call makes a span; a stream makes one in all."""
+    """Wraps handlers so that each sampled call makes a span; a whole stream is one span."""
 
     def __init__(self, provider: TracerProvider, rate: int, rng: random.Random) -> None:
         """`rate` in a million calls are traced in addition to those whose clients ask for it."""
@@ -89,11 +89,11 @@ class CallTracer:
         self._random = rng.random
 
     def unary(self, handlers: Mapping[str, UnaryHandler]) -> dict[str, UnaryHandler]:
-        """The handlers, traced."""
+        """Wrap unary handlers in tracing."""
         return {path: self._traced(path, handler) for path, handler in handlers.items()}
 
     def streams(self, handlers: Mapping[str, StreamHandler]) -> dict[str, StreamHandler]:
-        """The handlers, traced."""
+        """Wrap streaming handlers in tracing."""
         return {path: self._traced_stream(path, handler) for path, handler in handlers.items()}
 
     def _traced(self, path: str, handler: UnaryHandler) -> UnaryHandler:
@@ -196,7 +196,7 @@ class _Traced:
         return self._context.done
 
     def end(self, code: int, message: str = "") -> None:
-        """End the span with a status; once."""
+        """End the span with a status, unless it has ended already."""
         if self._span.is_recording():
             if code in FAULTS:
                 from opentelemetry.trace import Status, StatusCode  # noqa: PLC0415

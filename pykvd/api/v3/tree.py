@@ -17,14 +17,14 @@ from pykvd.pb import rpc_pb2 as rpc
 from pykvd.store.mvcc.index import PAGE_BYTES
 from pykvd.store.mvcc.record import LEASED, MAIN_SHIFT
 
-#: Names in one answer.
+#: Most names in one response.
 MOST: Final = 1000
-#: Keys that are looked at for one answer about the past, where they need not have existed.
+#: Most keys scanned for one response at a past revision, at which some may not have existed.
 LOOKS: Final = 2000
 
 
 class TreeService:
-    """Names."""
+    """The Names method, which lists one level below a prefix."""
 
     def __init__(self, node: Node, access: Access) -> None:
         self._node = node

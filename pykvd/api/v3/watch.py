@@ -16,14 +16,14 @@ from pykvd.store.watch.watcher import Watcher
 
 #: Unsent bytes of a stream above which its watchers pause.
 CONGESTED_BYTES = 1 << 20
-#: Watchers of a stream that are removed, or notified, in one turn of the loop: about 2 ms.
+#: Watchers of a stream that are removed, or notified, in one loop iteration: about 2 ms.
 TOGETHER = 200
 DUPLICATE_ID = "mvcc: duplicate watch ID provided on the WatchStream"
 EMPTY_RANGE = "mvcc: watcher range is empty"
 
 
 class WatchService:
-    """Watch. `progress_interval` seconds pass between periodic progress notices.
+    """The Watch method; periodic progress notifications are `progress_interval` seconds apart.
 
     While more than `congested_bytes` of a stream are unsent its watchers pause.
     """
@@ -55,7 +55,7 @@ class WatchService:
         )
 
     def follow_sampling(self) -> None:
-        """Count the bytes of events from now on if the load is being sampled, and else do not."""
+        """Start or stop counting the bytes of events, depending on whether load is sampled."""
         for each in self._open:
             each.follow_sampling()
 
@@ -205,7 +205,7 @@ class _WatchStream:
         self._schedule_progress()
 
     def _note_progress(self, watchers: list[Watcher]) -> None:
-        """Notify the last of some watchers now, and the others in later turns of the loop."""
+        """Send progress to a batch of watchers now, and to the rest in later loop iterations."""
         if self._hub.busy:
             self._hub.when_served(lambda: self._note_progress(watchers))
             return
@@ -238,7 +238,7 @@ class _WatchStream:
         """Nothing to do: events continue until the call is cancelled, as in etcd."""
 
     def writable(self) -> None:
-        """The client has caught up."""
+        """Resume the watchers: the client has caught up."""
         self._hub.wake()
 
     def closed(self) -> None:
@@ -249,7 +249,7 @@ class _WatchStream:
         self._forget_watchers()
 
     def _forget_watchers(self) -> None:
-        """Remove some watchers from the hub now, and the others in later turns of the loop."""
+        """Remove a batch of watchers from the hub now, and the rest in later loop iterations."""
         for _ in range(min(len(self._watchers), TOGETHER)):
             self._hub.remove(self._watchers.popitem()[1])
         if self._watchers:
