@@ -1,7 +1,7 @@
-"""Agrees which members without data found a cluster (docs/adr/0009-forming-a-cluster.md).
+"""Agrees which members without data bootstrap a cluster (docs/adr/0009-forming-a-cluster.md).
 
-Single-decree Paxos (Lamport, "Paxos Made Simple", 2001): the value is the set of founders, each
-member without data is an acceptor, and a quorum is as many as `--bootstrap-expect` says. At most
+Single-decree Paxos (Lamport, "Paxos Made Simple", 2001): the value is the set of initial members,
+each member without data is an acceptor, and `--bootstrap-expect` is the size of a quorum. At most
 `electorate(expected)` members take part, so any two quorums have a member in common.
 """
 
@@ -22,14 +22,14 @@ class BootstrapMember(NamedTuple):
 
 
 class Ballot(NamedTuple):
-    """An attempt of the member `proposer`; higher ones win."""
+    """A Paxos ballot of the member `proposer`; higher ballots win."""
 
     round: int = 0
     proposer: str = ""
 
 
 class Vote(NamedTuple):
-    """The founders that an acceptor accepted last; empty if it has accepted none."""
+    """The initial members that an acceptor accepted last; empty if it has accepted none."""
 
     ballot: Ballot = Ballot()
     initial_members: tuple[BootstrapMember, ...] = ()
@@ -48,7 +48,7 @@ class Acceptor(NamedTuple):
     def accept(
         self, ballot: Ballot, initial_members: tuple[BootstrapMember, ...]
     ) -> Acceptor | None:
-        """The state after accepting these founders; None if a higher ballot was promised."""
+        """The state after accepting these initial members; None if a higher ballot was promised."""
         if ballot < self.promised:
             return None
         return Acceptor(ballot, Vote(ballot, initial_members))
@@ -70,7 +70,7 @@ class Acceptor(NamedTuple):
 
 
 def as_bootstrap_members(items: list[tuple[str, list[str]]]) -> tuple[BootstrapMember, ...]:
-    """Founders out of JSON's lists."""
+    """Convert JSON lists of name and URLs to members."""
     return tuple(BootstrapMember(str(name), tuple(map(str, urls))) for name, urls in items)
 
 
@@ -84,8 +84,9 @@ def to_propose(
 ) -> tuple[BootstrapMember, ...]:
     """The value to propose after these promises; empty if they are not a quorum.
 
-    A value that a lower ballot may have chosen has to be proposed again. A new one has the founders
-    and, unless it is 0, the `cluster_id` as a founder without URLs: acceptors of 0.2.0 keep that.
+    A value that a lower ballot may have chosen has to be proposed again. A new value has the
+    initial members and, unless it is 0, the `cluster_id`, encoded as a member without URLs so that
+    acceptors of 0.2.0 keep it.
     """
     if len(promises) < expected:
         return ()
@@ -95,7 +96,7 @@ def to_propose(
 
 
 def split_value(value: tuple[BootstrapMember, ...]) -> tuple[tuple[BootstrapMember, ...], int]:
-    """The founders in what `to_propose` returned, and the cluster's id or 0."""
+    """Split a value of `to_propose` into the initial members and the cluster id (or 0)."""
     if value and not value[-1].urls:
         return value[:-1], int(value[-1].name, 16)
     return value, 0

@@ -16,10 +16,10 @@ if TYPE_CHECKING:
 #: A learner that lacks no more entries than this counts as caught up.
 CLOSE = 1000
 
-#: How many stabilization times a learner waits at most to be promoted with another one.
+#: Most stabilization periods that a learner waits to be promoted together with another.
 PATIENCE = 6
 
-#: Least seconds that a learner must be gone to lose its place: a new one may still be starting.
+#: Least seconds that a learner must be gone before it is removed: it may still be starting.
 LEARNER_GRACE = 5.0
 
 
@@ -71,7 +71,7 @@ class PlannedChange(NamedTuple):
 
 
 def majority(count: int) -> int:
-    """The smallest majority of so many voters."""
+    """Return the smallest majority of `count` voters."""
     return count // 2 + 1
 
 
@@ -86,7 +86,7 @@ def may_remove(members: Iterable[MemberHealth], gone: int) -> bool:
 
 
 class MembershipPlanner:
-    """Remembers since when members are healthy or gone. Each new leader makes a new one."""
+    """Plans membership changes from how long members were healthy or gone; new for each leader."""
 
     def __init__(self, policy: Policy) -> None:
         self._policy = policy

@@ -24,7 +24,7 @@ SLOW_SHARE = 0.02
 
 
 class Report(NamedTuple):
-    """What a member says of itself; times in seconds. The defaults stand for releases up to 0.2."""
+    """A member's own health, with times in seconds. The defaults stand for releases up to 0.2."""
 
     priority: int = DEFAULT_PRIORITY
     log_wait: float = 0.0
@@ -51,7 +51,7 @@ class Voter(NamedTuple):
 
     @property
     def is_fit(self) -> bool:
-        """Whether it could lead, its disk's speed aside."""
+        """Whether it could lead, apart from its disk's latency."""
         return self.caught_up and not (self.report.stopping or self.report.corrupt)
 
 
@@ -122,7 +122,7 @@ class Succession:
             return Reason.STALLED if other.slowest <= wait / 2 else None
         if own.corrupt:
             return Reason.CORRUPT if other.slowest < self._timeout else None
-        # Half the limit, so that a disk near it does not send the lead back and forth.
+        # Half the limit, so that a disk near it does not move leadership back and forth.
         limit = max(SLOWER * fastest, SLOW_SHARE * self._timeout)
         if not self._is_wanted(other) or (other.sync or 0.0) >= limit / 2:
             return None
@@ -131,11 +131,11 @@ class Succession:
         return Reason.PRIORITY if other.priority > own.priority else None
 
     def _is_wanted(self, report: Report) -> bool:
-        """Whether a member is given the lead without an emergency."""
+        """Whether a member may be given leadership when there is no emergency."""
         return bool(report.priority) and report.slowest <= self._timeout / 2
 
     def _fastest(self, reports: Sequence[Report]) -> float:
-        """The best sync time. All are measured against it, or the lead could go in a circle."""
+        """Return the best sync latency; comparing all with it keeps leadership from cycling."""
         known = (each.sync for each in reports if self._is_wanted(each))
         return min((each for each in known if each is not None), default=float("inf"))
 

@@ -1,7 +1,7 @@
-"""Answers other members without data, and stores what was promised to them.
+"""The Paxos acceptor for bootstrap: answers other members without data, stores its promises.
 
-Requests and answers are JSON objects. Every answer has the member's name and URLs; `ballot` and
-`founders` belong to `autopilot.bootstrap`.
+Requests and answers are JSON objects. Every answer has the member's name and URLs; the keys
+`ballot` and `founders` (the initial members) belong to `autopilot.bootstrap`.
 """
 
 from __future__ import annotations
@@ -31,10 +31,10 @@ HAS_SEEN = "it has seen a cluster with data, and bootstraps no other"
 
 
 class BootstrapAcceptor:
-    """One member without data. `chosen` are the founders once they are known."""
+    """The acceptor of one member without data. `chosen` has the initial members once agreed."""
 
     def __init__(self, initial_member: BootstrapMember, token: str, file: Path) -> None:
-        """`file` has the promises."""
+        """Load earlier promises from `file`, where new ones are stored too."""
         self.initial_member = initial_member
         #: Distinguishes this process from another one with the same name.
         self.nonce = secrets.token_hex(8)
@@ -57,7 +57,7 @@ class BootstrapAcceptor:
         self.acceptor = acceptor
 
     def request(self, kind: str, **fields: object) -> bytes:
-        """A request to another member without data."""
+        """Encode a request to another member without data."""
         return json.dumps({"kind": kind, "token": self._token, **fields}).encode()
 
     def serve(self, call: Call, payload: bytes) -> bytes:
@@ -76,14 +76,14 @@ class BootstrapAcceptor:
         return json.dumps(answer).encode()
 
     def refuse_stream(self, stream: Stream) -> NoReturn:
-        """Refuse a member that takes this one for its peer (`StreamHandler` of `Stream`)."""
+        """Refuse a member that mistakes this one for its peer (`StreamHandler` of `Stream`)."""
         self.called_by(wire.Handshake.parse(stream.metadata))
         raise RpcError(Code.UNIMPLEMENTED, "this member has no data")
 
-    def called_by(self, greeting: wire.Handshake) -> None:
+    def called_by(self, handshake: wire.Handshake) -> None:
         """Remember the cluster of a caller, if it has data."""
-        if greeting.announcement.has_data:
-            self.known_cluster.note(f"member {greeting.sender:x} of it has called")
+        if handshake.announcement.has_data:
+            self.known_cluster.note(f"member {handshake.sender:x} of it has called")
 
     def _answer(self, request: dict[str, Any]) -> dict[str, Any]:
         kind = request["kind"]

@@ -27,7 +27,7 @@ if TYPE_CHECKING:
 #: The SRV services for members, and the URL scheme of each.
 SERVICES = (("etcd-server-ssl", "https"), ("etcd-server", "http"))
 
-#: Where a URL leads: its host as written, and the IP addresses of that.
+#: What a URL resolves to: its host as written, and that host's IP addresses.
 Places = frozenset[Host]
 
 _log = get_logger("discovery")
@@ -35,7 +35,7 @@ _log = get_logger("discovery")
 
 @dataclass(frozen=True, slots=True)
 class Target:
-    """A peer URL from a record of `service`, and where it leads."""
+    """A peer URL from a record of `service`, and the addresses that it resolves to."""
 
     service: str
     url: URL
@@ -62,7 +62,7 @@ def members_of(
     members = DomainMembers()
     numbers = (str(number) for number in count() if str(number) != name)
     for target in targets:
-        own = next((url for url, places in advertised.items() if places & target.places), None)
+        own = next((url for url, hosts in advertised.items() if hosts & target.places), None)
         if own is None:
             members.by_name[next(numbers)] = (target.url,)
         elif own.scheme == target.url.scheme:
@@ -88,8 +88,8 @@ async def find_members(config: Config) -> DomainMembers:
             failures.append(f"error querying DNS SRV records for _{service} {error}")
     if not targets:
         raise DiscoveryError(f"error setting up initial cluster: {'; '.join(failures)}")
-    places = await _places(config.initial_advertise_peer_urls)
-    own = dict(zip(config.initial_advertise_peer_urls, places, strict=True))
+    resolved = await _resolve_all(config.initial_advertise_peer_urls)
+    own = dict(zip(config.initial_advertise_peer_urls, resolved, strict=True))
     members = members_of(config.name, own, targets)
     if config.name not in members.by_name:
         why = f" ({'; '.join(members.mismatches)})" if members.mismatches else ""
@@ -130,15 +130,15 @@ async def _targets(config: Config, service: str, scheme: str) -> list[Target]:
     )
     if failure:
         raise failure
-    places = await _places(urls)
-    return [Target(service, url, each) for url, each in zip(urls, places, strict=True)]
+    resolved = await _resolve_all(urls)
+    return [Target(service, url, each) for url, each in zip(urls, resolved, strict=True)]
 
 
-async def _places(urls: Sequence[URL]) -> list[Places]:
-    return await asyncio.gather(*map(_places_of, urls))
+async def _resolve_all(urls: Sequence[URL]) -> list[Places]:
+    return await asyncio.gather(*map(_resolve, urls))
 
 
-async def _places_of(url: URL) -> Places:
+async def _resolve(url: URL) -> Places:
     port = url.port or 0
     loop = asyncio.get_running_loop()
     try:

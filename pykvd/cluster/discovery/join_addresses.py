@@ -23,9 +23,9 @@ class JoinAddress(NamedTuple):
 async def find_places(
     addresses: Sequence[str], own: URL, failures: dict[str, str]
 ) -> list[JoinAddress]:
-    """The distinct places behind `addresses`; missing parts are taken from the peer URL `own`.
+    """Resolve `addresses`, without duplicates; missing parts come from the peer URL `own`.
 
-    A name that does not resolve yet keeps its position. Why there are no SRV records is added to
+    A name that does not resolve yet keeps its position. Errors of SRV look-ups are added to
     `failures`, by address.
     """
     found = await asyncio.to_thread(lambda: [*_addresses(addresses, own, failures)])

@@ -1,7 +1,8 @@
-"""Finds the cluster of a member without data by `--join`: it joins or founds one.
+"""The `--join` loop of a member without data: it joins a cluster or bootstraps one.
 
 Every round calls all addresses behind `--join`. If a running member answers, it is asked to add
-this one. If there is none and enough members without data answer, these agree on the founders.
+this member. If there is none and enough members without data answer, they agree on the initial
+members.
 """
 
 from __future__ import annotations
@@ -42,11 +43,11 @@ PAUSE = 0.3
 HELLO_TIMEOUT = 2.0
 #: Seconds for adding this member, which takes a commit and a check whether it can be reached.
 JOIN_TIMEOUT = 10.0
-#: Rounds that a member waits for each one before it, in the order of names, to propose founders.
+#: Rounds that a member waits before proposing a bootstrap, per member whose name sorts earlier.
 TURN = 5
 #: Longest time, in seconds, between two log lines about waiting.
 QUIET = 600.0
-#: Seconds that founding may take once all are there, before the log mentions it.
+#: Seconds that a bootstrap may take once all members answer, before the log mentions it.
 USUAL = 5.0
 
 
@@ -68,7 +69,7 @@ class Joined(NamedTuple):
 
 
 class Bootstrapped(NamedTuple):
-    """A new cluster that this member founds with others."""
+    """A new cluster that this member bootstraps with others."""
 
     initial_members: tuple[BootstrapMember, ...]
     cluster_id: int
@@ -81,7 +82,7 @@ class _Newcomer(NamedTuple):
     nonce: str
     address: JoinAddress
     is_old: bool
-    """Whether it is of 0.2.0, which derives the cluster's id from the founders' URLs."""
+    """Whether it runs 0.2.0, which derives the cluster's id from the initial members' URLs."""
     has_seen_cluster: bool
 
 
@@ -94,7 +95,7 @@ class _Running(NamedTuple):
 
 
 class JoinLoop:
-    """Looks for the cluster until it is found; `lobby` answers the other members."""
+    """Looks for a cluster until there is one; `acceptor_service` answers the other members."""
 
     def __init__(
         self,
@@ -103,7 +104,7 @@ class JoinLoop:
         tls: TlsClient | None,
         on_wait: Callable[[str], None] = lambda _: None,
     ) -> None:
-        """`on_wait` gets what it is waiting for, after every round."""
+        """After every round, `on_wait` gets a description of what the loop is waiting for."""
         self._on_wait = on_wait
         self._config = config
         self._acceptor_service = acceptor_service
@@ -146,7 +147,7 @@ class JoinLoop:
         running = [each for each in found if isinstance(each, _Running)]
         for each in running:
             if accepted and each.cluster_id == accepted.cluster_id:
-                return accepted  # the message about it was lost
+                return accepted  # the "chosen" message was lost
             if joined := await self._join(each.address):
                 return joined
             if initial_members := self._awaited_by(each):
@@ -156,7 +157,7 @@ class JoinLoop:
         if self._knows_of_a_cluster([each for each in found if isinstance(each, _Newcomer)]):
             return None
         voters = found[: electorate(self._config.bootstrap_expect)]
-        return await self._found([each for each in voters if isinstance(each, _Newcomer)])
+        return await self._bootstrap([each for each in voters if isinstance(each, _Newcomer)])
 
     def _knows_of_a_cluster(self, newcomers: list[_Newcomer]) -> bool:
         """Whether this member, or another without data, has met a cluster; notes the reasons."""
@@ -167,7 +168,7 @@ class JoinLoop:
         return bool(reasons)
 
     def _as_bootstrap_member(self, value: tuple[BootstrapMember, ...]) -> Bootstrapped | None:
-        """The cluster that a value of Paxos stands for, if this member is one of its founders."""
+        """The cluster that a Paxos value stands for, if this member is an initial member of it."""
         initial_members, number = split_value(value)
         if self._acceptor_service.initial_member not in initial_members:
             return None
@@ -175,10 +176,10 @@ class JoinLoop:
         return Bootstrapped(initial_members, number or cluster_id(ids))
 
     def _awaited_by(self, running: _Running) -> tuple[BootstrapMember, ...]:
-        """The founders of a new cluster that waits for this member; empty if it does not.
+        """The initial members of a new cluster that waits for this member; else empty.
 
-        A founder that has missed both the vote and the news learns of it in this way only: without
-        it there may be no majority, so it could not be added either.
+        An initial member that missed both the ballot and the "chosen" message has no other way to
+        learn of the cluster: without it there may be no majority to add it.
         """
         own, members = (
             self._acceptor_service.initial_member,
@@ -249,7 +250,7 @@ class JoinLoop:
         self._reasons[address.url] = reason
         return None
 
-    # A cluster that runs
+    # Joining a running cluster
 
     async def _join(self, address: JoinAddress) -> Joined | None:
         initial_member = self._acceptor_service.initial_member
@@ -264,10 +265,10 @@ class JoinLoop:
         self._reasons[address.url] = "its version does not support --join"
         return None
 
-    # A new cluster
+    # Bootstrapping a new cluster
 
-    async def _found(self, newcomers: list[_Newcomer]) -> Bootstrapped | None:
-        """Propose founders to the other members without data, if it is this one's turn."""
+    async def _bootstrap(self, newcomers: list[_Newcomer]) -> Bootstrapped | None:
+        """Propose initial members to the other members without data, if it is our turn."""
         voters = {each.initial_member.name: each for each in newcomers}
         own = self._acceptor_service.initial_member
         there = voters.get(own.name)
@@ -279,7 +280,7 @@ class JoinLoop:
             return None
         if there is None or there.nonce != self._acceptor_service.nonce:
             self._reasons["--join"] = (
-                "none of its addresses is this member, so others must found the cluster"
+                "none of its addresses is this member, so others must bootstrap the cluster"
             )
             return None
         self._rounds_ready += 1
@@ -303,7 +304,8 @@ class JoinLoop:
         if len(accepted) < expected:
             return ()
         _log.info(
-            "founding a cluster", founders=[each.name for each in split_value(initial_members)[0]]
+            "bootstrapping a cluster",
+            founders=[each.name for each in split_value(initial_members)[0]],
         )
         news = self._acceptor_service.request("chosen", founders=initial_members)
         await asyncio.gather(
@@ -315,7 +317,7 @@ class JoinLoop:
     async def _poll(
         self, voters: list[_Newcomer], kind: str, **fields: object
     ) -> dict[BootstrapMember, Vote]:
-        """The positive answers."""
+        """Send a request to the voters; returns the votes of those that agreed."""
         request = self._acceptor_service.request(kind, **fields)
 
         def read(data: bytes) -> tuple[str, Vote] | None:
@@ -352,7 +354,7 @@ class JoinLoop:
         self._logged, self._silence = now, min(max(1.0, 2 * self._silence), QUIET)
         text = "waiting for a cluster to join"
         if expected:
-            text += f" or to found: {len(self._here)} of {expected} members are here"
+            text += f" or to bootstrap: {len(self._here)} of {expected} members are here"
         _log.info(text, here=self._here, no_answer=dict(self._reasons), waited=f"{waited:.0f}s")
 
 

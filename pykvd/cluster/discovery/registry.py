@@ -106,7 +106,7 @@ class Registry:
             raise DiscoveryError("discovery: found duplicate name", _REUSED)
 
     def _way_in(self, name: str, text: str) -> str:
-        """Advice for a member that the full cluster has no place for."""
+        """Return advice for a member that finds the cluster full."""
         there = ",".join(url for entry in self.found for url in entry.urls)
         own = ",".join(Registration(0, "", text).urls)
         return (

@@ -117,11 +117,11 @@ class _Joining:
             try:
                 await self._wait(registry, revision)
             except (Compacted, Unavailable):
-                continue  # the next look shows what was missed
+                continue  # the next listing shows what was missed
             return registry.members()
 
     async def _look(self) -> tuple[Registry, int]:
-        """The registered members, and the revision of the service."""
+        """List the registered members; also returns the revision of the service."""
         key = size_key(self._token)
         size = await _warned(
             self._client.get(key),

@@ -1,4 +1,4 @@
-"""Joining through the URL of a token (`--discovery`): the way of etcd 2 and 3.
+"""Joining through the URL of a token (`--discovery`): etcd's v2 discovery protocol.
 
 The URL is that of a directory in a store with the v2 API, or of a service like discovery.etcd.io.
 The number of members is under `_config/size`; each member writes `name=peer-url` under its id, and

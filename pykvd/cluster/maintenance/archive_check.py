@@ -13,19 +13,19 @@ from pykvd.store.archive.objects import Archive, BadObjectError
 #: Bytes that are read back for each second between two checks, and in one check at most.
 BYTES_PER_SECOND = 512 << 10
 BYTES_MAX = 8 << 20
-#: What a request counts for, however small its object is.
+#: Bytes charged for a request, however small its object is.
 REQUEST_BYTES = 128 << 10
 
 
 class Verdict(NamedTuple):
-    """What is wrong, if anything, and then the time of the newest restorable moment, or 0."""
+    """The problem, if any; with a problem, also the newest restorable time (0 for none)."""
 
     problem: str = ""
     until_ns: int = 0
 
 
 class Inspector:
-    """Remembers what it has seen of a history. Its calls block."""
+    """Checks a history, and remembers which objects it has read. Its calls block."""
 
     def __init__(self, archive: Archive, interval_s: float) -> None:
         self._archive = archive
@@ -63,10 +63,10 @@ class Inspector:
         self._checks += 1
         left = self._budget
         # The newest first: a member that lacks their key must find that out at once.
-        turn = sorted(sizes, key=lambda name: (self._read_at[name], -name.span[1]))
+        order = sorted(sizes, key=lambda name: (self._read_at[name], -name.span[1]))
         if plan and not self._read_at[plan.snapshot]:
-            turn.sort(key=lambda name: name != plan.snapshot)
-        for number, name in enumerate(turn):
+            order.sort(key=lambda name: name != plan.snapshot)
+        for number, name in enumerate(order):
             whole = sizes[name] <= self._budget
             if left <= 0 and number > 1:
                 break

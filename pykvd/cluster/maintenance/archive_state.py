@@ -15,7 +15,7 @@ _log = get_logger("backup")
 
 @dataclass
 class ArchiveState:
-    """What the archiver does and did. Times are those of `clock`, which is monotonic seconds."""
+    """The archiver's status. Times are those of `clock`, which is monotonic seconds."""
 
     clock: Callable[[], float]
     allowed_age: float
@@ -31,7 +31,7 @@ class ArchiveState:
     objects: int = 0
     failures: int = 0
     errors: dict[str, str] = field(default_factory=dict)
-    """What fails now, and why."""
+    """Current errors, by the work that fails."""
 
     @property
     def archives(self) -> bool:
@@ -79,7 +79,7 @@ class Attempts:
     """Spaces the retries of failing work, and logs the first failure and the recovery."""
 
     def __init__(self, verb: str, doing: str, state: ArchiveState) -> None:
-        """The work is named as in `archive changes` and `archiving changes`."""
+        """Take the work's name in two forms, such as `archive changes` and `archiving changes`."""
         self._verb, self._doing, self._state = verb, doing, state
         self._pause = 0.0
         self._next = 0.0
@@ -95,7 +95,7 @@ class Attempts:
         return self._verb in self._state.errors
 
     def failed(self, error: Exception) -> None:
-        """Wait before the next attempt."""
+        """Record a failure, and back off before the next attempt."""
         text = error.message if isinstance(error, RpcError) else str(error) or repr(error)
         if not self.failing:
             _log.warn(f"failed to {self._verb}; trying again", error=text)

@@ -1,15 +1,15 @@
 """Finds the end of this cluster's history in the archive, on the leader and on the others.
 
-A follower that never finds it has a place of its own, and would split the archive as leader.
+A follower that never finds it uses a different object store, and would split the archive as leader.
 """
 
-from pykvd.cluster.maintenance.archive_writer import Parts, history_of, own_lines
+from pykvd.cluster.maintenance.archive_writer import Parts, history_of, own_histories
 from pykvd.common.logs import get_logger
 from pykvd.store.archive.catalog import Catalog
 from pykvd.store.archive.names import Name
 
 UNSHARED = "this member does not see the leader's backups: do all members share --backup-to?"
-#: The leader has the time of this many looks to archive a revision.
+#: Checks within which the leader must have archived a revision.
 LOOKS = 3
 _UNSEEN = "see"
 
@@ -22,15 +22,15 @@ class TipFinder:
     def __init__(self, parts: Parts, interval_s: float) -> None:
         self._node, self._archive, _, self._state, self._run = parts
         self._interval_s = interval_s
-        #: This member's revision at the last looks, the oldest first.
+        #: This member's revision at the last checks, the oldest first.
         self._revisions: list[int] = []
 
     def start_over(self) -> None:
-        """Forget earlier looks."""
+        """Forget earlier checks."""
         self._revisions.clear()
 
     async def own_catalog(self, base: Name | None) -> Catalog:
-        """The end of this cluster's history if it is sound, else the whole place."""
+        """List the end of this cluster's history if it is intact, else the whole object store."""
         own = history_of(self._node)
         if base and own.identity and base.history.identity == own.identity:
             end = await self._list(base)
@@ -46,7 +46,7 @@ class TipFinder:
         is_due = self._revisions and self._state.allowed_age < self._interval_s
         wanted = self._revisions[0] if is_due else 0
         for since in (base, None) if base else (None,):
-            for line in own_lines(await self._list(since), node):
+            for line in own_histories(await self._list(since), node):
                 if line.snapshots and line.newest.last >= wanted:
                     errors.pop(_UNSEEN, None)
                     return line.snapshots[-1].name

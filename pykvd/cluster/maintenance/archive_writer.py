@@ -38,7 +38,7 @@ from pykvd.store.mvcc.timeline import EMPTY, TOLERANCE_NS
 LOG_BYTES = 8 << 20
 #: Seconds to wait for a majority to confirm that this member has all committed entries.
 CONFIRM_S = 1.0
-#: In format 1 the place may also have the histories of other clusters with the same ID.
+#: In format 1 the object store may also have the histories of other clusters with the same ID.
 HISTORIES_TRIED = 3
 _READ_BYTES = 1 << 20
 
@@ -58,7 +58,7 @@ class Tip(NamedTuple):
 
 
 class Parts(NamedTuple):
-    """What the archiver's classes work with."""
+    """The dependencies that the archiver's classes share."""
 
     node: Node
     archive: Archive
@@ -74,7 +74,7 @@ def history_of(node: Node) -> History:
     return History(node.cluster_id, int(node.identity[:8], 16), identity=node.identity)
 
 
-def own_lines(catalog: Catalog, node: Node) -> list[RestorableHistory]:
+def own_histories(catalog: Catalog, node: Node) -> list[RestorableHistory]:
     """The histories that may be this cluster's, the newest first."""
     own = history_of(node)._replace(number=0)
     return [each for each in catalog.lines[::-1] if each.history._replace(number=0) == own]
@@ -103,7 +103,7 @@ class Writer:
 
     @property
     def is_current(self) -> bool:
-        """Whether the cluster still has the identity and feature level of the beginning."""
+        """Whether the cluster still has the identity and feature level that it had at the start."""
         return history_of(self._node) == self._begun
 
     def drop(self) -> None:
@@ -112,14 +112,14 @@ class Writer:
         if self.feed:
             self.feed.release()
 
-    # Which history
+    # Choosing the history
 
     async def join(self, catalog: Catalog, *, leads: bool = True) -> RestorableHistory | None:
         """Continue the history that leads to this store's state; returns it if there is one.
 
         Unless this member `leads`, it only adds to a history that is behind it.
         """
-        lines = own_lines(catalog, self._node)[:HISTORIES_TRIED]
+        lines = own_histories(catalog, self._node)[:HISTORIES_TRIED]
         if not leads and not (lines and lines[0].newest.end < self._journal.index):
             return None
         found = None
@@ -220,7 +220,7 @@ class Writer:
         return min(max((at_least_ns, *steps[-STEP:][1:2])), self._machine.time_ns())
 
     def _origin(self) -> int:
-        """A number that changes only when the clock is set."""
+        """Return an offset that changes only when the wall clock is set."""
         return self._machine.time_ns() - self._machine.elapsed_ns()
 
     # The log
@@ -275,7 +275,7 @@ class Writer:
         return end, (ids, records)
 
     def _checked(self, tip: Tip | None) -> Tip:
-        """Raise ArchiveError unless a tip is still the tip, and all that follows it is known."""
+        """Raise ArchiveError if the tip has moved, or a change after it is no longer known."""
         if self.tip and not self._journal.covers(self.tip.entry):
             self.drop()
         if tip is None or tip is not self.tip:
@@ -313,7 +313,7 @@ class Writer:
         return end
 
     def note_quiet(self) -> None:
-        """Note that nothing has changed until now; only so does format 1 date table changes."""
+        """Record that nothing has changed until now; format 1 dates table changes by this."""
         if self.tip and self.history.format == 1:
             self.tip = self.tip._replace(time_ns=self._machine.time_ns())
 
@@ -321,7 +321,7 @@ class Writer:
 
     @asynccontextmanager
     async def exporting(self) -> AsyncIterator[Callable[[], Awaitable[tuple[Name, int]]]]:
-        """Keep the present state; yields a function that archives it, and returns name and size."""
+        """Pin the current state; yields a function that archives it and returns name and size."""
         feed = self.feed
         if feed and self.tip is None:
             feed.hold(self._store.revision)

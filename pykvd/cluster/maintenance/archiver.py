@@ -34,7 +34,7 @@ if TYPE_CHECKING:
 FINISH_S = 5.0
 #: Part of the lag that may pass until changes are archived; the rest is for a slower upload.
 LAG_SHARE = 0.8
-#: Most seconds between two looks at what is due.
+#: Most seconds between two checks for jobs that are due.
 LOOK_S = 0.25
 #: Seconds for which the archive may delay a sweep that is needed at once.
 GRACE_S = 2.0
@@ -51,7 +51,10 @@ _log = get_logger("backup")
 
 
 class Archiver:
-    """Make it before the node starts. `run` runs blocking work; the simulation has its own."""
+    """Schedules the archiving jobs; create it before the node starts.
+
+    `run` runs blocking work; the simulation passes its own.
+    """
 
     def __init__(
         self, node: Node, config: "Config", archive: Archive, *, run: Run = in_thread
@@ -80,7 +83,7 @@ class Archiver:
         return self._node.machine.elapsed_ns() / _NS
 
     def start(self) -> None:
-        """Begin the background work."""
+        """Start the background task."""
         self._main = asyncio.get_running_loop().create_task(self._work())
 
     def stop(self) -> None:
@@ -195,7 +198,7 @@ class Archiver:
                 self._snapshot_due = self.state.last_snapshot + self._config.backup_every
 
     def _moment(self, time_ns: int) -> float:
-        """A time of day on the monotonic clock; now, if it is in the future."""
+        """Convert a wall-clock time to the monotonic clock; a future time becomes now."""
         return self._clock() - max(0, self._node.machine.time_ns() - time_ns) / _NS
 
     def _archived(self, moment: float) -> None:

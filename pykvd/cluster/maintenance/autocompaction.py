@@ -46,13 +46,13 @@ class AutoCompactor:
         self._task: asyncio.Task[None] | None = None
 
     def start(self) -> None:
-        """Begin the background work."""
+        """Start the compaction task, unless the retention is 0."""
         if self._retention > 0:
             work = self._periodic() if self._mode == "periodic" else self._by_revision()
             self._task = asyncio.get_running_loop().create_task(work)
 
     def stop(self) -> None:
-        """End the background work."""
+        """Stop the compaction task."""
         if self._task:
             self._task.cancel()
 

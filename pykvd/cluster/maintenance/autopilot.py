@@ -40,7 +40,7 @@ INTERVAL = 1.0
 WISH_S = 5.0
 #: Seconds that a new member may take to answer at its URLs.
 REACH_TIMEOUT = 2.0
-#: Kinds of calls between members: any member answers `join`, only the leader the others.
+#: Peer calls: any member answers `join`, only the leader the others.
 JOIN, ADMIT, VOTE, LEAVE = "join", "admit", "vote", "leave"
 
 _log = get_logger("autopilot")
@@ -74,12 +74,12 @@ class Autopilot:
         }
 
     def start(self) -> None:
-        """Begin, if there are other members or may be some."""
+        """Start the periodic checks, if there are other members or may be some."""
         if self._node.network:
             self._task = asyncio.get_running_loop().create_task(self._run())
 
     def stop(self) -> None:
-        """Stop the work."""
+        """Stop the periodic checks."""
         if self._task:
             self._task.cancel()
 
@@ -87,11 +87,11 @@ class Autopilot:
         while True:
             await asyncio.sleep(INTERVAL)
             try:
-                await self._turn()
+                await self._check_members()
             except RpcError as error:
                 _log.warn("could not change the membership; trying again", error=error.message)
 
-    async def _turn(self) -> None:
+    async def _check_members(self) -> None:
         node = self._node
         if not node.is_leader:
             self._planner = MembershipPlanner(self._policy)
@@ -116,7 +116,7 @@ class Autopilot:
             await self._change(action, change.member, reason, check)
 
     async def _disarm_removed(self) -> None:
-        """End the CORRUPT alarms of members that have left with their damaged data."""
+        """Disarm the CORRUPT alarms of removed members: their corrupt data left with them."""
         node = self._node
         for member, alarm in sorted(node.applier.alarms):
             if alarm == rpc.CORRUPT and member in node.membership.removed:
@@ -128,7 +128,7 @@ class Autopilot:
     async def _change(
         self, action: Action, member: int, reason: str, check: Callable[[], object]
     ) -> None:
-        """Make a change for which `check`, which raises RpcError, still finds the members fit."""
+        """Change the membership, unless `check` raises RpcError for the members' present health."""
         known = self._node.membership.members.get(member)
 
         def check_here() -> None:
@@ -146,7 +146,7 @@ class Autopilot:
         return asyncio.get_running_loop().time()
 
     def _seen(self) -> list[MemberHealth]:
-        """The state of all members, as this one, the leader, sees it."""
+        """Return the health of all members, as seen by this leader."""
         node, now = self._node, self._now()
         status = node.raft.status()
         seen = []
@@ -169,7 +169,7 @@ class Autopilot:
         return seen
 
     async def _note_wish(self, payload: bytes) -> bytes:
-        """Ask the leader for a vote, as long as this member is a learner."""
+        """Ask the leader for promotion, as long as this member is a learner."""
         now = self._now()
         self._wishes = {each: at for each, at in self._wishes.items() if now - at < WISH_S}
         self._wishes[int.from_bytes(payload, "big")] = now

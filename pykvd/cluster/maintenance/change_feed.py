@@ -1,7 +1,7 @@
 """Reads the records of a member's store after a revision, for the archiver.
 
-They take no memory, because the sweep of a compaction waits for them: for as long as the store has
-room. The cluster comes before its backup.
+The records are not copied to memory: the sweep of a compaction waits for them instead, but only
+while the store has room. The cluster takes priority over its backup.
 """
 
 import asyncio
@@ -17,7 +17,7 @@ from pykvd.cluster.node.node import Node
 from pykvd.store.archive import ArchiveError
 from pykvd.store.mvcc.record import MAIN_SHIFT
 
-#: Records read from the store in one turn of the loop: about half a millisecond.
+#: Records read from the store in one loop iteration: about half a millisecond.
 TURN_RECORDS = 500
 TURN_BYTES = 1 << 20
 #: Waiting changes may delay a sweep up to this many bytes, and this part of what the quota leaves.
@@ -74,7 +74,7 @@ class ChangeFeed:
 
     @property
     def pressure(self) -> float:
-        """How much of their allowed space the changes use that delay a sweep; 1 is all."""
+        """The part of their allowed space that changes delaying a sweep use; 1 is all of it."""
         if not self._delays_sweep:
             return 0.0
         room = self._quota - self._backend.size_in_use

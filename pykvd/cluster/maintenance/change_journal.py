@@ -25,8 +25,8 @@ STEPS_MAX = 1_000_000
 TABLE_CHANGES_MAX = 200_000
 #: Old steps are dropped at this interval, in seconds.
 TRIM_S = 5.0
-#: Bytes of entries that are decoded in one turn of the loop.
-TURN_BYTES = 64 << 10
+#: Bytes of entries that are decoded in one loop iteration.
+ITERATION_BYTES = 64 << 10
 #: Commands that change no user, role, lease, alarm or quota.
 _OF_KEYS = frozenset(
     (
@@ -42,7 +42,7 @@ class Journal:
     """The steps and table changes (`pykvd.store.archive.changes`) after some entry; `close` it."""
 
     def __init__(self, node: Node, keep_s: float) -> None:
-        """Begin now. Steps are kept for `keep_s` seconds, and longer if `trim` needs them."""
+        """Start recording. Steps are kept for `keep_s` seconds, and longer if `trim` needs them."""
         self._node = node
         self._store = node.store
         self._keep_s = keep_s
@@ -110,30 +110,34 @@ class Journal:
 
     def steps(self, after: int, last: int) -> Sequence[int]:
         """The steps after one entry up to another."""
-        return self._steps[self._place(after) : self._place(last)]
+        return self._steps[self._position(after) : self._position(last)]
 
     def tables(self, after: int, last: int) -> list[TableChange]:
         """The table changes after one entry up to another."""
         first, end = (bisect_right(self._tables, each, key=_ENTRY) for each in (after, last))
         return self._tables[first:end]
 
-    def _place(self, index: int) -> int:
-        """Where the steps after an entry begin."""
-        places = range(0, len(self._steps), STEP)
-        return STEP * bisect_right(places, index, key=self._steps.__getitem__)
+    def _position(self, index: int) -> int:
+        """Return the position of the first step after an entry."""
+        positions = range(0, len(self._steps), STEP)
+        return STEP * bisect_right(positions, index, key=self._steps.__getitem__)
 
     def boundary(self, revision: int) -> tuple[int, int] | None:
         """The index and revision of the first known state from a revision on that has a step."""
         steps = self._steps
-        places = range(self._place(self._reconstructed), len(steps), STEP)
-        found = bisect_right(places, revision - 1, key=lambda place: steps[place + 2])
-        return (steps[places[found]] - 1, steps[places[found] + 2]) if places[found:] else None
+        positions = range(self._position(self._reconstructed), len(steps), STEP)
+        found = bisect_right(positions, revision - 1, key=lambda at: steps[at + 2])
+        return (
+            (steps[positions[found]] - 1, steps[positions[found] + 2])
+            if positions[found:]
+            else None
+        )
 
     def trim(self, now: float, needed: int | None) -> None:
         """Drop old steps, except those after the entry `needed`; `now` is monotonic."""
         too_long = len(self._steps) > STEP * STEPS_MAX or len(self._tables) > TABLE_CHANGES_MAX
         if too_long or self._store.index is not self._keys:
-            # The applied index follows a replaced store only some turns later.
+            # The applied index follows a replaced store only some loop iterations later.
             self._start_over(self._node.raft.status().commit)
         if self._marks and now < self._marks[-1][0] + TRIM_S:
             return
@@ -142,7 +146,7 @@ class Journal:
         while self._marks[0][0] < now - self._keep_s:
             old = self._marks.popleft()[1]
         self._start = max(self._start, old if needed is None else min(old, needed))
-        del self._steps[: self._place(self._start)]
+        del self._steps[: self._position(self._start)]
         del self._tables[: bisect_right(self._tables, self._start, key=_ENTRY)]
 
     async def reach_back(self, index: int, revision: int) -> bool:
@@ -171,7 +175,7 @@ class Journal:
             if any(command not in _OF_KEYS for command, _, _ in decode_commands(entry.data)):
                 return False
             size += len(entry.data)
-            if size > TURN_BYTES:
+            if size > ITERATION_BYTES:
                 size = 0
                 await asyncio.sleep(0)
         return entries is not None

@@ -30,9 +30,9 @@ SLICE_RECORDS = 1000
 SLICE_BYTES = 256 << 10
 #: Seconds that a member waits to reach the index for which it is asked.
 PATIENCE = 2.0
-#: The reading of a member whose file cannot be read; it differs from all others.
+#: Checksum result when the member's file cannot be read; it differs from all others.
 UNREADABLE = -1
-#: The reading of a member that has applied the index but does not have the revision.
+#: Checksum result when the member has applied the index but lacks the revision.
 ABSENT = -2
 _END = (1 << 96) - 1
 
@@ -58,7 +58,7 @@ class Checksums:
         node.answers[HASH] = self._answer_hash
         node.answers[COMPACTION] = self._answer_compaction
 
-    # This member's own
+    # Local checksums
 
     def digest(self, origin: int, revisions: Iterable[int]) -> dict[str, int]:
         """Map points of the history to the running checksum there; empty if it has another origin.
@@ -120,7 +120,7 @@ class Checksums:
         taken = self._node.compaction_hashes.get(revision)
         return taken.hash if taken and taken.compact_revision == compacted else None
 
-    # Answers
+    # Handlers of peer calls
 
     async def _answer_digest(self, payload: bytes) -> bytes:
         query = json.loads(payload)
@@ -131,7 +131,7 @@ class Checksums:
         return _encode(await self.slice_reading(**query))
 
     async def slice_reading(self, index: int, first: int, last: int, compacted: int) -> Reading:
-        """The checksum of the records with these ids under a compaction, as `hash` has it."""
+        """Checksum the records with these ids; compaction and index are handled as in `hash`."""
         if not await self._reach(index) or not await self._settled(compacted):
             return None
         try:

@@ -35,7 +35,7 @@ from pykvd.store.datadir.storage import StorageMismatchError
 INTERVAL = 1.0
 #: Rounds to wait for a missing answer before raising an alarm that names no member.
 ROUNDS_UNDECIDED = 10
-#: Seconds that others may take to answer; hashing a large store takes long.
+#: Timeout in seconds for the other members' answers; hashing a large store takes long.
 CALL_TIMEOUT = 5.0
 HASH_TIMEOUT = 300.0
 #: The member id in an alarm if there is no majority to tell which member is wrong (as in etcd).
@@ -186,7 +186,7 @@ class ConsistencyMonitor:
         self._judge(HASH, readings, where)
 
     async def _ask(self, kind: str, query: object, limit: float) -> dict[int, Any]:
-        """The readings of the other members, without those that do not answer."""
+        """Collect the other members' checksums, leaving out members that do not answer."""
         network = self._node.network
         assert network
         payload = json.dumps(query).encode()

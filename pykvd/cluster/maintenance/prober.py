@@ -11,10 +11,10 @@ from pykvd.common.histogram import Histogram, exponential
 
 #: Seconds between two probes of a member (etcd's figure).
 INTERVAL = 3.0
-#: The same for the first rounds, until a majority has agreed about the time of day.
+#: The same for the first rounds, until a majority agrees on the wall-clock time.
 FIRST_INTERVAL = 0.3
 FIRST_ROUNDS = 20
-#: The kind of call that a member answers at once, with its time of day.
+#: The peer call that a member answers at once, with its wall-clock time.
 PING = "ping"
 ROUND_TRIP_BOUNDS = exponential(0.0001, 2, 16)
 
@@ -60,7 +60,7 @@ class Prober:
         await asyncio.gather(*(self._probe(member, clocks_ns) for member in members))
 
     async def _probe(self, member: int, clocks_ns: dict[int, int]) -> None:
-        """Add a member's clock to those of the round, as `ClusterClock.compare` takes them."""
+        """Probe a member, and add its clock to this round's input for `ClusterClock.compare`."""
         seconds = self.seconds.setdefault(member, Histogram(ROUND_TRIP_BOUNDS))
         network = self._node.network
         assert network

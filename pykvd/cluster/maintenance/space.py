@@ -29,14 +29,14 @@ WORTH = 0.1
 REST = 10
 #: Seconds until the next attempt after a failed one; a full disk may be the cause.
 PAUSE_AFTER_FAILURE = 60.0
-#: The kind of call by which a member with space asks the leader to lift its alarm.
+#: The peer call by which a member with free space asks the leader to lift its alarm.
 DISARM = "disarm"
 
 _log = get_logger("quota")
 
 
 class SpaceKeeper:
-    """Runs on every member.
+    """Frees space and lifts NOSPACE alarms; runs on every member.
 
     `auto_disarm` allows it to lift this member's alarm, `defragments` to defragment.
     """
@@ -57,13 +57,13 @@ class SpaceKeeper:
         node.answers[DISARM] = self._disarm
 
     def start(self) -> None:
-        """Begin the background work; the node has started."""
+        """Start the periodic checks; call it after the node has started."""
         if self._is_alarmed():
             self._quota.alarmed_at = math.inf  # raised before a restart, at an unknown size
         self._task = asyncio.get_running_loop().create_task(self._run())
 
     def stop(self) -> None:
-        """End the background work."""
+        """Stop the periodic checks."""
         if self._task:
             self._task.cancel()
 

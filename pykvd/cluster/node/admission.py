@@ -1,4 +1,4 @@
-"""Which requests may go into the log."""
+"""Decides which requests may go into the log."""
 
 from typing import Final
 
@@ -17,7 +17,7 @@ SIGNATURE_BYTES: Final = 4
 
 
 class Admission:
-    """The limits of a member: `max_request_bytes` for one request, and what the store lacks."""
+    """Limits the size of a request (`max_request_bytes`) and the bytes not yet in the store."""
 
     def __init__(self, max_request_bytes: int, backend: Backend) -> None:
         self._most = max_request_bytes - ENVELOPE_BYTES

@@ -1,4 +1,4 @@
-"""Applies committed entries in order, a few milliseconds in each turn of the loop.
+"""Applies committed entries in order, a few milliseconds in each loop iteration.
 
 An entry may pause between two of its commands, and inside a long one. Meanwhile Raft goes on and
 reads see the last whole revision. Nothing is committed to the store's file until the entry is
@@ -24,14 +24,14 @@ class EntryOwner(Protocol):
         """Apply an entry; yields when the slice is used up."""
 
     def applied(self, entry: Entry) -> None:
-        """An entry is applied whole, and nothing of a later one."""
+        """Called when an entry is fully applied, before any part of the next."""
 
     def not_applied(self, entry: Entry, error: Exception) -> None:
         """Applying has failed; the member must stop."""
 
 
 class ApplyQueue:
-    """Committed entries that are not applied yet. `process` ends a turn that was resumed here."""
+    """Committed entries that are not applied yet; calls `process` after it has resumed applying."""
 
     def __init__(
         self,
@@ -69,7 +69,7 @@ class ApplyQueue:
         self._batches.cut_slice()
 
     def unblock(self) -> None:
-        """Continue in the next turn of the loop."""
+        """Continue in the next loop iteration."""
         self._blocked = False
         self._resume_soon()
 

@@ -43,13 +43,13 @@ class Audit:
         self._written = 0
 
     def changed(self, action: str, caller: Identity | None, peer: str, **fields: object) -> None:
-        """Users, roles or auth were changed."""
+        """Log a change of users, roles or auth."""
         _log.info("auth changed", action=action, user=_name(caller), peer=peer, **_cut(fields))
 
     def wrote(
         self, action: str, method: str, user: str, peer: str, key: bytes, revision: int
     ) -> None:
-        """A key was put or deleted by a request of this `method`."""
+        """Log that a request of this `method` put or deleted a key."""
         _log.info(
             "key changed",
             action=action,

@@ -4,7 +4,7 @@ The two steps are separate, so that an error while answering one caller affects 
 machine nor the other answers. An unexpected error while applying is not caught here: the member
 must stop.
 
-Both yield when the slice of this turn of the loop is used up (`cluster/node/applying.py`).
+Both yield when the time slice of this loop iteration is used up (`cluster/node/applying.py`).
 """
 
 from collections.abc import Callable, Iterator
@@ -23,9 +23,9 @@ from pykvd.common.steps import Work
 from pykvd.store.apply.applier import Applier
 from pykvd.store.apply.commands import Command, Request, decode_batch_head, decode_commands
 
-#: Seconds of applying in one turn of the loop; a step that has begun is finished.
+#: Seconds of applying in one loop iteration; a step that has begun is finished.
 SLICE_S: Final = 0.005
-#: Calls that are answered between two looks at the clock.
+#: Calls that are answered between two clock reads.
 ANSWERED_TOGETHER: Final = 16
 #: Error for a call whose reply could not be delivered although its command took effect.
 UNDELIVERED: Final = "pykvd: the request was carried out, but its answer could not be delivered"
@@ -34,7 +34,7 @@ _log = get_logger("node")
 
 
 class Batches:
-    """Takes the data of committed entries to the state machine."""
+    """Applies the data of committed entries to the state machine."""
 
     def __init__(
         self,
@@ -52,7 +52,7 @@ class Batches:
         self._timings = timings
         self._audit = audit
         self._stopwatch = stopwatch
-        #: When the slice ends; 0 before the first of a turn.
+        #: When the time slice ends; 0 until this loop iteration has started one.
         self._until = 0.0
         #: The command that was started last, and its proposal if that is of this member.
         self._running: tuple[Command, Request] | Proposal | None = None
@@ -61,12 +61,12 @@ class Batches:
         self._write_audit = write_audit
 
     def begin_slice(self) -> None:
-        """Start the clock, unless this turn has applied something already."""
+        """Start the time slice, unless this loop iteration has applied something already."""
         if not self._until:
             self._until = self._stopwatch() + SLICE_S
 
     def end_slice(self) -> None:
-        """End the turn. If that took long, its last command is the cause."""
+        """End the time slice. If it took long, attribute that to its last command."""
         until, self._until = self._until, 0.0
         running = self._running
         if running is None or until <= 0.0:

@@ -1,4 +1,4 @@
-"""The time of day, corrected while the clocks of most members differ from this one's.
+"""The wall clock, corrected while the clocks of most members differ from this member's.
 
 Revisions get their times from the member that proposes them, so one wrong clock would spoil them.
 """
@@ -22,7 +22,7 @@ class ClusterClock:
     ) -> None:
         #: This member's own clock, which the others compare theirs with.
         self.own_ns = own_ns
-        #: What has passed since some moment, whatever the clock is set to.
+        #: A monotonic clock, which setting the wall clock does not affect.
         self.elapsed_ns = elapsed_ns
         self._origin = own_ns() - elapsed_ns()
         self._correction = 0
@@ -39,9 +39,9 @@ class ClusterClock:
         return own + self._correction
 
     def compare(self, origins_ns: Iterable[int], members: int) -> None:
-        """Take the clocks of other members: what each showed, less `elapsed_ns` at that moment.
+        """Compare with other members' clocks, each given as its time minus `elapsed_ns` then.
 
-        `members` is the number of all.
+        `members` is the size of the cluster.
         """
         own = self.own_ns() - self.elapsed_ns()
         clocks = sorted((own, *origins_ns))

@@ -34,7 +34,7 @@ class NodeConfig(NamedTuple):
     checkpoint_interval: float = 10.0
     #: Bytes of log that a leader keeps in memory for followers that still need them.
     spare_log_bytes: int = 128 << 20
-    #: Members with a higher one are given the lead; with 0 a member leads only if no other can.
+    #: Members with a higher priority are made leader; with 0 a member leads only if no other can.
     leader_priority: int = 1
 
     @property

@@ -16,7 +16,7 @@ STORE_PATIENCE = 3
 SLOWEST_RATE = 2 << 20
 #: Election timeouts in which the memory of a long wait fades to half.
 HALF_LIFE = 2
-#: The median is taken of at most and at least this many samples of the log's syncs.
+#: Most and fewest samples of the log's sync latency from which the median is taken.
 SAMPLES_MAX, SAMPLES_MIN = 15, 5
 #: Longest time, in seconds, between two log lines about one write.
 SILENCE_MAX = 600.0
@@ -25,10 +25,10 @@ _log = get_logger("disk")
 
 
 class WatchedFile:
-    """The log or the store.
+    """Times the outstanding write of one file: the log or the store.
 
-    `writing` gives a number for its oldest unfinished write, 0 if there is none, and the bytes of
-    long work before it. The time that those may take does not count as waiting.
+    `writing` returns a number for its oldest unfinished write (0 for none), and the bytes of long
+    jobs ahead of it. The time that those may take does not count as waiting.
     """
 
     def __init__(
@@ -50,7 +50,7 @@ class WatchedFile:
         self._limit = self._log_at = limit
 
     def tick(self, elapsed: float) -> None:
-        """Look at the file, `elapsed` seconds after the last time."""
+        """Check the file; `elapsed` seconds have passed since the last check."""
         write, ahead = self._writing()
         if write and write == self._write:
             self._age += elapsed
@@ -81,7 +81,7 @@ class WatchedFile:
 
 
 class DiskWatch:
-    """The state of a member's disks. `syncs` times the log's syncs; `timeout` is an election's."""
+    """The state of a member's disks. `syncs` times log syncs; `timeout` is the election timeout."""
 
     def __init__(
         self, log: WatchedFile, store: WatchedFile, syncs: Histogram, timeout: float
@@ -96,7 +96,7 @@ class DiskWatch:
         self._samples: deque[float] = deque(maxlen=SAMPLES_MAX)
 
     def tick(self, elapsed: float) -> None:
-        """Look at both files, `elapsed` seconds after the last time."""
+        """Check both files; `elapsed` seconds have passed since the last check."""
         self.log.tick(elapsed)
         self.store.tick(elapsed)
         faded = self.slowest * 0.5 ** (elapsed / (HALF_LIFE * self._timeout))

@@ -56,19 +56,19 @@ class Owner(Protocol):
         """Follow a change of this member's role, or of the leader that it knows."""
 
     def term_changed(self, term: int) -> None:
-        """A new term has begun."""
+        """Handle the start of a new term."""
 
     def apply(self, entries: Sequence[Entry]) -> None:
-        """Apply committed entries in order, now or in later turns of the loop."""
+        """Apply committed entries in order, now or in later loop iterations."""
 
     def reads_confirmed(self, states: Sequence[ReadState]) -> None:
-        """Reads that may run once their index is applied."""
+        """Run these reads once their index is applied."""
 
     def turn_done(self) -> None:
-        """Everything that Raft had ready was handed over."""
+        """Called after everything that Raft had ready was handed over."""
 
     def send(self, messages: Sequence[Message], *, at_once: bool = False) -> None:
-        """Send messages without files; `at_once` rather than at the end of the turn."""
+        """Send messages without files; with `at_once` now, not at the end of the loop iteration."""
 
     def send_snapshot(self, message: Message) -> None:
         """Send the present state with this message."""
@@ -77,7 +77,7 @@ class Owner(Protocol):
         """Replace the state by the received one."""
 
     def failed(self, error: BaseException) -> None:
-        """The member has failed and must stop."""
+        """Stop the member, which has failed."""
 
 
 class RaftDriver:
@@ -92,7 +92,7 @@ class RaftDriver:
         self._unsaved: list[records.Record] = []
         #: Readys that have not been reported to Raft as durable yet.
         self._unconfirmed: deque[Ready] = deque()
-        #: A small write that is synced in the next turn of the loop, with its number.
+        #: A small write that is synced in the next loop iteration, with its number.
         self._held: tuple[list[records.Record], int] | None = None
         self._installing: asyncio.Task[None] | None = None
         self._stopped = False
@@ -176,7 +176,7 @@ class RaftDriver:
         self.process()
 
     def _save(self, ready: Ready, *, quick: bool) -> None:
-        """Have the log make it durable; a quick one is synced by the loop, which saves time."""
+        """Write a Ready to the log; a quick write is synced on the loop, which cuts latency."""
         self._unconfirmed.append(ready)
         for entry in ready.entries:
             self._unsaved.append(
@@ -194,7 +194,7 @@ class RaftDriver:
         self._submit_held()
         if not quick:
             self._submit(batch, number)
-        elif ready.messages:  # which leave at the end of this turn
+        elif ready.messages:  # which leave at the end of this loop iteration
             self._held = batch, number
             self._loop.call_soon(self._write_held)
         elif self._log.commit_now(batch):

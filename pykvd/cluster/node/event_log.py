@@ -69,7 +69,7 @@ class EventLog:
         self._clock = clock
         self._time_ns = time_ns
         self._known: dict[int, str] = {member_id: ""}
-        # By unreachable member: since when, on the clock.
+        # When each unreachable member went missing, by `clock`.
         self._missing: dict[int, float] = {}
         self._waiting, self._lost = _Lasting(), _Lasting()
         self._catching_up = _Lasting()
@@ -92,7 +92,7 @@ class EventLog:
         if member:
             urls = member.peer_urls
             if member.name:
-                self._names.update(dict.fromkeys(urls, member.name))  # for one that replaces it
+                self._names.update(dict.fromkeys(urls, member.name))  # for its replacement
             told = member.name or next((self._names[u] for u in urls if u in self._names), "")
             self._known[member_id] = told or next(iter(urls), "")
         return self._known.get(member_id, "")
@@ -191,7 +191,7 @@ def _failure(member: Member, network: Network) -> str:
 
 
 class _Lasting:
-    """A state that the log mentions again after twice the time, and at least every ten minutes."""
+    """A lasting state, logged again at doubling intervals of at most ten minutes."""
 
     def __init__(self) -> None:
         self.told = False

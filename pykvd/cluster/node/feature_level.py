@@ -27,7 +27,7 @@ def random_identity(rng: Random) -> str:
 
 
 class FeatureLevel:
-    """The level of one member. It keeps the cluster's level where it is if it `holds`."""
+    """The feature level of one member. With `holds` it keeps the cluster's level from rising."""
 
     def __init__(
         self,
@@ -64,7 +64,7 @@ class FeatureLevel:
         return member is not None and member.started
 
     def announcement(self, to: int) -> Announcement:
-        """What this member tells the member `to`."""
+        """Return this member's announcement for the member `to`."""
         state = self._state
         return Announcement(
             level=state.level,

@@ -21,7 +21,7 @@ from pykvd.raft import Role
 if TYPE_CHECKING:
     from pykvd.cluster.node.node import Node
 
-#: The kind of the call to the leader, and its answer: its `_first_in_term`, and its revision.
+#: The peer call to the leader; it answers with its `_first_in_term` and its revision.
 REVISION = "revision"
 _ANSWER = Struct(">Qq")
 #: Seconds between two such calls.
@@ -29,7 +29,7 @@ POLL_S = 0.01
 
 
 class LargeWrites:
-    """One member's part in this."""
+    """Holds back a large write until the leader has shown it, and serves reads meanwhile."""
 
     def __init__(self, node: Node) -> None:
         self._node = node
@@ -67,7 +67,7 @@ class LargeWrites:
         return self._is_free
 
     def attend(self) -> None:
-        """Answer reads, or ask the leader; call it after every turn in which a write has paused."""
+        """Answer reads or ask the leader; call it after each loop iteration that paused a write."""
         if not self._node.applier.in_large_write:
             return
         if self._first_in_term == self._applying.term:
@@ -105,6 +105,6 @@ class LargeWrites:
             self._reads.answer_early(reads)
 
     def stop(self) -> None:
-        """Stop asking."""
+        """Stop polling the leader."""
         if self._following:
             self._following.cancel()

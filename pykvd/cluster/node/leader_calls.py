@@ -12,7 +12,7 @@ if TYPE_CHECKING:
 
 
 class LeaderCalls:
-    """Takes calls to whichever member leads, this one included."""
+    """Routes peer calls to the current leader, which may be this member."""
 
     def __init__(self, node: Node) -> None:
         self._node = node
@@ -23,8 +23,8 @@ class LeaderCalls:
     async def ask(self, kind: str, payload: bytes, *, repeatable: bool = False) -> bytes:
         """Call the leader, and wait for one first if there is none. Raises RpcError.
 
-        A `repeatable` call goes to the next leader as soon as the lead moves: the earlier one may
-        never answer.
+        A `repeatable` call goes to the next leader as soon as leadership changes: the earlier
+        leader may never answer.
         """
         deadline = self._loop.time() + self._node.config.request_timeout
         while True:
@@ -43,7 +43,7 @@ class LeaderCalls:
                 attempt.reschedule(0)
 
     async def _attempt(self, kind: str, payload: bytes, deadline: float) -> bytes | None:
-        """The answer of the present leader; None if it has lost the lead."""
+        """Return the current leader's answer; None if it has lost leadership."""
         attempt = asyncio.timeout(None)
         try:
             async with attempt:

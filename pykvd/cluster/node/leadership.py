@@ -16,7 +16,7 @@ if TYPE_CHECKING:
     from pykvd.cluster.node.node import Node
     from pykvd.store.datadir.storage import Storage
 
-#: The kind of call that a member answers with its `Report`, as a JSON object.
+#: The peer call that a member answers with its `Report`, as a JSON object.
 REPORT = "report"
 #: The part of an election timeout that a member may take to answer.
 ANSWER_SHARE = 0.25
@@ -27,7 +27,7 @@ _log = get_logger("node")
 
 
 class Leadership:
-    """Keeps the lead with a member that is fit for it."""
+    """Keeps leadership with a member that is fit for it."""
 
     def __init__(self, node: Node, storage: Storage) -> None:
         self._node = node
@@ -41,7 +41,7 @@ class Leadership:
             node.log.sync_seconds,
             timeout,
         )
-        #: Set when this member is about to stop or leave: it must not be given the lead.
+        #: Set when this member is about to stop or leave: it must not be made leader.
         self.stopping = False
         self._loop = asyncio.get_running_loop()
         self._ticked = self._looked = self._loop.time()
@@ -71,7 +71,7 @@ class Leadership:
                 self._looked, self._looking = now, self._loop.create_task(self._look())
 
     def stop(self) -> None:
-        """Stop asking."""
+        """Stop collecting reports."""
         if self._looking:
             self._looking.cancel()
 

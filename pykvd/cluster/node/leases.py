@@ -17,7 +17,7 @@ from pykvd.store.overdue import Overdue
 
 #: Revokes that are proposed and not applied, at most: other commands wait behind them.
 EXPIRY_BATCH = 500
-#: Seconds between two looks for expired leases (etcd's figure).
+#: Seconds between two checks for expired leases (etcd's figure).
 EXPIRY_INTERVAL = 0.5
 CHECKPOINT_BATCH = 1000
 
@@ -70,7 +70,7 @@ class LeaseKeeper:
     def expire(self) -> None:
         """Propose to revoke each expired lease; each gets its own revision.
 
-        This is one step; more follow in later turns of the loop, and when revokes are applied.
+        This is one step; more follow in later loop iterations, and when revokes are applied.
         """
         lessor, now = self._lessor, self._now()
         if lessor.start_clocks():
@@ -104,7 +104,7 @@ class LeaseKeeper:
         self._revoking += 1
 
     def revoke_ended(self, lease_id: int, *, gone: bool) -> None:
-        """A revoke has its outcome; unless the lease is `gone`, it expires again later."""
+        """Handle a revoke's outcome; unless the lease is `gone`, it expires again later."""
         self._revoking -= 1
         if not gone:
             self._lessor.retry(lease_id, self._now() + self._retry_after)
@@ -163,7 +163,7 @@ class _Expiry(IgnoredOutcome):
         self._lease_id = lease_id
 
     def reply(self, message: bytes) -> None:  # noqa: ARG002
-        """The lease is revoked."""
+        """Report that the lease is revoked."""
         self._keeper.revoke_ended(self._lease_id, gone=True)
 
     def fail(self, code: int, message: str) -> None:  # noqa: ARG002

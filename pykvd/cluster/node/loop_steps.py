@@ -1,4 +1,4 @@
-"""Measures how long the event loop is held at a time, and logs the request behind a long step."""
+"""Measures how long the event loop is blocked, and logs the request behind a long step."""
 
 from collections import deque
 from collections.abc import Callable
@@ -14,7 +14,7 @@ from pykvd.store.apply.commands import Request
 NOTED_S: Final = 0.005
 #: No step should take longer.
 LONG_S: Final = 0.02
-#: The longest step is that of this many periods of this many seconds, and of the present one.
+#: The longest step is taken over the current period and the last PERIODS full ones.
 PERIODS: Final = 6
 PERIOD_S: Final = 10.0
 
@@ -22,9 +22,9 @@ _log = get_logger("node")
 
 
 class LoopSteps:
-    """The steps of one member, by the clock on the wall: waiting for a CPU or a disk counts.
+    """Times the loop's steps in elapsed time, so waiting for a CPU or a disk counts.
 
-    A step is logged if it takes more than `limit` seconds, of CPU time too.
+    A step is logged if both its elapsed time and its CPU time exceed `limit` seconds.
     """
 
     def __init__(self, limit: float, cpu_time: Callable[[], float] = thread_time) -> None:

@@ -7,11 +7,11 @@ from typing import NamedTuple
 
 
 class Machine(NamedTuple):
-    """Time of day and randomness; a simulation passes its own, so that runs can be repeated."""
+    """Clocks and randomness; a simulation passes its own, so that runs can be repeated."""
 
     #: Nanoseconds since the epoch.
     time_ns: Callable[[], int] = time.time_ns
-    #: Nanoseconds that have passed since some moment, whatever the time of day is set to.
+    #: Monotonic nanoseconds, which setting the wall clock does not affect.
     elapsed_ns: Callable[[], int] = time.monotonic_ns
     #: Measures how long work takes, in seconds.
     stopwatch: Callable[[], float] = time.perf_counter

@@ -28,7 +28,7 @@ class Network(Protocol):
     def send(self, messages: Sequence[Message], *, at_once: bool = False) -> None:
         """Send without waiting. Messages that cannot be delivered are lost, which Raft allows.
 
-        They leave at the end of the loop's turn, unless `at_once`; a COMMIT may wait a moment
+        They leave at the end of the loop iteration, unless `at_once`; a COMMIT may wait a moment
         longer.
         """
 

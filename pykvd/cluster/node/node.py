@@ -3,7 +3,7 @@
 All of it runs on the event loop; the log and the store each have a thread that does their disk
 work and posts completions back. The life of a command:
 
-1. `propose` gathers everything of one turn of the loop (`Proposals`) and makes it a raft entry.
+1. `propose` gathers the commands of one loop iteration (`Proposals`) into a raft entry.
 2. The `RaftDriver` gives the entry to the log's thread and to the other members.
 3. When a majority has it on disk, Raft commits it.
 4. The `ApplyQueue` runs the commands in order, answers their callers and feeds the watches; the
@@ -12,8 +12,8 @@ work and posts completions back. The life of a command:
 On a follower the entry travels to the leader and comes back committed: the same steps, and the
 member that made it answers.
 
-While entries are being synced, proposals wait and form the next entry: under load the batches
-grow, and neither syncs nor entries are made per request.
+While entries are being synced, proposals wait and form the next entry: under load the batches grow,
+and neither syncs nor entries are made per request.
 """
 
 import asyncio
@@ -120,7 +120,7 @@ class Node(NodeParts):
         #: Whether a hand-over of leadership failed while this member was stopping.
         self._deserted = False
         self._timers: list[asyncio.TimerHandle] = []
-        #: Handlers of other members' calls, by kind.
+        #: Handlers of peer calls, by kind.
         self.answers: dict[str, Callable[[bytes], Awaitable[bytes]]] = {}
         self._loop = asyncio.get_running_loop()
         self._on_failure = on_failure
@@ -265,7 +265,7 @@ class Node(NodeParts):
             return
         try:
             async with asyncio.timeout(None if self._alone else HAND_OVER_S):
-                # The checkpoint passes a backlog, which no other member could take over.
+                # The checkpoint overtakes the backlog, which no other member could take over.
                 while self._alone and self.proposals.queued:  # noqa: ASYNC110 - seldom, and short
                     await asyncio.sleep(self.config.heartbeat_interval / 10)
                 # Once this is applied, so is everything that was proposed before it.
@@ -307,7 +307,7 @@ class Node(NodeParts):
 
     @property
     def corruption(self) -> str:
-        """What is known to be wrong with the data that this member runs on with; else empty."""
+        """Describe known corruption of the data that this member still runs on; else empty."""
         accused = (self.member_id, rpc.CORRUPT) in self.applier.alarms
         return self.store.backend.altered or ("the alarm CORRUPT names this member" * accused)
 
@@ -350,7 +350,7 @@ class Node(NodeParts):
             raise RpcError(Code.FAILED_PRECONDITION, text)
 
     def announcement(self, to: int) -> Announcement:
-        """What this member tells another about level and identity (PeerHandler)."""
+        """Return this member's feature level and identity for a peer (PeerHandler)."""
         return self.feature_level.announcement(to)
 
     # Reads
@@ -445,11 +445,11 @@ class Node(NodeParts):
         self.driver.process()
 
     def unreachable(self, peer_id: int) -> None:
-        """Messages to a member were probably lost."""
+        """Tell Raft that messages to a member were probably lost."""
         self.raft.report_unreachable(peer_id)
 
     def snapshot_sent(self, peer_id: int, ok: bool) -> None:
-        """Sending a snapshot has succeeded or failed."""
+        """Handle the outcome of sending a snapshot."""
         self.snapshot_transfer.ended(peer_id, ok=ok)
 
     def report_snapshot(self, peer_id: int, ok: bool) -> None:
@@ -466,10 +466,10 @@ class Node(NodeParts):
         await self.driver.settled()
 
     async def forwarded(self, kind: str, payload: bytes) -> bytes:
-        """Answer another member's call. Raises RpcError."""
+        """Answer a peer call. Raises RpcError."""
         answer = self.answers.get(kind)
         if answer is None:
-            raise RpcError(Code.UNIMPLEMENTED, f"pykvd: unknown question {kind}")
+            raise RpcError(Code.UNIMPLEMENTED, f"pykvd: unknown peer call {kind}")
         return await answer(payload)
 
     def name_of(self, member_id: int) -> str:
@@ -477,7 +477,7 @@ class Node(NodeParts):
         return self.event_log.name_of(member_id)
 
     def members(self) -> list[bytes]:
-        """The members, encoded, for one that wants to join."""
+        """Return the encoded members, for a member that wants to join."""
         return [member.encode() for member in self.membership.in_order()]
 
     def removed_from_cluster(self) -> None:
@@ -545,7 +545,7 @@ class Node(NodeParts):
         self.recent.look(self._loop.time())
 
     def term_changed(self, term: int) -> None:
-        """A new term has begun."""
+        """Handle the start of a new term."""
         self._term_began = self._loop.time()
         self.header.set_term(term)
 
@@ -569,7 +569,7 @@ class Node(NodeParts):
             self.proposals.drop_leader_proposals()
 
     def reads_confirmed(self, states: Sequence[ReadState]) -> None:
-        """Reads may run once their index is applied."""
+        """Run these reads once their index is applied."""
         self.reads.confirm(states)
 
     def turn_done(self) -> None:
@@ -584,11 +584,11 @@ class Node(NodeParts):
             self.feature_level.check()
 
     def apply(self, entries: Sequence[Entry]) -> None:
-        """Apply committed entries, now or in the next turns of the loop (Owner)."""
+        """Apply committed entries, now or in the next loop iterations (Owner)."""
         self.applying.add(entries)
 
     def applied(self, entry: Entry) -> None:
-        """An entry is applied whole (EntryOwner)."""
+        """Handle a fully applied entry (EntryOwner)."""
         self.raft.applied_to(entry.index)
         self.committer.applied(entry.index, entry.term)
 

@@ -65,7 +65,7 @@ class NodeParts:
     ) -> None:
         """Build the parts of the member in `storage`; the state machine has read its small tables.
 
-        Raises what reading a damaged store raises.
+        Errors from reading a corrupt store propagate.
         """
         clock = asyncio.get_running_loop().time
         member_id = storage.identity.member_id

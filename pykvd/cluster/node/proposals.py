@@ -1,4 +1,4 @@
-"""Proposals: batched into one raft entry per turn of the loop, and answered when it is applied.
+"""Proposals: batched into one raft entry per loop iteration, and answered when it is applied.
 
 While everything that waits fits into one entry, no client is identified. Otherwise the commands go
 through the `Backlog`, where clients take turns.
@@ -72,14 +72,15 @@ class InFlightBatch(NamedTuple):
     sent: float
     """When Raft was given the batch."""
     term: int
-    """Of the leader that Raft gave it to."""
+    """The term of the leader that Raft gave it to."""
     proposals: list[Proposal]
 
 
 class Proposals:
     """Proposals that are not applied yet. Each is answered within `timeout` seconds.
 
-    `hold` is as for `Backlog`. While `store_lags()`, one small entry is proposed at each tick.
+    `hold` stops or resumes reading a connection (`Backlog`). While `store_lags()`, one small entry
+    is proposed at each tick.
     """
 
     def __init__(
@@ -182,7 +183,7 @@ class Proposals:
         return await responder.future
 
     def arm(self) -> None:
-        """Propose the gathered commands at the end of this turn of the loop."""
+        """Propose the gathered commands at the end of this loop iteration."""
         if not self._flush_armed and (self._batch or self.backlog.cost or self._again):
             self._flush_armed = True
             self._loop.call_soon(self._flush)

@@ -18,7 +18,7 @@ _log = get_logger("quota")
 
 
 class QuotaKeeper:
-    """Keeps one QUOTA_COUNT in flight while there are keys to count; it is that one's responder."""
+    """Keeps one QUOTA_COUNT in flight while there are keys to count, and acts as its responder."""
 
     done = False
 

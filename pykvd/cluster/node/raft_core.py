@@ -52,24 +52,24 @@ class _RaftLog:
         self._repeats = Repeats()
 
     def debug(self, msg: str, /, *args: object) -> None:
-        """Frequent steps."""
+        """Log a frequent step."""
         if self._log.enabled(logging.DEBUG):
             self._log.debug(self._text(msg, args))
 
     def info(self, msg: str, /, *args: object) -> None:
-        """Changes of role, term, leader, membership."""
+        """Log a change of role, term, leader or membership."""
         text = self._text(msg, args)
         if self._repeats.wants(text):
             self._log.info(text)
 
     def warning(self, msg: str, /, *args: object) -> None:
-        """Refusals and lost peers."""
+        """Log a refusal or a lost peer."""
         text = self._text(msg, args)
         if self._repeats.wants(text):
             self._log.warn(text)
 
     def _text(self, msg: str, args: tuple[object, ...]) -> str:
-        """The message; `%x` stands for members."""
+        """Format a message; `%x` stands for a member."""
         values = iter(args)
 
         def filled(match: re.Match[str]) -> str:

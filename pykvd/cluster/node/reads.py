@@ -91,7 +91,7 @@ class ReadQueue:
         self._process()
 
     def confirm(self, states: Sequence[ReadState]) -> None:
-        """Take Raft's answers: reads may run once the index in them is applied."""
+        """Record Raft's ReadIndex answers: reads may run once the index in them is applied."""
         self._confirmed += states
         if states and int.from_bytes(states[-1].context, "big") == self._context:
             self._patient_until = 0.0

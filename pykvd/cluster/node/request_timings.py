@@ -38,10 +38,10 @@ def operation(command: Command) -> str:
 
 
 class RequestTimings:
-    """Durations of one member's applies and reads, in seconds.
+    """Latencies of one member's applies and reads, in seconds.
 
     `apply_limit` is for applying one command (or the Puts of a batch), `request_limit` for a
-    request from arrival to answer; `clock` is the loop's, as for the times of flights.
+    request from arrival to answer; `clock` is the loop's, like the times in `InFlightBatch`.
     """
 
     def __init__(
@@ -56,7 +56,8 @@ class RequestTimings:
         self.loop_steps = LoopSteps(apply_limit)
         #: Gives the user of a call; the services replace it.
         self.user_of: Callable[[Sender], str] = _no_user
-        #: Gets a command of each client that had long ones in a batch, and their mean seconds.
+        #: Called for each client with long commands in a batch: one of them, and their mean
+        #: seconds.
         self.charge: Callable[[Proposal, float], None] = _ignore
         #: The long commands of the batch that is being applied: seconds, and size of the response.
         self._long: list[tuple[Command, Request, float, int]] = []
@@ -204,7 +205,7 @@ class RequestTimings:
                 self.usage.add(each.peer, _user(each), first_key(each.request), seconds=share)
 
     def steps_of(self, call: object, seconds: float) -> dict[str, float] | None:
-        """Where the `seconds` of a call went, if it is a write of the last slow batch."""
+        """Break down the `seconds` of a call, if it is a write of the last slow batch."""
         calls, replicating, applying = self._late
         if call not in calls:
             return None
@@ -251,7 +252,7 @@ class RequestTimings:
     def counted(
         self, call: Sender, request: Request, steps: Generator[T, None, R]
     ) -> Generator[T, None, R]:
-        """The steps of a long read; samples of the load count the time of each."""
+        """Wrap the steps of a long read so that samples of the load count the time of each."""
         while True:
             started = perf_counter()
             try:

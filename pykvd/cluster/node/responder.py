@@ -18,13 +18,13 @@ class Waiting(Protocol):
 
 
 class Responder(Waiting, Protocol):
-    """Takes the outcome of a command; calls of the transport implement it."""
+    """Receives the outcome of a command; calls of the transport implement it."""
 
     def reply(self, message: bytes) -> None:
-        """Take the serialized response."""
+        """Receive the serialized response."""
 
     def fail(self, code: int, message: str) -> None:
-        """Take an error: a refusal, or (Unavailable, DeadlineExceeded) an unknown outcome."""
+        """Receive an error: a refusal, or (Unavailable, DeadlineExceeded) an unknown outcome."""
 
 
 def refuse(responder: Responder, code: int, text: str) -> None:
@@ -60,15 +60,15 @@ class FutureResponder:
 
 
 class IgnoredOutcome:
-    """Ignores the outcome of a command that the server itself wants."""
+    """Ignores the outcome of a command that the server itself proposes."""
 
     done = False
 
     def reply(self, message: bytes) -> None:
-        """Ignore it."""
+        """Discard the response."""
 
     def fail(self, code: int, message: str) -> None:
-        """Ignore it."""
+        """Discard the error."""
 
 
 IGNORED = IgnoredOutcome()

@@ -6,7 +6,7 @@ from typing import Final, NamedTuple
 
 from pykvd.common.logs import get_logger
 
-#: Lines in one second: about one connection, so that it cannot crowd out the others, and in all.
+#: Log lines per second for one connection, so that it cannot crowd out the others, and in all.
 LINES_PER_CLIENT: Final = 10
 LINES_PER_SECOND: Final = 100
 #: Slow requests that a member remembers.

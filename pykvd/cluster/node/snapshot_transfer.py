@@ -1,4 +1,4 @@
-"""Snapshots between members: the store's state, streamed to one, received and put in place."""
+"""Snapshots between members: streams the store's state to a peer, installs a received one."""
 
 import asyncio
 from collections.abc import Callable

@@ -94,7 +94,7 @@ def _load(before: Sequence[int], after: Sequence[int]) -> Load:
 
 
 def _below(counts: Sequence[int], wanted: float) -> float:
-    """The bound below which `wanted` observations are; 0 if there are none."""
+    """Return the bucket bound that covers `wanted` observations; 0 if there are none."""
     if not wanted:
         return 0.0
     bounds = (*DISK_BOUNDS, 2 * DISK_BOUNDS[-1])

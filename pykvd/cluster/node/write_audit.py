@@ -23,7 +23,7 @@ class WriteAudit:
         self._changes: deque[tuple[int, Events]] = deque()
 
     def changed(self, revision: int, events: Events) -> None:
-        """Take the changes of a revision (`Applier.listeners`)."""
+        """Collect the changes of a revision (`Applier.listeners`)."""
         self._changes.append((revision, events))
 
     def applied(

@@ -96,12 +96,12 @@ class Channel(asyncio.Protocol):
         self._wake()
 
     def send_now(self, call: Call, message: bytes) -> None:
-        """Send one message of a call without waiting for the end of the loop's turn."""
+        """Send one message of a call without waiting for the end of the loop iteration."""
         self._connection.send(call, message)
         self.flush()
 
     def take(self, call: Call) -> bytes:
-        """The oldest message of a call, of which there must be one."""
+        """Remove and return the oldest received message of a call; there must be one."""
         message = self._connection.take(call)
         self._wake()
         return message
@@ -137,9 +137,9 @@ class Channel(asyncio.Protocol):
         return call.messages[0]
 
     def flush(self) -> None:
-        """Write pending output now instead of at the end of the loop's turn."""
+        """Write pending output now instead of at the end of the loop iteration."""
         out = self._connection.take_output()
-        # uvloop raises for a write to a closed transport, and reports the loss only a turn later.
+        # uvloop raises for a write to a closed transport, and reports the loss an iteration later.
         if out and not (self.lost.done() or self._transport.is_closing()):
             self._transport.write(b"".join(out))
         if self._connection.closed:
@@ -170,7 +170,7 @@ class Channel(asyncio.Protocol):
     # asyncio.Protocol.
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """Set socket options and greet the server."""
+        """Set socket options and send the HTTP/2 preface."""
         self._transport = cast(asyncio.Transport, transport)
         sock: socket.socket | None = transport.get_extra_info("socket")
         if sock is not None and sock.family != socket.AF_UNIX:
@@ -192,16 +192,16 @@ class Channel(asyncio.Protocol):
         self.flush()
 
     def pause_writing(self) -> None:
-        """The socket is full."""
+        """Stop writing: the socket's buffer is full."""
         self._connection.set_writable(False)
 
     def resume_writing(self) -> None:
-        """The socket has room."""
+        """Resume writing: the socket's buffer has room."""
         self._connection.set_writable(True)
         self._wake()
 
     def connection_lost(self, exc: Exception | None) -> None:
-        """All streams end."""
+        """End all streams."""
         for timer in (self._timer, self._cut):
             if timer is not None:
                 timer.cancel()

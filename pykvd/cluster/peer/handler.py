@@ -24,7 +24,7 @@ class PeerHandler(Protocol):
     """
 
     def receive(self, messages: Sequence[Message]) -> None:
-        """A batch of raft messages, all from one member and in the order of sending."""
+        """Handle a batch of raft messages, all from one member and in the order of sending."""
 
     def unreachable(self, peer_id: int) -> None:
         """Messages to this member were probably lost."""
@@ -51,9 +51,9 @@ class PeerHandler(Protocol):
         ...
 
     def announcement(self, to: int) -> Announcement:
-        """What this member tells the member `to`; by it senders are accepted or refused."""
+        """Return this member's announcement for `to`; senders are checked against it too."""
         ...
 
     def members(self) -> Sequence[bytes]:
-        """The members, each as `Member.encode()` has it, for one that wants to join."""
+        """Return the encoded members (`Member.encode`), for a member that wants to join."""
         ...

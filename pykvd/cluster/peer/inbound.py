@@ -29,7 +29,7 @@ _log = get_logger("peer")
 
 
 class PeerValidator:
-    """Checks the greetings of senders."""
+    """Checks the handshakes of senders."""
 
     def __init__(
         self,
@@ -45,7 +45,7 @@ class PeerValidator:
         self._refused: dict[int, str] = {}
 
     def check(self, metadata: Mapping[str, str | bytes]) -> wire.Handshake:
-        """Return the greeting of an accepted sender; raises RpcError to refuse it."""
+        """Return the handshake of an accepted sender; raises RpcError to refuse it."""
         handshake = wire.Handshake.parse(metadata)
         try:
             self._check(handshake)
@@ -61,8 +61,8 @@ class PeerValidator:
         if handshake.to != self._member_id:
             raise RpcError(
                 Code.FAILED_PRECONDITION,
-                f"etcdserver: member ID mismatch: this is {self._member_id:x}, "
-                f"not {handshake.to:x}",
+                "etcdserver: member ID mismatch: "
+                f"this is {self._member_id:x}, not {handshake.to:x}",
             )
         own = self._handler.announcement(handshake.sender)
         # In another cluster the same id is another member, which was not removed.
@@ -115,7 +115,7 @@ class Inbox:
         """Invalid batches, by sender."""
 
     def open(self, stream: Stream) -> MessageReceiver:
-        """A `StreamHandler`."""
+        """Accept a stream of raft messages (`StreamHandler`)."""
         handshake = self._validator.check(stream.metadata)
         self._welcome(handshake)
         receiver = MessageReceiver(self, stream, handshake)
@@ -124,7 +124,7 @@ class Inbox:
         return receiver
 
     def forget(self, receiver: MessageReceiver) -> None:
-        """A stream is over."""
+        """Remove a stream that has ended."""
         self._streams.pop(receiver, None)
         if all(each.sender != receiver.sender for each in self._streams):
             self._left(receiver.sender)
@@ -157,11 +157,11 @@ class Inbox:
             try:
                 self._validator.check_announcement(receiver.sender, receiver.announcement)
             except RpcError as error:
-                # Not as a refusal: the sender may have changed too, and shall greet again soon.
+                # Not as a refusal: the sender may have changed too, and should reconnect soon.
                 receiver.finish(Code.UNAVAILABLE, error.message)
 
     def expel(self, member_id: int) -> None:
-        """End the open streams of a removed member with that error."""
+        """End the open streams of a removed member, with the error that says so."""
         for receiver in [each for each in self._streams if each.sender == member_id]:
             receiver.finish(Code.PERMISSION_DENIED, REMOVED_TEXT)
 
@@ -181,18 +181,18 @@ class MessageReceiver:
         self.announcement = handshake.announcement
 
     def message_received(self, message: bytes) -> None:
-        """A batch."""
+        """Decode a batch and deliver it."""
         try:
             self._inbox.deliver(self.sender, message)
         except RpcError as error:
             self.finish(error.code, error.message)
 
     def half_closed(self) -> None:
-        """The sender is done."""
+        """End the stream: the sender is done."""
         self.finish(Code.OK, "")
 
     def closed(self) -> None:
-        """The connection to the sender is lost."""
+        """Forget the stream: the connection to the sender is lost."""
         self._inbox.forget(self)
 
     def writable(self) -> None:
@@ -214,7 +214,7 @@ class CallServer:
         self._tasks: set[asyncio.Task[None]] = set()
 
     def serve(self, call: Call, request: bytes) -> None:
-        """A `UnaryHandler`."""
+        """Serve a peer call (`UnaryHandler`)."""
         self._validator.check(call.metadata)
         try:
             kind, payload = wire.decode_call(request)

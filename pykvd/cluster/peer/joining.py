@@ -24,10 +24,10 @@ async def fetch_members(
     limits: PeerLimits | None = None,
     tls: TlsClient | None = None,
 ) -> tuple[int, list[bytes]]:
-    """The cluster id and the members, as `Member.encode()` has them, from the first peer to answer.
+    """Fetch the cluster id and the encoded members (`Member.encode`) from the first peer to answer.
 
-    Each gets an equal share of the remaining `timeout` seconds. Raises RpcError UNAVAILABLE with
-    the error of each URL.
+    Each peer gets an equal share of the remaining `timeout` seconds. Raises RpcError UNAVAILABLE
+    with the error of each URL.
     """
     loop = asyncio.get_running_loop()
     deadline = loop.time() + timeout

@@ -13,7 +13,7 @@ class PeerLimits:
     max_message_bytes: int = MAX_REQUEST_BYTES + PEER_OVERHEAD_BYTES
     """One gRPC message. A raft message cannot be cut, and an append holds at least one entry."""
     max_batch_bytes: int = 1 << 20
-    """Raft messages of one turn of the loop travel as one gRPC message up to about this size."""
+    """Raft messages of one loop iteration travel as one gRPC message up to about this size."""
     queue_bytes: int = MAX_REQUEST_BYTES + (32 << 20)
     """Bytes of raft messages queued for one peer; above it the oldest are dropped, those that Raft
     repeats first. A single larger message is allowed."""
@@ -33,11 +33,11 @@ class PeerLimits:
     max_connections: int = 1024
     """Open connections of the peer listener; members need two or three each."""
     connect_timeout: float = 2.0
-    """Time from connecting to the answer on the first stream."""
+    """Timeout from connecting to the answer on the first stream."""
     keepalive_interval: float = 2.0
     """Silence after which a PING asks whether the peer is still there."""
     keepalive_timeout: float = 3.0
-    """Wait for its answer; then the connection counts as lost (half-open peers)."""
+    """Timeout for the PING's answer; then the connection counts as lost (half-open peers)."""
     close_timeout: float = 0.3
     """Time for a peer to take the remaining output when this member disconnects."""
     backoff_min: float = 0.1

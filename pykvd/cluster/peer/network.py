@@ -76,7 +76,7 @@ class PeerNetwork:
         self.cluster_id = cluster_id
         self.limits = limits or PeerLimits()
         self.removed: set[int] = set()
-        """Removed members: they only get that error. The owner updates the set."""
+        """Removed members, whose requests are all refused as such. The owner updates the set."""
         self.snapshot_seconds = Histogram(exponential(0.1, 2, 10))
         """How long sending a snapshot took, installing it included."""
         self._handler = handler
@@ -102,7 +102,7 @@ class PeerNetwork:
         self._receiver = SnapshotReceiver(scratch, self._validator, handler, self.limits)
         self.snapshot_fsync_seconds = self._receiver.fsync_seconds
         self.snapshot_save_seconds = self._receiver.save_seconds
-        """Of the files of received snapshots."""
+        """How long saving a received snapshot took."""
         self._tasks: set[asyncio.Task[None]] = set()
 
     # The listener.
@@ -127,7 +127,7 @@ class PeerNetwork:
         return wire.encode_members(self.cluster_id, members)
 
     def _as_reached(self, member: Member) -> Member:
-        """A member with the URLs at which it is now, as far as this one knows."""
+        """Return a member with its current URLs, as far as this member knows them."""
         if member.id == self.member_id:
             return member._replace(peer_urls=self._advertised or member.peer_urls)
         if self.connected_since(member.id) is None:
@@ -191,11 +191,11 @@ class PeerNetwork:
         else:
             if handshake.sender in self._strangers:
                 peer.set_urls(handshake.urls)
-            peer.greeted_urls = handshake.urls
+            peer.handshake_urls = handshake.urls
             peer.retry_now()
 
     def _left(self, sender: int) -> None:
-        """A sender's last stream is over."""
+        """Handle the end of a sender's last stream."""
         if sender in self._strangers:
             self.remove_peer(sender)
 
@@ -219,11 +219,11 @@ class PeerNetwork:
     # Messages.
 
     def send(self, messages: Sequence[Message], *, at_once: bool = False) -> None:
-        """Send raft messages, those of one turn of the loop to one member together.
+        """Send raft messages; those of one loop iteration to one member travel together.
 
         Never blocks. A COMMIT waits a little for an append, unless `flush_now` is called. With
-        `at_once` nothing waits for the end of the turn. Messages to unknown members are dropped.
-        Raises ValueError for SNAPSHOT messages, which `send_snapshot` takes.
+        `at_once` nothing waits for the end of the iteration. Messages to unknown members are
+        dropped. Raises ValueError for SNAPSHOT messages, which `send_snapshot` takes.
         """
         for message in messages:
             if message.kind is MessageKind.SNAPSHOT:
@@ -304,7 +304,7 @@ class PeerNetwork:
             self._told_removed = True
             self._handler.removed_from_cluster()
 
-    # The end.
+    # Cleanup.
 
     def _spawn(self, work: Coroutine[None, None, None], name: str) -> None:
         task = self._loop.create_task(work, name=name)
@@ -312,7 +312,7 @@ class PeerNetwork:
         task.add_done_callback(self._tasks.discard)
 
     async def caught_up(self) -> None:
-        """The member has all that was committed: an unfinished snapshot is of no use any more."""
+        """Delete an unfinished snapshot: the member has caught up without it."""
         await self._receiver.forget_unfinished()
 
     async def close(self) -> None:

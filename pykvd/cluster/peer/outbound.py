@@ -43,8 +43,8 @@ class Peer:
         self._context = context
         self.member_id = member_id
         self.urls = tuple(urls)
-        #: Where it may have moved: as its greeting says, and as other members say.
-        self.greeted_urls: tuple[str, ...] = ()
+        #: URLs that it may have moved to: from its handshake, and from other members.
+        self.handshake_urls: tuple[str, ...] = ()
         self.hinted_urls: tuple[str, ...] = ()
         #: The URL of the last connection.
         self.url = ""
@@ -76,7 +76,7 @@ class Peer:
     # Sending.
 
     def enqueue(self, message: Message, *, at_once: bool = False) -> None:
-        """Send a message now, or at the end of this turn; a COMMIT then within `PATIENCE`."""
+        """Send a message now, or at the end of this loop iteration; a COMMIT within `PATIENCE`."""
         self._dropped += self._queue.push(message)
         if at_once:
             self.flush()
@@ -86,7 +86,7 @@ class Peer:
             self._patience = self._loop.call_later(PATIENCE, self.flush)
 
     def _flush_soon(self) -> None:
-        """Send what is queued at the end of this turn of the loop."""
+        """Send what is queued at the end of this loop iteration."""
         if not self._flush_armed:
             self._flush_armed = True
             self._loop.call_soon(self._flush_later)
@@ -149,7 +149,7 @@ class Peer:
     @property
     def all_urls(self) -> list[str]:
         """The URLs to try. The recorded ones come first: a copy of a member cannot displace it."""
-        return list(dict.fromkeys((*self.urls, *self.greeted_urls, *self.hinted_urls)))
+        return list(dict.fromkeys((*self.urls, *self.handshake_urls, *self.hinted_urls)))
 
     def retry_now(self) -> None:
         """The peer seems to be alive: connect now instead of after the pause."""
@@ -157,14 +157,14 @@ class Peer:
             self._retry.set()
 
     def repeat_handshake(self) -> None:
-        """Continue on a stream with the present greeting; no message is lost if it is accepted."""
+        """Switch to a stream with the current handshake; no message is lost if it is accepted."""
         channel, old = self._channel, self._stream
         if channel is None or old is None:
             return
         try:
             stream = channel.open(wire.STREAM, self._context.handshake(self.member_id).metadata())
         except RpcError:
-            return  # the connection is ending, and the next one has the new greeting
+            return  # the connection is ending, and the next one has the new handshake
         self._use(channel, stream)
         old.changed = no_listener
         channel.send(old, wire.encode_batch(()), last=True)
@@ -235,7 +235,7 @@ class Peer:
         return False
 
     async def _open_stream(self, channel: Channel) -> None:
-        """Greet the peer and wait for its answer."""
+        """Send the handshake and wait for the peer's answer."""
         handshake = self._context.handshake(self.member_id)
         stream = channel.open(wire.STREAM, handshake.metadata())
         answered = asyncio.Event()
@@ -287,7 +287,7 @@ class Peer:
         self._context.unreachable(self.member_id)
 
     def _stream_changed(self, channel: Channel, stream: Call) -> None:
-        """The stream can take messages again, or has ended.
+        """Handle a stream that is writable again, or has ended.
 
         Peers send no messages on it.
         """

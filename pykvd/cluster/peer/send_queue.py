@@ -18,7 +18,7 @@ ENTRY_BYTES: Final = 21
 REPEATED: Final = frozenset({MessageKind.APPEND, MessageKind.COMMIT, MessageKind.HEARTBEAT})
 """Kinds that a leader repeats by itself; they are dropped first."""
 HEARTBEATS: Final = frozenset({MessageKind.HEARTBEAT, MessageKind.HEARTBEAT_RESPONSE})
-"""Kinds that pass the others when more than `PASS_BYTES` wait: leadership depends on them."""
+"""Kinds that overtake the others when more than `PASS_BYTES` wait: leadership depends on them."""
 PASS_BYTES: Final = 64 << 10
 _COMMITTING: Final = frozenset({MessageKind.APPEND, MessageKind.COMMIT})
 

@@ -64,7 +64,7 @@ class SnapshotReceiver:
         """How long receiving and syncing whole files took."""
 
     async def serve(self, stream: AsyncStream) -> None:
-        """A coroutine for `async_stream`."""
+        """Receive one snapshot and have it installed (a coroutine for `async_stream`)."""
         handshake = self._validator.check(stream.metadata)
         stream.send_headers()
         offer = _expect_offer(await stream.recv(), handshake.sender)

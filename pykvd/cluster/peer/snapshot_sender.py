@@ -47,7 +47,7 @@ class SnapshotSender:
         self._confirmed = 0
 
     async def run(self) -> None:
-        """Send it. Raises RpcError when it was given up, OSError when it cannot be read."""
+        """Send the snapshot. Raises RpcError if it is given up, OSError if it cannot be read."""
         totals = self._peer.totals
         try:
             offer = self._make_offer()
@@ -153,9 +153,10 @@ class _Transfer:
         self._channel.send(self._call, message, last=last)
 
     async def until(self, condition: Callable[[], bool], patience: float | None) -> None:
-        """Wait for the condition or a good end.
+        """Wait until the condition holds or the stream ends with OK.
 
-        Raises RpcError for a bad end, TimeoutError when nothing happens for `patience` seconds.
+        Raises RpcError for any other status, TimeoutError when nothing happens for `patience`
+        seconds.
         """
         call = self._call
         while call.code is None and not condition():
@@ -176,7 +177,7 @@ class _Transfer:
                 return
 
     def _progress(self, offset: int) -> None:
-        """Take the offset to resume from, or a report of progress."""
+        """Handle the offset to resume from, or a report of progress."""
         if self.resume is None:
             self.resume = offset
         self._confirm(offset)

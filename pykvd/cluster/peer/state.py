@@ -1,4 +1,4 @@
-"""What the senders to peers are given, and what they report."""
+"""The context that the senders to peers share, and their statistics."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ class PeerContext:
     limits: PeerLimits
     rng: random.Random
     handshake: Callable[[int], wire.Handshake]
-    """The greeting for the member with this id."""
+    """Returns the handshake for the member with this id."""
     unreachable: Callable[[int], None]
     removed: Callable[[], None]
     """Called when a peer reports that this member was removed."""

@@ -143,13 +143,13 @@ def decode_admission(data: bytes) -> tuple[int, int, list[bytes]]:
     return _UINT64.unpack_from(data)[0], *decode_members(data[_UINT64.size :])
 
 
-# Who is speaking.
+# Handshakes.
 
 _SILENT: Final = Announcement()
 
 
 def announcement_headers(announcement: Announcement) -> list[tuple[str, str]]:
-    """As request headers. 0.1.0 and 0.2.0 read only the first, and refuse any level but 1."""
+    """Encode as headers. 0.1.0 and 0.2.0 read only the first, and refuse any level but 1."""
     flags = (announcement.holds, announcement.started, announcement.peer_started)
     states = [name for name, is_set in zip(_STATES, flags, strict=True) if is_set]
     return [
@@ -168,7 +168,7 @@ def parse_announcement(metadata: Mapping[str, str | bytes]) -> Announcement:
         level = int(metadata["pykvd-peer-version"])
         highest = int(metadata.get("pykvd-highest-level", level))
     except (KeyError, ValueError):
-        raise RpcError(Code.INVALID_ARGUMENT, "peer: malformed greeting") from None
+        raise RpcError(Code.INVALID_ARGUMENT, "peer: malformed handshake") from None
     identity = str(metadata.get("pykvd-identity", ""))
     return Announcement(level, highest, holds, identity, started, peer_started)
 
@@ -198,7 +198,7 @@ class Handshake:
 
     @classmethod
     def parse(cls, metadata: Mapping[str, str | bytes]) -> Handshake:
-        """Decode request headers. Raises RpcError INVALID_ARGUMENT if there is no greeting."""
+        """Decode request headers. Raises RpcError INVALID_ARGUMENT if there is no handshake."""
         try:
             return cls(
                 cluster_id=int(str(metadata["pykvd-cluster"]), 16),
@@ -208,7 +208,7 @@ class Handshake:
                 announcement=parse_announcement(metadata),
             )
         except (KeyError, ValueError):
-            raise RpcError(Code.INVALID_ARGUMENT, "peer: malformed greeting") from None
+            raise RpcError(Code.INVALID_ARGUMENT, "peer: malformed handshake") from None
 
 
 # Snapshots.
@@ -245,12 +245,12 @@ def encode_offer(offer: Offer) -> bytes:
 
 
 def encode_chunk(offset: int, data: bytes) -> bytes:
-    """A piece of the file at `offset`."""
+    """Encode a piece of the file at `offset`."""
     return _CHUNK.pack(_CHUNK_TAG, offset, crc32c(data)) + data
 
 
 def encode_digest(sha256: bytes) -> bytes:
-    """The end of a transfer."""
+    """Encode the last message of a transfer."""
     return _DIGEST_TAG + sha256
 
 
@@ -264,7 +264,7 @@ def decode_transfer(data: bytes) -> Offer | Chunk | Digest:
         _, offset, checksum = _CHUNK.unpack_from(data)
         piece = data[_CHUNK.size :]
         if crc32c(piece) != checksum:
-            raise RpcError(Code.DATA_LOSS, f"peer: snapshot chunk at {offset} is damaged")
+            raise RpcError(Code.DATA_LOSS, f"peer: snapshot chunk at {offset} is corrupt")
         return Chunk(offset, piece)
     if tag == _DIGEST_TAG and len(data) == 1 + DIGEST_BYTES:
         return Digest(data[1:])

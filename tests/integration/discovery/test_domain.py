@@ -98,7 +98,7 @@ def test_joining_waits_for_records_and_says_so(names: NameServer) -> None:
             member.spawn()
         reason = f'"{service}":"lookup {service}: no such host"'
         wait_until(lambda: reason in n1.log_text(), "the missing records to be told")
-        assert "waiting for a cluster to join or to found: 0 of 2 members" in n1.messages()
+        assert "waiting for a cluster to join or to bootstrap: 0 of 2 members" in n1.messages()
         enter(names, cluster, "_peer")
         n1.wait_ready()
         n2.wait_ready()

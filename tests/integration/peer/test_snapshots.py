@@ -285,7 +285,7 @@ def _offer(size: int) -> bytes:
         ),
         (
             [_offer(5), wire.encode_chunk(0, b"12345")[:-1] + b"6"],
-            "peer: snapshot chunk at 0 is damaged",
+            "peer: snapshot chunk at 0 is corrupt",
         ),
         ([_offer(5), _offer(5)], "peer: a snapshot has one offer"),
     ],

@@ -68,7 +68,7 @@ def test_damaged_messages_raise_nothing_else(data: st.DataObject) -> None:
         damaged[data.draw(st.integers(0, len(damaged) - 1))] = data.draw(st.integers(0, 255))
         # A changed first byte can make the offer a chunk, whose checksum is then wrong.
         is_chunk = encoded is offer and damaged[:1] == wire.encode_chunk(0, b"")[:1]
-        wrong_checksum = pytest.raises(RpcError, match="chunk at 0 is damaged")
+        wrong_checksum = pytest.raises(RpcError, match="chunk at 0 is corrupt")
         with wrong_checksum if is_chunk else contextlib.suppress(wire.WireError):
             decode(bytes(damaged))
 
