@@ -36,7 +36,7 @@ def if_available(host: str, port: int) -> Iterator[None]:
 
 
 def check_free(urls: Iterable[URL]) -> None:
-    """Raise OSError for an address that cannot be bound, before the start does anything else.
+    """Raise OSError for an address that cannot be bound; call it first at startup.
 
     Ports that the system picks, and unix sockets, are only checked when they are opened.
     """

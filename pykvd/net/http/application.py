@@ -68,7 +68,7 @@ class Application:
             exchange.respond(self._elsewhere(head))
 
     def _is_foreign(self, head: Head) -> bool:
-        """Whether a page that may not read the answers asks for a change.
+        """Whether this is a cross-origin write from a page that may not read the answers.
 
         Browsers send some requests before they look at the CORS headers, which then is too late.
         """
@@ -122,7 +122,7 @@ def _clean(path: str) -> str:
 
 
 def _moved(head: Head, path: str) -> Response:
-    """A redirection that keeps method and body: by 301 clients would repeat a POST as a GET."""
+    """Return a redirect that keeps method and body: after a 301 clients turn a POST into a GET."""
     location = quote(path) + (f"?{head.query}" if head.query else "")
     headers: Headers = (("Location", location),)
     if head.method not in {"GET", "HEAD"}:

@@ -39,10 +39,10 @@ async def fetch(
     tls: ssl.SSLContext,
     proxy: str = "",
 ) -> Page:
-    """Send a request and return the answer, after redirections. Raises WebError.
+    """Send a request and return the answer, following redirects. Raises WebError.
 
-    `proxy` is the URL of an HTTP proxy, `tls` verifies servers of https. There is no time limit,
-    because some answers take long.
+    `proxy` is the URL of an HTTP proxy, `tls` verifies https servers. There is no timeout, because
+    some answers take long.
     """
     for _ in range(MAX_REDIRECTS):
         try:
@@ -95,8 +95,8 @@ async def _connected(
     reader, writer = await asyncio.open_connection(first.hostname, port, ssl=secure)
     try:
         if proxy.hostname and url.scheme == "https":
-            place = f"{url.hostname}:{url.port or 443}"
-            writer.write(f"CONNECT {place} HTTP/1.1\r\nHost: {place}\r\n\r\n".encode())
+            address = f"{url.hostname}:{url.port or 443}"
+            writer.write(f"CONNECT {address} HTTP/1.1\r\nHost: {address}\r\n\r\n".encode())
             answer = await reader.readuntil(b"\r\n\r\n")
             if answer.split()[1:2] != [b"200"]:
                 raise ValueError(f"the proxy answered {answer.splitlines()[0]!r}")

@@ -29,10 +29,10 @@ class ConnectionOwner(Site, Protocol):
     time: Callable[[], float]
 
     def admit(self, connection: HttpConnection) -> None:
-        """Count a connection in."""
+        """Register a connection."""
 
     def forget(self, connection: HttpConnection) -> None:
-        """A connection is gone."""
+        """Remove a closed connection."""
 
 
 class HttpConnection(asyncio.Protocol):
@@ -74,7 +74,7 @@ class HttpConnection(asyncio.Protocol):
     # asyncio.Protocol.
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """Take the socket."""
+        """Register the new socket with the server."""
         self._transport = cast("asyncio.Transport", transport)
         self._transport.set_write_buffer_limits(
             high=self._limits.high_water, low=self._limits.low_water
@@ -112,7 +112,7 @@ class HttpConnection(asyncio.Protocol):
             self._refuse(BadRequestError(503, reason))
 
     def eof_received(self) -> bool:
-        """The client sends nothing more: answer its requests, but end streams."""
+        """Handle the client's half-close: answer its requests, but end streams."""
         self._half_closed = True
         exchange = self._exchange
         if not (self._busy or self._serving) or self._closing or self.secure:
@@ -124,14 +124,14 @@ class HttpConnection(asyncio.Protocol):
         return True
 
     def pause_writing(self) -> None:
-        """The client reads slowly."""
+        """Note that the client reads slowly."""
         self.congested = True
         self._server.budget.note(self)
         self._unsent_before = self.unsent
         self._set_deadline(self._limits.write_timeout)
 
     def resume_writing(self) -> None:
-        """The client has caught up."""
+        """Resume: the client has caught up."""
         self.congested = False
         if self._closing:
             return
@@ -295,7 +295,7 @@ class HttpConnection(asyncio.Protocol):
             self._reading_paused = False
             self._transport.resume_reading()
 
-    # The end.
+    # Closing.
 
     def _close(self) -> None:
         """Close once the client has got the answer, or after `linger` in any case.
@@ -330,10 +330,10 @@ class HttpConnection(asyncio.Protocol):
         elif self._exchange.on_drain is not None:
             self._exchange.on_drain()
 
-    # Time.
+    # Timeouts.
 
     def _watch_input(self) -> None:
-        """Set the time limit for the next input: a request, its headers or its body."""
+        """Set the timeout for the next input: a request, its headers or its body."""
         state = (self._parser.idle, self._parser.in_body)
         if state == self._expected and not state[0]:
             return  # more bytes of the same part do not extend the limit
@@ -349,7 +349,7 @@ class HttpConnection(asyncio.Protocol):
         self._deadline = self._server.time() + seconds
 
     def tick(self, now: float) -> None:
-        """Enforce the time limits of the client."""
+        """Enforce the client's timeouts."""
         if self._deadline is None or now < self._deadline:
             return
         unsent = self.unsent

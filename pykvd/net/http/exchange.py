@@ -14,7 +14,7 @@ _CHUNKED = ("Transfer-Encoding", "chunked")
 
 
 class Channel(Protocol):
-    """The connection of HTTP/1.1 or the stream of HTTP/2 that takes an exchange's answer."""
+    """The HTTP/1.1 connection or HTTP/2 stream that carries an exchange's answer."""
 
     congested: bool
 
@@ -50,7 +50,7 @@ class Channel(Protocol):
 
 
 class Site(Protocol):
-    """The server, as each request needs it, on a connection of its own or on HTTP/2."""
+    """The server's interface for a request, on HTTP/1.1 or HTTP/2."""
 
     limits: HttpLimits
     refusal: Callable[[int, str, Head | None], Response]
@@ -159,7 +159,7 @@ class Exchange:
         self._channel.cut()
 
     def gone(self) -> None:
-        """The client has left (called by the connection)."""
+        """Handle the client's disconnect (called by the connection)."""
         if not self.done:
             self.done = True
             if self.on_gone is not None:

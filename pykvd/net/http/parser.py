@@ -69,12 +69,12 @@ class RequestParser:
 
     @property
     def buffered(self) -> int:
-        """Bytes taken that are not part of a request yet."""
+        """Received bytes that are not part of a request yet."""
         return len(self._buffer)
 
     @property
     def held(self) -> int:
-        """The same, plus the received part of an incomplete request's body."""
+        """Bytes in `buffered`, plus the received part of an incomplete request's body."""
         return len(self._buffer) + self._body_bytes
 
     @property

@@ -26,7 +26,7 @@ if TYPE_CHECKING:
 _logger = logging.getLogger("pykvd.http")
 
 MAX_TICK_S = 1.0
-"""Longest time between two checks of time limits; four fit into the shortest limit."""
+"""Longest time between two checks of timeouts; four fit into the shortest timeout."""
 
 
 class HttpServer:

@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from pykvd.net.transport.request import RequestHead
 
 _MAX_BLOCK_BYTES: Final = 16_384
-#: Bodies above the limit are read up to this many times of it.
+#: A body that is too large is still read up to this multiple of the limit.
 _PATIENCE: Final = 16
 _BODILESS: Final = frozenset({204, 304})
 
@@ -189,10 +189,10 @@ class HttpStream(Http2Stream):
         return exchange is None or not exchange.done
 
     def deadline_passed(self) -> None:
-        """Deadlines of such requests are the handler's concern."""
+        """Do nothing: the handler enforces the deadline of such requests."""
 
     def aborted(self) -> None:
-        """Reset by the client, or connection lost."""
+        """Handle a reset by the client, or a lost connection."""
         self._let_go_of_body()
         self.hold(0)
         if self._exchange is not None:

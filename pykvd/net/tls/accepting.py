@@ -1,4 +1,4 @@
-"""The server side of handshakes, limited in number, time and work per turn of the loop."""
+"""The server side of TLS handshakes, limited in number, time and work per loop iteration."""
 
 from __future__ import annotations
 
@@ -18,11 +18,13 @@ if TYPE_CHECKING:
     from pykvd.net.tls.certificate import PeerCertificate
     from pykvd.net.tls.endpoints import TlsServer
 
-STEPS_A_TURN = 4
-"""Steps of handshakes in one turn of the loop. Each may take a millisecond for a signature, during
-which established connections wait."""
+STEPS_PER_ITERATION = 4
+"""Handshake steps in one loop iteration.
+
+Each may take a millisecond for a signature, during which established connections wait.
+"""
 LOGGED_A_SECOND = 20
-"""Rejections that are logged; further ones are only counted."""
+"""Rejections logged per second; further ones are only counted."""
 EOF = "EOF"
 
 _log = get_logger("tls")
@@ -113,17 +115,17 @@ class Handshakes:
             await self._gone.wait()
 
     def _work(self) -> None:
-        turn = [self._queue.popleft() for _ in range(min(STEPS_A_TURN, len(self._queue)))]
+        batch = [self._queue.popleft() for _ in range(min(STEPS_PER_ITERATION, len(self._queue)))]
         if self._queue:
             asyncio.get_running_loop().call_soon(self._work)
-        for layer in turn:
+        for layer in batch:
             entry = self._open.get(layer)
             if entry is not None:
                 entry.queued = False
                 entry.step()
 
     def _expire(self) -> None:
-        """Drop handshakes whose time is over; the oldest come first, as all have the same time."""
+        """Drop timed-out handshakes; the oldest come first, as all have the same timeout."""
         self._timer = None
         loop = asyncio.get_running_loop()
         now = loop.time()
@@ -158,7 +160,7 @@ class Acceptor:
     # Handshaker.
 
     def connected(self, layer: TlsLayer) -> None:
-        """Begin."""
+        """Start the handshake of a new socket."""
         self._handshakes.begin(layer, lambda: self._step(layer))
         try:
             layer.wrap(self._tls.context(), server_side=True)
@@ -166,11 +168,11 @@ class Acceptor:
             self._refuse(layer, error)
 
     def readable(self, layer: TlsLayer) -> None:
-        """Continue, alternating with other handshakes."""
+        """Queue the next step, which alternates with those of other handshakes."""
         self._handshakes.queue(layer)
 
     def lost(self, layer: TlsLayer, error: Exception | None) -> None:
-        """The client left or took too long, as port checks do."""
+        """Forget a handshake whose client left or timed out, as port checks do."""
         self._handshakes.lost(layer)
         if not layer.refused:
             self._journal.note(layer, reason(error) if error else EOF)
@@ -213,7 +215,7 @@ class Acceptor:
 
 
 class _Journal:
-    """Logs rejections, in a limited number."""
+    """Logs rejected handshakes, with a rate limit."""
 
     def __init__(self, text: str) -> None:
         self._text = text

@@ -63,7 +63,7 @@ def _client_server(config: Config) -> TlsServer | None:
     _warn_of_plain("client", settings, urls)
     _check_urls(settings, urls, config.listen_metrics_urls)
     if settings.client_cert_file:
-        # The JSON gateway opens no TLS connection, but wrong files are reported as by etcd.
+        # The JSON gateway opens no TLS connection, but bad files are reported as etcd reports them.
         TlsClient(settings)
     return _server(settings, "client")
 
@@ -79,7 +79,7 @@ def _peer_settings(config: Config) -> TlsSettings:
         crl_file=config.peer_crl_file,
         allowed_cns=config.peer_cert_allowed_cn,
         allowed_hostnames=config.peer_cert_allowed_hostname,
-        # A public authority would sign anyone's certificate for the hosts named by DNS.
+        # A public CA would sign anyone's certificate for the hosts named by DNS.
         server_name="" if config.peer_trusted_ca_file else config.discovery_srv.rstrip("."),
         check_client_address=not config.peer_skip_client_san_verification,
         cipher_suites=config.cipher_suites,

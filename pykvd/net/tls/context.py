@@ -1,4 +1,4 @@
-"""Makes `ssl.SSLContext`s from settings: versions, suites, certificates, authorities."""
+"""Makes `ssl.SSLContext`s from settings: versions, cipher suites, certificates, CAs."""
 
 from __future__ import annotations
 
@@ -82,7 +82,7 @@ def load_key_pair(context: ssl.SSLContext, certificate: str, key: str) -> None:
 
 
 def _trust(context: ssl.SSLContext, path: str, purpose: ssl.Purpose) -> None:
-    """Trust the authorities in a file, also intermediate ones as in Go, or else the system's."""
+    """Trust the CAs in a file, also intermediate ones as in Go, or else the system's."""
     context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
     accept_usage_like_go(context)
     if not path:

@@ -39,7 +39,7 @@ class Dialler:
     # Handshaker.
 
     def connected(self, layer: TlsLayer) -> None:
-        """Begin."""
+        """Start the handshake on the connected socket."""
         try:
             layer.wrap(self._tls.context(), server_side=False, hostname=self._hostname)
             layer.step()
@@ -58,7 +58,7 @@ class Dialler:
             self._fail(error)
 
     def lost(self, layer: TlsLayer, error: Exception | None) -> None:
-        """The server closed the connection."""
+        """Fail the handshake: the server closed the connection."""
         del layer
         text = reason(error) if error else "EOF"
         self._fail(TlsError(f"tls: handshake failed: {text}"))

@@ -94,7 +94,7 @@ class TlsClient(_End):
     def context(self) -> ssl.SSLContext:
         """The context for the next connection, with the present content of the files."""
         if self._context is None:
-            # Reading the system's authorities takes a while, so wait for the first connection.
+            # Reading the system's CAs takes a while, so wait for the first connection.
             self._context = Reloaded(
                 self._files(), lambda: client_context(self.settings), keep_last_good=True
             )

@@ -51,7 +51,7 @@ def member_files(config: Config) -> dict[str, str]:
 
 
 def certificates(files: Mapping[str, str]) -> Iterator[Listed]:
-    """Read files, given by flag. What cannot be read is left out: loading it reports that."""
+    """Read the certificates in `files` (flag to path). Skips bad files: loading reports those."""
     for flag, path in files.items():
         with suppress(TlsError):
             for block in dict.fromkeys(_BLOCK.findall(read_bytes(path))):
@@ -85,7 +85,7 @@ def _weakness(certificate: x509.Certificate) -> str:
 
 
 def check_strength(files: Mapping[str, str]) -> None:
-    """Name the certificates that will be refused. Raises TlsError for one that the server shows."""
+    """Log weak certificates; raises TlsError if the server itself would present one."""
     for each in certificates(files):
         if each.weakness:
             text = f"--{each.flag}: the certificate of {each.subject!r} is refused: {each.weakness}"

@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 RECORD_BYTES = 16 << 10
 """Most bytes in one record (RFC 8446 5.1)."""
 UNASKED_BYTES = 1 << 10
-"""Most bytes of answers to key updates, some forty, for a client that sends no data.
+"""Most bytes of answers to key updates (about forty answers) for a client that sends no data.
 
 They would fill memory if the client does not read them.
 """
@@ -33,10 +33,10 @@ class Handshaker(Protocol):
     """Runs the handshake of a connection: calls `wrap`, `step`, then `attach` or `refuse`."""
 
     def connected(self, layer: TlsLayer) -> None:
-        """The socket is connected."""
+        """Start the handshake: the socket is connected."""
 
     def readable(self, layer: TlsLayer) -> None:
-        """Data was received: `step` can continue."""
+        """Continue with `step`: data was received."""
 
     def lost(self, layer: TlsLayer, error: Exception | None) -> None:
         """The socket was closed before `attach`; this is the last call."""
@@ -130,7 +130,7 @@ class TlsLayer(asyncio.Transport, asyncio.Protocol):
     # asyncio.Protocol, towards the socket.
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """The socket is connected."""
+        """Keep the socket and notify the handshaker."""
         self._socket = cast("asyncio.Transport", transport)
         self.peername = transport.get_extra_info("peername")
         self._handshaker.connected(self)
@@ -146,23 +146,23 @@ class TlsLayer(asyncio.Transport, asyncio.Protocol):
             self._read()
 
     def eof_received(self) -> bool:
-        """The socket was closed. The protocol's framing shows whether data is missing."""
+        """Handle the socket's EOF. The protocol's framing shows whether data is missing."""
         if self._protocol is not None and not self._ended:
             self._protocol.eof_received()
         return False
 
     def pause_writing(self) -> None:
-        """The socket is full."""
+        """Tell the protocol that the socket's buffer is full."""
         if self._protocol is not None:
             self._protocol.pause_writing()
 
     def resume_writing(self) -> None:
-        """The socket has room."""
+        """Tell the protocol that the socket's buffer has room."""
         if self._protocol is not None:
             self._protocol.resume_writing()
 
     def connection_lost(self, exc: Exception | None) -> None:
-        """The socket is gone."""
+        """Report the closed socket to the protocol, or to the handshaker."""
         self.gone = self._ended = True
         if self._cut is not None:
             self._cut.cancel()
@@ -252,7 +252,7 @@ class TlsLayer(asyncio.Transport, asyncio.Protocol):
         self._socket.write(self._outgoing.read())
 
     def can_write_eof(self) -> bool:
-        """Each direction is closed by itself."""
+        """Return True: each direction can be closed separately."""
         return True
 
     def write_eof(self) -> None:
@@ -314,7 +314,7 @@ class TlsLayer(asyncio.Transport, asyncio.Protocol):
         return self._protocol
 
     def set_write_buffer_limits(self, high: int | None = None, low: int | None = None) -> None:
-        """As the socket's, which is the only buffer."""
+        """Set the limits of the socket's write buffer, which is the only one."""
         self._socket.set_write_buffer_limits(high, low)
 
     def get_write_buffer_size(self) -> int:
@@ -322,7 +322,7 @@ class TlsLayer(asyncio.Transport, asyncio.Protocol):
         return self._socket.get_write_buffer_size()
 
     def get_write_buffer_limits(self) -> tuple[int, int]:
-        """As the socket's."""
+        """Return the limits of the socket's write buffer."""
         return self._socket.get_write_buffer_limits()
 
     def get_extra_info(self, name: str, default: Any = None) -> Any:

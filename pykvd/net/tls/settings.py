@@ -13,7 +13,7 @@ class TlsSettings(NamedTuple):
 
     cert_file, key_file: this end's certificate as a server.
     client_cert_file, client_key_file: its certificate as a client; by default the former two.
-    trusted_ca_file: the authorities for the other end's certificates; by default the system's.
+    trusted_ca_file: the CAs for the other end's certificates; by default the system's.
     client_cert_auth: whether clients need a certificate, whose CN is then their user name.
     crl_file: revoked certificates, by serial number; PEM or DER.
     allowed_cns: the other end's CN must be one of them, unless there are none.

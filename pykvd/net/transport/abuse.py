@@ -1,7 +1,7 @@
 """Budgets for requests that cost the server more than the client.
 
-These are early pings (counted as by grpc-go), streams opened and reset (CVE-2023-44487, and streams
-that the client makes the server reset, CVE-2025-8671), and frames without content.
+These are too frequent pings (counted as grpc-go does), streams opened and reset (CVE-2023-44487,
+and streams that the client makes the server reset, CVE-2025-8671), and frames without content.
 """
 
 from pykvd.net.transport.frames import ErrorCode, Http2ConnectionError

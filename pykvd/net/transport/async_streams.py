@@ -86,19 +86,19 @@ class AsyncStream:
             yield message
 
     def put(self, message: bytes) -> None:
-        """A message from the client (called by the adapter)."""
+        """Queue a message from the client (called by the adapter)."""
         self._messages.append(message)
         self._arrived.set()
         if len(self._messages) >= MAX_WAITING_MESSAGES:
             self._stream.pause_reading()
 
     def end_input(self) -> None:
-        """The client half-closed (called by the adapter)."""
+        """Record the client's half-close (called by the adapter)."""
         self._half_closed = True
         self._arrived.set()
 
     def make_room(self) -> None:
-        """The queue of replies has drained (called by the adapter)."""
+        """Wake a waiting `send`: the queue of replies has drained (called by the adapter)."""
         self._room.set()
 
 

@@ -1,9 +1,9 @@
 """One memory limit for the buffers of all connections, on all listeners.
 
 Unfinished requests and unread replies cost the client nothing, but fill the server's memory.
-Drivers `note` the size of their connection's buffers after each turn; single calls are not counted.
-Above the limit the connections with the largest buffers lose their calls, until a tenth is free
-again; small requests are not affected.
+Drivers `note` the size of their connection's buffers after handling its I/O; single calls are not
+counted. Above the limit the connections with the largest buffers lose their calls, until a tenth is
+free again; small requests are not affected.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ class Holder(Protocol):
         """Bytes of unfinished requests and unread replies."""
 
     def let_go(self, reason: str) -> None:
-        """End the calls that use them, with this reason for the client."""
+        """End the calls that hold these bytes, with this reason for the client."""
 
 
 class MemoryBudget:

@@ -27,8 +27,8 @@ if TYPE_CHECKING:
     from pykvd.net.transport.service import EndListener
 
 INTERNAL_TEXT: Final = "internal error"
-#: Seconds; the deadline of a shorter timeout has passed before the request is read, so such calls
-#: never begin.
+#: A timeout below this, in seconds, has passed before the request is read, so the call never
+#: begins.
 INSTANT_S: Final = 1e-6
 
 _logger = logging.getLogger("pykvd.transport")
@@ -127,7 +127,7 @@ class GrpcStream(Http2Stream):
         return self.connection.common_name
 
     def deadline_passed(self) -> None:
-        """The client has stopped waiting."""
+        """End the call: the client has stopped waiting."""
         if self.done:
             # The answer is queued but the client's window is full, so it will be too late. Clients
             # that repeat calls after DEADLINE_EXCEEDED also repeat cancelled ones.
@@ -140,7 +140,7 @@ class GrpcStream(Http2Stream):
         self._abandoned()
 
     def aborted(self) -> None:
-        """Reset by the client, or connection lost."""
+        """Handle a reset by the client, or a lost connection."""
         self._forget()
         if not self.done:
             self.done = True
@@ -151,7 +151,7 @@ class GrpcStream(Http2Stream):
         self.head.counts.ended(code)
 
     def _abandoned(self) -> None:
-        """Notify the service that the call was ended for it."""
+        """Notify the service that the call has ended without its answer."""
         raise NotImplementedError
 
     def _forget(self) -> None:

@@ -32,7 +32,7 @@ _HTTP_STATUS: Final = {
 
 
 def no_listener() -> None:
-    """The value of `Call.changed` without a listener."""
+    """Do nothing; the default of `Call.changed`."""
 
 
 class Call:

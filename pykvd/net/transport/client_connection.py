@@ -376,7 +376,7 @@ class ClientConnection:
         if self._block_bytes > MAX_HEADER_BLOCK_BYTES or not payload:
             raise Http2ConnectionError(ErrorCode.ENHANCE_YOUR_CALM, "header block too large")
         if len(self._block) > self._limits.max_header_list_bytes:
-            self._decoded.clear()  # the block's end may look like one of them
+            self._decoded.clear()  # the block's end may look like a cached block
             del self._block[: self._hpack.skip(bytes(self._block))]
         if flags & frames.END_HEADERS:
             block, self._block = bytes(self._block), None

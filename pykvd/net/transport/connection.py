@@ -434,7 +434,7 @@ class ServerConnection(ControlFrames):
             if stream.held:
                 stream.give_up(reason)
 
-    # Time.
+    # Timeouts.
 
     def drain(self, now: float) -> None:
         """As `FrameSender.drain`; closes at once if the client has not sent anything yet."""
@@ -444,7 +444,7 @@ class ServerConnection(ControlFrames):
             self.close()
 
     def tick(self, now: float) -> None:
-        """Enforce the time limits of preface, keepalive and drain. Call it about once a second."""
+        """Enforce the timeouts of preface, keepalive and drain. Call it about once a second."""
         self.now = now
         if self.closing:
             return

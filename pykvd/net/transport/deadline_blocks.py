@@ -21,7 +21,7 @@ TIMEOUT: Final = "grpc-timeout"
 MAX_KNOWN: Final = 64
 """Per connection; a client uses one list of fields a method."""
 
-#: As many entries of the dynamic table have an index of one byte, 62 to 126.
+#: Entries of the dynamic table whose index fits in one byte: 62 to 126.
 _REACH: Final = 65
 _NEWEST: Final = 0x80 | 62
 #: The first byte of a literal that is inserted and has the name of the newest entry.
@@ -43,7 +43,7 @@ _ANCHORS: Final = _make_anchors()
 
 
 class DeadlineBlocks:
-    """The requests of one connection whose fields are all in the tables, but for the timeout."""
+    """Caches one connection's requests whose fields, except the timeout, are all indexed."""
 
     __slots__ = ("_hpack", "_known")
 
@@ -77,11 +77,11 @@ class DeadlineBlocks:
         return head, timeout
 
     def learn(self, block: bytes, head: RequestHead, timeout: str | None) -> None:
-        """Remember the head of a block that was just decoded, if it is one of those above."""
+        """Cache the head of a block that was just decoded, if its other fields are indexed."""
         hpack = self._hpack
         indexes, literal, rest = block.partition(_SAME_NAME)
         if not indexes or max(indexes) == 0xFF or min(indexes) < 0x80:
-            return  # not one byte a field
+            return  # not one byte per field
         if not literal and timeout is not None:
             return  # the timeout is one of the indexed fields
         inserted = hpack.inserted
@@ -95,7 +95,7 @@ class DeadlineBlocks:
         self._known[indexes.translate(_ANCHORS[inserted % _REACH])] = head, oldest
 
     def clear(self) -> None:
-        """Recognise nothing until more is learnt."""
+        """Forget all cached heads."""
         self._known.clear()
 
 

@@ -26,10 +26,10 @@ class Expiring(Protocol):
 
     deadline: float | None
     slot: Slot | None
-    """The slot that has it. Code that ends a call in time removes it from there."""
+    """The slot that holds it. Code that ends a call in time removes it from there."""
 
     def deadline_passed(self) -> None:
-        """The deadline has passed; the call is no longer in the wheel."""
+        """Handle the expiry; the call is no longer in the wheel."""
 
 
 class DeadlineWheel:

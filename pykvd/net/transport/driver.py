@@ -28,7 +28,7 @@ if TYPE_CHECKING:
 
 # The shortest beginning of the preface that no HTTP/1.1 request shares ("PRI " could be a method).
 _HTTP2_MARK = CLIENT_PREFACE[:14]
-#: A record of a handshake (RFC 8446 5.1).
+#: The first byte of a TLS handshake record (RFC 8446 5.1).
 _TLS_MARK = b"\x16"
 _TCP_USER_TIMEOUT = getattr(socket, "TCP_USER_TIMEOUT", None)
 
@@ -53,7 +53,7 @@ class SocketOwner(Protocol):
         """Remove a closed connection."""
 
     def wake(self, protocol: Http2Protocol) -> None:
-        """Flush the connection in the next turn of the loop."""
+        """Flush the connection in the next loop iteration."""
 
     def call_later(self, delay: float, callback: Callable[[], None]) -> asyncio.TimerHandle:
         """Start a timer on the server's loop."""
@@ -164,11 +164,11 @@ class Http2Protocol(asyncio.Protocol):
         return False
 
     def pause_writing(self) -> None:
-        """The socket is full."""
+        """Keep stream data queued: the socket's buffer is full."""
         self._connection.set_writable(False)
 
     def resume_writing(self) -> None:
-        """The socket has room."""
+        """Send queued data again: the socket's buffer has room."""
         self._connection.set_writable(True)
         if self._reading_paused:
             self._reading_paused = False
@@ -176,7 +176,7 @@ class Http2Protocol(asyncio.Protocol):
                 self._transport.resume_reading()
 
     def connection_lost(self, exc: Exception | None) -> None:
-        """All calls of the connection end."""
+        """End all calls of the connection."""
         del exc
         if self._cut_handle is not None:
             self._cut_handle.cancel()
@@ -187,7 +187,7 @@ class Http2Protocol(asyncio.Protocol):
     def flush(self) -> None:
         """Write all pending output.
 
-        More may be pending afterwards (`dirty`), for the next turn of the loop.
+        More may be pending afterwards (`dirty`), for the next loop iteration.
         """
         if self._lost:
             return
@@ -301,7 +301,7 @@ def _describe_peer(transport: asyncio.BaseTransport) -> str:
 
 
 def _set_socket_options(sock: socket.socket | None, keepalive_timeout: float) -> None:
-    """Turn off Nagle's delay.
+    """Turn off Nagle's algorithm.
 
     Also have unacknowledged output end a dead connection as soon as an unanswered ping would.
     """

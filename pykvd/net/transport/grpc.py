@@ -31,7 +31,7 @@ MAX_COMPRESSED_BYTES: Final = 64 << 10
 _TIMEOUT_UNITS: Final = {"H": 3600.0, "M": 60.0, "S": 1.0, "m": 1e-3, "u": 1e-6, "n": 1e-9}
 _MAX_TIMEOUT_DIGITS: Final = 8
 _REMEMBERED_TIMEOUTS: Final = 4096
-"""Of many calls with the same deadline most have one of a few hundred."""
+"""Parsed timeouts to cache: calls with the same deadline mostly send one of a few hundred."""
 _GZIP_WINDOW_BITS: Final = 16 + zlib.MAX_WBITS
 _RESERVED: Final = frozenset({"te", "content-type"})
 

@@ -19,7 +19,7 @@ _MAX_INDEXED_STRING: Final = 4 * DEFAULT_TABLE_BYTES
 _MAX_INTEGER_STEPS: Final = 5
 
 _TABLE_SIZE_0: Final = b"\x20"
-"""A Dynamic Table Size Update to 0 (RFC 7541 6.3), the size that we use of any table."""
+"""A Dynamic Table Size Update to 0 (RFC 7541 6.3): our encoder never uses its table."""
 
 _STATIC_NAMES_AND_VALUES: Final = """
 :authority|;:method|GET;:method|POST;:path|/;:path|/index.html;:scheme|http;:scheme|https;
@@ -227,10 +227,7 @@ class HpackDecoder:
     def _literal(
         self, block: bytes, position: int, index: int, full_prefix: int
     ) -> tuple[Field, int]:
-        """Decode a literal field after its first byte.
-
-        Its name by index or as a string, then its value.
-        """
+        """Decode a literal field after its first byte: name (index or string), then value."""
         if index == full_prefix:
             index, position = _decode_integer(block, position, full_prefix)
         if not index:

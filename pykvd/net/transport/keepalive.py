@@ -16,7 +16,7 @@ class Action(Enum):
 class KeepAlive:
     """Decides when to ping and when to close; any received byte counts as an answer, as in grpc-go.
 
-    It does nothing if the interval or the time limit for the answer is 0.
+    It does nothing if the interval or the timeout is 0.
     """
 
     __slots__ = ("_interval", "_ping_sent_at", "_timeout")

@@ -6,7 +6,7 @@ UNLIMITED_STREAMS: Final = 2**32 - 1
 
 
 class Limits(NamedTuple):
-    """Bounds of one server. Sizes are bytes, times are seconds, and 0 turns a time limit off."""
+    """Bounds of one server. Sizes are bytes, times are seconds, and 0 turns a timeout off."""
 
     # Requests.
     max_message_bytes: int = 1_572_864 + 524_288
@@ -28,7 +28,7 @@ class Limits(NamedTuple):
 
     # Streams and windows.
     max_concurrent_streams: int = UNLIMITED_STREAMS
-    """Open streams a connection.
+    """Open streams per connection.
 
     The largest number means that no limit is advertised, as in etcd by default.
     """
@@ -48,7 +48,7 @@ class Limits(NamedTuple):
     socket_buffer_bytes: int = 256 << 10
     """Bytes in the socket's buffer above which streams keep their data queued."""
     stalled_output_bytes: int = 4 << 20
-    """The same, above which reading from the connection pauses.
+    """Bytes in the socket's buffer above which reading from the connection pauses.
 
     This is for clients that send requests and do not read the answers.
     """
@@ -73,7 +73,7 @@ class Limits(NamedTuple):
     max_handshakes: int = 1_000
     """TLS handshakes in progress, of all clients; above it the oldest is dropped."""
 
-    # Time.
+    # Timeouts.
     handshake_timeout: float = 10.0
     """From the connection's start to the end of the TLS handshake and of all checks."""
     preface_timeout: float = 10.0
@@ -85,9 +85,9 @@ class Limits(NamedTuple):
     keepalive_interval: float = 7200.0
     """Silence after which the server pings (--grpc-keepalive-interval)."""
     keepalive_timeout: float = 20.0
-    """Wait for the answer to that ping (--grpc-keepalive-timeout), and for TCP's own ACKs."""
+    """Timeout for the answer to that ping (--grpc-keepalive-timeout), and for TCP's own ACKs."""
     drain_ping_timeout: float = 1.0
-    """Wait for the ping that shows that the client has read the first GOAWAY."""
+    """Timeout for the ping that shows that the client has read the first GOAWAY."""
     goaway_linger: float = 1.0
     """After a fatal error, time for the client to read the reason before the socket is closed."""
 
@@ -113,7 +113,7 @@ class ClientLimits(NamedTuple):
     max_header_list_bytes: int = 64 << 10
     """Decoded headers of one response."""
     max_message_bytes: int = 2**32 - 1
-    """One message of a response; none is longer than the default."""
+    """One message of a response; the default is the most that gRPC's length prefix allows."""
     stream_high_water: int = 1 << 20
     """Queued bytes of a call above which it is congested."""
     stream_low_water: int = 256 << 10

@@ -1,4 +1,4 @@
-"""Has a client that interleaves many large requests send a few at a time.
+"""Makes a client that interleaves many large requests send only a few at a time.
 
 grpc-go sends a frame of each request in turn, so with thousands of large requests none is complete
 before all are nearly so, and the connection runs into `max_buffered_request_bytes`. Before that,
@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 
 #: The window of a stream that waits; small requests still pass.
 NARROW_BYTES: Final = 1024
-#: Unary requests that arrive at a time.
+#: Unary requests whose windows are open at the same time.
 AT_A_TIME: Final = 16
 
 

@@ -78,7 +78,7 @@ class RequestDecoder:
 
     def skip(self, part: bytes) -> int:
         """As `HpackDecoder.skip`; the next `decode` raises HeaderListTooLargeError."""
-        self._blocks.clear()  # the block's end may look like one of them
+        self._blocks.clear()  # the block's end may look like a cached block
         self._with_deadlines.clear()
         try:
             return self._hpack.skip(part)

@@ -204,7 +204,7 @@ class FrameSender:
             self.dirty = True
             self._wake()
 
-    # Ends.
+    # Closing.
 
     def finish_stream(self, stream: Http2Stream) -> None:
         """End a complete response. If the peer is still sending, reset the stream (8.1)."""

@@ -1,7 +1,6 @@
 """The gRPC server: its listeners and connections.
 
-All connections share one timer for deadlines, one for time limits, and one flush per turn of the
-loop.
+All connections share one timer for deadlines, one for timeouts, and one flush per loop iteration.
 """
 
 from __future__ import annotations
@@ -42,7 +41,7 @@ FAREWELL_S = 0.3
 DRAIN_LOOK_S = 0.05
 """Seconds between two checks of a stopping server for calls in progress."""
 MAX_TICK_S = 1.0
-"""Longest time between two checks of time limits; four fit into the shortest limit."""
+"""Longest time between two checks of timeouts; four fit into the shortest timeout."""
 
 
 class Server:
@@ -77,8 +76,8 @@ class Server:
         self._deadlines = DeadlineWheel(self._arm_deadlines)
         self._http = http
         self._loop: asyncio.AbstractEventLoop
-        #: Seconds on the loop's clock. Not `loop.time`, because uvloop updates it only once per
-        #: turn: a deadline that is counted from an earlier time would end before the client's.
+        #: Seconds on the loop's clock. Not `loop.time`, which uvloop updates only once per
+        #: iteration: a deadline that is counted from an earlier time would end before the client's.
         self.time: Callable[[], float] = time.monotonic
         self._listeners: list[asyncio.Server] = []
         self._unix_paths: list[str] = []
@@ -140,7 +139,7 @@ class Server:
     async def listen_socket(
         self, listening: socket.socket, *, tls: TlsServer | None = None, plain: bool = False
     ) -> None:
-        """Accept connections on a socket that listens already; `tls` and `plain` as above."""
+        """Accept connections on a listening socket; for `tls` and `plain` see `listen_tcp`."""
         self._start()
         factory = self._factory(tls, plain)
         listener = await self._loop.create_server(factory, sock=listening, backlog=BACKLOG)
@@ -319,7 +318,7 @@ class Server:
     def wake(self, protocol: Http2Protocol) -> None:
         """Note that a connection has output.
 
-        All such connections are flushed once, in the next turn of the loop.
+        All such connections are flushed once, in the next loop iteration.
         """
         if not self._dirty:
             self._loop.call_soon(self._flush)
@@ -334,7 +333,7 @@ class Server:
         for protocol in dirty:
             protocol.flush()
 
-    # Time.
+    # Timers.
 
     def _arm_deadlines(self, when: float) -> None:
         if self._deadline_timer is not None:
@@ -376,15 +375,15 @@ class Server:
 
 
 def _close_listener(listener: asyncio.AbstractServer) -> None:
-    """Stop accepting now; the listener is closed by the next turn of the loop."""
+    """Stop accepting now; the listener is closed in the next loop iteration."""
     sockets = cast("Any", listener).sockets
     for each in sockets:
         # Forks of this process have copies of the socket, so closing it is not enough.
         with socket.socket(fileno=os.dup(each.fileno())) as copy, contextlib.suppress(OSError):
             copy.shutdown(socket.SHUT_RDWR)
     if isinstance(listener, asyncio.Server):
-        # Unlike uvloop, asyncio sets up an accepted connection a turn later, and leaves it open
-        # without a protocol if its listener was closed in between.
+        # Unlike uvloop, asyncio sets up an accepted connection an iteration later, and leaves it
+        # open without a protocol if its listener was closed in between.
         loop = listener.get_loop()
         for each in sockets:
             loop.remove_reader(each.fileno())

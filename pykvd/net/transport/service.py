@@ -119,7 +119,7 @@ class StreamReceiver(Protocol):
     """
 
     def message_received(self, message: bytes) -> None:
-        """One complete request message.
+        """Handle one complete request message.
 
         May raise RpcError, which finishes the stream; `closed` follows.
         """
@@ -134,7 +134,7 @@ class StreamReceiver(Protocol):
         """
 
     def writable(self) -> None:
-        """`buffered` fell to `Limits.stream_low_water` after a time above `stream_high_water`."""
+        """Called when `buffered` falls to `Limits.stream_low_water` after congestion."""
 
 
 class Http(Protocol):

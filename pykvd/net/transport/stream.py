@@ -167,7 +167,7 @@ class Http2Stream:
         raise NotImplementedError
 
     def data_received(self, buffer: bytes, start: int, stop: int, ended: bool) -> None:
-        """`buffer[start:stop]` arrived; `ended` when the peer will send no more."""
+        """Handle received `buffer[start:stop]`; `ended` when the peer will send no more."""
         raise NotImplementedError
 
     def whole_message(self, buffer: bytes, start: int, stop: int) -> None:
@@ -175,15 +175,12 @@ class Http2Stream:
         self.data_received(buffer, start - PREFIX_BYTES, stop, True)
 
     def output_drained(self) -> None:
-        """A part of the queue was sent."""
+        """Called when a part of the queue was sent."""
 
     def server_stops(self) -> bool:
         """End the stream if it could be endless; returns whether an answer is still expected."""
         return True
 
     def aborted(self) -> None:
-        """The stream was ended by the peer or the connection.
-
-        That is a reset, an error of the peer, or a lost connection.
-        """
+        """Called when a reset, an error of the peer or a lost connection ends the stream."""
         raise NotImplementedError

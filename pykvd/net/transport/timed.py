@@ -27,7 +27,7 @@ class TimedUnaryCall(UnaryCall):
         super().__init__(connection, stream_id, head, timeout)
 
     def observe(self) -> None:
-        """The reply is about to be sent."""
+        """Record the call's latency, just before the reply is sent."""
         self.head.counts.seconds.observe(perf_counter() - self._begun)
 
     def reply(self, message: bytes) -> None:
