@@ -133,7 +133,7 @@ def test_metrics_come_without_it() -> None:
 
 
 def test_all_of_it_is_small(endpoint: str) -> None:
-    folder = pykvd.__path__[0] + "/console/static"
+    folder = pykvd.__path__[0] + "/api/console/static"
     from pathlib import Path
 
     names = [path for path in Path(folder).rglob("*") if path.suffix != ".LICENSE"]
