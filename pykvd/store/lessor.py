@@ -13,11 +13,14 @@ from math import ceil, inf
 
 from pykvd.common.histogram import Histogram, exponential
 from pykvd.common.steps import STEP
+from pykvd.store.mvcc.sorted_keys import SortedKeys
 
 #: etcd's bound on a TTL, in seconds.
 MAX_TTL = 9_000_000_000
 #: The queue is rebuilt when it has this many entries more than twice the number of leases.
 LEFTOVERS = 100
+#: From this many keys on, a lease also keeps them in order.
+SORTED_FROM = 4096
 TTL_BOUNDS = exponential(1, 2, 24)
 
 
@@ -40,6 +43,7 @@ class Lease:
         "id",
         "keys",
         "last",
+        "ordered",
         "recording",
         "remaining",
         "ttl",
@@ -53,6 +57,8 @@ class Lease:
         self.expiry = inf
         self.due = inf
         self.keys: set[bytes] = set()
+        #: The same keys, once there were SORTED_FROM: permissions are then checked by ranges.
+        self.ordered: SortedKeys | None = None
         self.first = self.last = b""
         self.fresh: set[bytes] = set()
         self.checked_by: object = None
@@ -124,7 +130,11 @@ class Lessor:
             lease.first = key
         elif key > lease.last:
             lease.last = key
+        if lease.ordered is not None and key not in lease.keys:
+            lease.ordered.add(key)
         lease.keys.add(key)
+        if lease.ordered is None and len(lease.keys) >= SORTED_FROM:
+            lease.ordered = SortedKeys(lease.keys)
         if lease.checked_by is not None:
             lease.fresh.add(key)
 
@@ -132,6 +142,8 @@ class Lessor:
         """Detach a key from a lease, which may not exist any more."""
         lease = self.leases.get(lease_id)
         if lease:
+            if lease.ordered is not None:
+                lease.ordered.discard(key)
             lease.keys.discard(key)
             lease.fresh.discard(key)
 

@@ -189,7 +189,7 @@ class Planner:
         if action == "expire":
             previous.pop("ttl", None)
         event = Event(action, fields, previous)
-        released = [each.lease for each in node.below() if each.lease]
+        released = [each.lease for each in node.below() if each.lease] if self._tree.leased else []
         return Change(event, removed=node.path, released=released)
 
     def _compared(self, request: KeyRequest) -> Node:

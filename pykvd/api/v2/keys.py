@@ -102,6 +102,7 @@ class Keys:
         state, request = self._store.state, query.request
         if query.quorum:
             await self._store.settle()
+        await self._store.whole()
         try:
             node = state.tree.find(request.path)
         except V2Error:

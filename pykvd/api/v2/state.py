@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 from pykvd.api.v2 import records
 from pykvd.api.v2.nodes import Expiry, Fields, Node, Tree, describe_expiry
 from pykvd.api.v2.watches import Watches
+from pykvd.common.steps import STEP, Budget, Work, finish
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
@@ -18,6 +19,8 @@ if TYPE_CHECKING:
 #: Index of an empty store: a new etcd has used three for its own data.
 FIRST_INDEX = 3
 
+#: What a record costs, in items of a budget.
+_RECORD = 4
 _UNREADABLE = (ValueError, KeyError, TypeError, AttributeError)
 
 
@@ -82,25 +85,39 @@ class State:
 
         Each change of nodes ends with its event.
         """
+        return finish(self.apply_in_steps(changed, Budget(STEP)))
+
+    def apply_in_steps(self, changed: Iterable[Record], budget: Budget) -> Work[list[int]]:
+        """As `apply`; between its steps the tree has a part of a change."""
         ended: list[int] = []
         waiting: list[Record] = []
         for record in changed:
             if record.key.startswith(records.EVENTS):
-                self._complete(self._event(record), waiting)
+                yield from self._complete(self._event(record), waiting, budget)
                 waiting = []
             elif record.key.startswith(records.LEASES):
                 if record.value is None:
                     ended += _lease_of(record.key)
             else:
                 waiting.append(record)
-        self._complete(None, waiting)
+            if budget.spend(1):
+                yield
+        yield from self._complete(None, waiting, budget)
         return [lease for lease in ended if lease in self.tree.leased]
 
-    def _complete(self, event: Event | None, changed: list[Record]) -> None:
+    def _complete(self, event: Event | None, changed: list[Record], budget: Budget) -> Work[None]:
         """Apply the nodes of one change, and deliver its event to the watchers."""
         if event and event.previous:
             self._localise(event.previous, event.key)
-        removed = [path for path in map(self._take, changed) if path]
+        if all(record.value is None for record in changed):
+            # Children first: their directory would remove them all in one step.
+            changed.reverse()
+        removed = []
+        for record in changed:
+            if path := self._take(record):
+                removed.append(path)
+            if budget.spend(_RECORD):
+                yield
         if event:
             self._localise(event.node, event.key)
             self.tree.index = event.index

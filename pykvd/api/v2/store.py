@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import time
+from collections import deque
 from itertools import groupby
 from typing import TYPE_CHECKING, Final
 
@@ -18,6 +19,7 @@ from pykvd.common.errors import RpcError
 from pykvd.common.fairqueue import client_of
 from pykvd.common.keyrange import prefix_end
 from pykvd.common.logs import get_logger
+from pykvd.common.steps import Budget, Work
 from pykvd.net.transport.grpc import PREFIX_BYTES
 from pykvd.pb import kv_pb2 as kvpb
 from pykvd.pb import rpc_pb2 as rpc
@@ -61,6 +63,9 @@ class V2Store:
         self._writing = asyncio.Lock()
         self._seen = 0
         self._waiting: list[tuple[int, asyncio.Future[None]]] = []
+        #: Watch responses that `state` lacks, and the rest of applying them if that has paused.
+        self._received: deque[bytes] = deque()
+        self._applying: Work[None] | None = None
         self._watcher: Watcher | None = None
         self._tasks: set[asyncio.Task[None]] = set()
         self._writer = Writer(self)
@@ -103,6 +108,7 @@ class V2Store:
         request = rpc.RangeRequest(key=selector[0], range_end=selector[1])
         response = rpc.RangeResponse.FromString(b"".join(store.range(request).kvs))
         found = [Record(kv.key, kv.value, kv.mod_revision) for kv in response.kvs]
+        self._drop_received()
         ended = self.state.load(found)
         self._reached(store.revision)
         self._watcher = Watcher(self, 0, selector, start=store.revision + 1)
@@ -118,6 +124,11 @@ class V2Store:
             self._watcher = None
         for task in self._tasks:
             task.cancel()
+        self._drop_received()
+
+    def _drop_received(self) -> None:
+        self._received.clear()
+        self._applying = None
 
     def run(self, work: Coroutine[object, object, None]) -> None:
         """Run a task until `stop`."""
@@ -128,18 +139,38 @@ class V2Store:
     # The watcher's session
 
     def send_shared(self, framed: bytes) -> None:
-        """Apply the events of one or more revisions."""
+        """Apply the events of one or more revisions; many take several loop iterations."""
+        self._received.append(framed)
+        if self._applying is None:
+            self._applying = self._apply_received()
+            self._continue(self._applying)
+
+    def _continue(self, work: Work[None]) -> None:
+        if work is not self._applying:
+            return
+        self._applying = None
+        for _ in work:
+            self._applying = work
+            self._loop.call_soon(self._continue, work)
+            return
+
+    def _apply_received(self) -> Work[None]:
+        budget = Budget(self.node.store.step)
+        while self._received:
+            yield from self._apply(self._received.popleft(), budget)
+
+    def _apply(self, framed: bytes, budget: Budget) -> Work[None]:
         response = rpc.WatchResponse.FromString(framed[PREFIX_BYTES:])
-        changed = [
+        changed = (
             Record(
                 event.kv.key,
                 None if event.type == kvpb.Event.DELETE else event.kv.value,
                 event.kv.mod_revision,
             )
             for event in response.events
-        ]
+        )
         for revision, group in groupby(changed, lambda record: record.revision):
-            self._end(self.state.apply(group))
+            self._end((yield from self.state.apply_in_steps(group, budget)))
             self._reached(revision)
 
     def compacted(self, watcher: Watcher, compact_revision: int) -> None:
@@ -169,6 +200,11 @@ class V2Store:
 
     # Reads and writes
 
+    async def whole(self) -> None:
+        """Wait until `state` has no part of a change; that holds until the caller's next await."""
+        while self._applying is not None:  # noqa: ASYNC110 - each turn applies a step
+            await asyncio.sleep(0)
+
     async def settle(self) -> None:
         """Wait until `state` has caught up with the cluster. Raises V2Error."""
         try:
@@ -179,6 +215,7 @@ class V2Store:
             served = asyncio.Event()
             self.node.hub.when_served(served.set)
             await served.wait()
+        await self.whole()
 
     async def change(self, request: KeyRequest, peer: str = "", user: str = "") -> Event:
         """Make a change for the client at `peer` and return its event. Raises V2Error."""

@@ -78,7 +78,7 @@ class Watches:
         self.history.append(event)
         if event.refresh or not self._watchers:
             return
-        for path in removed:
+        for path in filter(self._watchers.__contains__, removed):
             self._notify(path, event, forced=True)
         path = ""
         self._notify(ROOT, event, forced=False)

@@ -43,6 +43,9 @@ class Store(Protocol):
     def run(self, work: Coroutine[object, object, None]) -> None:
         """Run a task until the store stops."""
 
+    async def whole(self) -> None:
+        """Wait until `state` has no part of a change."""
+
     async def settle(self) -> None:
         """Wait until `state` has caught up with the cluster. Raises V2Error."""
 
@@ -88,6 +91,7 @@ class Writer:
     async def _write_all(self) -> None:
         try:
             while self._queue or self._waiting:
+                await self._store.whole()
                 self._admit()
                 chosen, refused = self._plan()
                 if chosen:

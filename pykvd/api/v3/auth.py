@@ -4,7 +4,7 @@ Changes go through the log; permissions are checked when they are applied. Reads
 local state, as every linearizable read does. Passwords leave this module only as hashes.
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from typing import TypeVar
 
 from google.protobuf.message import Message
@@ -12,9 +12,11 @@ from google.protobuf.message import Message
 from pykvd.api.v3.access import Access, Caller
 from pykvd.api.v3.decode import decode
 from pykvd.api.v3.passwords import Passwords, check_length
+from pykvd.api.v3.read_scheduler import ReadScheduler
 from pykvd.api.v3.tasks import CallTasks
 from pykvd.cluster.node.node import Node
 from pykvd.common.errors import Failure, RpcError
+from pykvd.common.steps import STEP, Budget, Work, in_order, joined
 from pykvd.net.transport import Call, UnaryHandler
 from pykvd.pb import auth_pb2
 from pykvd.pb import rpc_pb2 as rpc
@@ -23,6 +25,8 @@ from pykvd.store.auth.store import NO_PASSWORD, ROOT
 from pykvd.store.auth.tokens import make_prefix
 
 R = TypeVar("R", bound=Message)
+#: Makes the response that has some names.
+Encode = Callable[[list[str]], Message]
 
 _PATH = "/etcdserverpb.Auth/"
 #: The methods that change something; all need the root role.
@@ -48,6 +52,7 @@ class AuthService:
         self._access = access
         self._passwords = passwords
         self._tasks = CallTasks()
+        self._turns = ReadScheduler(node.machine.stopwatch)
 
     def unary(self) -> dict[str, UnaryHandler]:
         """The service's methods by path."""
@@ -210,12 +215,29 @@ class AuthService:
 
     def user_list(self, call: Call, _payload: bytes) -> bytes | None:
         """List the names of all users."""
-        return self._read(
+        return self._list(
             call,
             "user_list",
-            self._auth.check_admin,
-            lambda: rpc.AuthUserListResponse(users=sorted(self._auth.users)),
+            lambda: self._auth.users,
+            lambda names: rpc.AuthUserListResponse(users=names),
         )
+
+    def _list(
+        self, call: Call, action: str, names: Callable[[], Collection[str]], encode: Encode
+    ) -> bytes | None:
+        """Answer root with names in order; many are sorted in turns."""
+        if len(names()) <= STEP:
+            return self._read(call, action, self._auth.check_admin, lambda: encode(sorted(names())))
+        self._access.permit(call, action)
+
+        async def work() -> None:
+            await self._node.read_barrier()
+            self._access.require_admin(call, action)
+            steps = _listed(self._node.header(self._node.store.revision), list(names()), encode)
+            call.reply(await self._turns.run(steps, lambda _: None, lambda: None))
+
+        self._tasks.run(call, work())
+        return None
 
     def role_get(self, call: Call, payload: bytes) -> bytes | None:
         """List a role's permissions; allowed for root and users with the role."""
@@ -238,12 +260,25 @@ class AuthService:
 
     def role_list(self, call: Call, _payload: bytes) -> bytes | None:
         """List the names of all roles."""
-        return self._read(
+        return self._list(
             call,
             "role_list",
-            self._auth.check_admin,
-            lambda: rpc.AuthRoleListResponse(roles=sorted(self._auth.roles)),
+            lambda: self._auth.roles,
+            lambda names: rpc.AuthRoleListResponse(roles=names),
         )
+
+
+def _listed(header: bytes, names: list[str], encode: Encode) -> Work[bytes]:
+    """The response with these names; in UTF-8 they have the same order."""
+    encoded: list[bytes] = []
+    for start in range(0, len(names), STEP):
+        encoded += map(str.encode, names[start : start + STEP])
+        yield
+    pieces = [header]
+    for some in in_order(encoded, STEP):
+        pieces.append(encode(list(map(bytes.decode, some))).SerializeToString())
+        yield
+    return (yield from joined(pieces, Budget(STEP)))
 
 
 class _Change:

@@ -1,5 +1,6 @@
 """The KV service."""
 
+import asyncio
 from collections.abc import Iterable
 from functools import partial
 from time import perf_counter
@@ -10,25 +11,27 @@ from google.protobuf.message import DecodeError
 from pykvd.api.v3.access import Access, Caller
 from pykvd.api.v3.decode import decode, malformed
 from pykvd.api.v3.long_reads import LongReads
+from pykvd.api.v3.read_scheduler import ReadScheduler, check_still_wanted
 from pykvd.api.v3.tasks import CallTasks
 from pykvd.cluster.node.node import Node
 from pykvd.cluster.node.space_quota import SpaceQuota
 from pykvd.common import methods
 from pykvd.common.errors import Failure, RpcError
 from pykvd.common.levels import Level
+from pykvd.common.steps import Budget, Work, finish
 from pykvd.net.transport import AsyncStream, Call, StreamHandler, UnaryHandler, async_stream
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.store.apply.commands import Command
 from pykvd.store.apply.validate import (
-    check_counts,
     check_put,
     check_txn,
+    checked_in_steps,
     compares_store_revision,
     is_read_only,
     is_serializable,
     puts_of,
 )
-from pykvd.store.mvcc.decoding import decode_delete, decode_put, decode_range, decode_txn
+from pykvd.store.mvcc.decoding import decode_brief_txn, decode_delete, decode_put, decode_range
 from pykvd.store.mvcc.operations import Op, RangeOp, TxnOp, range_of
 from pykvd.store.mvcc.reads import check_range, check_revision, encode_range
 
@@ -36,8 +39,9 @@ from pykvd.store.mvcc.reads import check_range, check_revision, encode_range
 _PUT: Final = Command.PUT
 _TXN: Final = Command.TXN
 _V0_3: Final = Level.V0_3
-#: A smaller transaction is decoded within 20 ms, however many operations it has.
-_COUNTED_BYTES: Final = 32 << 10
+#: Most bytes of long transactions that wait for their validation. Others are validated at once,
+#: which stops reading from clients, so memory stays bounded.
+_UNCHECKED_BYTES: Final = 64 << 20
 #: etcd's bookkeeping cost of a key-value pair against the quota, in bytes.
 PUT_OVERHEAD: Final = 256
 #: An upper bound for the cost of a transaction's puts, as a multiple of its size; each takes 7
@@ -62,6 +66,10 @@ class KVService:
         self._max_txn_ops = max_txn_ops
         self._tasks = CallTasks()
         self._long_reads = LongReads(node, access)
+        self._turns = ReadScheduler(node.machine.stopwatch)
+        #: One long transaction is decoded at a time: that takes many times its size.
+        self._decoding = asyncio.Lock()
+        self._unchecked_bytes = 0
 
     def unary(self) -> dict[str, UnaryHandler]:
         """The service's unary methods by path."""
@@ -130,11 +138,37 @@ class KVService:
     def txn(self, call: Call, payload: bytes) -> bytes | None:
         """Run a read-only transaction here, and propose any other."""
         try:
-            if len(payload) > _COUNTED_BYTES:
-                check_counts(rpc.TxnRequest.FromString(payload), self._max_txn_ops)
-            request = decode_txn(payload)
+            request = decode_brief_txn(payload)
         except DecodeError as error:
             raise malformed(error) from None
+        if isinstance(request, TxnOp):
+            return self._permit_txn(call, request, payload, False)
+        self._access.permit(call, "txn")
+        if self._unchecked_bytes > _UNCHECKED_BYTES:
+            return self._permit_txn(call, finish(self._checked(payload)), payload, True)
+        self._unchecked_bytes += len(payload)
+        self._tasks.run(call, self._long_txn(call, payload))
+        return None
+
+    def _checked(self, payload: bytes) -> Work[TxnOp]:
+        message = rpc.TxnRequest.FromString(payload)
+        return checked_in_steps(message, self._max_txn_ops, Budget(self._store.step))
+
+    async def _long_txn(self, call: Call, payload: bytes) -> None:
+        """Decode and validate a transaction of many operations in turns, then run it."""
+        try:
+            async with self._decoding:
+                wanted = partial(check_still_wanted, self._access, call, None)
+                request = await self._turns.run(self._checked(payload), lambda _: None, wanted)
+                await asyncio.sleep(0)
+        finally:
+            self._unchecked_bytes -= len(payload)
+        reply = self._permit_txn(call, request, payload, True)
+        if reply is not None:
+            call.reply(reply)
+
+    def _permit_txn(self, call: Call, request: TxnOp, payload: bytes, valid: bool) -> bytes | None:
+        """Check permissions and run a transaction; `valid` if `check_txn` is not needed."""
         caller = None
         if self._auth.enabled:
             caller = self._access.permit(call, "txn")
@@ -142,22 +176,25 @@ class KVService:
                 self._permissions.check_txn(caller, request)
             except RpcError:
                 # This member may not have applied the change that gives the caller the permission.
-                self._tasks.run(call, self._judge_again(call, request, payload))
+                self._tasks.run(call, self._judge_again(call, request, payload, valid))
                 return None
-        return self._run_txn(call, request, payload, caller)
+        return self._run_txn(call, request, payload, caller, valid)
 
-    async def _judge_again(self, call: Call, request: TxnOp, payload: bytes) -> None:
+    async def _judge_again(self, call: Call, request: TxnOp, payload: bytes, valid: bool) -> None:
         await self._node.read_barrier()
         caller = self._access.permit(call, "txn", self._permissions.check_txn, request)
-        reply = self._run_txn(call, request, payload, caller)
+        reply = self._run_txn(call, request, payload, caller, valid)
         if reply is not None:
             call.reply(reply)
 
-    def _run_txn(self, call: Call, request: TxnOp, payload: bytes, caller: Caller) -> bytes | None:
+    def _run_txn(
+        self, call: Call, request: TxnOp, payload: bytes, caller: Caller, valid: bool
+    ) -> bytes | None:
         """Run a transaction whose permissions were checked just now."""
         if not self._quota.has_room(len(payload) * COST_FACTOR):
             self._quota.check(max(_put_cost(request.success), _put_cost(request.failure)))
-        check_txn(request, self._max_txn_ops)
+        if not valid:
+            check_txn(request, self._max_txn_ops)
         if is_read_only(request):
             return self._run_reads(call, request)
         if self._cluster.level < _V0_3 and compares_store_revision(request):

@@ -19,9 +19,11 @@ from pykvd.cluster.node.responder import refuse
 from pykvd.cluster.node.write_audit import WriteAudit
 from pykvd.common.errors import Code, Failure, RpcError
 from pykvd.common.logs import get_logger
-from pykvd.common.steps import Work
+from pykvd.common.steps import Budget, T, Work
+from pykvd.pb.rpc_pb2 import TxnRequest
 from pykvd.store.apply.applier import Applier
 from pykvd.store.apply.commands import Command, Request, decode_batch_head, decode_commands
+from pykvd.store.mvcc.operations import txn_in_steps
 
 #: Seconds of applying in one loop iteration; a step that has begun is finished.
 SLICE_S: Final = 0.005
@@ -145,10 +147,13 @@ class Batches:
     def _apply_others(self, data: bytes) -> Work[tuple[int, int]]:
         """Apply a batch without callers at this member; counts commands, and Puts that failed."""
         count = failed = 0
-        for command, request, caller in decode_commands(data):
+        for command, parsed, caller in decode_commands(data):
             if count and self._stopwatch() > self._until:
                 yield
             count += 1
+            request = parsed
+            if type(parsed) is TxnRequest:
+                request = yield from self._finish(txn_in_steps(parsed, Budget(self._store.step)))
             self._running = command, request
             try:
                 outcome = self.run(command, request, caller)
@@ -176,13 +181,13 @@ class Batches:
                 outcomes.append(error)
         return failed
 
-    def _finish(self, work: Work[bytes]) -> Work[bytes]:
+    def _finish(self, work: Work[T]) -> Work[T]:
         """Run the remaining steps of a long command."""
         while True:
             try:
                 next(work)
             except StopIteration as end:
-                response: bytes = end.value
+                response: T = end.value
                 return response
             if self.overdue():
                 yield

@@ -192,7 +192,8 @@ class Applier:
         handler = self._handlers.get(command)
         if handler is None:
             body = self._run_auth[command](request, caller)
-            assert isinstance(body, bytes)
+            if not isinstance(body, bytes):
+                return self._begin(self._with_header(body))
             return self.header(self.store.revision) + body
         if self._alarmed:
             self._check_alarms(command, request)
@@ -201,6 +202,10 @@ class Applier:
         if self.filling.active and command is not Command.FILL:
             return self.filling.run_other(command, request, caller, handler)
         return handler(request)
+
+    def _with_header(self, work: Work[bytes]) -> Work[bytes]:
+        body = yield from work
+        return self.header(self.store.revision) + body
 
     def _begin(self, work: Work[bytes]) -> Outcome:
         """Run the first step of a command."""

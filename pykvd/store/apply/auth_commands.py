@@ -3,13 +3,14 @@
 from collections.abc import Callable
 
 from pykvd.common.errors import Failure
+from pykvd.common.steps import Work
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.store.apply.commands import Command, Request
 from pykvd.store.auth.identity import Identity
 from pykvd.store.auth.store import AuthStore
 from pykvd.store.auth.tokens import Tokens
 
-Handler = Callable[..., bytes | None]
+Handler = Callable[..., bytes | Work[bytes] | None]
 
 
 class AuthCommands:
@@ -32,15 +33,17 @@ class AuthCommands:
             Command.USER_GRANT_ROLE: lambda request: auth.grant_role(request.user, request.role),
             Command.USER_REVOKE_ROLE: lambda request: auth.revoke_role(request.name, request.role),
             Command.ROLE_ADD: lambda request: auth.add_role(request.name),
-            Command.ROLE_DELETE: lambda request: auth.delete_role(request.role),
+            Command.ROLE_DELETE: self._role_delete,
             Command.ROLE_GRANT_PERMISSION: self._role_grant_permission,
             Command.ROLE_REVOKE_PERMISSION: lambda request: auth.revoke_permission(
                 request.role, request.key, request.range_end
             ),
         }
 
-    def apply(self, command: Command, request: Request, caller: Identity | None) -> bytes:
-        """Run one command; returns the fields of the response after its header."""
+    def apply(
+        self, command: Command, request: Request, caller: Identity | None
+    ) -> bytes | Work[bytes]:
+        """Run one command; returns the fields of the response after its header, or its steps."""
         if self._auth.enabled and command is not Command.AUTHENTICATE:
             self._auth.check_admin(caller)
         return self._handlers[command](request) or b""
@@ -70,6 +73,10 @@ class AuthCommands:
     def _user_change_password(self, request: rpc.AuthUserChangePasswordRequest) -> None:
         self._auth.change_password(request.name, request.hashedPassword)
         self._tokens.forget_user(request.name)
+
+    def _role_delete(self, request: rpc.AuthRoleDeleteRequest) -> Work[bytes]:
+        yield from self._auth.delete_role(request.role)
+        return b""
 
     def _role_grant_permission(self, request: rpc.AuthRoleGrantPermissionRequest) -> None:
         permission = request.perm if request.HasField("perm") else None

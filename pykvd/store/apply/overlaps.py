@@ -7,11 +7,16 @@ faster than the number of operations, however they are nested.
 
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterable
+from typing import Final
 
 from sortedcontainers import SortedSet
 
 from pykvd.common.errors import Failure
+from pykvd.common.steps import STEP, Budget, Work, finish
 from pykvd.store.mvcc.operations import DeleteOp, Op, PutOp, TxnOp
+
+#: What a branch costs apart from its operations, in items of a budget.
+_BRANCH: Final = 16
 
 
 def check_overlaps(ops: list[Op], single_keys: bool) -> None:
@@ -24,7 +29,12 @@ def check_overlaps(ops: list[Op], single_keys: bool) -> None:
     if single_keys:
         _check_single_keys(ops)
     elif len(ops) > 1 or (ops and isinstance(ops[0], TxnOp)):
-        _touched_by(ops)
+        finish(overlaps_in_steps(ops, Budget(STEP)))
+
+
+def overlaps_in_steps(ops: list[Op], budget: Budget) -> Work[None]:
+    """As `check_overlaps`, in steps."""
+    yield from _touched_by(ops, budget)
 
 
 def _check_single_keys(ops: list[Op]) -> None:
@@ -98,7 +108,7 @@ class _Touched:
             self.deletes.add(start, end)
 
 
-def _touched_by(ops: list[Op]) -> _Touched:
+def _touched_by(ops: list[Op], budget: Budget) -> Work[_Touched]:
     touched, own = _Touched(), _Touched()
     nested: list[TxnOp] = []
     count = 0
@@ -113,7 +123,9 @@ def _touched_by(ops: list[Op]) -> _Touched:
     if len(own.puts) < count:
         raise Failure.DUPLICATE_KEY.error()
     for request in nested:
-        branches = _touched_by(request.success), _touched_by(request.failure)
+        success = yield from _touched_by(request.success, budget)
+        failure = yield from _touched_by(request.failure, budget)
+        branches = success, failure
         # Only one of the branches will run: they may touch the same keys.
         for branch in branches:
             touched.check(branch)
@@ -121,4 +133,6 @@ def _touched_by(ops: list[Op]) -> _Touched:
             touched.merge(branch)
     touched.check(own)
     touched.merge(own)
+    if budget.spend(_BRANCH + 3 * len(ops) + len(touched.puts) // 4):
+        yield
     return touched

@@ -11,7 +11,7 @@ from pykvd.common.keyrange import FROM_KEY
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.store.auth.identity import Identity
 from pykvd.store.auth.store import AuthStore
-from pykvd.store.lessor import Lessor
+from pykvd.store.lessor import SORTED_FROM, Lessor
 from pykvd.store.mvcc.operations import DeleteOp, PutOp, RangeOp, TxnOp
 
 Caller = Identity | None
@@ -79,7 +79,11 @@ class Permissions:
         # A lease may have very many keys, and each put attaches only one more.
         keys = lease.fresh if lease.checked_by is grants else lease.keys
         bounded = grants.write.covers(lease.first, lease.last + b"\x00")
-        if keys and not bounded and not grants.write.covers_all(keys):
+        if lease.ordered is not None and len(keys) >= SORTED_FROM:
+            covered = grants.write.covers_ordered(lease.ordered.first_from)
+        else:
+            covered = not keys or bounded or grants.write.covers_all(keys)
+        if not covered:
             raise Failure.PERMISSION_DENIED.error()
         lease.checked_by, lease.fresh = grants, set()
 

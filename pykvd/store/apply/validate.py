@@ -6,9 +6,10 @@ from typing import Final
 from pykvd.common.errors import Code, Failure, RpcError
 from pykvd.common.methods import STORE_REVISION
 from pykvd.common.nesting import MAX_NESTED_TRANSACTIONS, NESTING_TEXT
+from pykvd.common.steps import Budget, Work
 from pykvd.pb.rpc_pb2 import TxnRequest
-from pykvd.store.apply.overlaps import check_overlaps
-from pykvd.store.mvcc.operations import DeleteOp, Op, PutOp, RangeOp, TxnOp
+from pykvd.store.apply.overlaps import check_overlaps, overlaps_in_steps
+from pykvd.store.mvcc.operations import DeleteOp, Op, PutOp, RangeOp, TxnOp, txn_in_steps
 from pykvd.store.mvcc.reads import check_range
 
 #: Most operations of all levels together, as a multiple of those allowed in one level. Without this
@@ -38,7 +39,18 @@ def check_txn(request: TxnOp, max_ops: int) -> None:
         check_overlaps(request.failure, request.single_keys)
 
 
-def check_counts(request: TxnRequest, max_ops: int) -> None:
+def checked_in_steps(message: TxnRequest, max_ops: int, budget: Budget) -> Work[TxnOp]:
+    """Convert a transaction of many operations, and raise as `check_txn` does."""
+    yield from _check_counts(message, max_ops, budget)
+    request = yield from txn_in_steps(message, budget)
+    _check_fields(request, max_ops, MAX_NESTED_TRANSACTIONS, TOGETHER * max_ops)
+    yield
+    yield from overlaps_in_steps(request.success, budget)
+    yield from overlaps_in_steps(request.failure, budget)
+    return request
+
+
+def _check_counts(request: TxnRequest, max_ops: int, budget: Budget) -> Work[None]:
     """Refuse too many operations as `check_txn` does, but before they are decoded."""
     left, waiting = TOGETHER * max_ops, [(request, max_ops)]
     while waiting:
@@ -49,6 +61,8 @@ def check_counts(request: TxnRequest, max_ops: int) -> None:
             raise Failure.TOO_MANY_OPS.error()
         for ops in (each.success, each.failure):
             waiting += [(op.request_txn, most - count) for op in ops if op.HasField("request_txn")]
+        if budget.spend(4 + count):
+            yield
 
 
 def _check_fields(request: TxnOp, max_ops: int, levels: int, left: int) -> int:

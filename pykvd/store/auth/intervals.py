@@ -5,7 +5,7 @@ one zero byte means every key from `key` on.
 """
 
 from bisect import bisect_right
-from collections.abc import Collection, Iterable
+from collections.abc import Callable, Collection, Iterable
 
 from pykvd.common.keyrange import FROM_KEY
 
@@ -72,6 +72,16 @@ class IntervalSet:
         if self.covers(min(keys), max(keys) + b"\x00"):
             return True
         return all(map(self.covers, keys))
+
+    def covers_ordered(self, first_from: Callable[[bytes], bytes | None]) -> bool:
+        """As `covers_all`, with a look-up for each range; `first_from` finds the next key."""
+        key = first_from(b"")
+        while key is not None:
+            if not self.covers(key):
+                return False
+            end = self._ends[bisect_right(self._begins, key) - 1]
+            key = None if end is None else first_from(end)
+        return True
 
 
 def _half_open(interval: Range) -> tuple[bytes, bytes | None]:

@@ -12,6 +12,7 @@ from collections.abc import Callable, Iterable
 from hashlib import sha256
 
 from pykvd.common.errors import Code, Failure, RpcError
+from pykvd.common.steps import STEP, Budget, Work
 from pykvd.pb.auth_pb2 import Permission, Role, User
 from pykvd.store.auth.identity import Identity
 from pykvd.store.auth.intervals import EVERYTHING, IntervalSet, is_valid
@@ -162,6 +163,9 @@ class AuthStore:
 
     def _put_user(self, user: User) -> None:
         self.users[user.name.decode()] = user
+        self._save_user(user)
+
+    def _save_user(self, user: User) -> None:
         self._save(USER_TABLE, entry_key(user.name), user.SerializeToString(deterministic=True))
 
     def add_user(self, name: str, hashed: str, *, no_password: bool) -> None:
@@ -235,18 +239,34 @@ class AuthStore:
         self._put_role(Role(name=name.encode()))
         self._changed()
 
-    def delete_role(self, name: str) -> None:
-        """Remove a role, also from its users; root stays while auth is on."""
+    def delete_role(self, name: str) -> Work[None]:
+        """Remove a role, also from its users; root stays while auth is on.
+
+        The users are changed in copies, so that reads see all of it or nothing.
+        """
         if self.enabled and name == ROOT:
             raise Failure.INVALID_AUTH_MANAGEMENT.error()
         role = self.role(name)
+        budget = Budget(STEP)
+        before, after = self.users, {}
+        for holder, user in before.items():
+            after[holder] = user
+            if name in user.roles:
+                copy = after[holder] = User()
+                copy.CopyFrom(user)
+                copy.roles.remove(name)
+                self._save_user(copy)
+            if budget.spend(4 + len(user.roles)):
+                yield
+        self.users = after
         del self.roles[name]
         self._save(ROLE_TABLE, entry_key(role.name), None)
-        for user in self.users.values():
-            if name in user.roles:
-                user.roles.remove(name)
-                self._put_user(user)
         self._changed()
+        # Freeing the old users at once would be a long step.
+        while before:
+            before.popitem()
+            if budget.spend(1):
+                yield
 
     def grant_permission(self, name: str, permission: Permission | None) -> None:
         """Grant a role a permission for a range, or change the one that it has for that range."""

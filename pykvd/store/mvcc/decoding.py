@@ -61,6 +61,12 @@ _OPERAND_TAGS: Final[dict[int, int]] = {
     rpc.Compare.LEASE: COMPARE_LEASE,
     STORE_REVISION: COMPARE_MOD_REVISION,
 }
+#: A transaction of single keys up to this size is decoded in a step.
+_BRIEF_BYTES: Final = 32 << 10
+#: Comparisons and operations, of all levels together, that are decoded and validated in a step.
+_BRIEF_OPS: Final = 400
+#: What a nested transaction counts as.
+_NESTED_OPS: Final = 4
 _VARINT_BYTES_MAX: Final = 10
 _LENGTH_BYTES_MAX: Final = 4
 
@@ -99,6 +105,30 @@ def decode_txn(data: bytes) -> TxnOp:
     except IndexError:
         op = None
     return txn_of(rpc.TxnRequest.FromString(data)) if op is None else op
+
+
+def decode_brief_txn(data: bytes) -> TxnOp | rpc.TxnRequest:
+    """As `decode_txn`, but with many operations it returns the message, for `txn_in_steps`."""
+    try:
+        op = _txn(data) if len(data) <= _BRIEF_BYTES else None
+    except IndexError:
+        op = None
+    if op is not None:
+        return op
+    request = rpc.TxnRequest.FromString(data)
+    return txn_of(request) if _ops_left(request, _BRIEF_OPS) >= 0 else request
+
+
+def _ops_left(request: rpc.TxnRequest, left: int) -> int:
+    """Subtract the operations of a transaction; stops counting below 0."""
+    left -= len(request.compare) + len(request.success) + len(request.failure)
+    for ops in (request.success, request.failure):
+        for op in ops:
+            if left < 0:
+                return left
+            if op.HasField("request_txn"):
+                left = _ops_left(op.request_txn, left - _NESTED_OPS)
+    return left
 
 
 def _long_varint(data: bytes, at: int) -> tuple[int, int]:

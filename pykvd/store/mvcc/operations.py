@@ -10,6 +10,7 @@ from collections.abc import Callable, Iterable
 from typing import Any, Final
 
 from pykvd.common.methods import STORE_REVISION
+from pykvd.common.steps import STEP, Budget, Work, finish
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.store.mvcc.ranges import has_filters
 
@@ -186,8 +187,16 @@ def delete_of(request: rpc.DeleteRangeRequest) -> DeleteOp:
 
 def txn_of(request: rpc.TxnRequest) -> TxnOp:
     """Convert a message."""
+    return finish(txn_in_steps(request, Budget(STEP)))
+
+
+def txn_in_steps(request: rpc.TxnRequest, budget: Budget) -> Work[TxnOp]:
+    """As `txn_of`, in steps."""
     compare = [_comparison_of(each) for each in request.compare]
-    success, failure = _ops_of(request.success), _ops_of(request.failure)
+    if budget.spend(4 + 2 * len(compare)):
+        yield
+    success = yield from _ops_of(request.success, budget)
+    failure = yield from _ops_of(request.failure, budget)
     spans = any(each.range_end for each in compare) or any(map(_spans, success + failure))
     return TxnOp(compare, success, failure, not spans)
 
@@ -199,12 +208,18 @@ def _comparison_of(compare: rpc.Compare) -> Comparison:
     return Comparison(compare.key, compare.range_end, target, compare.result, number, value)
 
 
-def _ops_of(ops: Iterable[rpc.RequestOp]) -> list[Op]:
+def _ops_of(ops: Iterable[rpc.RequestOp], budget: Budget) -> Work[list[Op]]:
     converted: list[Op] = []
     for op in ops:
         kind = op.WhichOneof("request")
-        request = getattr(op, kind) if kind else None
-        converted.append(CONVERTERS[type(request)](request) if kind else None)
+        if kind == "request_txn":
+            nested = yield from txn_in_steps(op.request_txn, budget)
+            converted.append(nested)
+        else:
+            request = getattr(op, kind) if kind else None
+            converted.append(CONVERTERS[type(request)](request) if kind else None)
+        if budget.spend(2):
+            yield
     return converted
 
 

@@ -46,6 +46,14 @@ class SortedKeys(SortedList):  # type: ignore[misc]  # the library has no types
                     self.remove(key)
             start = end
 
+    def first_from(self, key: bytes) -> bytes | None:
+        """The first key that is not below this one."""
+        position = bisect_left(self._maxes, key)
+        if position == len(self._maxes):
+            return None
+        sublist: list[bytes] = self._lists[position]
+        return sublist[bisect_left(sublist, key)]
+
     def _replace(self, position: int, keys: list[bytes]) -> None:
         """Replace a sublist with these keys, split into sublists of the usual length."""
         count = max(1, len(keys) // self._load)

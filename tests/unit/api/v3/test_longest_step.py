@@ -5,9 +5,14 @@ same, so that no time is measured.
 """
 
 import asyncio
+from types import SimpleNamespace
 
 import pytest
 
+from pykvd.api.v2.changes import KeyRequest
+from pykvd.api.v2.keys import Keys
+from pykvd.api.v2.records import node_key
+from pykvd.api.v2.store import V2Store
 from pykvd.cluster.node.loop_steps import LoopSteps
 from pykvd.cluster.node.machine import THIS_MACHINE
 from pykvd.common.errors import Failure, RpcError
@@ -15,7 +20,7 @@ from pykvd.common.version import build
 from pykvd.pb import auth_pb2
 from pykvd.pb import pykvd_pb2 as pb
 from pykvd.pb import rpc_pb2 as rpc
-from pykvd.store.apply.commands import Command
+from pykvd.store.apply.commands import BatchId, Command, encode_batch
 from pykvd.store.mvcc.backend import Backend
 from tests.harness.steps import Steps, counting
 from tests.unit.api.v3.test_growth import AUTH, KV, LEASE, QUIET, TIMELINE, Asked, Member
@@ -186,8 +191,9 @@ async def test_the_keys_of_a_lease_are_those_before_or_after_a_long_write(member
 async def test_too_many_operations_are_refused_before_they_are_decoded(member, nested):
     ops = [{"request_range": {"key": b"k"}}] * 50_000
     request = rpc.TxnRequest(success=[{"request_txn": {"failure": ops}}] if nested else ops)
-    with counting() as steps, pytest.raises(RpcError, match="too many operations"):
-        await member.ask(KV + "Txn", [request])
+    with counting() as steps:
+        call = await member.ask(KV + "Txn", [request])
+    assert call.error == Failure.TOO_MANY_OPS.text
     assert steps.count < 10_000
 
 
@@ -205,6 +211,91 @@ async def test_progress_is_reported_after_the_events_that_are_still_being_sent(m
     _, events, progress = map(rpc.WatchResponse.FromString, call.messages)
     assert (len(events.events), progress.watch_id) == (500, -1)
     receiver.closed()
+
+
+def nested_puts(outer, inner):
+    def leaf(*numbers):
+        return {"request_txn": {"success": [{"request_put": {"key": b"n/%d/%d" % numbers}}]}}
+
+    rows = [[leaf(row, column) for column in range(inner)] for row in range(outer)]
+    return rpc.TxnRequest(success=[{"request_txn": {"success": row}} for row in rows])
+
+
+async def test_nested_operations_are_decoded_and_validated_in_steps(member, work):
+    request = nested_puts(15, 20)
+    longest, _ = await work.of(ask(member, KV + "Txn", request))
+    assert longest < 0.04
+    assert member.node.store.index.count(b"n/", b"n0") == 300
+    request.success.add().request_put.key = b"n/7/7"
+    assert (await member.ask(KV + "Txn", [request])).error == Failure.DUPLICATE_KEY.text
+
+
+async def test_nested_operations_of_another_member_are_decoded_in_steps(member, work):
+    batches, payload = member.node.batches, nested_puts(15, 40).SerializeToString()
+
+    async def apply():
+        batches.begin_slice()
+        for _ in batches.apply(99, encode_batch(BatchId(0, 0), 0, [(Command.TXN, payload)])):
+            batches.end_slice()
+            await asyncio.sleep(0)
+            batches.begin_slice()
+
+    longest, _ = await work.of(apply())
+    assert longest < 0.03
+    assert member.node.store.index.count(b"n/", b"n0") == 600
+
+
+async def test_many_users_are_listed_and_lose_a_role_in_steps(member, work):
+    auth, names = member.node.auth, [f"é{number}" for number in range(1200)]
+    auth.add_role("shared")
+    for name in names:
+        auth.add_user(name, "", no_password=True)
+        auth.grant_role(name, "shared")
+
+    async def delete():
+        request = rpc.AuthRoleDeleteRequest(role="shared")
+        deleting = asyncio.create_task(ask(member, AUTH + "RoleDelete", request))
+        while not deleting.done():
+            held = {"shared" in auth.users[name].roles for name in (names[0], names[-1])}
+            assert held == {"shared" in auth.roles}
+            await asyncio.sleep(0)
+        await deleting
+
+    longest, _ = await work.of(delete())
+    assert longest < 0.02
+    assert not any(user.roles for user in auth.users.values())
+    call = Asked("", 0)
+    assert member.services.unary[AUTH + "UserList"](call, b"") is None
+    assert not call.messages
+    await call.ended.wait()
+    assert rpc.AuthUserListResponse.FromString(call.messages[0]).users == sorted(names)
+
+
+async def test_a_v2_directory_is_deleted_in_steps_and_never_seen_in_part(member, work):
+    node, value = member.node, b'{"createdIndex":1,"modifiedIndex":1}'
+    folder = rpc.PutRequest(key=node_key("/d"), value=b'{"dir":true,' + value[1:])
+    node.applier.apply(Command.PUT, folder)
+    for number in range(600):
+        node.applier.apply(Command.PUT, rpc.PutRequest(key=node_key(f"/d/{number}"), value=value))
+    store = V2Store(node, SimpleNamespace(check=lambda _: None))
+    store.start()
+    keys, directory = Keys(store, None), store.state.tree.find("/d")
+
+    async def delete():
+        deleting = asyncio.create_task(store.change(KeyRequest("delete", "/d", recursive=True)))
+        while store.state.tree.get("/d") and len(directory.children) == 600:  # noqa: ASYNC110 - brief
+            await asyncio.sleep(0)
+        query = SimpleNamespace(quorum=False, in_order=False, request=KeyRequest("get", "/"))
+        listing, made = await asyncio.gather(
+            keys._read(query), store.change(KeyRequest("set", "/d/0", "again"))
+        )
+        assert b'"/d"' not in listing.body
+        assert (made.index, made.previous) == ((await deleting).index + 1, None)
+
+    longest, _ = await work.of(delete())
+    store.stop()
+    assert longest < 0.03
+    assert list(store.state.tree.find("/d").children) == ["0"]
 
 
 async def test_the_versions_of_one_key_are_swept_in_parts(member):

@@ -13,9 +13,10 @@ from pykvd.store.apply.permissions import Permissions
 from pykvd.store.auth.identity import Identity
 from pykvd.store.auth.intervals import IntervalSet
 from pykvd.store.auth.store import AuthStore
-from pykvd.store.lessor import Lessor
+from pykvd.store.lessor import SORTED_FROM, Lessor
 from pykvd.store.mvcc.operations import put_of, txn_of
 from tests.harness.models import model_settings
+from tests.harness.steps import counting
 from tests.unit.store.apply.histories import ops, txns
 
 READ, WRITE = Permission.READ, Permission.WRITE
@@ -201,6 +202,22 @@ def test_keys_of_a_lease_that_come_and_go(
             caller = Identity(user, store.revision)
             expected = user == "v" or all(map(allowed_to_u.covers, held))
             assert allowed(checks.check_lease_writes, caller, 7) == expected
+
+
+def test_a_large_lease_is_checked_by_grants_and_not_by_keys() -> None:
+    checks, _, caller = permissions([(WRITE, b"a", b"b"), (WRITE, b"c", b"d"), (WRITE, b"e", b"")])
+    for number in range(SORTED_FROM):
+        checks.lessor.attach(7, b"%c%d" % (b"ac"[number % 2], number))
+    lease = checks.lessor.leases[7]
+    for key in (b"0", b"b", b"b1", b"d", b"e\x00", b"z", b"a", b"e"):
+        checks.lessor.attach(7, key)
+        checks.lessor.attach(7, key)
+        lease.checked_by = None
+        with counting() as steps:
+            assert allowed(checks.check_lease_writes, caller, 7) == (key in (b"a", b"e"))
+        assert steps.count < 500
+        checks.lessor.detach(7, key)
+        checks.lessor.detach(7, key)
 
 
 def test_a_lease_of_many_keys_is_looked_at_once() -> None:

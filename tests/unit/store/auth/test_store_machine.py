@@ -10,6 +10,7 @@ from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, ru
 
 from pykvd.common.errors import Failure, RpcError
 from pykvd.common.keyrange import FROM_KEY
+from pykvd.common.steps import finish
 from pykvd.pb.auth_pb2 import Permission
 from pykvd.store.auth.identity import Identity
 from pykvd.store.auth.store import ROOT, AuthStore
@@ -140,7 +141,7 @@ class AuthMachine(RuleBasedStateMachine):
             failure = Failure.INVALID_AUTH_MANAGEMENT
         elif role not in self.roles:
             failure = Failure.ROLE_NOT_FOUND
-        if self._do(lambda: self.store.delete_role(role), failure):
+        if self._do(lambda: finish(self.store.delete_role(role)), failure):
             del self.roles[role]
             for held in self.users.values():
                 held.discard(role)
