@@ -11,9 +11,10 @@ from heapq import heapify, heappop, heappush, merge
 from itertools import islice
 from math import ceil, inf
 
+from sortedcontainers import SortedList
+
 from pykvd.common.histogram import Histogram, exponential
 from pykvd.common.steps import STEP
-from pykvd.store.mvcc.sorted_keys import SortedKeys
 
 #: etcd's bound on a TTL, in seconds.
 MAX_TTL = 9_000_000_000
@@ -58,7 +59,7 @@ class Lease:
         self.due = inf
         self.keys: set[bytes] = set()
         #: The same keys, once there were SORTED_FROM: permissions are then checked by ranges.
-        self.ordered: SortedKeys | None = None
+        self.ordered: SortedList[bytes] | None = None
         self.first = self.last = b""
         self.fresh: set[bytes] = set()
         self.checked_by: object = None
@@ -134,7 +135,7 @@ class Lessor:
             lease.ordered.add(key)
         lease.keys.add(key)
         if lease.ordered is None and len(lease.keys) >= SORTED_FROM:
-            lease.ordered = SortedKeys(lease.keys)
+            lease.ordered = SortedList(lease.keys)
         if lease.checked_by is not None:
             lease.fresh.add(key)
 

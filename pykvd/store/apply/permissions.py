@@ -80,7 +80,7 @@ class Permissions:
         keys = lease.fresh if lease.checked_by is grants else lease.keys
         bounded = grants.write.covers(lease.first, lease.last + b"\x00")
         if lease.ordered is not None and len(keys) >= SORTED_FROM:
-            covered = grants.write.covers_ordered(lease.ordered.first_from)
+            covered = grants.write.covers_ordered(lease.ordered.irange)
         else:
             covered = not keys or bounded or grants.write.covers_all(keys)
         if not covered:

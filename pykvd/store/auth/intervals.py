@@ -5,7 +5,7 @@ one zero byte means every key from `key` on.
 """
 
 from bisect import bisect_right
-from collections.abc import Callable, Collection, Iterable
+from collections.abc import Callable, Collection, Iterable, Iterator
 
 from pykvd.common.keyrange import FROM_KEY
 
@@ -73,14 +73,14 @@ class IntervalSet:
             return True
         return all(map(self.covers, keys))
 
-    def covers_ordered(self, first_from: Callable[[bytes], bytes | None]) -> bool:
-        """As `covers_all`, with a look-up for each range; `first_from` finds the next key."""
-        key = first_from(b"")
+    def covers_ordered(self, keys_from: Callable[[bytes], Iterator[bytes]]) -> bool:
+        """As `covers_all`, with a look-up for each range; `keys_from` gives keys in order."""
+        key = next(keys_from(b""), None)
         while key is not None:
             if not self.covers(key):
                 return False
             end = self._ends[bisect_right(self._begins, key) - 1]
-            key = None if end is None else first_from(end)
+            key = None if end is None else next(keys_from(end), None)
         return True
 
 

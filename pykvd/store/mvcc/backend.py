@@ -17,7 +17,7 @@ from bisect import bisect_left
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import AbstractAsyncContextManager
-from itertools import islice
+from itertools import compress, islice
 from pathlib import Path
 from time import perf_counter
 from typing import TypeVar, cast
@@ -25,11 +25,11 @@ from typing import TypeVar, cast
 from pykvd.common.histogram import timing
 from pykvd.common.steps import fitting
 from pykvd.store.mvcc.digest import Digest
-from pykvd.store.mvcc.environment import Environment
+from pykvd.store.mvcc.environment import Environment, Records
 from pykvd.store.mvcc.export import Export, ExportEndedError, exporting
 from pykvd.store.mvcc.hash import hash_all, hash_kv
 from pykvd.store.mvcc.jobs import Jobs, JobThread
-from pykvd.store.mvcc.seal import SEAL_KEY, Seal, sums, total
+from pykvd.store.mvcc.seal import SEAL_KEY, STEP_RECORDS, Seal, sums, total
 from pykvd.store.mvcc.statistics import BackendStatistics
 from pykvd.store.mvcc.table_seal import (
     SEALED_TABLES,
@@ -292,20 +292,27 @@ class Backend:
         """Write a batch to the file, on the writer's thread."""
         started, ids = perf_counter(), batch.records
         recent, removed, dropped = self._recent, batch.removed, batch.dropped
-        written = [recent.get(each) or removed.get(each) or dropped[each] for each in ids]
+        written: list[bytes] = []
+        # In parts, here and for the checksums: a bulk operation keeps the interpreter lock.
+        for start in range(0, len(ids), STEP_RECORDS):
+            some = ids[start : start + STEP_RECORDS]
+            try:
+                written += list(map(recent.__getitem__, some))
+            except KeyError:
+                written += [recent.get(each) or removed.get(each) or dropped[each] for each in some]
         if ids:
             self.digest.extend(ids, written)
             batch.meta[META_TABLE, DIGEST_KEY] = self.digest.encode()
-        records = list(zip(ids, written, strict=True))
         if dropped:
-            records = [item for item in records if item[0] not in dropped]
-        self._reseal(records, batch)
-        self.environment.write(records, batch.deleted, batch.meta)
+            kept = [each not in dropped for each in ids]
+            ids, written = list(compress(ids, kept)), list(compress(written, kept))
+        self._reseal(ids, written, batch)
+        self.environment.write(Records(ids, written), batch.deleted, batch.meta)
         self.size, self.size_in_use = self.environment.sizes()
         self.statistics.commit_seconds.observe(perf_counter() - started)
         self._post(lambda: self._committed_batch(batch, done))
 
-    def _reseal(self, records: list[tuple[int, bytes]], batch: Batch) -> None:
+    def _reseal(self, ids: list[int], records: list[bytes], batch: Batch) -> None:
         """Add the seal that the file will have to the batch, if it changes."""
         environment, seal = self.environment, self._seal
         if seal is not None and not (records or batch.deleted):
@@ -314,7 +321,9 @@ class Backend:
             seal = stored_seal(dict(environment.table(META_TABLE)), environment.count())
         if seal is None:
             seal = total(environment.scan(0, 1 << 95))
-        seal = seal.changed([each[0] for each in records], [each[1] for each in records])
+        for start in range(0, len(ids), STEP_RECORDS):
+            end = start + STEP_RECORDS
+            seal = seal.changed(ids[start:end], records[start:end])
         if batch.deleted:
             seal = seal.without(total(environment.existing(sorted(set(batch.deleted)))))
         self._seal = seal

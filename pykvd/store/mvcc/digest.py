@@ -17,6 +17,7 @@ from typing import NamedTuple
 import google_crc32c
 
 from pykvd.store.mvcc.record import MAIN_SHIFT
+from pykvd.store.mvcc.seal import STEP_RECORDS
 
 #: The CRC is remembered at intervals of this many revisions.
 STEP = 1024
@@ -116,5 +117,6 @@ class Recount:
 
 
 def _extend(crc: int, records: Sequence[bytes]) -> int:
-    extended: int = google_crc32c.extend(crc, b"".join(records))
-    return extended
+    for start in range(0, len(records), STEP_RECORDS):
+        crc = google_crc32c.extend(crc, b"".join(records[start : start + STEP_RECORDS]))
+    return crc

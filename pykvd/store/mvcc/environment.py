@@ -12,11 +12,11 @@ import shutil
 import time
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import nullcontext, suppress
-from itertools import repeat
+from itertools import islice, repeat
 from mmap import MAP_PRIVATE, PROT_READ, mmap
 from pathlib import Path
 from threading import Lock, Thread
-from typing import Any
+from typing import Any, NamedTuple
 
 import lmdb
 
@@ -125,6 +125,13 @@ def _shrink(path: Path) -> None:
         time.sleep(SHRINK_PAUSE_S)
 
 
+class Records(NamedTuple):
+    """Ids and values in two lists: a pair for each would be work for the garbage collector."""
+
+    ids: list[int]
+    values: list[bytes]
+
+
 class Environment:
     """One open LMDB environment. Reads may run on any thread, writes on one."""
 
@@ -202,12 +209,14 @@ class Environment:
 
     def write(
         self,
-        records: Sequence[tuple[int, bytes]],
+        records: Records | Sequence[tuple[int, bytes]],
         deleted: Iterable[int],
         meta: Mapping[tuple[str, bytes], bytes | None],
     ) -> None:
         """Commit records (ascending ids beyond all stored ones), removals and table entries."""
         deleted = list(deleted)
+        if not isinstance(records, Records):
+            records = Records([each[0] for each in records], [each[1] for each in records])
         while True:
             try:
                 self._write(records, deleted, meta)
@@ -231,18 +240,16 @@ class Environment:
 
     def _write(
         self,
-        records: Sequence[tuple[int, bytes]],
+        records: Records,
         deleted: Iterable[int],
         meta: Mapping[tuple[str, bytes], bytes | None],
     ) -> None:
         with self._env.begin(write=True) as txn:
             cursor = txn.cursor(self._kv)
-            for start in range(0, len(records), PUT_SLICE):
-                items = [
-                    (record_id.to_bytes(ID_BYTES, "big"), value)
-                    for record_id, value in records[start : start + PUT_SLICE]
-                ]
-                cursor.putmulti(items, append=True)
+            keys = map(int.to_bytes, records.ids, repeat(ID_BYTES))
+            items = zip(keys, records.values, strict=True)
+            for _ in range(0, len(records.ids), PUT_SLICE):
+                cursor.putmulti(list(islice(items, PUT_SLICE)), append=True)
             for record_id in deleted:
                 txn.delete(record_id.to_bytes(ID_BYTES, "big"), db=self._kv)
             if meta:

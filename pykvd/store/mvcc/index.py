@@ -101,24 +101,22 @@ class Index:
             ids.append(previous)
         return record_id, create, version, previous
 
-    def delete(self, keys: Sequence[bytes], main: int, sub: int) -> tuple[list[int], list[bytes]]:
-        """Record the deletion of live keys; returns the tombstones' ids, and the keys with a lease.
+    def delete(self, keys: Sequence[bytes], main: int, sub: int) -> list[int]:
+        """Record the deletion of live keys; returns the tombstones' ids.
 
         `sub` is the sub-revision of the first deletion.
         """
         live, past = self.live, self.past
         first = main << MAIN_SHIFT | sub << SUB_SHIFT | TOMBSTONE
         ids = list(range(first, first + (len(keys) << SUB_SHIFT), 1 << SUB_SHIFT))
-        leased = []
-        for key, record_id, entry in zip(keys, ids, map(live.pop, keys), strict=True):
-            previous = entry if isinstance(entry, int) else entry[0]
-            if previous & LEASED:
-                leased.append(key)
-            older = past.get(key)
-            if older is None:
-                past[key] = [previous, record_id]
-            else:
-                older += (previous, record_id)
+        ended = zip(map(live.pop, keys), ids, strict=True)
+        pairs = [[entry if isinstance(entry, int) else entry[0], each] for entry, each in ended]
+        # One look-up a key: most keys of a large deletion have no past yet.
+        lists = list(map(past.setdefault, keys, pairs))
+        if lists != pairs:
+            for older, pair in zip(lists, pairs, strict=True):
+                if older is not pair:
+                    older.extend(pair)
         if len(keys) == 1:
             self._sorted.remove(keys[0])
             self._deleted.add(keys[0])
@@ -130,7 +128,7 @@ class Index:
         self._turned_keys += keys
         if len(self._turned) > 2 * TURNED:
             self._forget_turned()
-        return ids, leased
+        return ids
 
     def _forget_turned(self) -> None:
         self._turned_from = self._turned[-TURNED - 1] >> MAIN_SHIFT
@@ -210,7 +208,10 @@ class Index:
         self, key: bytes, end: bytes, limit: int, *, reverse: bool = False
     ) -> tuple[list[bytes], Resume | None]:
         """Up to `limit` live keys of a range, and the remaining range, None at the end."""
-        names = list(islice(self.keys(key, end, reverse=reverse), limit + 1))
+        if reverse or not end:
+            names = list(islice(self.keys(key, end, reverse=reverse), limit + 1))
+        else:
+            names = self._sorted.between(key, None if end == FROM_KEY else end, limit + 1)
         return names, _rest(names, limit, key, end, reverse=reverse)
 
     def page_at(

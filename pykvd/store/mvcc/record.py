@@ -11,6 +11,7 @@ stored bytes. A tombstone has a KeyValue with only the key, as in etcd.
 """
 
 from collections.abc import Sequence
+from operator import add
 from typing import Final
 
 from pykvd.common.protowire import KEY_VALUE, LOW_VARINTS, SMALL_VARINTS, read_varint, varint
@@ -95,7 +96,7 @@ def encode_key(key: bytes, create: int, mod: int, version: int) -> bytes:
 def encode_tombstones(keys: Sequence[bytes]) -> list[bytes]:
     """The records of deletions: framed KeyValues with only the keys."""
     heads = {size: _tombstone_head(size) for size in set(map(len, keys))}
-    return [heads[len(key)] + key for key in keys]
+    return list(map(add, map(heads.__getitem__, map(len, keys)), keys))
 
 
 def _tombstone_head(size: int) -> bytes:

@@ -46,13 +46,18 @@ class SortedKeys(SortedList):  # type: ignore[misc]  # the library has no types
                     self.remove(key)
             start = end
 
-    def first_from(self, key: bytes) -> bytes | None:
-        """The first key that is not below this one."""
+    def between(self, key: bytes, end: bytes | None, limit: int) -> list[bytes]:
+        """The first `limit` keys from `key` on, before `end`; copies slices, not single keys."""
+        found: list[bytes] = []
         position = bisect_left(self._maxes, key)
-        if position == len(self._maxes):
-            return None
-        sublist: list[bytes] = self._lists[position]
-        return sublist[bisect_left(sublist, key)]
+        while position < len(self._lists) and len(found) < limit:
+            sublist = self._lists[position]
+            start = 0 if found else bisect_left(sublist, key)
+            found += sublist[start : start + limit - len(found)]
+            if end is not None and found[-1] >= end:
+                return found[: bisect_left(found, end)]
+            position += 1
+        return found
 
     def _replace(self, position: int, keys: list[bytes]) -> None:
         """Replace a sublist with these keys, split into sublists of the usual length."""

@@ -390,12 +390,13 @@ class Store:
         self.deletes += len(keys)
         if self.accounts is not None:
             self.accounts.change(keys, None)
-        ids, leased = self.index.delete(keys, self._main, self._sub)
+        ids = self.index.delete(keys, self._main, self._sub)
         tombstones = encode_tombstones(keys)
         self.backend.add_all(ids, tombstones)
         self._sub += len(keys)
         if self._sub <= self.step:
             self._events += map(Event, keys, ids, tombstones)
+        leased = filter(self.lease_of.__contains__, keys)
         return [(key, self.lease_of.pop(key)) for key in leased]
 
     def _record(self, key: bytes, record_id: int, framed: bytes) -> None:

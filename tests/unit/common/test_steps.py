@@ -48,3 +48,7 @@ def test_sorted_keys_keep_the_invariants_of_the_library(changes):
         listed._check()
         assert list(listed) == sorted(model)
         assert listed.bisect_left(b"075") == sum(key < b"075" for key in model)
+        for key in (b"", b"020", b"0755", b"999"):
+            later = sorted(each for each in model if each >= key)
+            assert listed.between(key, None, 9) == later[:9]
+            assert listed.between(key, b"040", 30) == [each for each in later if each < b"040"][:30]

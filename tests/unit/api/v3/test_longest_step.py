@@ -148,7 +148,7 @@ def requests(member, count):
 
 
 @pytest.mark.parametrize("ending", ["delete", "revoke"])
-@pytest.mark.parametrize(("count", "size"), [(1500, 1), (60, 40_000)])
+@pytest.mark.parametrize(("count", "size"), [(2000, 1), (60, 40_000)])
 async def test_every_iteration_is_short(member, work, count, size, ending):
     fill(member, count, size)
     found = {}

@@ -86,7 +86,8 @@ def apply_all(machine: Machine, command: Command, requests: list[Message]) -> Ca
 
 def test_a_deletion_grows_with_its_keys(machine: Machine) -> None:
     def prepared(size: int) -> Callable[[], object]:
-        for each in range(size):
+        # Twice: keys with a past cost more, and the second size must not be alone in having them.
+        for each in (*range(size), *range(size)):
             machine.put(key(each), lease=0)
         return lambda: machine.delete(b"0", b"\0")
 
@@ -120,7 +121,7 @@ def test_leases_grow_with_their_number(machine: Machine) -> None:
 def test_revoking_a_lease_grows_with_its_keys(machine: Machine) -> None:
     def prepared(size: int) -> Callable[[], object]:
         machine.grant(size)
-        for each in range(size):
+        for each in (*range(size), *range(size)):
             machine.put(key(each), lease=size)
         return apply_all(machine, Command.LEASE_REVOKE, [rpc.LeaseRevokeRequest(ID=size)])
 

@@ -1,12 +1,18 @@
 """Many keys deleted at once, against the same keys deleted one after the other."""
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from random import Random
+from unittest.mock import patch
 
 import pytest
+from google_crc32c import value as crc32c
 
+from pykvd.common.version import build
 from pykvd.pb.rpc_pb2 import RangeRequest
+from pykvd.store.mvcc.record import keys_of
+from pykvd.store.mvcc.seal import total
 from pykvd.store.mvcc.store import Event
+from tests.harness.steps import count_steps
 from tests.unit.store.mvcc.disk import Disk
 
 KEYS = [b"%04d" % number for number in range(600)]
@@ -61,3 +67,26 @@ def test_at_once_or_one_by_one(pair: tuple[Disk, Disk], count: int) -> None:
         disk.commit()
     stored = [list(disk.backend.scan(0, (1 << 96) - 1)) for disk in pair]
     assert stored[0] == stored[1]
+
+
+@pytest.mark.skipif(build() == "compiled", reason="counts lines of Python")
+def test_many_keys_are_deleted_and_committed_in_bulk(pair: tuple[Disk, Disk]) -> None:
+    disk = pair[0]
+    store, keys = disk.store, [b"new/%04d" % number for number in range(3000)]
+    store.begin()
+    for key in keys:
+        store.put(key, b"", 0)
+    store.end()
+    disk.commit()
+    store.begin()
+    assert count_steps(lambda: store.delete(*keys)) < 1.5 * len(keys)
+    store.end()
+    # The commit's job runs on this thread, where lines are counted.
+    jobs: list[Callable[[], None]] = []
+    with patch.object(disk.backend._jobs, "put", jobs.append):
+        disk.backend.commit()
+    assert count_steps(jobs[0]) < len(keys) / 2
+    stored = list(disk.backend.scan(0, (1 << 96) - 1))
+    assert keys_of([framed for _, framed in stored[-len(keys) :]]) == keys
+    assert disk.backend._seal == total(stored)
+    assert disk.backend.digest.newest.crc == crc32c(b"".join(framed for _, framed in stored))
