@@ -30,8 +30,8 @@ from pykvd.store.mvcc.tables import (
     LEASE_TABLE,
     META_TABLE,
     QUOTA_USE_KEY,
+    TIME_TABLE,
 )
-from pykvd.store.mvcc.timeline import TABLE as TIME_TABLE
 
 #: Records that are removed from a store in one transaction.
 REMOVED_AT_ONCE = 10_000

@@ -10,8 +10,14 @@ from pykvd.store.archive.names import Name, show_time
 from pykvd.store.auth.store import REVISION
 from pykvd.store.mvcc.environment import Environment
 from pykvd.store.mvcc.errors import UncertainTimeError
-from pykvd.store.mvcc.tables import AUTH_TABLE, LEASE, LEASE_TABLE, ROLE_TABLE, USER_TABLE
-from pykvd.store.mvcc.timeline import TABLE as TIME_TABLE
+from pykvd.store.mvcc.tables import (
+    AUTH_TABLE,
+    LEASE,
+    LEASE_TABLE,
+    ROLE_TABLE,
+    TIME_TABLE,
+    USER_TABLE,
+)
 from pykvd.store.mvcc.timeline import Timeline
 
 Entries = dict[tuple[str, bytes], bytes | None]

@@ -8,7 +8,7 @@ import socket
 import time
 from typing import TYPE_CHECKING, Final, Self
 
-from pykvd.api.v3.concurrency import add_layers
+from pykvd.api.v3.concurrency import add_concurrency_services
 from pykvd.api.v3.decode import decode
 from pykvd.api.v3.lazy import HEALTH, HEALTH_WATCH
 from pykvd.api.v3.reflection import ReflectionService
@@ -113,7 +113,7 @@ class GrpcProxy:
         streams[methods.WATCH.path] = self.watches.open
         streams[methods.LEASE_KEEP_ALIVE.path] = async_stream(self._leases.keep_alive)
         # Locks and elections consist of keys, which may need the namespace's prefix.
-        add_layers(unary, streams)
+        add_concurrency_services(unary, streams)
         return unary, streams | ReflectionService((*unary, *streams)).streams()
 
     async def __aenter__(self) -> Self:

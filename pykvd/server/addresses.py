@@ -108,14 +108,14 @@ class Addresses:
         raise Failure.PEER_URL_EXISTS.error()
 
     async def _search(self) -> None:
-        from pykvd.cluster.discovery.join_addresses import find_places  # noqa: PLC0415 - only for --join
+        from pykvd.cluster.discovery.join_addresses import find_addresses  # noqa: PLC0415 - only for --join
 
         node, config = self._node, self._config
         while True:
             await asyncio.sleep(INTERVAL)
             if node.leader or not node.network:
                 continue
-            addresses = await find_places(config.join, config.initial_advertise_peer_urls[0], {})
+            addresses = await find_addresses(config.join, config.initial_advertise_peer_urls[0], {})
             answers = await asyncio.gather(*map(self._members_at, addresses))
             found: dict[int, set[str]] = {}
             for member in (member for answer in answers for member in answer):

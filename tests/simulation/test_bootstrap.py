@@ -169,7 +169,7 @@ def play(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     with memory_directory() as home:
         town = Town(seed, home)
         monkeypatch.setattr(join_loop, "ask", town.ask)
-        monkeypatch.setattr(join_loop, "find_places", town.places)
+        monkeypatch.setattr(join_loop, "find_addresses", town.places)
         for seeker in town.seekers:
             town.scheduler.after(town.rng.uniform(0.0, 3.0), seeker.start)
         town.scheduler.after(3.0, town.trouble)

@@ -14,7 +14,9 @@ if TYPE_CHECKING:
     from pykvd.net.transport import StreamHandler, UnaryHandler
 
 
-def add_layers(unary: dict[str, UnaryHandler], streams: dict[str, StreamHandler]) -> None:
+def add_concurrency_services(
+    unary: dict[str, UnaryHandler], streams: dict[str, StreamHandler]
+) -> None:
     """Add the Lock and Election services, which call other handlers in the same tables."""
 
     @cache

@@ -21,11 +21,6 @@ from pykvd.pb import rpc_pb2 as rpc
 
 R = TypeVar("R", bound=Message)
 
-RANGE = methods.RANGE.path
-TXN = methods.TXN.path
-DELETE_RANGE = methods.DELETE_RANGE.path
-LEASE_GRANT = methods.LEASE_GRANT.path
-LEASE_TIME_TO_LIVE = methods.LEASE_TIME_TO_LIVE.path
 
 WATCH_ENDED = "the watch has ended"
 #: Codes that say how the outer call ended; all others come from an inner call.

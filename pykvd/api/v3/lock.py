@@ -3,7 +3,7 @@
 from collections.abc import Mapping
 
 from pykvd.api.v3.decode import decode
-from pykvd.api.v3.local import DELETE_RANGE, LocalClient
+from pykvd.api.v3.local import LocalClient
 from pykvd.api.v3.lock_recipe import LockRecipe
 from pykvd.api.v3.tasks import CallTasks
 from pykvd.common import methods
@@ -50,7 +50,9 @@ class LockService:
 
         async def unlock() -> None:
             delete = rpc.DeleteRangeRequest(key=request.key)
-            deleted = await self._client(call).call(DELETE_RANGE, delete, rpc.DeleteRangeResponse)
+            deleted = await self._client(call).call(
+                methods.DELETE_RANGE.path, delete, rpc.DeleteRangeResponse
+            )
             call.reply(lockpb.UnlockResponse(header=deleted.header).SerializeToString())
 
         self._tasks.run_while_wanted(call, unlock())

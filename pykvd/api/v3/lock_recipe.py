@@ -13,7 +13,8 @@ from collections.abc import AsyncGenerator
 from contextlib import aclosing
 from dataclasses import dataclass
 
-from pykvd.api.v3.local import LEASE_GRANT, LEASE_TIME_TO_LIVE, RANGE, TXN, LocalClient
+from pykvd.api.v3.local import LocalClient
+from pykvd.common import methods
 from pykvd.common.errors import RpcError
 from pykvd.common.lock_txns import created, entered, entering, leaving
 from pykvd.common.shield import shield
@@ -54,7 +55,9 @@ class LockRecipe:
         if lease:
             return lease
         request = rpc.LeaseGrantRequest(TTL=LEASE_TTL_S)
-        return (await self._client.call(LEASE_GRANT, request, rpc.LeaseGrantResponse)).ID
+        return (
+            await self._client.call(methods.LEASE_GRANT.path, request, rpc.LeaseGrantResponse)
+        ).ID
 
     async def enter(self, lease: int, value: bytes = b"") -> Contender:
         """Make or find the key of `lease`. If the call is cancelled, a new key is deleted."""
@@ -114,7 +117,9 @@ class LockRecipe:
         if not answer.succeeded:
             return None
         request = rpc.LeaseTimeToLiveRequest(ID=contender.lease)
-        lease = await self._client.call(LEASE_TIME_TO_LIVE, request, rpc.LeaseTimeToLiveResponse)
+        lease = await self._client.call(
+            methods.LEASE_TIME_TO_LIVE.path, request, rpc.LeaseTimeToLiveResponse
+        )
         return answer.header if lease.TTL >= 0 else None
 
     async def _next_ahead(self, revision: int) -> tuple[bytes, int] | None:
@@ -122,7 +127,7 @@ class LockRecipe:
         request = self._oldest()
         request.sort_order = rpc.RangeRequest.DESCEND
         request.max_create_revision = revision - 1
-        answer = await self._client.call(RANGE, request, rpc.RangeResponse)
+        answer = await self._client.call(methods.RANGE.path, request, rpc.RangeResponse)
         return (answer.kvs[0].key, answer.header.revision) if answer.kvs else None
 
     async def _deleted(self, key: bytes, revision: int) -> None:
@@ -136,7 +141,7 @@ class LockRecipe:
 
     async def holder(self) -> rpc.RangeResponse:
         """Read the oldest key and its value, if there is one."""
-        return await self._client.call(RANGE, self._oldest(), rpc.RangeResponse)
+        return await self._client.call(methods.RANGE.path, self._oldest(), rpc.RangeResponse)
 
     async def holders(self) -> AsyncGenerator[Holder, None]:
         """Yield the holder, each new value of its key, and its successors.
@@ -208,4 +213,4 @@ class LockRecipe:
         return answer.header if answer.succeeded else None
 
     async def _txn(self, request: rpc.TxnRequest) -> rpc.TxnResponse:
-        return await self._client.call(TXN, request, rpc.TxnResponse)
+        return await self._client.call(methods.TXN.path, request, rpc.TxnResponse)

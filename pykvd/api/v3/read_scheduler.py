@@ -16,7 +16,7 @@ T = TypeVar("T")
 R = TypeVar("R")
 
 #: Length of a time slice in seconds; a step that has begun is finished.
-TURN_S = 0.005
+SLICE_S = 0.005
 #: Pieces are joined at once up to this many bytes, which takes less than a millisecond.
 JOINED_BYTES = 1 << 20
 #: Pieces that are smaller on average are joined as they come: a copy is cheaper than passing each
@@ -63,7 +63,7 @@ class ReadScheduler:
                 try:
                     if not first:
                         check()
-                    end = self._stopwatch() + TURN_S
+                    end = self._stopwatch() + SLICE_S
                     while self._stopwatch() < end:
                         take(next(steps))
                 except StopIteration as stopped:

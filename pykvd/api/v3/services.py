@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 from pykvd.api.v3.access import Access
 from pykvd.api.v3.auth import AuthService
 from pykvd.api.v3.cluster import ClusterService
-from pykvd.api.v3.concurrency import add_layers
+from pykvd.api.v3.concurrency import add_concurrency_services
 from pykvd.api.v3.guard import Guard
 from pykvd.api.v3.kv import KVService
 from pykvd.api.v3.lazy import HEALTH, HEALTH_WATCH, REFLECTION, lazy_handlers
@@ -85,7 +85,7 @@ def make_services(node: Node, config: Config, scratch: Path, quota: SpaceQuota) 
     streams: dict[str, StreamHandler] = {}
     for streaming in (kv, lease, watch, maintenance):
         streams |= streaming.streams()
-    add_layers(unary, streams)
+    add_concurrency_services(unary, streams)
     if config.discovery_only:
         unary, streams = {}, {}
     guard = Guard(node, access)

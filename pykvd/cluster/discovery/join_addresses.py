@@ -20,7 +20,7 @@ class JoinAddress(NamedTuple):
     server_name: str
 
 
-async def find_places(
+async def find_addresses(
     addresses: Sequence[str], own: URL, failures: dict[str, str]
 ) -> list[JoinAddress]:
     """Resolve `addresses`, without duplicates; missing parts come from the peer URL `own`.

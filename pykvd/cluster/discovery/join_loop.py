@@ -22,7 +22,7 @@ from pykvd.cluster.autopilot.bootstrap import (
     to_propose,
 )
 from pykvd.cluster.discovery.acceptor import HAS_SEEN, BootstrapAcceptor
-from pykvd.cluster.discovery.join_addresses import JoinAddress, find_places
+from pykvd.cluster.discovery.join_addresses import JoinAddress, find_addresses
 from pykvd.cluster.peer import ask, wire
 from pykvd.common import methods
 from pykvd.common.errors import Code, RpcError
@@ -124,7 +124,7 @@ class JoinLoop:
             if chosen := self._as_bootstrap_member(self._acceptor_service.chosen):
                 return chosen
             self._reasons.clear()
-            addresses = await find_places(self._config.join, own, self._reasons)
+            addresses = await find_addresses(self._config.join, own, self._reasons)
             outcome = await self._round(addresses)
             if outcome:
                 return outcome

@@ -18,8 +18,8 @@ from pykvd.store.archive import ArchiveError
 from pykvd.store.mvcc.record import MAIN_SHIFT
 
 #: Records read from the store in one loop iteration: about half a millisecond.
-TURN_RECORDS = 500
-TURN_BYTES = 1 << 20
+SLICE_RECORDS = 500
+SLICE_BYTES = 1 << 20
 #: Waiting changes may delay a sweep up to this many bytes, and this part of what the quota leaves.
 WAITING_BYTES_MAX = 256 << 20
 ROOM_SHARE = 0.25
@@ -99,7 +99,7 @@ class ChangeFeed:
         while first < end:
             if self._store.swept_revision > revision:
                 raise ArchiveError("compaction has removed changes that were not archived")
-            ids, records = self._backend.slice_since(first, TURN_RECORDS, TURN_BYTES)
+            ids, records = self._backend.slice_since(first, SLICE_RECORDS, SLICE_BYTES)
             if ids and ids[-1] >= end:
                 ids = ids[: bisect_left(ids, end)]
             if not ids:

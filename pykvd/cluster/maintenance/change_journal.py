@@ -17,8 +17,8 @@ from pykvd.common.steps import Work
 from pykvd.raft import EntryKind
 from pykvd.store.apply.commands import Command, decode_batch_head, decode_commands
 from pykvd.store.archive.changes import STEP, TableChange, is_kept, sampled_revision
-from pykvd.store.mvcc.tables import LEASE, LEASE_TABLE
-from pykvd.store.mvcc.timeline import RESOLUTION_NS, TABLE
+from pykvd.store.mvcc.tables import LEASE, LEASE_TABLE, TIME_TABLE
+from pykvd.store.mvcc.timeline import RESOLUTION_NS
 
 #: With more than this the journal starts over, even if the archive then has a gap.
 STEPS_MAX = 1_000_000
@@ -158,7 +158,7 @@ class Journal:
         if index >= start or not await self._only_keys(index, start):
             return self.covers(index)
         await self._node.committer.flush()
-        samples = await self._store.backend.read(lambda environment: environment.table(TABLE))
+        samples = await self._store.backend.read(lambda environment: environment.table(TIME_TABLE))
         if self._start != start or not self.covers(start):
             return False
         end = self._steps[2] if self._steps else self.revision
@@ -190,5 +190,5 @@ class Journal:
             if max(before, first) < min(following, end):
                 time_ns = int.from_bytes(key) + RESOLUTION_NS if key else 0
                 steps.extend((self._start, time_ns, max(before, first)))
-                tables += [TableChange(before, TABLE, key, value, self._start)] if key else []
+                tables += [TableChange(before, TIME_TABLE, key, value, self._start)] if key else []
         self._steps[:0], self._tables[:0] = steps, tables

@@ -64,7 +64,7 @@ class Owner(Protocol):
     def reads_confirmed(self, states: Sequence[ReadState]) -> None:
         """Run these reads once their index is applied."""
 
-    def turn_done(self) -> None:
+    def iteration_done(self) -> None:
         """Called after everything that Raft had ready was handed over."""
 
     def send(self, messages: Sequence[Message], *, at_once: bool = False) -> None:
@@ -118,7 +118,7 @@ class RaftDriver:
         while self._installing is None and not self._stopped and self.raft.has_ready():
             self._take(self.raft.ready())
         if not self._stopped:
-            self._owner.turn_done()
+            self._owner.iteration_done()
 
     def _take(self, ready: Ready) -> None:
         quick = self._is_quick(ready)

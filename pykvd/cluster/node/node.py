@@ -572,7 +572,7 @@ class Node(NodeParts):
         """Run these reads once their index is applied."""
         self.reads.confirm(states)
 
-    def turn_done(self) -> None:
+    def iteration_done(self) -> None:
         """After applying: send watch events, run reads that waited, propose the next batch."""
         self.batches.end_slice()
         self.hub.flush()

@@ -45,8 +45,9 @@ from pykvd.store.mvcc.tables import (
     MEMBER_TABLE,
     META_TABLE,
     REMOVED_TABLE,
+    TIME_TABLE,
 )
-from pykvd.store.mvcc.timeline import TABLE, Entry, Timeline
+from pykvd.store.mvcc.timeline import Entry, Timeline
 
 #: The serialized response, or the remaining steps of the command, which return it.
 Outcome = bytes | Work[bytes]
@@ -161,7 +162,7 @@ class Applier:
         self.auth.load(backend.table)
         # A snapshot does not say which passwords changed, so drop every token.
         self.tokens.forget_all()
-        self.timeline.load(backend.table(TABLE))
+        self.timeline.load(backend.table(TIME_TABLE))
         for _, value in backend.table(MEMBER_TABLE):
             member = Member.decode(value)
             self.membership.members[member.id] = member
@@ -257,7 +258,7 @@ class Applier:
 
     def _save_times(self, entries: list[Entry]) -> None:
         for key, value in entries:
-            self.store.backend.set(TABLE, key, value)
+            self.store.backend.set(TIME_TABLE, key, value)
 
     # Keys
 

@@ -20,7 +20,6 @@ from struct import Struct
 
 from pykvd.store.mvcc.errors import UncertainTimeError
 
-TABLE = "time"
 RESOLUTION_NS = 1_000_000_000
 #: Clocks that differ by less count as equal.
 TOLERANCE_NS = 10 * RESOLUTION_NS

@@ -271,7 +271,7 @@ async def test_others_are_answered_while_a_long_range_is_read(
 ) -> None:
     """Server and clients share this loop: what is asked later is answered before."""
     monkeypatch.setattr(
-        read_scheduler, "TURN_S", 0.001
+        read_scheduler, "SLICE_S", 0.001
     )  # so that a fast machine needs several, too
     async with serving(tmp_path) as client:
         await fill(client)

@@ -28,7 +28,7 @@ def simulated_calls() -> Iterator[None]:
         "pykvd.cluster.peer.ask": _ask,
         "pykvd.cluster.peer.joining.ask": _ask,
         "pykvd.cluster.discovery.join_loop.ask": _ask,
-        "pykvd.cluster.discovery.join_loop.find_places": _find_places,
+        "pykvd.cluster.discovery.join_loop.find_addresses": _find_places,
         "pykvd.cluster.maintenance.autopilot.member_id": _next_id,
     }
     with ExitStack() as exits:
@@ -67,7 +67,7 @@ async def _ask(url: str, path: str, payload: bytes, limit: float, **_: object) -
 
 
 async def _find_places(*_: Any) -> list[JoinAddress]:
-    """As `pykvd.cluster.discovery.join_addresses.find_places`: all hosts that there are."""
+    """As `pykvd.cluster.discovery.join_addresses.find_addresses`: all hosts that there are."""
     return [JoinAddress(host.url, "") for host in _asker().world.fleet.hosts.values()]
 
 

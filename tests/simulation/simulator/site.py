@@ -300,8 +300,8 @@ class Site:
             "pykvd.cluster.peer.ask": self.ask,
             "pykvd.cluster.peer.joining.ask": self.ask,
             "pykvd.cluster.discovery.join_loop.ask": self.ask,
-            "pykvd.cluster.discovery.join_loop.find_places": places,
-            "pykvd.cluster.discovery.join_addresses.find_places": places,
+            "pykvd.cluster.discovery.join_loop.find_addresses": places,
+            "pykvd.cluster.discovery.join_addresses.find_addresses": places,
             "pykvd.cluster.discovery.acceptor.secrets.token_hex": lambda size: self.rng.randbytes(
                 size
             ).hex(),

@@ -184,7 +184,7 @@ async def test_a_large_backlog_is_cut_into_objects(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(archive_writer, "LOG_BYTES", 20_000)
-    monkeypatch.setattr(change_feed, "TURN_RECORDS", 7)
+    monkeypatch.setattr(change_feed, "SLICE_RECORDS", 7)
     store = MemoryStore()
     async with Member(tmp_path / "member", store) as member:
         await put(member, 1)
