@@ -48,7 +48,10 @@ class Writer:
             value = parse(previous).value
         if request.ignore_lease:
             lease = store.lease_of.get(key, 0)
-        self.write(key, value, lease)
+        if lease or key in store.lease_of:
+            self.write(key, value, lease)
+        else:
+            store.put(key, value, 0)
         return previous if request.prev_kv else b""
 
     def write(self, key: bytes, value: bytes, lease: int) -> None:

@@ -382,7 +382,9 @@ class Store:
             self.lease_of[key] = lease
         elif previous & LEASED:
             del self.lease_of[key]
-        self._record(key, record_id, framed)
+        self.backend.add(record_id, framed)
+        self._events.append(Event(key, record_id, framed))
+        self._sub += 1
         return previous
 
     def delete(self, *keys: bytes) -> list[tuple[bytes, int]]:
@@ -398,11 +400,6 @@ class Store:
             self._events += map(Event, keys, ids, tombstones)
         leased = filter(self.lease_of.__contains__, keys)
         return [(key, self.lease_of.pop(key)) for key in leased]
-
-    def _record(self, key: bytes, record_id: int, framed: bytes) -> None:
-        self.backend.add(record_id, framed)
-        self._events.append(Event(key, record_id, framed))
-        self._sub += 1
 
     def end(self) -> Events:
         """Finish the write; returns its events, which are empty if it changed nothing."""
