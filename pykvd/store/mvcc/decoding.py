@@ -5,7 +5,8 @@ order. At any other field (ranges, nested transactions, unknown fields) and at m
 whole request goes to protobuf, which alone decides what is valid. The `decode_` functions raise its
 DecodeError. A test compares both ways.
 
-Each loop reads a field's tag and varint in line: a call for it would double the time.
+Each loop reads a field's tag and varint in line: a call for it would double the time. Where a
+value's length is read, that includes varints of two bytes, which most values have.
 """
 
 from typing import Final
@@ -182,7 +183,10 @@ def _put(data: bytes, at: int, end: int) -> PutOp | None:
         tag, number = data[at], data[at + 1]
         at += 2
         if number > 127:
-            number, at = _long_varint(data, at)
+            if 0 < (second := data[at]) < 128:
+                number, at = number - 128 + second * 128, at + 1
+            else:
+                number, at = _long_varint(data, at)
         if tag == REQUEST_KEY:
             key = data[at : at + number]
             at += number
@@ -234,14 +238,14 @@ def _comparison(data: bytes, at: int, end: int) -> Comparison | None:
             target = number
         elif tag == COMPARE_RESULT and 0 <= number < 128:
             result = number
-        elif operand_tag or tag != _OPERAND_TAGS.get(target, -1):
+        elif operand_tag or not tag:
             return None
         elif tag == COMPARE_VALUE:
             operand_tag, value = tag, data[at : at + number]
             at += number
         else:
             operand_tag, operand = tag, number
-    # The target may have come after the operand.
+    # Any other field was taken for the operand, and the target may have come after it.
     if at != end or _OPERAND_TAGS.get(target, -1) != operand_tag:
         return None
     return Comparison(key, b"", target, result, operand, value)
@@ -256,18 +260,20 @@ def _txn(data: bytes) -> TxnOp | None:
         tag, size = data[at], data[at + 1]
         at += 2
         if size > 127:
-            size, at = _long_varint(data, at)
+            if 0 < (second := data[at]) < 128:
+                size, at = size - 128 + second * 128, at + 1
+            else:
+                size, at = _long_varint(data, at)
         stop = at + size
         if tag == TXN_COMPARE:
             comparison = _comparison(data, at, stop)
             if comparison is None:
                 return None
             compare.append(comparison)
-        elif tag == TXN_SUCCESS or tag == TXN_FAILURE:  # noqa: SIM109 - builds no tuple
-            op = _op(data, at, stop)
-            if op is None:
-                return None
-            (success if tag == TXN_SUCCESS else failure).append(op)
+        elif tag == TXN_SUCCESS and (op := _op(data, at, stop)) is not None:
+            success.append(op)
+        elif tag == TXN_FAILURE and (op := _op(data, at, stop)) is not None:
+            failure.append(op)
         else:
             return None
         at = stop
@@ -279,7 +285,10 @@ def _op(data: bytes, at: int, end: int) -> Op:
     tag, size = data[at], data[at + 1]
     at += 2
     if size > 127:
-        size, at = _long_varint(data, at)
+        if 0 < (second := data[at]) < 128:
+            size, at = size - 128 + second * 128, at + 1
+        else:
+            size, at = _long_varint(data, at)
     if at + size != end:
         return None
     if tag == OP_PUT:
