@@ -120,10 +120,11 @@ class Batches:
             if self._write_audit:
                 lines = self._write_audit.applied(batch.origin, flight.proposals, outcomes)
                 yield from self._in_slices(lines)
-            for proposal, outcome in zip(flight.proposals, outcomes, strict=True):
-                self._answer(proposal, outcome)
-                answered += 1
-                if not answered % ANSWERED_TOGETHER and self.overdue():
+            while answered < len(outcomes):
+                stop = answered + ANSWERED_TOGETHER
+                self._answer(flight.proposals[answered:stop], outcomes[answered:stop])
+                answered = stop
+                if answered <= len(outcomes) and self.overdue():
                     yield
         finally:
             # Applying has failed, or the member stops during a pause.
@@ -166,9 +167,9 @@ class Batches:
 
     def _apply_own(self, flight: InFlightBatch, outcomes: list[bytes | RpcError]) -> Work[int]:
         """Apply a batch of this member and collect its outcomes; counts the Puts that failed."""
-        run, failed = self.run, 0
+        run, stopwatch, failed = self.run, self._stopwatch, 0
         for each in flight.proposals:
-            if outcomes and self._stopwatch() > self._until:
+            if outcomes and stopwatch() > self._until:
                 yield
             self._running = each
             try:
@@ -192,15 +193,16 @@ class Batches:
             if self.overdue():
                 yield
 
-    def _answer(self, proposal: Proposal, outcome: bytes | RpcError) -> None:
-        try:
-            if isinstance(outcome, bytes):
-                proposal.responder.reply(outcome)
-            else:
-                self._refuse(proposal, outcome)
-        except Exception:  # noqa: BLE001 - one call's trouble is not that of the others
-            _log.exception("could not answer a call", command=proposal.command.name.lower())
-            refuse(proposal.responder, Code.UNKNOWN, UNDELIVERED)
+    def _answer(self, proposals: list[Proposal], outcomes: list[bytes | RpcError]) -> None:
+        for proposal, outcome in zip(proposals, outcomes, strict=True):
+            try:
+                if isinstance(outcome, bytes):
+                    proposal.responder.reply(outcome)
+                else:
+                    self._refuse(proposal, outcome)
+            except Exception:  # noqa: BLE001 - one call's trouble is not that of the others
+                _log.exception("could not answer a call", command=proposal.command.name.lower())
+                refuse(proposal.responder, Code.UNKNOWN, UNDELIVERED)
 
     def _refuse(self, proposal: Proposal, error: RpcError) -> None:
         self._audit.refused(proposal.command.name.lower(), proposal.caller, proposal.peer, error)
