@@ -64,6 +64,7 @@ class GrpcStream(Http2Stream):
         "head",
         "on_done",
         "on_end",
+        "peer",
         "slot",
     )
 
@@ -83,6 +84,7 @@ class GrpcStream(Http2Stream):
         connection.streams[stream_id] = self
 
         self.head = head
+        self.peer = connection.peer
         head.counts.started += 1
         self.done = self._headers_sent = False
         self.on_done: Callable[[], None] | None = None
@@ -115,11 +117,6 @@ class GrpcStream(Http2Stream):
     def metadata(self) -> Mapping[str, str | bytes]:
         """As `Call.metadata`."""
         return self.head.metadata
-
-    @property
-    def peer(self) -> str:
-        """As `Call.peer`."""
-        return self.connection.peer
 
     @property
     def common_name(self) -> str:
