@@ -40,6 +40,17 @@ class Writer:
     def put(self, request: PutOp) -> bytes:
         """Put; returns the framed `PutResponse.prev_kv` if it was requested and exists."""
         store, key = self._store, request.key
+        if request.prev_kv or request.ignore_value or request.ignore_lease:
+            return self._put_with_previous(request)
+        if request.lease or key in store.lease_of:
+            self.write(key, request.value, request.lease)
+        else:
+            store.put(key, request.value, 0)
+        return b""
+
+    def _put_with_previous(self, request: PutOp) -> bytes:
+        """A put that returns the key's previous version, or keeps a part of it."""
+        store, key = self._store, request.key
         value, lease = request.value, request.lease
         previous = b""
         if request.prev_kv or request.ignore_value:
@@ -48,10 +59,7 @@ class Writer:
             value = parse(previous).value
         if request.ignore_lease:
             lease = store.lease_of.get(key, 0)
-        if lease or key in store.lease_of:
-            self.write(key, value, lease)
-        else:
-            store.put(key, value, 0)
+        self.write(key, value, lease)
         return previous if request.prev_kv else b""
 
     def write(self, key: bytes, value: bytes, lease: int) -> None:
