@@ -142,7 +142,9 @@ class KVService:
         except DecodeError as error:
             raise malformed(error) from None
         if isinstance(request, TxnOp):
-            return self._permit_txn(call, request, payload, False)
+            if self._auth.enabled:
+                return self._permit_txn(call, request, payload, False)
+            return self._run_txn(call, request, payload, None, False)
         self._access.permit(call, "txn")
         if self._unchecked_bytes > _UNCHECKED_BYTES:
             return self._permit_txn(call, finish(self._checked(payload)), payload, True)

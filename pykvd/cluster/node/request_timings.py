@@ -93,14 +93,17 @@ class RequestTimings:
             return handler
         name = operation(command)
 
+        def apply_txn(request: TxnOp) -> Outcome:
+            if not request.single_keys:
+                return apply(request)
+            self._direct += 1
+            try:
+                return handler(request)
+            except Exception:
+                self._direct_failed += 1
+                raise
+
         def apply(request: Request, *more: object) -> Outcome:
-            if isinstance(request, TxnOp) and request.single_keys:
-                self._direct += 1
-                try:
-                    return handler(request, *more)
-                except Exception:
-                    self._direct_failed += 1
-                    raise
             started = perf_counter()
             try:
                 outcome = handler(request, *more)
@@ -126,6 +129,8 @@ class RequestTimings:
                 self._long.append((command, request, seconds, len(response)))
             return response
 
+        if command is Command.TXN:
+            return apply_txn
         return apply
 
     def _applied(self, name: str, seconds: float, *, succeeded: bool) -> None:

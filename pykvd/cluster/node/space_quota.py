@@ -43,7 +43,7 @@ class SpaceQuota:
 
     def has_room(self, cost: int) -> bool:
         """Whether a request of this cost fits."""
-        return self.limit <= 0 or self._backend.size + cost < self.limit
+        return self._backend.size + cost < self.limit or self.limit <= 0
 
     def check(self, cost: int) -> None:
         """Raise NO_SPACE if a request of this cost does not fit; cost 0 always fits."""

@@ -305,21 +305,23 @@ class Applier:
         self._end()
 
     def _txn(self, request: TxnOp) -> Outcome:
-        if not txn.is_brief(self.store, request):
-            budget = Budget(self.store.step)
+        store = self.store
+        if not txn.is_brief(store, request):
+            budget = Budget(store.step)
             return self._begin(self._written(self._txn_in_steps(request, budget), budget))
-        planned = txn.plan(self.store, request)
-        txn.check_plan(self.store, planned, self._writer)
+        succeeded = txn.decide(store, request)
+        ops = request.success if succeeded else request.failure
+        txn.check_ops(store, ops, [], self._writer, None)
         if self.quotas.by_prefix:
-            finish(self._quota_check.operations(planned.ops, Budget(self.store.step)))
-        self.store.begin()
-        body = txn.run(self.store, planned, self._writer)
+            finish(self._quota_check.operations(ops, Budget(store.step)))
+        store.begin()
+        body = txn.run(store, succeeded, ops, self._writer)
         self._end()
-        return self.header(self.store.revision) + body
+        return self.header(store.revision) + body
 
     def _txn_in_steps(self, request: TxnOp, budget: Budget) -> Work[list[bytes]]:
         planned = yield from txn.plan_in_steps(self.store, request, budget)
-        txn.check_plan(self.store, planned, self._writer)
+        txn.check_ops(self.store, planned.ops, planned.nested, self._writer, None)
         if self.quotas.by_prefix:
             yield from self._quota_check.operations(txn.operations_of(planned), budget)
         return (yield from txn.run_in_steps(self.store, planned, self._writer, budget))
@@ -333,9 +335,10 @@ class Applier:
         if store.suspended:
             return None
         if txn.is_brief(store, request):
-            planned = txn.plan(store, request)
-            txn.check_plan(store, planned, self._writer)
-            return self.header(store.revision) + txn.run(store, planned, self._writer)
+            succeeded = txn.decide(store, request)
+            ops = request.success if succeeded else request.failure
+            txn.check_ops(store, ops, [], self._writer, None)
+            return self.header(store.revision) + txn.run(store, succeeded, ops, self._writer)
         try:
             next(self._txn_in_steps(request, Budget(store.step)))
         except StopIteration as end:

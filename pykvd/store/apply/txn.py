@@ -56,21 +56,21 @@ class Plan:
 
 
 def is_brief(store: Store, request: TxnOp) -> bool:
-    """Whether a transaction fits a step in any state, so that `plan` and `run` may be used."""
+    """Whether a transaction fits a step in any state, so that `decide` and `run` may be used."""
     left = (_BRIEF if store.step > _BRIEF else store.step) - len(request.compare)  # noqa: FURB136
     return request.single_keys and len(request.success) <= left and len(request.failure) <= left
 
 
-def plan(store: Store, request: TxnOp) -> Plan:
-    """Evaluate every comparison of a brief transaction on the present state."""
-    for compare in request.compare:
+def decide(store: Store, request: TxnOp) -> bool:
+    """Whether every comparison of a brief transaction holds in the present state."""
+    for compare in request.compare:  # noqa: SIM110 - `all` takes twice the time
         if not holds(store, compare):
-            return Plan(False, request.failure, [])
-    return Plan(True, request.success, [])
+            return False
+    return True
 
 
 def plan_in_steps(store: Store, request: TxnOp, budget: Budget) -> Work[Plan]:
-    """As `plan`, for any transaction."""
+    """As `decide`, for any transaction and those in it."""
     succeeded = True
     for compare in request.compare:
         if compare.range_end:
@@ -110,16 +110,16 @@ def operations_of(planned: Plan) -> list[Op]:
     return ops
 
 
-def check_plan(
-    store: Store, planned: Plan, writer: Writer, deleted_from: bytes | None = None
+def check_ops(
+    store: Store, ops: list[Op], nested: list[Plan], writer: Writer, deleted_from: bytes | None
 ) -> bytes | None:
     """Raise the API's error if one of the operations that will run would fail.
 
-    Earlier operations have deleted all keys from `deleted_from` on. Returns that bound as it is
-    after these operations.
+    `nested` are the plans of the transactions among them. Earlier operations have deleted all keys
+    from `deleted_from` on. Returns that bound as it is after these operations.
     """
     inner = 0
-    for op in planned.ops:
+    for op in ops:
         if isinstance(op, PutOp):
             if op.lease or op.ignore_value or op.ignore_lease:
                 writer.check_put_in_txn(op)
@@ -131,7 +131,8 @@ def check_plan(
             if op.range_end == FROM_KEY and (deleted_from is None or op.key < deleted_from):
                 deleted_from = op.key
         else:
-            deleted_from = check_plan(store, planned.nested[inner], writer, deleted_from)
+            planned = nested[inner]
+            deleted_from = check_ops(store, planned.ops, planned.nested, writer, deleted_from)
             inner += 1
     return deleted_from
 
@@ -143,10 +144,10 @@ def _check_kept(put: PutOp, deleted_from: bytes | None) -> None:
         raise Failure.KEY_NOT_FOUND.error()
 
 
-def run(store: Store, planned: Plan, writer: Writer) -> bytes:
+def run(store: Store, succeeded: bool, ops: list[Op], writer: Writer) -> bytes:
     """Run the operations of a brief transaction; returns the TxnResponse without its header."""
-    pieces = [TXN_SUCCEEDED if planned.succeeded else b""]
-    for op in planned.ops:
+    pieces = [TXN_SUCCEEDED if succeeded else b""]
+    for op in ops:
         pieces.append(_run_on_key(store, op, writer))  # noqa: PERF401 - faster for so few
     return b"".join(pieces)
 
@@ -157,7 +158,7 @@ def _run_on_key(store: Store, op: Op, writer: Writer) -> bytes:
     if isinstance(op, PutOp):
         previous = writer.put(op)
         if not previous:
-            return put_response(store.newest)
+            return put_response(store.revision + 1)
         tag, body = RESPONSE_PUT, op_header(store.newest) + previous
     elif isinstance(op, RangeOp):
         tag, body = RESPONSE_RANGE, encode_range(store, op_header(store.newest), op)

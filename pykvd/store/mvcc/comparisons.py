@@ -26,6 +26,8 @@ _NOT_EQUAL: Final = int(Compare.NOT_EQUAL)
 def holds(store: Store, compare: Comparison) -> bool:
     """Whether a comparison without a range holds now."""
     target = compare.target
+    if target == _MOD:
+        return _relates(compare.result, store.index.mod_revision(compare.key), compare.number)
     if target == STORE_REVISION:
         return _relates(compare.result, store.revision, compare.number)
     if target == _VALUE:

@@ -148,6 +148,11 @@ class Index:
             return entry, entry >> MAIN_SHIFT, 1
         return entry
 
+    def mod_revision(self, key: bytes) -> int:
+        """The revision of a live key's last change; 0 for any other key."""
+        entry = self.live.get(key, 0)
+        return (entry if isinstance(entry, int) else entry[0]) >> MAIN_SHIFT
+
     def keys(self, key: bytes, end: bytes, *, reverse: bool = False) -> Iterator[bytes]:
         """Live keys in `[key, end)`, in order; an empty `end` means the single key."""
         if not end:
