@@ -49,7 +49,7 @@ help:
 	@echo "make clean        remove what the above made, except data directories"
 
 run: $(VENV)/.run
-	@echo "A node will listen on $(CLIENT_URL) and keep its data in ./$(DATA_DIR). Talk to it with"
+	@echo "A node will listen on $(CLIENT_URL) and keep its data in $(DATA_DIR). Talk to it with"
 	@echo "  $(BIN)/pykvctl --endpoints $(CLIENT_URL) put greeting hello"
 	@echo "  $(BIN)/pykvctl --endpoints $(CLIENT_URL) get greeting"
 	@echo "from another terminal; etcdctl takes the same words. $(CLIENT_URL)/ui shows it in a browser."

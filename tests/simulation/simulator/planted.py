@@ -218,7 +218,7 @@ def _promote_at_once(patch: pytest.MonkeyPatch) -> None:
 
 @fault("majority ignored", "members are removed though no majority of the others is healthy")
 def _remove_anybody(patch: pytest.MonkeyPatch) -> None:
-    for module in (pykvd.cluster.autopilot.changes, pykvd.maintenance.autopilot):
+    for module in (pykvd.cluster.autopilot.changes, pykvd.cluster.maintenance.autopilot):
         patch.setattr(module, "may_remove", lambda *_: True)
 
 
