@@ -2,6 +2,7 @@
 
 from bisect import bisect_left, bisect_right
 from collections.abc import Sequence
+from itertools import pairwise
 
 from sortedcontainers import SortedList
 
@@ -62,8 +63,8 @@ class SortedKeys(SortedList):  # type: ignore[misc]  # the library has no types
     def _replace(self, position: int, keys: list[bytes]) -> None:
         """Replace a sublist with these keys, split into sublists of the usual length."""
         count = max(1, len(keys) // self._load)
-        size = max(1, -(-len(keys) // count))
-        parts = [keys[start : start + size] for start in range(0, len(keys), size)]
+        bounds = [len(keys) * number // count for number in range(count + 1)]
+        parts = [keys[start:end] for start, end in pairwise(bounds) if start < end]
         self._len += len(keys) - len(self._lists[position])
         self._lists[position : position + 1] = parts
         self._maxes[position : position + 1] = [part[-1] for part in parts]

@@ -1,6 +1,6 @@
 """The helpers for work in steps, and the sorted keys that a range is deleted from."""
 
-from hypothesis import given
+from hypothesis import example, given
 from hypothesis import strategies as st
 
 from pykvd.common.steps import ITEM_BYTES, Budget, finish, in_order, joined
@@ -35,6 +35,7 @@ spans = st.builds(
 
 
 @given(st.lists(st.tuples(st.booleans(), spans | st.sets(keys)), max_size=12))
+@example([(True, {b"%03d" % number for number in span}) for span in (range(21, 30), range(21))])
 def test_sorted_keys_keep_the_invariants_of_the_library(changes):
     listed, model = SortedKeys(), set()
     listed._reset(4)
