@@ -1,6 +1,7 @@
 """The command `pykvd` as a process."""
 
 import json
+import os
 import signal
 import subprocess
 import sys
@@ -25,7 +26,7 @@ def pykvd(*argv: str, **environ: str) -> subprocess.CompletedProcess[str]:
 
 
 def test_version() -> None:
-    done = pykvd("--version")
+    done = pykvd("--version", **{k: v for k, v in os.environ.items() if k.startswith("PYTHON")})
     assert done.returncode == 0
     assert done.stdout.splitlines()[:2] == [
         f"pykvd Version: {VERSION}",

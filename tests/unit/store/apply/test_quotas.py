@@ -9,6 +9,7 @@ from hypothesis import strategies as st
 
 from pykvd.common.errors import Failure, RpcError
 from pykvd.common.steps import ITEM_BYTES
+from pykvd.common.version import build
 from pykvd.pb import quota_pb2 as pb
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.pb.kv_pb2 import Event, KeyValue
@@ -215,6 +216,7 @@ def test_the_number_of_quotas_is_limited(machine, monkeypatch):
     assert list(machine.applier.quotas.by_prefix) == [b"a", b"b"]
 
 
+@pytest.mark.skipif(build() == "compiled", reason="changes a compiled class")
 def test_no_size_is_read_for_keys_without_a_quota(machine, monkeypatch):
     limit(machine, b"a", max_keys=1)
     machine.put(b"b")
@@ -236,6 +238,7 @@ def test_no_size_is_read_for_keys_without_a_quota(machine, monkeypatch):
         ),
     ],
 )
+@pytest.mark.skipif(build() == "compiled", reason="changes a compiled class")
 def test_the_sizes_of_large_values_are_read_in_steps(machine, monkeypatch, command, request_):
     store, read = machine.applier.store, [0]
     machine.grant(LEASE)
