@@ -111,7 +111,7 @@ COMPILED = [
 
 
 class ParallelBuild(build_ext):
-    """Compiles on all processors; setuptools takes the files of one extension one by one."""
+    """Compiles on all CPUs; setuptools takes the files of one extension one by one."""
 
     def build_extensions(self):
         """Build with a compiler that works on several files at a time."""

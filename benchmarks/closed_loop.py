@@ -51,7 +51,7 @@ class Outcome:
     """Latencies of the calls or events that ended in the measured time, and the load's own cost."""
 
     latencies: Histogram = field(default_factory=Histogram)
-    busy: float = 0.0  # processors that the generator kept busy, from connecting to the end
+    busy: float = 0.0  # CPUs that the generator kept busy, from connecting to the end
 
     def merge(self, other: "Outcome") -> None:
         """Add what another process counted."""

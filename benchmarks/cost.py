@@ -1,4 +1,4 @@
-"""`python -m benchmarks.cost CHECKOUT...`: processor time of the server for each call.
+"""`python -m benchmarks.cost CHECKOUT...`: CPU time of the server for each call.
 
 Checkouts of this repository (this one where none is named) serve the same load in turn. Where other
 work keeps the machine busy, rates say little, but what a call costs still can be compared.
@@ -19,7 +19,7 @@ from benchmarks.workloads import BY_NAME
 def measure(
     generator: Generator, workload: Workload, checkout: str, duration: Duration
 ) -> tuple[float, float]:
-    """Microseconds of processor time for each call, and calls a second."""
+    """Microseconds of CPU time for each call, and calls a second."""
     with started_for(workload, checkout) as servers:
         figures = measure_on(servers, generator, workload, duration)
     assert figures.cpu_us is not None

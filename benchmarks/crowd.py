@@ -1,7 +1,7 @@
 """`python -m benchmarks.crowd`: what connections and watches cost a server, few and many of them.
 
 Each connection makes a Range, the watches are of a key each, a thousand on a stream. Then some of
-the keys are put, one after the other. Costs are processor time and anonymous memory of the server.
+the keys are put, one after the other. Costs are CPU time and anonymous memory of the server.
 """
 
 import argparse

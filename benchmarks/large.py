@@ -1,7 +1,7 @@
 """`python -m benchmarks.large`: fill, start, memory and pages of stores of different sizes.
 
 Time and memory should grow no faster than the number of keys. One server runs at a time. Beside the
-clock's time stands the processor time of the server, which other work on the machine changes less.
+clock's time stands the CPU time of the server, which other work on the machine changes less.
 """
 
 import argparse
@@ -44,14 +44,14 @@ def measure(name: str, keys: int, value_bytes: int, data_root: Path) -> list[str
 
 
 def _timed(server: Server, work: Callable[[], object]) -> tuple[float, float]:
-    """Seconds that work took, and the server's processor time."""
+    """Seconds that work took, and the server's CPU time."""
     begin, before = time.monotonic(), server.cpu_seconds()
     work()
     return time.monotonic() - begin, server.cpu_seconds() - before
 
 
 def _pages(server: Server, keys: int) -> tuple[float, float]:
-    """Median time of pages from all over the store, and the server's processor time for one."""
+    """Median time of pages from all over the store, and the server's CPU time for one."""
     samples = []
 
     def read() -> None:

@@ -14,9 +14,9 @@ from benchmarks.servers import version
 
 
 def describe(servers: Iterable[str], data_root: Path) -> list[str]:
-    """Lines about processor, system, disk, versions and date."""
+    """Lines about the CPU, system, disk, versions and date."""
     return [
-        f"- processor: {_processor()}, {os.cpu_count()} cores",
+        f"- CPU: {_cpu_model()}, {os.cpu_count()} cores",
         f"- kernel: {platform.system()} {platform.release()}",
         f"- disk: write + fdatasync of 256 B in {_sync_seconds(data_root) * 1e3:.2f} ms (median)",
         f"- python: {platform.python_implementation()} {sys.version.split()[0]}",
@@ -25,7 +25,7 @@ def describe(servers: Iterable[str], data_root: Path) -> list[str]:
     ]
 
 
-def _processor() -> str:
+def _cpu_model() -> str:
     try:
         lines = Path("/proc/cpuinfo").read_text().splitlines()
     except OSError:

@@ -2,7 +2,7 @@
 
 One caller (grpcio), 50 000 keys of 700 B in a hundred namespaces. Both servers run; they are asked
 in turn, so that whatever else the machine does meets both. Each cell has the median time of a
-request and the processor time that the server spent on it, in ms; the ratios are etcd's divided by
+request and the CPU time that the server spent on it, in ms; the ratios are etcd's divided by
 pykvd's: above 1 pykvd is quicker.
 """
 
@@ -147,7 +147,7 @@ UPDATE = "guarded update"
 
 @dataclass(slots=True)
 class Samples:
-    """Of one row and server: the time of each request, and the processor time of each round."""
+    """Of one row and server: the time of each request, and the CPU time of each round."""
 
     seconds: list[float] = field(default_factory=list)
     busy: list[float] = field(default_factory=list)

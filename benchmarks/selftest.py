@@ -1,7 +1,7 @@
 """`python -m benchmarks.selftest`: shows that the load generator is not what is measured.
 
 Calls go to a handler that does nothing, from the same processes as in a real run; the server takes
-its part of the same processors. Exits 1 when no row reaches the required rate.
+its part of the same CPUs. Exits 1 when no row reaches the required rate.
 """
 
 import sys

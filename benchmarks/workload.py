@@ -28,7 +28,7 @@ class Row:
 class Figures:
     """What one round measured for a row.
 
-    `generator_busy` is how many processors making the load took; close to the number of its
+    `generator_busy` is how many CPUs making the load took; close to the number of its
     processes it says that the generator and not the server was measured. `cpu_us` is the CPU
     time of all servers for one call or event.
     """
