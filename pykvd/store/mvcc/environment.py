@@ -16,7 +16,7 @@ from itertools import islice, repeat
 from mmap import MAP_PRIVATE, PROT_READ, mmap
 from pathlib import Path
 from threading import Lock, Thread
-from typing import Any, NamedTuple
+from typing import Any, BinaryIO, NamedTuple
 
 import lmdb
 
@@ -115,14 +115,15 @@ def _limited() -> bool:
     return resource.getrlimit(resource.RLIMIT_AS)[0] != resource.RLIM_INFINITY
 
 
-def _shrink(path: Path) -> None:
-    """Release the space of a file a piece at a time.
+def _shrink(file: BinaryIO, size: int) -> None:
+    """Release the space of an unlinked file a piece at a time, and close it.
 
     Deleting a gigabyte at once blocks the file system, so that reads may take 0.1 s.
     """
-    for size in range(path.stat().st_size - SHRINK_BYTES, 0, -SHRINK_BYTES):
-        os.truncate(path, size)
-        time.sleep(SHRINK_PAUSE_S)
+    with file, suppress(OSError):  # closing it releases the rest
+        for left in range(size - SHRINK_BYTES, 0, -SHRINK_BYTES):
+            os.truncate(file.fileno(), left)
+            time.sleep(SHRINK_PAUSE_S)
 
 
 class Records(NamedTuple):
@@ -406,7 +407,15 @@ class Environment:
         self._remove()
 
     def _remove(self) -> None:
-        """Delete the files in small steps, because they may be very large."""
+        """Delete the files; a thread releases the space of a large one, which may take minutes."""
         self.close()
-        _shrink(self.path / "data.mdb")
-        shutil.rmtree(self.path)
+        # Renamed first: an unused successor is the newest, and a start must not find a part of it.
+        leftover = self.path.rename(self.path.with_suffix(".tmp"))
+        fsync_directory(leftover.parent)
+        file = data_file(leftover).open("r+b")
+        size = os.fstat(file.fileno()).st_size
+        shutil.rmtree(leftover, ignore_errors=True)  # NFS keeps a name for an open file
+        if size > SHRINK_BYTES:
+            Thread(target=_shrink, args=(file, size), name="pykvd-shrink", daemon=True).start()
+        else:
+            file.close()

@@ -2,6 +2,7 @@
 
 import asyncio
 import os
+import threading
 import tracemalloc
 from pathlib import Path
 
@@ -126,3 +127,43 @@ def test_a_start_reads_each_large_value_with_one_call(disk, monkeypatch):
     monkeypatch.setattr(os, "pread", lambda *given: reads.append(given) or pread(*given))
     disk.store.load()
     assert 2 * KEYS < len(reads) < 2 * KEYS + 30
+
+
+@pytest.fixture
+def slow_truncation(monkeypatch):
+    """Files are freed in many pieces, of which the first waits until the test ends."""
+    begun, ended, truncate = threading.Event(), threading.Event(), os.truncate
+
+    def waiting(file, size):
+        truncate(file, size)
+        begun.set()
+        ended.wait(5)
+        ended.set()
+
+    monkeypatch.setattr(environment, "SHRINK_BYTES", 1 << 20)
+    monkeypatch.setattr(os, "truncate", waiting)
+    yield begun, ended
+    ended.set()
+
+
+def test_commits_do_not_wait_until_a_defragmented_file_is_freed(disk, slow_truncation):
+    begun, ended = slow_truncation
+    disk.run(disk.backend.defragment())
+    assert begun.wait(5)
+    put_alone(disk.store, b"later", b"value")
+    disk.commit()
+    assert not ended.is_set()
+    directory = disk.backend.environment.path.parent
+    assert [each.name for each in directory.iterdir()] == ["2"]
+
+
+def test_a_crash_while_an_unused_copy_is_freed_finds_the_whole_store(disk, slow_truncation):
+    begun, ended = slow_truncation
+    store = disk.backend.environment
+    removing = threading.Thread(target=store.successor(store.copy_to).remove)
+    removing.start()
+    assert begun.wait(5)
+    found = environment.latest(store.path.parent)
+    ended.set()
+    removing.join()
+    assert found == store.path
