@@ -3,7 +3,8 @@
 Segments are named `<sequence>-<first index>.wal` in hexadecimal, as in etcd. Each begins with its
 head, the metadata, the hard state and the snapshot mark, so that earlier ones may be deleted. Only
 the last one is written to. It is extended with zeros `EXTENT_BYTES` at a time: a sync that need not
-change the file's size or its extents is a third faster (docs/adr/0002-wal-format.md).
+change the file's size or its extents is a third faster (docs/adr/0002-wal-format.md). Large batches
+extend it themselves.
 
 Crash windows:
 1. Between `append` and `sync`: any sector of the batch may be lost. `open` cuts the batch and
@@ -21,6 +22,7 @@ from __future__ import annotations
 
 import errno
 import secrets
+from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path  # noqa: TC003 - a compiled dataclass needs it
 from typing import TYPE_CHECKING
@@ -63,6 +65,9 @@ SEGMENT_BYTES_MAX = 1 << 30
 
 EXTENT_BYTES = 1 << 20
 """Zeros written ahead at a time: long enough to be rare, short enough (1 ms) not to stall."""
+
+LARGE_BYTES = 128 << 10
+"""For a batch of this size, writing zeros first costs more than it saves."""
 
 BUFFERS_MAX = 1024
 """IOV_MAX of Linux; a larger batch is joined first."""
@@ -307,11 +312,24 @@ class Wal:
         for record in records:
             size += self._encoder.encode(record, self._synced, buffers)
             self._note(record)
-        if self._offset + size > self._extent:
+        if self._offset + size > self._extent and size < LARGE_BYTES:
             self._extend(size)
-        self._write_at(self._offset, buffers, size, durable=durable)
+        if self._offset + size > self._extent:
+            self._grow(buffers, size, durable=durable)
+        else:
+            self._write_at(self._offset, buffers, size, durable=durable)
         self._offset += size
         self.written_bytes += size
+
+    def _grow(self, buffers: list[bytes], size: int, *, durable: bool) -> None:
+        """Write a batch that ends after the zeros; a full disk keeps none of it."""
+        try:
+            self._write_at(self._offset, buffers, size, durable=durable)
+        except OSError:
+            with suppress(OSError):
+                self._files.truncate(self._fd, self._offset)
+            raise
+        self._extent = self._offset + size
 
     def _note(self, record: Record | Synced) -> None:
         """Remember the records that the next segment has to repeat."""

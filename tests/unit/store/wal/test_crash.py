@@ -7,11 +7,25 @@ from random import Random
 
 import pytest
 
-from pykvd.store.wal import EntryRecord, HardState, Record, Snapshot, Wal, WalFailed, WalNotFound
+from pykvd.store.wal import (
+    EntryRecord,
+    HardState,
+    Record,
+    Snapshot,
+    Wal,
+    WalFailed,
+    WalNotFound,
+    log,
+)
 from tests.harness.memory_filesystem import MemoryFileSystem
 from tests.unit.store.wal.support import DIRECTORY, SALT
 
 SEGMENT_BYTES = 2000
+
+
+@pytest.fixture(autouse=True, params=[log.LARGE_BYTES, 800], ids=["zeros ahead", "growing"])
+def large_bytes(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(log, "LARGE_BYTES", request.param)
 
 
 class Model:

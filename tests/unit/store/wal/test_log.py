@@ -214,6 +214,23 @@ def test_a_batch_larger_than_an_extent_and_than_iov_max_is_written_whole() -> No
     assert Wal.open(DIRECTORY, filesystem=files)[1].entries == batch
 
 
+def test_large_batches_are_written_once(monkeypatch: pytest.MonkeyPatch) -> None:
+    files = MemoryFileSystem()
+    wal = create(files, segment_bytes=1 << 24)
+    written, pwritev = [], files.pwritev
+
+    def counting(*arguments, **options):
+        written.append(pwritev(*arguments, **options))
+        return written[-1]
+
+    monkeypatch.setattr(files, "pwritev", counting)
+    for first in range(1, 400, 20):
+        wal.commit(entries(first, first + 19, size=10_000))
+    assert sum(written) == wal.written_bytes > 3 * EXTENT_BYTES
+    wal.commit(entries(401, 401))
+    assert Wal.open(DIRECTORY, filesystem=files)[1].last_index == 401
+
+
 @pytest.mark.parametrize("operation", ["pwritev", "fdatasync"])
 def test_a_failure_is_final(operation: str) -> None:
     files = MemoryFileSystem()
