@@ -57,18 +57,18 @@ LOOP_CHECK_S = 0.05
 class Batch:
     """Changes that will share one LMDB transaction."""
 
-    __slots__ = ("deleted", "dropped", "meta", "records", "removed", "size")
+    __slots__ = ("deleted", "dropped", "meta", "records", "size", "values")
 
     def __init__(self) -> None:
         self.records: list[int] = []
+        #: Their bytes. A record that is removed during the commit is still written, or the file
+        #: would not have the exact state at its applied index.
+        self.values: list[bytes] = []
         self.deleted: list[int] = []
         self.meta: dict[tuple[str, bytes], bytes | None] = {}
-        #: Records removed while this batch was being committed: it must still contain them, or the
-        #: file would not have the exact state at its applied index.
-        self.removed: dict[int, bytes] = {}
         #: Records removed before this batch was committed: they are never in the file, but the
         #: digest includes everything written.
-        self.dropped: dict[int, bytes] = {}
+        self.dropped: set[int] = set()
         #: Bytes of its records, once its commit has begun.
         self.size = 0
 
@@ -154,27 +154,26 @@ class Backend:
     def add(self, record_id: int, framed: bytes) -> None:
         """Add a record; ids ascend."""
         self._recent[record_id] = framed
-        self._pending.records.append(record_id)
+        pending = self._pending
+        pending.records.append(record_id)
+        pending.values.append(framed)
         self.uncommitted_bytes += len(framed)
 
     def add_all(self, record_ids: list[int], framed: list[bytes]) -> None:
         """Add records; ids ascend."""
         self._recent.update(zip(record_ids, framed, strict=True))
         self._pending.records += record_ids
+        self._pending.values += framed
         self.uncommitted_bytes += sum(map(len, framed))
 
     def remove(self, record_ids: Iterable[int]) -> None:
         """Delete records: recent ones at once, those in the file with the next commit."""
-        batch, pending = self._committing, self._pending
+        pending = self._pending
         for record_id in record_ids:
             if pending.records and record_id >= pending.records[0]:
-                pending.dropped[record_id] = self._recent[record_id]
-            elif batch and batch.records and batch.records[0] <= record_id <= batch.records[-1]:
-                # Add before popping: the writer looks in `removed` for records missing from
-                # `_recent`.
-                batch.removed[record_id] = self._recent[record_id]
+                pending.dropped.add(record_id)
             self._recent.pop(record_id, None)
-            self._pending.deleted.append(record_id)
+            pending.deleted.append(record_id)
 
     def set(self, table: str, key: bytes, value: bytes | None) -> None:
         """Write (or, with None, delete) an entry of a small table with the next commit."""
@@ -290,16 +289,8 @@ class Backend:
 
     def _write(self, batch: Batch, done: Callable[[], None] | None) -> None:
         """Write a batch to the file, on the writer's thread."""
-        started, ids = perf_counter(), batch.records
-        recent, removed, dropped = self._recent, batch.removed, batch.dropped
-        written: list[bytes] = []
-        # In parts, here and for the checksums: a bulk operation keeps the interpreter lock.
-        for start in range(0, len(ids), STEP_RECORDS):
-            some = ids[start : start + STEP_RECORDS]
-            try:
-                written += list(map(recent.__getitem__, some))
-            except KeyError:
-                written += [recent.get(each) or removed.get(each) or dropped[each] for each in some]
+        started = perf_counter()
+        ids, written, dropped = batch.records, batch.values, batch.dropped
         if ids:
             self.digest.extend(ids, written)
             batch.meta[META_TABLE, DIGEST_KEY] = self.digest.encode()
@@ -321,6 +312,7 @@ class Backend:
             seal = stored_seal(dict(environment.table(META_TABLE)), environment.count())
         if seal is None:
             seal = total(environment.scan(0, 1 << 95))
+        # In parts: a bulk operation keeps the interpreter lock.
         for start in range(0, len(ids), STEP_RECORDS):
             end = start + STEP_RECORDS
             seal = seal.changed(ids[start:end], records[start:end])
@@ -333,7 +325,7 @@ class Backend:
         self._committing = None
         self._commit_job = None
         self.uncommitted_bytes -= batch.size
-        batch.removed.clear()
+        batch.values.clear()
         batch.dropped.clear()
         self._retain(batch)
         for export in list(self._exports):

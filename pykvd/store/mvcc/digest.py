@@ -11,6 +11,7 @@ bootstrapped together, or that got their store from each other.
 
 from bisect import bisect_left, bisect_right
 from collections.abc import Sequence
+from functools import reduce
 from struct import Struct
 from typing import NamedTuple
 
@@ -26,6 +27,8 @@ REMEMBERED = 512
 #: How many of them are sent to others for a comparison.
 OFFERED = 16
 
+#: From this size on, a call for each record costs less than joining them.
+_UNJOINED_BYTES = 1024
 _STATE = Struct(">QQI")
 
 
@@ -118,5 +121,8 @@ class Recount:
 
 def _extend(crc: int, records: Sequence[bytes]) -> int:
     for start in range(0, len(records), STEP_RECORDS):
-        crc = google_crc32c.extend(crc, b"".join(records[start : start + STEP_RECORDS]))
+        part = records[start : start + STEP_RECORDS]
+        if sum(map(len, part)) < _UNJOINED_BYTES * len(part):
+            part = [b"".join(part)]
+        crc = reduce(google_crc32c.extend, part, crc)
     return crc
