@@ -23,7 +23,7 @@ REQUEST_BOUNDS = exponential(0.0001, 2, 20)
 class Histogram:
     """Observations by bucket. One thread observes at a time; reading needs no lock."""
 
-    __slots__ = ("bounds", "counts", "sum")
+    __slots__ = ("_lowest", "bounds", "counts", "sum")
 
     def __init__(self, bounds: Sequence[float] = ()) -> None:
         """`bounds` ascend; larger values go to one more bucket.
@@ -31,12 +31,14 @@ class Histogram:
         Unpickling a compiled histogram calls this without arguments.
         """
         self.bounds = bounds
+        self._lowest = float(bounds[0]) if bounds else 0.0
         self.counts = [0] * (len(bounds) + 1)
         self.sum = 0.0
 
     def observe(self, value: float) -> None:
         """Count one value; a bound belongs to the bucket below it."""
-        self.counts[bisect_left(self.bounds, value)] += 1
+        # Most values are in the first bucket, and the search is half the cost of the call.
+        self.counts[bisect_left(self.bounds, value) if value > self._lowest else 0] += 1
         self.sum += value
 
     def observe_many(self, total: float, count: int) -> None:

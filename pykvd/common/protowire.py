@@ -81,10 +81,11 @@ LOW_VARINTS: Final = tuple(low + high for high in _BYTES[128:] for low in _BYTES
 
 def varint(number: int) -> bytes:
     """Encode a varint; a negative int64 takes ten bytes."""
-    if 0 <= number < 1 << 14:
+    high = number >> 14
+    if not high:
         return SMALL_VARINTS[number]
-    if 0 <= number < 1 << 28:
-        return LOW_VARINTS[number & 0x3FFF] + SMALL_VARINTS[number >> 14]
+    if not high >> 14:
+        return LOW_VARINTS[number & 0x3FFF] + SMALL_VARINTS[high]
     number &= (1 << 64) - 1
     out = bytearray()
     while number > 127:

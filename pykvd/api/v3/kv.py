@@ -62,7 +62,7 @@ class KVService:
         self._quota = quota
         self._access = access
         self._store = node.store
-        self._header = node.header
+        self._header = node.applier.header
         self._max_txn_ops = max_txn_ops
         self._tasks = CallTasks()
         self._long_reads = LongReads(node, access)
@@ -103,7 +103,7 @@ class KVService:
         started, store = perf_counter(), self._store
         if request.revision > 0:
             check_revision(store, request.revision)
-        response = encode_range(store, self._header(store.revision), request)
+        response = encode_range(store, self._header.at(store.revision), request)
         if response is None:
             self._tasks.run(call, self._long_reads.range(call, request.message))
             return None
@@ -121,7 +121,7 @@ class KVService:
         check_put(request)
         caller = self._access.permit(call, "put") if self._auth.enabled else None
         self._admission.check_size(payload, caller)
-        self._proposals.propose(_PUT, payload, request, call, caller=caller)
+        self._proposals.propose(_PUT, payload, request, call, caller)
 
     def delete_range(self, call: Call, payload: bytes) -> None:
         """Propose a DeleteRange."""
@@ -133,7 +133,7 @@ class KVService:
             raise Failure.EMPTY_KEY.error()
         caller = self._access.permit(call, "delete_range")
         self._admission.check_size(payload, caller)
-        self._proposals.propose(Command.DELETE_RANGE, payload, request, call, caller=caller)
+        self._proposals.propose(Command.DELETE_RANGE, payload, request, call, caller)
 
     def txn(self, call: Call, payload: bytes) -> bytes | None:
         """Run a read-only transaction here, and propose any other."""
@@ -202,7 +202,7 @@ class KVService:
         if self._cluster.level < _V0_3 and compares_store_revision(request):
             self._node.require_level(_V0_3)
         self._admission.check_size(payload, caller)
-        self._proposals.propose(_TXN, payload, request, call, caller=caller)
+        self._proposals.propose(_TXN, payload, request, call, caller)
         return None
 
     def _run_reads(self, call: Call, request: TxnOp) -> bytes | None:
@@ -233,7 +233,7 @@ class KVService:
         caller = self._access.require_admin(call, "compact")
         self._admission.check_size(payload, caller)
         responder = _PhysicalCompaction(self._node, call, self._tasks) if request.physical else call
-        self._proposals.propose(Command.COMPACT, payload, request, responder, caller=caller)
+        self._proposals.propose(Command.COMPACT, payload, request, responder, caller)
 
     async def range_stream(self, stream: AsyncStream) -> None:
         """Answer a Range in several messages."""

@@ -547,7 +547,7 @@ class Node(NodeParts):
     def term_changed(self, term: int) -> None:
         """Handle the start of a new term."""
         self._term_began = self._loop.time()
-        self.header.set_term(term)
+        self.applier.header.set_term(term)
 
     def role_changed(self, state: SoftState) -> None:
         """Follow a change of leader or role; only the leader runs the clocks of leases."""

@@ -94,7 +94,7 @@ class NodeParts:
         timings.charge = proposals.backlog.charge
         self.hub = hub = Hub(
             storage.store,
-            header=applier.header,
+            header=applier.header.at,
             schedule=asyncio.get_running_loop().call_soon,
             fragment_bytes=message_bytes(config.max_request_bytes),
             failed=owner.failed,
@@ -153,7 +153,7 @@ class NodeParts:
         )
         self.admission = Admission(config.max_request_bytes, storage.backend)
         self.store = storage.store
-        self.header = applier.header
+        self.header = applier.header.at
         self.auth = applier.auth
         self.lessor = applier.lessor
         self.membership = applier.membership

@@ -147,9 +147,8 @@ class Proposals:
         payload: bytes,
         request: Request,
         responder: Responder,
-        *,
-        as_leader: bool = False,
         caller: Identity | None = None,
+        as_leader: bool = False,
     ) -> None:
         """Replicate and apply a command; the responder gets the outcome.
 

@@ -37,11 +37,12 @@ _unpack_prefix: Final = grpc.unpack_prefix
 _pack_uint32: Final = Struct(">L").pack
 
 # All bytes before the message: the HEADERS frame with RESPONSE_BLOCK, the header of the DATA frame,
-# and the message prefix.
+# and the message prefix. The frame's type and flags, and the prefix's flag, are zeros.
 _HEAD_START: Final = frames.frame_header(
     len(grpc.RESPONSE_BLOCK), frames.HEADERS, frames.END_HEADERS, 0
 )[:5]
-_pack_reply_head: Final = Struct(f">5sL{len(grpc.RESPONSE_BLOCK)}sHBHLBL").pack
+_pack_reply_head: Final = Struct(f">5sL{len(grpc.RESPONSE_BLOCK)}sLxLxL").pack
+_pack_trailers: Final = Struct(f">5sL{len(grpc.OK_TRAILER_BLOCK)}s").pack
 _TRAILER_START: Final = frames.frame_header(
     len(grpc.OK_TRAILER_BLOCK), frames.HEADERS, frames.END_HEADERS | frames.END_STREAM, 0
 )[:5]
@@ -283,12 +284,20 @@ class UnaryCall(GrpcStream):
 
     __slots__ = ()
 
-    def whole_message(self, buffer: bytes, start: int, stop: int) -> None:
-        """Handle the usual case: the whole request is one message in one frame."""
-        if self.done or stop - start > self.connection.max_message_bytes:
-            super().whole_message(buffer, start, stop)
+    def whole_message(self, message: bytes) -> None:
+        """Pass the request to its handler."""
+        if self.done:
+            return
+        try:
+            reply = self.head.target(self, message)
+        except RpcError as error:
+            self.fail(error.code, error.message)
+        except Exception:
+            _logger.exception("handler of %s failed", self.head.path)
+            self.fail(Code.UNKNOWN, INTERNAL_TEXT)
         else:
-            self._dispatch(buffer[start:stop])
+            if reply is not None:
+                self.reply(reply)
 
     def data_received(self, buffer: bytes, start: int, stop: int, ended: bool) -> None:
         """Handle a request in one frame, or assemble it from several."""
@@ -298,9 +307,8 @@ class UnaryCall(GrpcStream):
                 size == stop - start - 5
                 and not compressed
                 and size <= self.connection.max_message_bytes
-                and not self.done
             ):
-                self._dispatch(buffer[start + 5 : stop])
+                self.whole_message(buffer[start + 5 : stop])
                 return
         super().data_received(buffer, start, stop, ended)
 
@@ -321,7 +329,7 @@ class UnaryCall(GrpcStream):
             raise RpcError(Code.INTERNAL, "grpc: no message in a unary request")
         request = self._request
         self._drop_request()
-        self._dispatch(request)
+        self.whole_message(request)
 
     def _note_end(self, code: int) -> None:
         super()._note_end(code)
@@ -336,18 +344,6 @@ class UnaryCall(GrpcStream):
     def _forget(self) -> None:
         self._drop_request()
         super()._forget()
-
-    def _dispatch(self, message: bytes) -> None:
-        try:
-            reply = self.head.target(self, message)
-        except RpcError as error:
-            self.fail(error.code, error.message)
-        except Exception:
-            _logger.exception("handler of %s failed", self.head.path)
-            self.fail(Code.UNKNOWN, INTERNAL_TEXT)
-        else:
-            if reply is not None:
-                self.reply(reply)
 
     def reply(self, message: bytes) -> None:
         """As `Call.reply`."""
@@ -374,19 +370,9 @@ class UnaryCall(GrpcStream):
         connection.append_response(
             self,
             size,
-            _pack_reply_head(
-                _HEAD_START,
-                stream_id,
-                _RESPONSE_BLOCK,
-                size >> 8,
-                size & 255,
-                0,
-                stream_id,
-                0,
-                length,
-            ),
+            _pack_reply_head(_HEAD_START, stream_id, _RESPONSE_BLOCK, size << 8, stream_id, length),
             message,
-            _TRAILER_START + _pack_uint32(stream_id) + _OK_TRAILER_BLOCK,
+            _pack_trailers(_TRAILER_START, stream_id, _OK_TRAILER_BLOCK),
         )
         if self.slot is not None:
             self.slot.pop(self, None)

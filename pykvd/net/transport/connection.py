@@ -40,7 +40,6 @@ MAX_FRAME_SIZE: Final = frames.MIN_MAX_FRAME_SIZE
 
 This is the default; with a larger one streams would alternate less often.
 """
-_MAX_WHOLE_MESSAGE: Final = MAX_FRAME_SIZE - grpc.PREFIX_BYTES
 
 _KEEPALIVE_PING: Final = b"pykvd ka"
 _PREFACE_AND_HEADER: Final = len(frames.CLIENT_PREFACE) + frames.HEADER_BYTES
@@ -65,6 +64,7 @@ class ServerConnection(ControlFrames):
         "_continuing",
         "_keepalive",
         "_last_received",
+        "_max_whole_message",
         "_need",
         "_preface_done",
         "_requests",
@@ -106,6 +106,7 @@ class ServerConnection(ControlFrames):
         self.secure = False
         """Whether the client came through TLS."""
         self.max_message_bytes = limits.max_message_bytes
+        self._max_whole_message = min(limits.max_message_bytes, MAX_FRAME_SIZE - grpc.PREFIX_BYTES)
         self.buffered_request_bytes = 0
         """Incomplete messages of all streams."""
         self.opening_ended = False
@@ -249,7 +250,7 @@ class ServerConnection(ControlFrames):
             or flags != 1
             or compressed
             or stream_id != stream.stream_id
-            or size > _MAX_WHOLE_MESSAGE
+            or size > self._max_whole_message
             or stream.released
         ):
             return position
@@ -257,7 +258,7 @@ class ServerConnection(ControlFrames):
         if window < self._window_floor:
             self.replenish_connection()
         stream.remote_closed = True
-        stream.whole_message(data, start, stop)
+        stream.whole_message(data[start:stop])
         return stop
 
     def _on_other(
@@ -322,8 +323,7 @@ class ServerConnection(ControlFrames):
             self._on_trailers(stream_id, block, flags)
             return None
         self.last_stream_id = stream_id
-        guard = self.guard
-        guard.idle_frames = 0
+        self.guard.idle_frames = 0
         try:
             head, timeout = self._requests.decode(block)
         except MalformedRequestError as fault:

@@ -136,7 +136,9 @@ class FrameSender:
             self.dirty = True
             self._wake()
 
-    def append_response(self, stream: Http2Stream, size: int, *parts: bytes) -> None:
+    def append_response(
+        self, stream: Http2Stream, size: int, head: bytes, message: bytes, trailers: bytes
+    ) -> None:
         """Queue a whole response whose `size` bytes of DATA fit all windows; forget the stream.
 
         Its header blocks cannot be changed, so do not use it while `encoder_table.update_due`.
@@ -145,7 +147,10 @@ class FrameSender:
         guard = self.guard
         guard.data_sent = True
         guard.idle_frames = 0
-        self._out += parts
+        out = self._out
+        out.append(head)
+        out.append(message)
+        out.append(trailers)
         stream.released = True
         del self.streams[stream.stream_id]
         if self._draining and not self.streams:

@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections import deque
 from typing import TYPE_CHECKING
 
-from pykvd.net.transport.grpc import PREFIX_BYTES
+from pykvd.net.transport.grpc import frame_message
 
 if TYPE_CHECKING:
     from pykvd.net.transport.connection import ServerConnection
@@ -170,9 +170,10 @@ class Http2Stream:
         """Handle received `buffer[start:stop]`; `ended` when the peer will send no more."""
         raise NotImplementedError
 
-    def whole_message(self, buffer: bytes, start: int, stop: int) -> None:
-        """As `data_received`, for the only frame: `buffer[start:stop]` is its only gRPC message."""
-        self.data_received(buffer, start - PREFIX_BYTES, stop, True)
+    def whole_message(self, message: bytes) -> None:
+        """As `data_received`, for a request that is one gRPC message within the size limit."""
+        framed = frame_message(message)
+        self.data_received(framed, 0, len(framed), True)
 
     def output_drained(self) -> None:
         """Called when a part of the queue was sent."""

@@ -195,7 +195,7 @@ class Applier:
             body = self._run_auth[command](request, caller)
             if not isinstance(body, bytes):
                 return self._begin(self._with_header(body))
-            return self.header(self.store.revision) + body
+            return self.header.at(self.store.revision) + body
         if self._alarmed:
             self._check_alarms(command, request)
         if self.auth.enabled and command in self._checks:
@@ -206,7 +206,7 @@ class Applier:
 
     def _with_header(self, work: Work[bytes]) -> Work[bytes]:
         body = yield from work
-        return self.header(self.store.revision) + body
+        return self.header.at(self.store.revision) + body
 
     def _begin(self, work: Work[bytes]) -> Outcome:
         """Run the first step of a command."""
@@ -271,7 +271,7 @@ class Applier:
         store.begin()
         previous = self._writer.put(request)
         self._end()
-        return self.header(store.revision) + previous
+        return self.header.at(store.revision) + previous
 
     def _delete_range(self, request: DeleteOp) -> Outcome:
         if request.range_end:
@@ -280,13 +280,13 @@ class Applier:
         self.store.begin()
         body = self._writer.delete_key(request)
         self._end()
-        return self.header(self.store.revision) + body
+        return self.header.at(self.store.revision) + body
 
     def _written(self, changes: Work[list[bytes]], budget: Budget) -> Work[bytes]:
         """Make changes in one revision; they return the response after its header."""
         self.store.begin()
         pieces = yield from changes
-        pieces.insert(0, self.header(self.store.newest))
+        pieces.insert(0, self.header.at(self.store.newest))
         response = yield from joined(pieces, budget)
         yield from self._show()
         return response
@@ -317,7 +317,7 @@ class Applier:
         store.begin()
         body = txn.run(store, succeeded, ops, self._writer)
         self._end()
-        return self.header(store.revision) + body
+        return self.header.at(store.revision) + body
 
     def _txn_in_steps(self, request: TxnOp, budget: Budget) -> Work[list[bytes]]:
         planned = yield from txn.plan_in_steps(self.store, request, budget)
@@ -338,11 +338,11 @@ class Applier:
             succeeded = txn.decide(store, request)
             ops = request.success if succeeded else request.failure
             txn.check_ops(store, ops, [], self._writer, None)
-            return self.header(store.revision) + txn.run(store, succeeded, ops, self._writer)
+            return self.header.at(store.revision) + txn.run(store, succeeded, ops, self._writer)
         try:
             next(self._txn_in_steps(request, Budget(store.step)))
         except StopIteration as end:
-            return b"".join([self.header(store.revision), *end.value])
+            return b"".join([self.header.at(store.revision), *end.value])
         return None
 
     def _compact(self, request: rpc.CompactionRequest) -> bytes:
@@ -354,7 +354,7 @@ class Applier:
             raise Failure.COMPACTED.error() from None
         self._save_times(self.timeline.forget(request.revision))
         self.compacted()
-        return self.header(self.store.revision)
+        return self.header.at(self.store.revision)
 
     # Leases
 
@@ -367,7 +367,7 @@ class Applier:
         self.lessor.grant(request.ID, ttl, self._clock())
         self._save_lease(request.ID)
         identity = LEASE_ID_FIELD + varint(request.ID) + LEASE_TTL_FIELD + varint(ttl)
-        return self.header(self.store.revision) + identity
+        return self.header.at(self.store.revision) + identity
 
     def _save_lease(self, lease_id: int) -> None:
         lease = self.lessor.leases[lease_id]
@@ -395,7 +395,7 @@ class Applier:
             yield from self._show()
         self.lessor.revoke(lease_id)
         store.backend.set(LEASE_TABLE, LEASE_ID.pack(lease_id), None)
-        return self.header(store.revision)
+        return self.header.at(store.revision)
 
     def _lease_checkpoint(self, request: rpc.LeaseCheckpointRequest) -> Outcome:
         return self._begin(self._record_leases(request, Budget(self.store.step)))
@@ -430,7 +430,7 @@ class Applier:
         self._alarms_changed()
         members = [rpc.AlarmMember(memberID=each, alarm=kind) for each, kind in shown]  # type: ignore[arg-type]  # open enum
         body = rpc.AlarmResponse(alarms=members).SerializeToString()
-        return self.header(self.store.revision) + body
+        return self.header.at(self.store.revision) + body
 
     def _alarms_changed(self) -> None:
         kinds = {kind for _, kind in self.alarms}
@@ -445,7 +445,7 @@ class Applier:
             raise Failure.DOWNGRADE_IN_PROGRESS.error()
         self.downgrade_target = wanted
         self.store.backend.set(META_TABLE, _DOWNGRADE_KEY, wanted.encode() or None)
-        return self.header(self.store.revision)
+        return self.header.at(self.store.revision)
 
     def _raise_level(self, request: LevelRequest) -> bytes:
         response = self.cluster.raise_level(request)

@@ -133,7 +133,7 @@ class Filling:
             self._finish()
         else:
             raise _invalid(f"unknown action {request.action}")
-        return self._header(self._store.revision)
+        return self._header.at(self._store.revision)
 
     def _take(self, request: FillRequest) -> Work[None]:
         received = sum(map(len, self._parts))

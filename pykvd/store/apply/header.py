@@ -31,7 +31,7 @@ class HeaderEncoder:
         self._term = HEADER_RAFT_TERM + varint(term) if term else b""
         self._revision = self._width = -1
 
-    def __call__(self, revision: int) -> bytes:
+    def at(self, revision: int) -> bytes:
         """The framed header with this store revision (0 leaves it out)."""
         if revision != self._revision:
             self._revision = revision

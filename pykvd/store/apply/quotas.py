@@ -163,7 +163,7 @@ class Quotas:
         quota.max_bytes, quota.max_keys, quota.warn = limits
         self._store.backend.set(META_TABLE, QUOTA_KEY + prefix, QUOTA_LIMITS.pack(*limits))
         body = pb.QuotaSetResponse(quota=quota.message()).SerializeToString()
-        return self._header(self._store.revision) + body
+        return self._header.at(self._store.revision) + body
 
     def _create(self, prefix: bytes) -> PrefixQuota:
         if len(self.by_prefix) >= MAX_QUOTAS:
@@ -183,7 +183,7 @@ class Quotas:
         for name in (QUOTA_KEY, QUOTA_USE_KEY):
             self._store.backend.set(META_TABLE, name + prefix, None)
         self._arrange()
-        return self._header(self._store.revision)
+        return self._header.at(self._store.revision)
 
     def count(self, _request: pb.QuotaCountRequest) -> bytes:
         """Apply a QUOTA_COUNT: count some keys of the first quota that needs it, if any."""

@@ -70,7 +70,12 @@ def _check_fields(request: TxnOp, max_ops: int, levels: int, left: int) -> int:
 
     At most `left` operations are allowed; returns how many are left after these.
     """
-    count = max(len(request.compare), len(request.success), len(request.failure))
+    # Not `max`: in the interpreter it is a third of this function's time.
+    count = len(request.compare)
+    if len(request.success) > count:
+        count = len(request.success)
+    if len(request.failure) > count:
+        count = len(request.failure)
     left -= count
     if count > max_ops or left < 0:
         raise Failure.TOO_MANY_OPS.error()

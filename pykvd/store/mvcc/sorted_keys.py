@@ -1,6 +1,6 @@
 """A sorted list of keys that adds and removes neighbouring keys together."""
 
-from bisect import bisect_left, bisect_right
+from bisect import bisect_left, bisect_right, insort
 from collections.abc import Sequence
 from itertools import pairwise
 
@@ -13,6 +13,24 @@ class SortedKeys(SortedList):  # type: ignore[misc]  # the library has no types
     The library changes its sublists one key at a time, or rebuilds all of them. Here the keys of
     one sublist are spliced at once, which is twenty times faster for a range of keys.
     """
+
+    def add(self, value: bytes) -> None:
+        """As the library's, which takes a second call even if nothing is split or counted."""
+        maxes = self._maxes
+        if not maxes:
+            super().add(value)
+            return
+        if value > maxes[-1]:
+            position, maxes[-1] = len(maxes) - 1, value
+            sublist = self._lists[position]
+            sublist.append(value)
+        else:
+            position = bisect_left(maxes, value)
+            sublist = self._lists[position]
+            insort(sublist, value)
+        self._len += 1
+        if self._index or len(sublist) > 2 * self._load:
+            self._expand(position)
 
     def add_all(self, keys: Sequence[bytes]) -> None:
         """Add ascending keys, of which none is in the list."""

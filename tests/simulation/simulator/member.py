@@ -86,7 +86,7 @@ class ObservedNode(Node):
         """Take note of who leads."""
         super().role_changed(state)
         if state.leader == self.member_id:
-            self._host.world.note("m%d leads term %d", self.member_id, self.header.term)
+            self._host.world.note("m%d leads term %d", self.member_id, self.applier.header.term)
 
 
 def _machine(process: Process) -> Machine:

@@ -49,7 +49,7 @@ class Watched:
         self.scheduled: deque[Callable[[], None]] = deque()
         self.hub = Hub(
             disk.store,
-            header=HeaderEncoder(1, 2),
+            header=HeaderEncoder(1, 2).at,
             schedule=self.scheduled.append,
             fragment_bytes=1 << 20,
         )

@@ -25,7 +25,7 @@ class Server:
         self.scheduled: deque[Callable[[], None]] = deque()
         self.hub = Hub(
             self.disk.store,
-            header=HeaderEncoder(1, 2),
+            header=HeaderEncoder(1, 2).at,
             schedule=self.scheduled.append,
             fragment_bytes=FRAGMENT_BYTES,
         )

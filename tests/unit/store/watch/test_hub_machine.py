@@ -112,7 +112,7 @@ class HubMachine(RuleBasedStateMachine):
     def _make_hub(self) -> Hub:
         return Hub(
             self.disk.store,
-            header=HeaderEncoder(1, 2),
+            header=HeaderEncoder(1, 2).at,
             schedule=self.scheduled.append,
             fragment_bytes=FRAGMENT_BYTES,
         )

@@ -27,7 +27,9 @@ def disk() -> Iterator[Disk]:
 def revisions_seen(disk: Disk, start: int) -> list[int]:
     """Of a watch that begins at `start` while the store is at 1, and then jumps to 6."""
     scheduled: deque[Callable[[], None]] = deque()
-    hub = Hub(disk.store, header=HeaderEncoder(1, 2), schedule=scheduled.append, fragment_bytes=999)
+    hub = Hub(
+        disk.store, header=HeaderEncoder(1, 2).at, schedule=scheduled.append, fragment_bytes=999
+    )
     session = RecordingSession()
     hub.add(Watcher(session, 1, (b"\x00", b"\x00", False, False, False), start=start))
     seen = disk.store.revision
