@@ -510,10 +510,8 @@ class Node(NodeParts):
         self._configured(snapshot.conf_state)
         self.follower.reach_members()
 
-    def _reload(self) -> None:
+    def _reload(self, seen: int) -> None:
         """Reload everything from the store, which now is a copy of another member's."""
-        seen = self.store.revision
-        self.store.load()
         self.sweeper.resume()
         self.applier.load()
         self.hub.resync(seen)

@@ -110,14 +110,14 @@ class SnapshotTransfer:
         assert message.snapshot
         self._received = (message.snapshot.index, path)
 
-    async def install(self, snapshot: Snapshot, reload: Callable[[], None]) -> None:
-        """Replace the store's file with the received one, then call `reload` to read it."""
+    async def install(self, snapshot: Snapshot, reload: Callable[[int], None]) -> None:
+        """Replace the store with the received one, then call `reload` with its old revision."""
         assert self._received
         index, path = self._received
         assert index == snapshot.index
         self._received = None
         marks = received_marks(index, snapshot.term, self._storage.identity.cluster_id)
-        await self._storage.backend.install(path, reload, marks)
+        await self._storage.store.install(path, marks, reload)
         self._committer.installed(snapshot.index, snapshot.term)
         _log.info("installed a snapshot", index=snapshot.index, term=snapshot.term)
 

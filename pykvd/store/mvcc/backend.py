@@ -377,15 +377,22 @@ class Backend:
         file: Path,
         reload: Callable[[], None],
         meta: Mapping[tuple[str, bytes], bytes | None] | None = None,
+        prepare: Callable[[Path], None] | None = None,
     ) -> None:
         """Switch to another data file; pending and cached records are dropped.
 
-        `meta` has table entries that are written to the file before the switch.
+        Before the switch `prepare` gets the file, on the writer's thread, and the table entries of
+        `meta` are written to it.
 
         No commit begins during this, because it would write old changes to the new file. `reload`
         runs in the same loop iteration as the switch, so that no reader looks up old ids in the new
         file.
         """
+
+        def adopt(environment: Environment, path: Path) -> None:
+            if prepare:
+                prepare(file)
+            environment.adopt(file, path)
 
         def forget() -> None:
             self._recent.clear()
@@ -399,9 +406,7 @@ class Backend:
         self._incoming_bytes = file.stat().st_size  # noqa: ASYNC240 - it was just written
         self._installing = True
         try:
-            await self._replace(
-                lambda environment, path: environment.adopt(file, path), forget, meta
-            )
+            await self._replace(adopt, forget, meta)
         finally:
             self._installing, self._incoming_bytes = False, 0
 

@@ -13,26 +13,26 @@ False.
 """
 
 from bisect import bisect_left
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
-from itertools import compress
+from pathlib import Path
 from typing import Protocol
 
 from pykvd.common.steps import ITEM_BYTES, STEP, Budget, Work
-from pykvd.pb.rpc_pb2 import RangeRequest, RangeResponse
+from pykvd.pb.rpc_pb2 import RangeRequest
 from pykvd.store.mvcc.backend import Backend
+from pykvd.store.mvcc.environment import data_file
 from pykvd.store.mvcc.errors import CompactedError, FutureRevisionError
-from pykvd.store.mvcc.index import Index, LiveEntry, Slice, ids_of
+from pykvd.store.mvcc.index import Index, ids_of
 from pykvd.store.mvcc.key_runs import KeyRuns
+from pykvd.store.mvcc.loading import Loaded, Seen
 from pykvd.store.mvcc.ranges import RangeReader, Steps, has_filters
 from pykvd.store.mvcc.record import (
-    FRESH,
     HEAD_BYTES,
     LEASED,
     MAIN_SHIFT,
     TOMBSTONE,
-    are_fresh,
     encode_key_value,
     encode_tombstones,
     keys_of,
@@ -40,8 +40,6 @@ from pykvd.store.mvcc.record import (
 )
 from pykvd.store.mvcc.tables import META_TABLE
 
-#: Records that are loaded together at a start.
-LOADED_TOGETHER = 1000
 #: A Range is answered at once if its records take no more than this many steps to copy.
 BRIEF_STEPS = 4
 #: Records that a sweep removes in a step, if keys have many versions.
@@ -142,60 +140,43 @@ class Store:
         #: Records that compactions removed.
         self.compacted_records = 0
 
-    def load(
-        self,
-        wanted: Callable[[bytes], bool] | None = None,
-        seen: Callable[[list[int], list[bytes]], None] = lambda _ids, _records: None,
-    ) -> None:
+    def load(self, wanted: Callable[[bytes], bool] | None = None, seen: Seen | None = None) -> None:
         """Rebuild the index from the backend's committed records; `seen` gets all of them.
 
         With `wanted` it has only the keys for which that returns True, and those with a lease. That
         takes little memory and is enough for changing these keys.
         """
-        self.index = Index()
+        loaded = Loaded()
+        loaded.read(data_file(self.backend.environment.path), wanted, seen)
+        self._adopt(loaded)
+
+    async def install(
+        self,
+        file: Path,
+        meta: Mapping[tuple[str, bytes], bytes | None],
+        installed: Callable[[int], None],
+    ) -> None:
+        """Switch to another data file, as `Backend.install`; `installed` gets the old revision.
+
+        Its index is built on the backend's thread, while the old state can still be read.
+        """
+        loaded = Loaded()
+
+        def switched() -> None:
+            before = self.revision
+            self._adopt(loaded)
+            installed(before)
+
+        await self.backend.install(file, switched, meta, loaded.read)
+
+    def _adopt(self, loaded: Loaded) -> None:
+        self.index, self.lease_of = loaded.index, loaded.lease_of
         self.key_runs = KeyRuns()
-        self.lease_of.clear()
-        slices = self._slices(seen)
-        self.index.load(_chosen(slices, wanted) if wanted else slices)
-        # A key has the lease of its last leased record only if that is its newest record.
-        for key in list(self.lease_of):
-            found = self.index.find(key)
-            if not (found and found[0] & LEASED):
-                del self.lease_of[key]
         for key, value in self.backend.table(META_TABLE):
             if key == COMPACT_KEY:
                 self.compact_revision = int(value)
-        self.revision = max(self.revision, self.compact_revision)
+        self.revision = max(self.revision, loaded.revision, self.compact_revision)
         self.swept_revision = self.compact_revision
-
-    def _slices(self, seen: Callable[[list[int], list[bytes]], None]) -> Iterator[Slice]:
-        """Yield the records in the form that the index loads; note leases and the revision."""
-        for ids, records in self.backend.environment.slices(LOADED_TOGETHER):
-            keys = keys_of(records)
-            seen(ids, records)
-            self.revision = max(self.revision, ids[-1] >> MAIN_SHIFT)
-            if are_fresh(ids):
-                yield ids, keys, None
-            else:
-                yield ids, keys, self._entries(ids, keys, records)
-
-    def _entries(self, ids: list[int], keys: list[bytes], records: list[bytes]) -> list[LiveEntry]:
-        """Build the index entries; parse the records whose ids are not enough, and note leases."""
-        entries: list[LiveEntry] = list(ids)
-        positions = [
-            position
-            for position, each in enumerate(ids)
-            if each & LEASED or not each & (FRESH | TOMBSTONE)
-        ]
-        # Parsing many records as one message takes a fraction of the time of one by one.
-        parsed = RangeResponse.FromString(b"".join(map(records.__getitem__, positions)))
-        for position, kv in zip(positions, parsed.kvs, strict=True):
-            each = ids[position]
-            if not each & FRESH:
-                entries[position] = each, kv.create_revision, kv.version
-            if each & LEASED:
-                self.lease_of[keys[position]] = kv.lease
-        return entries
 
     # Reads
 
@@ -450,17 +431,6 @@ class Store:
         self.compacted_records += len(removed)
         self.backend.remove(removed)
         return len(removed)
-
-
-def _chosen(slices: Iterable[Slice], wanted: Callable[[bytes], bool]) -> Iterator[Slice]:
-    """Records of wanted keys, and of those that have or had a lease."""
-    leased: set[bytes] = set()
-    for ids, keys, entries in slices:
-        leased.update(key for each, key in zip(ids, keys, strict=True) if each & LEASED)
-        chosen = [key in leased or wanted(key) for key in keys]
-        if any(chosen):
-            some = entries and list(compress(entries, chosen))
-            yield list(compress(ids, chosen)), list(compress(keys, chosen)), some
 
 
 def is_by_key_unfiltered(request: RangeRequest) -> bool:

@@ -3,16 +3,20 @@
 from __future__ import annotations
 
 import asyncio
+import mmap
+import os
+import shutil
+from pathlib import Path
 from typing import TYPE_CHECKING
 
 import pytest
 
 from pykvd.store.mvcc.environment import Environment
-from tests.unit.store.mvcc.disk import Disk, since
+from pykvd.store.mvcc.errors import StoreDamagedError
+from tests.unit.store.mvcc.disk import Disk, put_alone, since
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
-    from pathlib import Path
 
 
 @pytest.fixture
@@ -58,3 +62,49 @@ def test_a_commit_under_way_ends_before_the_file_is_replaced(disk: Disk) -> None
     disk.settle()
     assert disk.backend.table("meta") == [(b"applied", b"new")]
     assert not disk.failures
+
+
+@pytest.fixture
+def received(disk: Disk) -> Iterator[Path]:
+    """The file of a later store, beside one that has the key `old`."""
+    put_alone(disk.store, b"old", b"ours")
+    disk.commit()
+    other = Disk()
+    for _ in range(3):
+        put_alone(other.store, b"new", b"theirs")
+    other.commit()
+    yield Path(
+        shutil.copy(other.backend.environment.path / "data.mdb", disk.directory / "1" / "in")
+    )
+    other.remove()
+
+
+def test_the_old_state_is_served_while_the_new_index_is_built(disk, received, monkeypatch):
+    store, pread, answers, told = disk.store, os.pread, [], []
+
+    async def get():
+        return store.revision, store.get(b"old") is not None
+
+    async def install():
+        loop = asyncio.get_running_loop()
+
+        def asking(*arguments):
+            answers.append(asyncio.run_coroutine_threadsafe(get(), loop).result(5))
+            return pread(*arguments)
+
+        monkeypatch.setattr(os, "pread", asking)
+        await store.install(received, {}, told.append)
+
+    disk.run(install())
+    assert set(answers) == {(2, True)}
+    assert (told, store.revision, list(store.index.live)) == ([2], 4, [b"new"])
+
+
+def test_a_received_file_with_a_corrupt_page_does_not_replace_the_store(disk, received):
+    content = received.read_bytes()
+    page = content.rindex(b"theirs") // mmap.PAGESIZE * mmap.PAGESIZE
+    received.write_bytes(content[:page] + b"\xff" * 8 + content[page + 8 :])
+    with pytest.raises(StoreDamagedError):
+        disk.run(disk.store.install(received, {}, pytest.fail))
+    assert [each.name for each in disk.directory.iterdir()] == ["1"]
+    assert disk.store.get(b"old")

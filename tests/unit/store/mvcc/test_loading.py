@@ -4,7 +4,7 @@ from collections.abc import Callable, Iterator
 
 import pytest
 
-from pykvd.store.mvcc import store as module
+from pykvd.store.mvcc import loading as module
 from tests.harness.steps import assert_linear
 from tests.unit.store.mvcc.disk import Disk, put_alone
 

@@ -1,0 +1,78 @@
+"""Builds what a store keeps in memory from the records of a data file."""
+
+from collections.abc import Callable, Iterable, Iterator
+from itertools import compress
+from pathlib import Path
+
+from pykvd.pb.rpc_pb2 import RangeResponse
+from pykvd.store.mvcc.index import Index, LiveEntry, Slice
+from pykvd.store.mvcc.pages import read_records
+from pykvd.store.mvcc.record import FRESH, LEASED, MAIN_SHIFT, TOMBSTONE, are_fresh, keys_of
+
+#: Records that are loaded together.
+LOADED_TOGETHER = 1000
+
+#: Gets the ids and the bytes of some records.
+Seen = Callable[[list[int], list[bytes]], None]
+
+
+class Loaded:
+    """A file's index, the leases of its keys, and its newest revision; empty until `read`."""
+
+    def __init__(self) -> None:
+        self.index = Index()
+        self.lease_of: dict[bytes, int] = {}
+        self.revision = 1
+
+    def read(
+        self, file: Path, wanted: Callable[[bytes], bool] | None = None, seen: Seen | None = None
+    ) -> None:
+        """Check and read a file that nothing writes to, on any thread; see `Store.load`."""
+        slices = self._slices(file, seen)
+        self.index.load(_chosen(slices, wanted) if wanted else slices)
+        # A key has the lease of its last leased record only if that is its newest record.
+        for key in list(self.lease_of):
+            found = self.index.find(key)
+            if not (found and found[0] & LEASED):
+                del self.lease_of[key]
+
+    def _slices(self, file: Path, seen: Seen | None) -> Iterator[Slice]:
+        """Yield the records in the form that the index loads; note leases and the revision."""
+        for ids, records in read_records(file, LOADED_TOGETHER):
+            keys = keys_of(records)
+            if seen:
+                seen(ids, records)
+            self.revision = ids[-1] >> MAIN_SHIFT
+            if are_fresh(ids):
+                yield ids, keys, None
+            else:
+                yield ids, keys, self._entries(ids, keys, records)
+
+    def _entries(self, ids: list[int], keys: list[bytes], records: list[bytes]) -> list[LiveEntry]:
+        """Build the index entries; parse the records whose ids are not enough, and note leases."""
+        entries: list[LiveEntry] = list(ids)
+        positions = [
+            position
+            for position, each in enumerate(ids)
+            if each & LEASED or not each & (FRESH | TOMBSTONE)
+        ]
+        # Parsing many records as one message takes a fraction of the time of one by one.
+        parsed = RangeResponse.FromString(b"".join(map(records.__getitem__, positions)))
+        for position, kv in zip(positions, parsed.kvs, strict=True):
+            each = ids[position]
+            if not each & FRESH:
+                entries[position] = each, kv.create_revision, kv.version
+            if each & LEASED:
+                self.lease_of[keys[position]] = kv.lease
+        return entries
+
+
+def _chosen(slices: Iterable[Slice], wanted: Callable[[bytes], bool]) -> Iterator[Slice]:
+    """Records of wanted keys, and of those that have or had a lease."""
+    leased: set[bytes] = set()
+    for ids, keys, entries in slices:
+        leased.update(key for each, key in zip(ids, keys, strict=True) if each & LEASED)
+        chosen = [key in leased or wanted(key) for key in keys]
+        if any(chosen):
+            some = entries and list(compress(entries, chosen))
+            yield list(compress(ids, chosen)), list(compress(keys, chosen)), some
