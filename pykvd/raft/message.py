@@ -1,15 +1,10 @@
 """Messages between members, and the meaning of their fields for each kind."""
 
-from __future__ import annotations
-
+from collections.abc import Sequence
 from dataclasses import dataclass
 from enum import IntEnum
-from typing import TYPE_CHECKING
 
 from pykvd.raft.types import NONE, Entry, Snapshot
-
-if TYPE_CHECKING:
-    from collections.abc import Sequence
 
 
 class MessageKind(IntEnum):
@@ -69,19 +64,48 @@ CAMPAIGN_TRANSFER = b"transfer"
 
 
 # Not frozen, which would make it several times as expensive to create.
-@dataclass(slots=True, unsafe_hash=True)
+@dataclass(slots=True, unsafe_hash=True, init=False)
 class Message:
     """One message, never changed; see `MessageKind` for the fields that each kind uses."""
 
     kind: MessageKind
     to: int
     sender: int
-    term: int = 0
-    index: int = 0
-    log_term: int = 0
-    commit: int = 0
-    entries: Sequence[Entry] = ()
-    snapshot: Snapshot | None = None
-    reject: bool = False
-    hint: int = NONE
-    context: bytes = b""
+    term: int
+    index: int
+    log_term: int
+    commit: int
+    entries: Sequence[Entry]
+    snapshot: Snapshot | None
+    reject: bool
+    hint: int
+    context: bytes
+
+    # Written out: a generated one is not compiled, and an entry takes fifteen calls of it.
+    def __init__(
+        self,
+        kind: MessageKind,
+        to: int,
+        sender: int,
+        term: int = 0,
+        index: int = 0,
+        log_term: int = 0,
+        commit: int = 0,
+        entries: Sequence[Entry] = (),
+        snapshot: Snapshot | None = None,
+        reject: bool = False,
+        hint: int = NONE,
+        context: bytes = b"",
+    ) -> None:
+        self.kind = kind
+        self.to = to
+        self.sender = sender
+        self.term = term
+        self.index = index
+        self.log_term = log_term
+        self.commit = commit
+        self.entries = entries
+        self.snapshot = snapshot
+        self.reject = reject
+        self.hint = hint
+        self.context = context

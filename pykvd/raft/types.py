@@ -8,10 +8,9 @@ Terms, indexes and node ids are unsigned 64-bit integers; 0 means "none" for eac
 from __future__ import annotations
 
 from enum import IntEnum
-from typing import TYPE_CHECKING, Final, NamedTuple, Protocol
+from typing import Final, NamedTuple, Protocol
 
-if TYPE_CHECKING:
-    from pykvd.raft.membership import ConfState
+from pykvd.raft.membership import ConfState  # noqa: TC001 - a compiled NamedTuple needs it
 
 NONE: Final = 0
 """The node id, term or index for "no node", "never" and "before the first entry"."""
