@@ -24,7 +24,7 @@ from pykvd.common import formats
 from pykvd.common.formats import NewerFormatError
 from pykvd.common.system import check_machine, sync_file
 from pykvd.store.mvcc.errors import StoreDamagedError
-from pykvd.store.mvcc.export import Export, measure
+from pykvd.store.mvcc.export import Export, copy_file, measure
 from pykvd.store.mvcc.pages import read_records
 from pykvd.store.mvcc.read_ahead import ReadAhead
 from pykvd.store.mvcc.record import ID_BYTES
@@ -347,9 +347,7 @@ class Environment:
         """Write a compacted copy of the data file to the directory `path`, synced."""
         path.mkdir()
         with self.scanning:
-            self._env.copy(str(path), compact=True)
-            with (path / "data.mdb").open("rb") as file:
-                sync_file(file.fileno())
+            copy_file(self._env, path / "data.mdb")
             fsync_directory(path)
 
     def adopt(self, file: Path, path: Path) -> None:

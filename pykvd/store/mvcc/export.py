@@ -16,6 +16,7 @@ from collections.abc import (
     Iterator,
     Mapping,
 )
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import asynccontextmanager, suppress
 from pathlib import Path
 from threading import Thread
@@ -25,12 +26,14 @@ import lmdb
 
 from pykvd.common.histogram import Histogram, timing
 from pykvd.common.shield import shield
-from pykvd.common.system import widen_pipe
+from pykvd.common.system import sync_data, sync_file, widen_pipe
 
 #: The first pages of a file, which do not belong to a table.
 META_PAGES = 2
 #: Bytes that LMDB may write ahead of the reader, and bytes read at once.
 PIPE_BYTES = 1 << 20
+#: Bytes of a copy that are synced together: one sync of gigabytes delays the log's.
+SYNC_BYTES = 16 << 20
 #: Growth of the store's file, in bytes, that an export may cause whatever the size of the store.
 GROWTH_BYTES = 256 << 20
 
@@ -50,6 +53,31 @@ def measure(
         used += stat["branch_pages"] + stat["leaf_pages"] + stat["overflow_pages"]
     page = main["psize"]
     return (environment.info()["last_pgno"] + 1) * page, (used + META_PAGES) * page
+
+
+def copy_file(environment: lmdb.Environment, file: Path) -> None:
+    """Write a compacted copy of an environment, synced. Raises lmdb.Error, OSError.
+
+    LMDB's own `copy` waits for the disk after each megabyte, which can take five times as long.
+    """
+    reading, writing = os.pipe()
+    widen_pipe(writing, PIPE_BYTES)
+
+    def produce() -> None:
+        with open(writing, "wb"):
+            environment.copyfd(writing, compact=True)
+
+    # After an error the pipe is closed first, which ends the thread.
+    with ThreadPoolExecutor(1, "pykvd-copy") as pool, open(reading, "rb") as source:
+        producing = pool.submit(produce)
+        with file.open("xb") as target:
+            while piece := source.read(PIPE_BYTES):
+                target.write(piece)
+                if target.tell() % SYNC_BYTES == 0:
+                    sync_data(target.fileno())
+            producing.result()
+            target.flush()
+            sync_file(target.fileno())
 
 
 class Export:

@@ -1,11 +1,15 @@
 """What keeps the maintenance of a large store from delaying writes, counted in bytes and calls."""
 
 import asyncio
+import errno
 import os
 import threading
 import tracemalloc
+from itertools import pairwise
 from pathlib import Path
+from types import SimpleNamespace
 
+import lmdb
 import pytest
 
 from pykvd.store.datadir import compaction_hashes, sweeper
@@ -140,6 +144,9 @@ def slow_truncation(monkeypatch):
         ended.wait(5)
         ended.set()
 
+    for thread in threading.enumerate():
+        if thread.name == "pykvd-shrink":  # of an earlier test
+            thread.join()
     monkeypatch.setattr(environment, "SHRINK_BYTES", 1 << 20)
     monkeypatch.setattr(os, "truncate", waiting)
     yield begun, ended
@@ -167,3 +174,35 @@ def test_a_crash_while_an_unused_copy_is_freed_finds_the_whole_store(disk, slow_
     ended.set()
     removing.join()
     assert found == store.path
+
+
+def test_a_defragmentation_syncs_its_copy_in_pieces(disk, monkeypatch):
+    sizes = [0]
+    monkeypatch.setattr(export, "SYNC_BYTES", export.PIPE_BYTES)
+    for name in ("sync_data", "sync_file"):
+        monkeypatch.setattr(export, name, lambda file: sizes.append(os.fstat(file).st_size))
+    disk.run(disk.backend.defragment())
+    assert sizes[-1] == disk.backend.size
+    assert max(after - before for before, after in pairwise(sizes)) == export.PIPE_BYTES
+
+
+def test_a_copy_that_fails_half_way_leaves_the_old_file_and_no_thread(disk, monkeypatch):
+    def full(_file):
+        raise OSError(errno.ENOSPC, "No space left on device")
+
+    monkeypatch.setattr(export, "SYNC_BYTES", export.PIPE_BYTES)
+    monkeypatch.setattr(export, "sync_data", full)
+    with pytest.raises(OSError, match="No space"):
+        disk.run(disk.backend.defragment())
+    assert [each.name for each in disk.directory.iterdir()] == ["1"]
+    assert not [each for each in threading.enumerate() if each.name.startswith("pykvd-copy")]
+    assert disk.store.get(b"0")
+
+
+def test_an_error_of_lmdb_after_the_last_byte_fails_the_copy(tmp_path):
+    def copyfd(descriptor, compact):
+        os.write(descriptor, b"all pages")
+        raise lmdb.IncompatibleError("the root is not where the first page says")
+
+    with pytest.raises(lmdb.IncompatibleError):
+        export.copy_file(SimpleNamespace(copyfd=copyfd), tmp_path / "data.mdb")
