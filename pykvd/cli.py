@@ -26,8 +26,8 @@ if TYPE_CHECKING:
     from types import FrameType
 
 #: The store has millions of long-lived objects without cycles; a full collection would visit them
-#: all in the middle of a request.
-GC_THRESHOLDS = (50_000, 20, 1000)
+#: all in the middle of a request. One of the middle generation visits 200 000 at most.
+GC_THRESHOLDS = (50_000, 2, 5000)
 
 PROXIES = ("gateway", "grpc-proxy")
 

@@ -28,7 +28,7 @@ if TYPE_CHECKING:
 
 #: How often the counters are sent to the main process, in seconds.
 COUNT_S = 1.0
-#: The same as the main process's: long-lived objects are created at the start.
+#: Seldom a full collection, as in the main process: long-lived objects are created at the start.
 GC_THRESHOLDS = (50_000, 20, 1000)
 
 
