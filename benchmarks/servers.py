@@ -35,7 +35,7 @@ _PORTS = count(random.randrange(20_000, 30_000))
 REPOSITORY = Path(__file__).parents[1]  # where `-m benchmarks.responder` is found
 
 
-def _free_port() -> int:
+def free_port() -> int:
     """A free port that no outgoing connection is given while its owner is down."""
     for port in _PORTS:
         with socket.socket() as listener, suppress(OSError):
@@ -50,9 +50,9 @@ class Member:
 
     name: str
     directory: Path
-    port: int = field(default_factory=_free_port)
-    peer_port: int = field(default_factory=_free_port)
-    tls_port: int = field(default_factory=_free_port)
+    port: int = field(default_factory=free_port)
+    peer_port: int = field(default_factory=free_port)
+    tls_port: int = field(default_factory=free_port)
     peer_scheme: str = "http"
 
     @property
