@@ -86,7 +86,8 @@ class Account:
             names = {int(line.split()[0]): line.split()[1] for line in lines}
             for thread, used in member.thread_seconds().items():
                 is_own = Path(f"/proc/{member.pid}/task/{thread}").exists()
-                seconds[names.get(thread, "other") if is_own else "worker"] += used  # type: ignore[assignment]
+                kind = names.get(thread, "other") if is_own else "worker"
+                seconds[kind] += used  # type: ignore[assignment]  # the stubs allow only ints
         self._readings.append((time.monotonic(), seconds))
         return seconds.total()
 

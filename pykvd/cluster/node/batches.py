@@ -200,7 +200,7 @@ class Batches:
                     proposal.responder.reply(outcome)
                 else:
                     self._refuse(proposal, outcome)
-            except Exception:  # noqa: BLE001 - one call's trouble is not that of the others
+            except Exception:  # noqa: BLE001 - the other calls must still be answered
                 _log.exception("could not answer a call", command=proposal.command.name.lower())
                 refuse(proposal.responder, Code.UNKNOWN, UNDELIVERED)
 

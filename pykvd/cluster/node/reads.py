@@ -137,7 +137,7 @@ class ReadQueue:
             if not hasattr(read.responder, "metadata"):
                 return False
             self._scheduler.submit(cast("Sender", read.responder), partial(self._run_later, read))
-        except Exception:  # noqa: BLE001 - one call's trouble is not that of the others
+        except Exception:  # noqa: BLE001 - the other calls must still be answered
             _log.exception("could not identify the client of a read")
             return False
         return True
@@ -194,6 +194,6 @@ def run_read(responder: Responder, read: Callable[[], bytes | None]) -> None:
             responder.reply(response)
     except RpcError as error:
         refuse(responder, error.code, error.message)
-    except Exception:  # noqa: BLE001 - one call's trouble is not that of the others
+    except Exception:  # noqa: BLE001 - the other calls must still be answered
         _log.exception("could not answer a read")
         refuse(responder, Code.UNKNOWN, "pykvd: internal error")

@@ -31,7 +31,7 @@ def refuse(responder: Responder, code: int, text: str) -> None:
     """Fail a responder. Never raises: the remaining responders must be answered too."""
     try:
         responder.fail(code, text)
-    except Exception:  # noqa: BLE001 - one call's trouble is not that of the others
+    except Exception:  # noqa: BLE001 - the other calls must still be answered
         _log.exception("could not deliver an error to its caller")
 
 
