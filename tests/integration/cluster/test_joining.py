@@ -61,6 +61,9 @@ def by_name(cluster: Cluster) -> dict[str, rpc_pb2.Member]:
 
 def wait_voters(cluster: Cluster, names: Sequence[str]) -> None:
     def voting() -> bool:
+        # n1 is a learner if the others bootstrapped without it, and then lists no members.
+        if getattr(cluster["n1"].status(), "isLearner", False):
+            return False
         members = by_name(cluster)
         return sorted(members) == sorted(names) and not any(m.isLearner for m in members.values())
 
