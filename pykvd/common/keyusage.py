@@ -1,59 +1,136 @@
-"""Makes OpenSSL judge the key usage of certificates as Go does, and so as etcd does.
+"""Judges the key usage of certificates as Go does, and so as etcd does.
 
 Go ignores `keyUsage` of a leaf certificate, and lets `anyExtendedKeyUsage` stand for every purpose.
-OpenSSL refuses both, and the `ssl` module can neither change that nor set a verification callback.
-So the callback is set through ctypes (docs/adr/0006-tls.md). It overrules one error, "unsuitable
-certificate purpose"; chain, CA constraints, dates and names are verified as before.
+OpenSSL refuses both, and the `ssl` module cannot change that. So OpenSSL's check of the purpose is
+turned off through ctypes, and ours runs on the verified chain after the handshake, before any data
+(docs/adr/0006-tls.md). OpenSSL still verifies chain, CA constraints, dates and names.
+
+This must not be a verification callback: if a signal handler raises inside a ctypes callback,
+ctypes returns an undefined value, which OpenSSL reads as "accept".
 """
 
 import _ssl
 import ctypes
 import ssl
 import sys
-from ctypes import c_int, c_uint32, c_ulong, c_void_p
-from functools import cache
+from ctypes import POINTER, byref, c_char_p, c_int, c_long, c_uint32, c_ulong, c_void_p
+from functools import cache, lru_cache
 from typing import Any, Final
 
 #: From OpenSSL's x509_vfy.h and x509v3.h.
 _INVALID_PURPOSE: Final = 26
+_PURPOSE_ANY: Final = 7
 _XKU_SERVER, _XKU_CLIENT, _XKU_ANY = 0x1, 0x2, 0x100
+_DER: Final = 2  # `_ssl.ENCODING_DER`
 
-_Callback: Final = ctypes.CFUNCTYPE(c_int, c_int, c_void_p)
 #: Types of result and arguments.
 _FUNCTIONS: Final[dict[str, tuple[Any, ...]]] = {
     "OpenSSL_version_num": (c_ulong,),
     "SSL_CTX_get_options": (c_ulong, c_void_p),
-    "SSL_CTX_get_verify_mode": (c_int, c_void_p),
-    "SSL_CTX_set_verify": (None, c_void_p, c_int, _Callback),
-    "X509_STORE_CTX_get_current_cert": (c_void_p, c_void_p),
-    "X509_STORE_CTX_get_error": (c_int, c_void_p),
-    "X509_STORE_CTX_set_error": (None, c_void_p, c_int),
+    "SSL_CTX_set_purpose": (c_int, c_void_p, c_int),
+    "X509_free": (None, c_void_p),
     "X509_get_extended_key_usage": (c_uint32, c_void_p),
+    "d2i_X509": (c_void_p, c_void_p, POINTER(c_char_p), c_long),
 }
 
 
 def is_supported() -> bool:
-    """Whether this Python gives access to its OpenSSL; if not, OpenSSL's own rules hold."""
+    """Whether this Python gives access to its OpenSSL; if not, OpenSSL's stricter rules hold."""
     return _openssl() is not None
 
 
 def accept_usage_like_go(context: ssl.SSLContext) -> None:
-    """Relax the check of key usage. Call it after `verify_mode` is set, which may undo it."""
+    """Replace OpenSSL's check of key usage with Go's, for every connection of the context."""
     openssl = _openssl()
     if openssl is None:
         return
     # The SSL_CTX is the first field of CPython's PySSLContext.
     pointer = c_void_p.from_address(id(context) + object.__basicsize__)
     if openssl.SSL_CTX_get_options(pointer) == context.options:
-        purpose = _XKU_CLIENT if context.protocol == ssl.PROTOCOL_TLS_SERVER else _XKU_SERVER
-        mode = openssl.SSL_CTX_get_verify_mode(pointer)
-        openssl.SSL_CTX_set_verify(pointer, mode, _callback(openssl, purpose))
+        context.sslobject_class, context.sslsocket_class = _CheckedObject, _CheckedSocket
+        # A second handshake could bring another certificate, which we would not see.
+        context.options |= ssl.OP_NO_RENEGOTIATION
+        openssl.SSL_CTX_set_purpose(pointer, _PURPOSE_ANY)
+
+
+def verified_chain(connection: ssl.SSLObject | ssl.SSLSocket) -> tuple[bytes, ...]:
+    """DER of the other end's certificate and its issuers; a resumed session has only the first."""
+    # The public method is new in Python 3.13.
+    chain = connection._sslobj.get_verified_chain()  # type: ignore[union-attr]
+    if chain:
+        return tuple(each.public_bytes(_DER) for each in chain)
+    return (connection.getpeercert(binary_form=True) or b"",)
+
+
+class _Checked:
+    """A connection that passes no data until the other end's chain is checked.
+
+    OpenSSL starts a handshake by itself at the first read or write, and a caller may go on after an
+    exception, so each of these asks for the check.
+    """
+
+    _usable = False
+
+    def do_handshake(self: Any, *arguments: Any, **options: Any) -> None:
+        super().do_handshake(*arguments, **options)  # type: ignore[misc] # of the other base
+        if self.context.verify_mode != ssl.CERT_NONE:
+            _check_usage(verified_chain(self), _XKU_CLIENT if self.server_side else _XKU_SERVER)
+        self._usable = True
+
+    def read(self: Any, len: int = 1024, buffer: Any = None) -> Any:  # noqa: A002 - as in `ssl`
+        if not self._usable:
+            self.do_handshake()
+        return super().read(len, buffer)  # type: ignore[misc] # of the other base
+
+    def write(self: Any, data: Any) -> Any:
+        if not self._usable:
+            self.do_handshake()
+        return super().write(data)  # type: ignore[misc] # of the other base
+
+
+class _CheckedObject(_Checked, ssl.SSLObject):
+    pass
+
+
+class _CheckedSocket(_Checked, ssl.SSLSocket):
+    def send(self, data: Any, flags: int = 0) -> int:
+        # Unlike `recv`, it does not call the method that `_Checked` guards.
+        if not self._usable:
+            self.do_handshake()
+        return super().send(data, flags)
+
+
+def _check_usage(chain: tuple[bytes, ...], purpose: int) -> None:
+    """Raise OpenSSL's own error unless every certificate of the chain allows the purpose."""
+    if all(_extended_usage(each) & (purpose | _XKU_ANY) for each in chain):
+        return
+    text = "unsuitable certificate purpose"
+    error = ssl.SSLCertVerificationError(
+        ssl.SSL_ERROR_SSL, f"[SSL: CERTIFICATE_VERIFY_FAILED] certificate verify failed: {text}"
+    )
+    error.library, error.reason = "SSL", "CERTIFICATE_VERIFY_FAILED"
+    error.verify_code, error.verify_message = _INVALID_PURPOSE, text
+    raise error
+
+
+@lru_cache(maxsize=64)  # parsing a certificate costs a good part of a handshake
+def _extended_usage(der: bytes) -> int:
+    """OpenSSL's bits: all without the extension, none for an unreadable certificate."""
+    openssl = _openssl()
+    certificate = openssl and openssl.d2i_X509(None, byref(c_char_p(der)), len(der))
+    if not (openssl and certificate):
+        return 0
+    try:
+        return int(openssl.X509_get_extended_key_usage(certificate))
+    finally:
+        openssl.X509_free(certificate)
 
 
 @cache
 def _openssl() -> ctypes.CDLL | None:
-    """The library that the `ssl` module uses."""
-    if sys.implementation.name != "cpython":
+    """The library that the `ssl` module uses, if that module also shows verified chains."""
+    connection = getattr(_ssl, "_SSLSocket", None)
+    if sys.implementation.name != "cpython" or not hasattr(connection, "get_verified_chain"):
         return None
     try:
         library = ctypes.CDLL(getattr(_ssl, "__file__", None))
@@ -63,18 +140,3 @@ def _openssl() -> ctypes.CDLL | None:
     except (OSError, AttributeError):
         return None
     return library if library.OpenSSL_version_num() == ssl.OPENSSL_VERSION_NUMBER else None
-
-
-@cache  # which also keeps it alive for OpenSSL
-def _callback(openssl: ctypes.CDLL, purpose: int) -> object:
-    def verify(ok: int, chain: int) -> int:
-        if ok or openssl.X509_STORE_CTX_get_error(chain) != _INVALID_PURPOSE:
-            return ok
-        # All bits are set for a certificate without the extension.
-        usage = openssl.X509_get_extended_key_usage(openssl.X509_STORE_CTX_get_current_cert(chain))
-        if not usage & (purpose | _XKU_ANY):
-            return 0
-        openssl.X509_STORE_CTX_set_error(chain, 0)
-        return 1
-
-    return _Callback(verify)

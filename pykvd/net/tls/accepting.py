@@ -57,6 +57,8 @@ class Handshakes:
         self._queue: deque[TlsLayer] = deque()
         self._timer: asyncio.TimerHandle | None = None
         self._closed = False
+        #: Called for each handshake that is dropped because of the limit or the timeout.
+        self.exceeded: Callable[[], None] = lambda: None
 
     def __len__(self) -> int:
         return len(self._open)
@@ -138,6 +140,8 @@ class Handshakes:
     def _end(self, layer: TlsLayer, why: str) -> None:
         self.done(layer)
         self._dropped.add(layer)
+        if not self._closed:
+            self.exceeded()
         layer.drop(TlsError(why))
 
 

@@ -4,13 +4,11 @@ from __future__ import annotations
 
 import ipaddress
 import ssl
-import sys
 import time
 from typing import Any, NamedTuple
 
+from pykvd.common.keyusage import verified_chain
 from pykvd.net.tls.errors import TlsError
-
-_DER = 2  # `_ssl.ENCODING_DER`
 
 
 class PeerCertificate(NamedTuple):
@@ -49,7 +47,7 @@ def peer_certificate(connection: ssl.SSLObject) -> PeerCertificate | None:
         if not fields:
             return None
         _check_dates(connection, fields)
-        return _read(fields, _chain(connection))
+        return _read(fields, verified_chain(connection))
     except (ssl.SSLError, ValueError) as error:
         raise TlsError(f"tls: failed to parse certificate: {error}") from None
 
@@ -95,16 +93,3 @@ def _check_dates(connection: ssl.SSLObject, fields: Any) -> None:
     """Check the expiry: a resumed session was verified long ago."""
     if connection.session_reused and ssl.cert_time_to_seconds(fields["notAfter"]) < time.time():
         raise ValueError("x509: certificate has expired or is not yet valid")
-
-
-def _chain(connection: ssl.SSLObject) -> tuple[bytes, ...]:
-    """The verified chain; a resumed session has only the certificate itself."""
-    return _verified_chain(connection) or (connection.getpeercert(binary_form=True) or b"",)
-
-
-def _verified_chain(connection: ssl.SSLObject) -> tuple[bytes, ...]:
-    if sys.version_info >= (3, 13):
-        return tuple(connection.get_verified_chain())
-    # Before Python 3.13 only the private object has it.
-    inner: Any = connection._sslobj  # type: ignore[attr-defined]
-    return tuple(each.public_bytes(_DER) for each in inner.get_verified_chain() or ())

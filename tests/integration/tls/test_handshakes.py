@@ -15,6 +15,7 @@ import pytest
 
 from pykvd.client.wire.tls import verifying_context
 from pykvd.net.transport import Limits, Server
+from pykvd.server.descriptors import raise_limit
 from tests.harness.certificates import CertificateAuthority, Pair
 from tests.integration.tls.listening import (
     CLOSED,
@@ -189,6 +190,21 @@ async def test_a_flood_of_half_open_handshakes_is_bounded(papers: Papers) -> Non
             for each, (_, writer) in zip(ended, flood, strict=True):
                 each.cancel()
                 writer.close()
+
+
+async def test_a_fleet_that_connects_at_once_loses_no_handshake(papers: Papers) -> None:
+    """As after a restart. The first of them is the last to say hello."""
+    raise_limit()
+    limits = Limits(handshake_timeout=300.0)
+    async with serving(settings(papers.server), limits=limits) as port:
+        fleet = [(await asyncio.open_connection("127.0.0.1", port))[1] for _ in range(3000)]
+        try:
+            context = client_context(papers.ca.file)
+            for writer in (fleet[-1], fleet[0]):
+                await writer.start_tls(context, server_hostname="localhost")
+        finally:
+            for writer in fleet:
+                writer.transport.abort()
 
 
 async def test_whatever_is_sent_the_listener_goes_on(

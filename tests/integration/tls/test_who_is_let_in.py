@@ -44,7 +44,7 @@ VERIFIED = [
     ("stranger", "remote error: tls: unknown certificate authority", UNTRUSTED),
     ("expired", "remote error: tls: expired certificate", DATES),
     ("not yet valid", "remote error: tls: bad certificate", DATES),
-    ("server only", "remote error: tls: unsupported certificate", USAGE),
+    ("server only", "closed", USAGE),  # checked after the handshake, when `ssl` can send no alert
 ]
 
 
