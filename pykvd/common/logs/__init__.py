@@ -230,7 +230,7 @@ def _open_handler(output: str, rotation: RotationConfig | None) -> logging.Handl
 
 
 def _printable(text: str) -> str:
-    """JSON-escape line breaks and terminal control codes, since clients choose names."""
+    """JSON-escape line breaks, control codes and direction marks, since clients choose names."""
     if text.isprintable():
         return text
     return "".join(each if each.isprintable() else json.dumps(each)[1:-1] for each in text)
@@ -270,7 +270,7 @@ def _fields(formatter: logging.Formatter, record: logging.LogRecord) -> dict[str
 
 
 def _to_json(value: Mapping[str, Any]) -> str:
-    return json.dumps(value, default=_plain, ensure_ascii=False, separators=(",", ":"))
+    return _printable(json.dumps(value, default=_plain, ensure_ascii=False, separators=(",", ":")))
 
 
 def _plain(value: object) -> object:

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import gzip
 import json
+import re
 import shutil
 import threading
 import time
@@ -25,6 +26,7 @@ DEFAULT_SIZE = 100
 _MEBIBYTE = 1 << 20
 _DAY_S = 86_400
 _PACKED = ".gz"
+_TIME = "%Y-%m-%dT%H-%M-%S"
 
 
 @dataclass(frozen=True, slots=True)
@@ -89,7 +91,7 @@ class RotatingFile(WatchedFileHandler):
 
     def _backup(self, now: float) -> Path:
         moment = time.localtime(now) if self._config.local_time else time.gmtime(now)
-        stamp = f"{time.strftime('%Y-%m-%dT%H-%M-%S', moment)}.{int(now * 1000) % 1000:03d}"
+        stamp = f"{time.strftime(_TIME, moment)}.{int(now * 1000) % 1000:03d}"
         return self._path.with_name(f"{self._path.stem}-{stamp}{self._path.suffix}")
 
     def _tidy_up(self) -> None:
@@ -119,9 +121,22 @@ class RotatingFile(WatchedFileHandler):
                     _pack(path)
 
     def _backups(self) -> list[Path]:
-        pattern = f"{self._path.stem}-*{self._path.suffix}"
-        found = [*self._path.parent.glob(pattern), *self._path.parent.glob(pattern + _PACKED)]
-        return list(dict.fromkeys(found))
+        """The files that `_backup` named; other programs' logs may lie beside them."""
+        stem, suffix = re.escape(self._path.stem), re.escape(self._path.suffix)
+        name = re.compile(rf"{stem}-([\dT-]{{19}})\.\d{{3}}{suffix}({re.escape(_PACKED)})?")
+        return [
+            path
+            for path in self._path.parent.iterdir()
+            if (found := name.fullmatch(path.name)) and _is_time(found[1]) and path.is_file()
+        ]
+
+
+def _is_time(text: str) -> bool:
+    try:
+        time.strptime(text, _TIME)
+    except ValueError:
+        return False
+    return True
 
 
 def _pack(path: Path) -> None:

@@ -1,0 +1,32 @@
+"""Errors that reach an event loop become log lines, instead of tracebacks on stderr."""
+
+import asyncio
+from typing import Any
+
+import uvloop
+
+from pykvd.common.logs import get_logger
+
+UNHANDLED = "unhandled error in the event loop"
+
+_log = get_logger("loop")
+
+
+def new_event_loop() -> asyncio.AbstractEventLoop:
+    """An event loop that logs what its callbacks and forgotten tasks raise."""
+    loop = uvloop.new_event_loop()
+    loop.set_exception_handler(_report)
+    return loop
+
+
+def _report(_loop: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:
+    # A callback's arguments, and the rest of the context, may hold a request with a password.
+    where = context["message"].partition("(")[0]
+    error = context.get("exception")
+    if error is None:
+        _log.error(UNHANDLED, where=where)
+        return
+    try:
+        raise error  # noqa: TRY301 - `exception` logs the one that is being handled
+    except BaseException:  # noqa: BLE001
+        _log.exception(UNHANDLED, where=where)
