@@ -4,10 +4,15 @@ ANY_WAY_OUT = (
     "while the other members work: `pykvctl member remove`, then `pykvctl member add`, "
     "move this member's directories aside, and start it again with "
     "`--initial-cluster-state=existing`; if there are no others: move them aside too, and "
-    "`pykvctl snapshot restore` a backup"
+    "`pykvctl snapshot restore` a backup, or what `pykvctl snapshot salvage` saves of the store"
 )
 #: The failure reason for a peer whose address answers, but whose data directory is empty.
 NO_DATA = "it has no data, and waits to join"
+#: The advice for a member whose --join reaches another cluster.
+TWO_CLUSTERS = (
+    "clusters are never merged. Correct `--join`, or choose one cluster, stop the members of the "
+    "other, move their data directories away and start them again"
+)
 
 
 class DamagedError(Exception):
@@ -20,6 +25,8 @@ class DamagedError(Exception):
         super().__init__(text)
         self.text = text
         self.way_out = ANY_WAY_OUT
+        #: Whether the member is known to be its whole cluster, so that there is none to rejoin.
+        self.is_alone = False
 
     def __str__(self) -> str:
         return f"{self.text}; way out: {self.way_out}"

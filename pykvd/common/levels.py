@@ -13,6 +13,8 @@ class Level(IntEnum):
     """The features common to 0.1.0 and 0.2.0, which publish no level."""
     V0_3 = 2
     """What 0.3.0 adds."""
+    V0_4 = 3
+    """What 0.4.0 adds."""
 
 
 #: The highest level that this release can apply.

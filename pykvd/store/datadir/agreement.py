@@ -39,7 +39,9 @@ def check_together(replay: Replay, log_cluster_id: int, store: StoreFacts) -> No
     """
     if store.cluster_id is not None and store.cluster_id != log_cluster_id:
         raise MismatchError(
-            f"the log is of cluster {log_cluster_id:x}, the store of cluster {store.cluster_id:x}"
+            f"the log is of cluster {log_cluster_id:x}, the store of cluster {store.cluster_id:x} "
+            "(if pykvd 0.1.0 restored this directory from a later release's snapshot: start 0.1.0 "
+            "on it, save a snapshot, and restore that with this release)"
         )
     index, term = store.applied
     mark = replay.snapshot

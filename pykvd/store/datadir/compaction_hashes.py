@@ -16,6 +16,7 @@ import lmdb
 from pykvd.common.logs import get_logger
 from pykvd.store.datadir.committer import Committer
 from pykvd.store.mvcc.environment import Environment
+from pykvd.store.mvcc.errors import CorruptStoreError
 from pykvd.store.mvcc.hash import SEED, record_key
 from pykvd.store.mvcc.record import MAIN_SHIFT, TOMBSTONE, body_of
 from pykvd.store.mvcc.store import Store
@@ -65,7 +66,7 @@ class CompactionHashes:
         """
         try:
             crc = await self._hash(revision, previous)
-        except lmdb.Error as error:
+        except (lmdb.Error, CorruptStoreError) as error:
             _log.warn("cannot hash for a compaction", compact_revision=revision, error=str(error))
             return
         self._hashes[revision] = CompactionHash(revision, previous, crc)

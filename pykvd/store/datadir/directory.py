@@ -7,7 +7,7 @@ checks which parts exist; their content is checked when they are opened.
 <data-dir>/member/wal/           the write-ahead log, or --wal-dir
 <data-dir>/member/db/<n>/        the store (LMDB), the snapshot that the log continues
 <data-dir>/member/db/founding/   a store whose log is still being made
-<data-dir>/member/snapshot-*/    a copy of the store while it is sent or saved
+<data-dir>/member/*.pykvd-tmp/   a copy of the store while it is sent or saved
 
 What is set aside stays on its disk, because that may be mounted at the directory itself:
 
@@ -30,6 +30,8 @@ from pykvd.store.wal.filesystem import FileSystem, OsFileSystem
 BOOTSTRAP_NAME = "founding"
 #: What was set aside has this name, with a number.
 ASIDE = "set-aside-"
+#: Marks a directory that the next start may remove; people call their own copies `snapshot-*` too.
+SCRATCH_SUFFIX = ".pykvd-tmp"
 #: An empty file in the directory of a member that was asked to remove itself.
 LEFT = "left"
 
@@ -103,7 +105,7 @@ class Directory:
 
     def clear(self) -> None:
         """Remove unfinished copies of the store that an earlier process made to send or save."""
-        for path in self.member.glob("snapshot-*"):
+        for path in self.member.glob(f"snapshot-*{SCRATCH_SUFFIX}"):
             shutil.rmtree(path)
 
     def vacate_store(self) -> Path:

@@ -1,11 +1,9 @@
-"""Remembers that a member without data has seen a live cluster, so that it bootstraps no other."""
+"""Remembers that a member has seen a live cluster, so that it starts no other beside it."""
 
 from pathlib import Path
 
 from pykvd.common.system import sync_file
 from pykvd.store.mvcc.environment import fsync_directory
-
-FILE_NAME = "cluster-seen"
 
 
 def write_durably(path: Path, content: bytes) -> None:
@@ -23,8 +21,15 @@ def write_durably(path: Path, content: bytes) -> None:
 class KnownCluster:
     """A file in the directory `member`. An operator who deletes it allows a bootstrap."""
 
+    _NAME = "cluster-seen"
+    _REFUSAL = (
+        "this member has seen a cluster with data ({evidence}) and bootstraps no other. Start "
+        "that cluster's members again, one with --force-new-cluster if its majority is lost. "
+        "Only if all its data are gone for good, delete {path} on every member"
+    )
+
     def __init__(self, member: Path) -> None:
-        self._path = member / FILE_NAME
+        self._path = member / self._NAME
 
     def note(self, evidence: str) -> None:
         """Remember the first evidence of a cluster. Raises OSError."""
@@ -36,13 +41,20 @@ class KnownCluster:
         self._path.unlink(missing_ok=True)
 
     def refusal(self) -> str:
-        """Why this member must not bootstrap a cluster; empty if it may."""
+        """Why this member must not start a cluster; empty if it may."""
         try:
             evidence = self._path.read_text(errors="replace")
         except FileNotFoundError:
             return ""
-        return (
-            f"this member has seen a cluster with data ({evidence}) and bootstraps no other. Start "
-            "that cluster's members again, one with --force-new-cluster if its majority is lost. "
-            f"Only if all its data are gone for good, delete {self._path} on every member"
-        )
+        return self._REFUSAL.format(evidence=evidence, path=self._path)
+
+
+class OldCopy(KnownCluster):
+    """The same for a member whose data were found to be an old copy: it must not lead alone."""
+
+    _NAME = "old-copy"
+    _REFUSAL = (
+        "this member has an old copy of its data ({evidence}). Move its data directory away, so "
+        "that it joins as a new member. Only if all newer data are gone for good, start it once "
+        "with --force-new-cluster"
+    )

@@ -19,13 +19,10 @@ from pykvd.store.datadir.agreement import MismatchError, StoreFacts, check_toget
 from pykvd.store.datadir.directory import Directory, State
 from pykvd.store.membership import Member
 from pykvd.store.mvcc.backend import Backend
-from pykvd.store.mvcc.digest import Recount
-from pykvd.store.mvcc.environment import Environment, fsync_directory, latest
+from pykvd.store.mvcc.environment import Environment, check_lmdb, fsync_directory, latest
 from pykvd.store.mvcc.errors import StoreDamagedError
-from pykvd.store.mvcc.pages import check_tables
-from pykvd.store.mvcc.seal import SEAL_KEY
-from pykvd.store.mvcc.store import COMPACT_KEY, Store
-from pykvd.store.mvcc.table_seal import TABLE_SEAL_KEY
+from pykvd.store.mvcc.loading import Loaded
+from pykvd.store.mvcc.store import Store
 from pykvd.store.mvcc.tables import (
     APPLIED_KEY,
     FORMAT_KEY,
@@ -109,17 +106,6 @@ class Storage:
     fresh: bool
     scratch: Path
     """A directory for temporary files, on the same disk."""
-    altered: str
-    """How some records differ from what was written; empty if no difference is known."""
-
-    @property
-    def never_took_part(self) -> bool:
-        """Whether the member has neither voted nor stored anything since its bootstrap."""
-        bootstrapped = HardState(BOOTSTRAP_ENTRY[1], 0, BOOTSTRAP_ENTRY[0])
-        return (self.applied, self.hard_state) == (
-            BOOTSTRAP_ENTRY,
-            bootstrapped,
-        ) and not self.replay.entries
 
     def close(self) -> None:
         """Close the files and unlock the directory, if no node has taken them over."""
@@ -148,6 +134,7 @@ def open_storage(
     NewerFormatError. Nothing has been changed then.
     """
     check_machine()
+    check_lmdb()
     named = Directory.of(data_dir, wal_dir)
     directory = replace(named, log_files=log_files) if log_files else named
     directory.member.mkdir(parents=True, exist_ok=True, mode=0o700)
@@ -164,18 +151,17 @@ def open_storage(
             fill(directory, bootstrap, segment_bytes=segment_bytes, sync=sync)
         directory.complete()
         directory.clear()
-        file = _check_file(directory)
+        file, loaded = _store_file(directory), Loaded()
         with reading(file):
+            # This checks all of it, before LMDB reads it and before the log may be cut.
+            loaded.read(file)
             environment = Environment.open_latest(directory.db, sync=sync)
-        backend = make_backend(environment, post=post, on_failure=on_failure)
-        undo.callback(backend.close)
-        meta = dict(backend.table(META_TABLE))
-        store = Store(backend)
-        with reading(file):
+            backend = make_backend(environment, post=post, on_failure=on_failure)
+            undo.callback(backend.close)
+            meta = dict(backend.table(META_TABLE))
+            store = Store(backend)
+            store.adopt(loaded)
             facts = _facts(meta)
-            recount = Recount(backend.digest, int(meta.get(COMPACT_KEY, b"-1")))
-            # This checks the records' pages, so it comes before the log may be cut.
-            store.load(seen=recount.add)
         wal, replay = _open_log(directory, facts, segment_bytes=segment_bytes, sync=sync)
         undo.callback(wal.close)
         identity = Identity.decode(replay.metadata)
@@ -200,18 +186,16 @@ def open_storage(
         applied=applied,
         fresh=fresh,
         scratch=directory.member,
-        altered=recount.difference,
     )
 
 
-def _check_file(directory: Directory) -> Path:
-    """Check the pages that opening the store reads; returns its file. Raises StoreDamagedError."""
+def _store_file(directory: Directory) -> Path:
+    """The data file of the store. Raises StoreDamagedError."""
     newest = latest(directory.db)
     assert newest, "the directory was examined"
     file = newest / "data.mdb"
     if not file.is_file():
         raise StoreDamagedError(file, -1, "the file is missing")
-    check_tables(file)
     return file
 
 
@@ -330,8 +314,6 @@ def _write_store(environment: Environment, bootstrap: Bootstrap) -> None:
         (META_TABLE, CLUSTER_KEY): CLUSTER.pack(bootstrap.identity.cluster_id),
         (META_TABLE, INSTALLED_KEY): None,
         (META_TABLE, IDENTITY_KEY): None,
-        (META_TABLE, SEAL_KEY): None,
-        (META_TABLE, TABLE_SEAL_KEY): None,
         (META_TABLE, FORMAT_KEY): number,
         (META_TABLE, SNAPSHOT_KEY): number,
     }

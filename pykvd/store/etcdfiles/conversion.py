@@ -22,12 +22,12 @@ from pykvd.store.membership import Member
 from pykvd.store.mvcc.environment import Environment
 from pykvd.store.mvcc.hash import record_key
 from pykvd.store.mvcc.record import MAIN_SHIFT, body_of
-from pykvd.store.mvcc.store import COMPACT_KEY
 from pykvd.store.mvcc.tables import (
     ALARM,
     ALARM_TABLE,
     APPLIED_KEY,
     AUTH_TABLE,
+    COMPACT_KEY,
     LEASE,
     LEASE_ID,
     LEASE_TABLE,

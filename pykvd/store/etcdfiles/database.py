@@ -27,12 +27,12 @@ from pykvd.store.etcdfiles.bolt.reader import Bucket, is_bolt, open_map, open_ro
 from pykvd.store.membership import Member
 from pykvd.store.mvcc.hash import record_key
 from pykvd.store.mvcc.record import FLAGS, FRESH, LEASED, MAIN_SHIFT, SUB_SHIFT, TOMBSTONE
-from pykvd.store.mvcc.store import COMPACT_KEY
 from pykvd.store.mvcc.tables import (
     ALARM,
     ALARM_TABLE,
     APPLIED_KEY,
     AUTH_TABLE,
+    COMPACT_KEY,
     LEASE,
     LEASE_ID,
     LEASE_TABLE,

@@ -20,24 +20,18 @@ from contextlib import AbstractAsyncContextManager
 from itertools import compress, islice
 from pathlib import Path
 from time import perf_counter
-from typing import TypeVar, cast
+from typing import TypeVar
 
 from pykvd.common.histogram import timing
 from pykvd.common.steps import fitting
+from pykvd.store.mvcc.contents import Records
 from pykvd.store.mvcc.digest import Digest
-from pykvd.store.mvcc.environment import Environment, Records
-from pykvd.store.mvcc.export import Export, ExportEndedError, exporting
+from pykvd.store.mvcc.environment import Environment
+from pykvd.store.mvcc.export import Export, corrupt, exporting
 from pykvd.store.mvcc.hash import hash_all, hash_kv
 from pykvd.store.mvcc.jobs import Jobs, JobThread
-from pykvd.store.mvcc.seal import SEAL_KEY, STEP_RECORDS, Seal, sums, total
 from pykvd.store.mvcc.statistics import BackendStatistics
-from pykvd.store.mvcc.table_seal import (
-    SEALED_TABLES,
-    TABLES_DIFFER,
-    sealed_entries,
-    stored_table_seal,
-)
-from pykvd.store.mvcc.tables import META_TABLE
+from pykvd.store.mvcc.tables import DIGEST_KEY, META_TABLE
 
 T = TypeVar("T")
 
@@ -47,9 +41,10 @@ RECENT_BYTES = 32 << 20
 RECORD_OVERHEAD = 150
 #: The same for a committed batch: a list, a tuple, a slot in the queue.
 BATCH_OVERHEAD = 150
+#: Committing a record takes the processor about as long as a slow disk takes for this many bytes.
+RECORD_WORK_BYTES = 32
 #: Committed records that are dropped from memory in one loop iteration.
 DROPPED_TOGETHER = 10_000
-DIGEST_KEY = b"digest"
 #: Seconds between the checks of a waiting writer thread for whether the loop has ended.
 LOOP_CHECK_S = 0.05
 
@@ -95,14 +90,16 @@ class Backend:
     ) -> None:
         #: The file in use; another one after a defragmentation or an installed snapshot.
         self.environment = environment
-        environment.exclusively = self._exclusively
+        #: How the file differs from what was written, once that is known; any thread sets it.
+        self.altered = ""
+        self._attach(environment)
         self._closing = threading.Event()
         self._recent_bytes = recent_bytes
         self._post = post
         #: The next owner of the backend may replace it.
         self.on_failure = on_failure
-        #: Called with every change of a small table, while they are archived.
-        self.observer: Callable[[str, bytes, bytes | None], object] | None = None
+        #: Called with every change of a small table.
+        self.listeners: list[Callable[[str, bytes, bytes | None], None]] = []
         self.statistics = BackendStatistics()
         #: The number of long reads that are queued or in progress.
         self.reading = 0
@@ -126,10 +123,15 @@ class Backend:
         self._exports: set[Export] = set()
         self.digest = _load_digest(environment)
         """The checksum of all records of the file, including removed ones; replaced with it."""
-        #: How the file's records differ from what was written, once that is known.
-        self.altered = ""
-        self._seal: Seal | None = None
         self._jobs = jobs(self._job_failed)
+
+    def _attach(self, environment: Environment) -> None:
+        environment.contents.on_damage = lambda reason: self._note_damage(environment, reason)
+
+    def _note_damage(self, environment: Environment, reason: str) -> None:
+        # An export may still read a file that was replaced.
+        if environment is self.environment:
+            self.altered = self.altered or reason
 
     @property
     def pending_records(self) -> int:
@@ -178,42 +180,29 @@ class Backend:
     def set(self, table: str, key: bytes, value: bytes | None) -> None:
         """Write (or, with None, delete) an entry of a small table with the next commit."""
         self._pending.meta[table, key] = value
-        if self.observer:
-            self.observer(table, key, value)
+        for listener in self.listeners:
+            listener(table, key, value)
 
     def get(self, record_id: int) -> bytes:
-        """Read a record, which must be in the index."""
-        framed = self._recent.get(record_id)
-        if framed is None:
-            framed = self.environment.get(record_id)
-            if framed is None:
-                raise KeyError(record_id)
-        return framed
-
-    def head(self, record_id: int, size: int) -> bytes:
-        """Read at least the first `size` bytes of a record, which must be in the index."""
-        return self._recent.get(record_id) or self.environment.head(record_id, size)
+        """Read a record, which must be in the index. Raises CorruptStoreError."""
+        return self._recent.get(record_id) or self.environment.get(record_id)
 
     def get_some(self, record_ids: list[int], size: int) -> list[bytes]:
         """Read a prefix of these indexed records: at least one, and more up to `size` bytes."""
         oldest, recent = self._oldest_recent(), self._recent
-        found: list[bytes | None]
+        if record_ids and max(record_ids) < oldest:
+            return self.environment.get_some(record_ids, size)
         if not record_ids or min(record_ids) >= oldest:
-            found = list(map(recent.get, record_ids))
-        elif max(record_ids) < oldest:
-            found = self.environment.get_some(record_ids, size)
+            found = list(map(recent.__getitem__, record_ids))
         else:
             older = [record_id for record_id in record_ids if record_id < oldest]
             stored = self.environment.get_some(older, size)
             if len(stored) < len(older):
                 record_ids = record_ids[: record_ids.index(older[len(stored)])]
             read = iter(stored)
-            found = [next(read) if each < oldest else recent.get(each) for each in record_ids]
-        if not all(found):  # records are never empty
-            raise KeyError("record removed by compaction")
-        records = cast(list[bytes], found)
-        del records[fitting(records, size) :]
-        return records
+            found = [next(read) if each < oldest else recent[each] for each in record_ids]
+        del found[fitting(found, size) :]
+        return found
 
     def _oldest_recent(self) -> int:
         """Records below this id are only in the file."""
@@ -278,11 +267,12 @@ class Backend:
     def writing(self) -> tuple[int, int]:
         """Describe the unfinished commit or installation as (id, bytes); id 0 if there is none.
 
-        `bytes` is the size of the files that must be copied or read before a commit can begin.
+        `bytes` is the size of the files that must be copied or read before a commit can begin,
+        and then stands for the work on its records.
         """
-        job = self._commit_job
-        if job is not None and job is self._jobs.running:
-            return self._commits, 0
+        job, batch = self._commit_job, self._committing
+        if batch is not None and job is self._jobs.running:
+            return self._commits, RECORD_WORK_BYTES * (len(batch.records) + len(batch.deleted))
         if job is not None or self._installing:
             return -1 - self._commits, self.size + self._incoming_bytes
         return 0, 0
@@ -297,29 +287,10 @@ class Backend:
         if dropped:
             kept = [each not in dropped for each in ids]
             ids, written = list(compress(ids, kept)), list(compress(written, kept))
-        self._reseal(ids, written, batch)
-        self.environment.write(Records(ids, written), batch.deleted, batch.meta)
+        self.environment.write(Records(ids, written), batch.deleted, batch.meta, self._exclusively)
         self.size, self.size_in_use = self.environment.sizes()
         self.statistics.commit_seconds.observe(perf_counter() - started)
         self._post(lambda: self._committed_batch(batch, done))
-
-    def _reseal(self, ids: list[int], records: list[bytes], batch: Batch) -> None:
-        """Add the seal that the file will have to the batch, if it changes."""
-        environment, seal = self.environment, self._seal
-        if seal is not None and not (records or batch.deleted):
-            return
-        if seal is None:
-            seal = stored_seal(dict(environment.table(META_TABLE)), environment.count())
-        if seal is None:
-            seal = total(environment.scan(0, 1 << 95))
-        # In parts: a bulk operation keeps the interpreter lock.
-        for start in range(0, len(ids), STEP_RECORDS):
-            end = start + STEP_RECORDS
-            seal = seal.changed(ids[start:end], records[start:end])
-        if batch.deleted:
-            seal = seal.without(total(environment.existing(sorted(set(batch.deleted)))))
-        self._seal = seal
-        batch.meta[META_TABLE, SEAL_KEY] = seal.encode(self.digest.encode())
 
     def _committed_batch(self, batch: Batch, done: Callable[[], None] | None) -> None:
         self._committing = None
@@ -361,7 +332,8 @@ class Backend:
                 self._recent.pop(record_id, None)
 
     async def defragment(self) -> None:
-        """Rewrite the data file without its free pages, then switch to the new one."""
+        """Rewrite the data file without its free pages, check the new one, and switch to it."""
+        self._refuse_if_altered()
         statistics = self.statistics
         statistics.defragmenting += 1
         try:
@@ -400,7 +372,7 @@ class Backend:
             self._committed_bytes = self.uncommitted_bytes = 0
             self._pending = Batch()
             self.digest = _load_digest(self.environment)
-            self.altered, self._seal = "", None
+            self.altered = ""
             reload()
 
         self._incoming_bytes = file.stat().st_size  # noqa: ASYNC240 - it was just written
@@ -428,7 +400,7 @@ class Backend:
         def switch(successor: Environment) -> None:
             # On the loop's thread, the only one that reads outside of jobs.
             self.environment = successor
-            successor.exclusively = self._exclusively
+            self._attach(successor)
             self.size, self.size_in_use = successor.sizes()
             switched()
             self._switched.put(True)
@@ -439,21 +411,18 @@ class Backend:
         """The committed state as a stream of bytes (`Export`).
 
         If it takes so long that the store's file grows too much, the block is cancelled and raises
-        ExportEndedError. So does its start if the records are not what was written.
+        ExportEndedError. So does its start if the store is known to be corrupt, and its reader if
+        that finds it so.
         """
         opening = self.read(self._open_export)
-        return exporting(opening, self._check, self._close_export, self.statistics.copy_seconds)
+        return exporting(opening, self._close_export, self.statistics.copy_seconds)
 
-    async def _check(self, export: Export) -> None:
-        """Raise ExportEndedError for corrupt data, which must not spread to copies."""
-        if not self.altered and (difference := await _difference(export)):
-            self.altered = difference
+    def _refuse_if_altered(self) -> None:
         if self.altered:
-            raise ExportEndedError(
-                f"the store in {self.environment.path} is corrupt: {self.altered}"
-            )
+            raise corrupt(self.environment.path, self.altered)
 
     def _open_export(self, environment: Environment) -> Export:
+        self._refuse_if_altered()
         export = environment.export()
         self._exports.add(export)
         return export
@@ -499,6 +468,10 @@ class Backend:
             return await future
         finally:
             self.reading -= 1
+
+    async def scrub(self) -> tuple[int, bool]:
+        """As `Environment.scrub`."""
+        return await self.read(Environment.scrub)
 
     def scan(self, first: int, last: int) -> Iterator[tuple[int, bytes]]:
         """Committed records by id, for loading."""
@@ -567,29 +540,3 @@ class Backend:
 def _load_digest(environment: Environment) -> Digest:
     found = dict(environment.table(META_TABLE)).get(DIGEST_KEY)
     return Digest.decode(found) if found else Digest()
-
-
-def stored_seal(meta: Mapping[bytes, bytes], records: int) -> Seal | None:
-    """The seal in the table `meta` of a file with this many records; None if it has none."""
-    return Seal.decode(meta.get(SEAL_KEY, b""), records, meta.get(DIGEST_KEY) or Digest().encode())
-
-
-async def _difference(export: Export) -> str:
-    """How an export differs from its seals; empty if it does not."""
-    meta = export.table(META_TABLE)
-    written = stored_seal(meta, export.count())
-    if written and await _sum(export.records()) != written:
-        return "stored records differ from their checksum"
-    written = stored_table_seal(meta, sum(map(export.count, SEALED_TABLES)))
-    if written and await _sum(sealed_entries(export.entries)) != written:
-        return TABLES_DIFFER
-    return ""
-
-
-async def _sum(records: Iterable[tuple[int, bytes]]) -> Seal:
-    """Checksum records in steps, with other work in between."""
-    seal = Seal()
-    for each in sums(records):
-        seal = each
-        await asyncio.sleep(0)
-    return seal

@@ -11,53 +11,32 @@ import resource
 import shutil
 import time
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from contextlib import nullcontext, suppress
-from itertools import islice, repeat
+from contextlib import closing, nullcontext, suppress
 from mmap import MAP_PRIVATE, PROT_READ, mmap
 from pathlib import Path
 from threading import Lock, Thread
-from typing import Any, BinaryIO, NamedTuple
+from typing import Any, BinaryIO
 
 import lmdb
 
-from pykvd.common import formats
-from pykvd.common.formats import NewerFormatError
 from pykvd.common.system import check_machine, sync_file
+from pykvd.store.mvcc.checking import (
+    CHECKED_TOGETHER,
+    NEVER,
+    check_file,
+    check_format,
+    read_records,
+)
+from pykvd.store.mvcc.contents import BAD_PAGES, Contents, Records
 from pykvd.store.mvcc.errors import StoreDamagedError
-from pykvd.store.mvcc.export import Export, copy_file, measure
-from pykvd.store.mvcc.pages import read_records
+from pykvd.store.mvcc.export import SYNC_BYTES, Export, corrupt, measure
 from pykvd.store.mvcc.read_ahead import ReadAhead
 from pykvd.store.mvcc.record import ID_BYTES
-from pykvd.store.mvcc.table_seal import write_entries
-from pykvd.store.mvcc.tables import (
-    ALARM_TABLE,
-    AUTH_TABLE,
-    FORMAT_KEY,
-    LEASE_TABLE,
-    MEMBER_TABLE,
-    META_TABLE,
-    REMOVED_TABLE,
-    ROLE_TABLE,
-    TIME_TABLE,
-    USER_TABLE,
-)
+from pykvd.store.mvcc.scrub import Scrub
+from pykvd.store.mvcc.tables import FORMAT_KEY, META_TABLE, RECORD_TABLE, SMALL_TABLES, TABLES
 
-TABLES = (
-    "kv",
-    META_TABLE,
-    LEASE_TABLE,
-    ALARM_TABLE,
-    MEMBER_TABLE,
-    REMOVED_TABLE,
-    TIME_TABLE,
-    AUTH_TABLE,
-    USER_TABLE,
-    ROLE_TABLE,
-)
 #: py-lmdb 3 can write two formats; older versions read only the first.
 _ENGINE: dict[str, Any] = {"lib_version": 0} if hasattr(lmdb.Environment, "lib_version") else {}
-#: putmulti keeps the interpreter lock, about a quarter of a millisecond per slice.
-PUT_SLICE = 200
 #: Address space for a file, not memory; doubled when the file needs more. This is twice the default
 #: quota, because growing ends running exports.
 MAP_BYTES = 1 << 32
@@ -87,9 +66,33 @@ def latest(directory: Path) -> Path | None:
     return max(complete, key=lambda path: int(path.name), default=None)
 
 
+def leftovers(newest: Path) -> list[Path]:
+    """Older and unfinished environments beside the newest one; not what others put there."""
+    ours = (each for each in newest.parent.iterdir() if each.name.removesuffix(".tmp").isdecimal())
+    return sorted(each for each in ours if each != newest and each.is_dir())
+
+
 def data_file(path: Path) -> Path:
     """The data file of an environment, which is given by its directory or by that file."""
     return path / "data.mdb" if path.is_dir() else path
+
+
+def check_lmdb() -> None:
+    """Raise OSError, with the remedy, for a build of lmdb with which a member would fail.
+
+    Before version 2 it is not safe to close a file on one thread while another frees a transaction.
+    Only builds with py-lmdb's patches to LMDB are tested.
+    """
+    if int(lmdb.__version__.partition(".")[0]) < 2:
+        fault = f"lmdb {lmdb.__version__} is too old"
+    elif not lmdb.version(subpatch=True)[-1]:
+        fault = "this lmdb was built without py-lmdb's patches"
+    else:
+        return
+    raise OSError(
+        f"{fault}: install the one from PyPI, in a virtual environment and without LMDB_PURE or "
+        "LMDB_FORCE_SYSTEM: pip install --force-reinstall --no-cache-dir 'lmdb>=2'"
+    )
 
 
 def _open(path: Path, **options: Any) -> lmdb.Environment:
@@ -126,15 +129,11 @@ def _shrink(file: BinaryIO, size: int) -> None:
             time.sleep(SHRINK_PAUSE_S)
 
 
-class Records(NamedTuple):
-    """Ids and values in two lists: a pair for each would be work for the garbage collector."""
-
-    ids: list[int]
-    values: list[bytes]
-
-
 class Environment:
-    """One open LMDB environment. Reads may run on any thread, writes on one."""
+    """One open LMDB environment. Reads may run on any thread, writes on one.
+
+    Both raise CorruptStoreError for what has changed since the file was checked (`checking.py`).
+    """
 
     def __init__(self, path: Path, *, sync: bool = True, readonly: bool = False) -> None:
         """Open the directory `path`; for reading only, it may also be a data file.
@@ -142,8 +141,6 @@ class Environment:
         Raises `lmdb.Error` if it is not an environment, StoreDamagedError, NewerFormatError.
         """
         self.path = path
-        #: Runs work while nothing reads the file; growing the map needs that.
-        self.exclusively: Callable[[Callable[[], None]], None] = lambda work: work()
         self._env = _open(
             path,
             readonly=readonly,
@@ -157,17 +154,13 @@ class Environment:
         )
         try:
             self._check_format()
+            self._tables = self._open_tables(readonly=readonly)
+            with self._env.begin() as txn:
+                self.contents = Contents(data_file(path), self._tables, txn)
         except BaseException:
             self._env.close()
             raise
-        self._tables = {}
-        for name in TABLES:
-            # An older file has fewer of them.
-            with suppress(lmdb.NotFoundError) if readonly else nullcontext():
-                self._tables[name] = self._env.open_db(name.encode(), create=not readonly)
-        if "kv" not in self._tables:
-            raise lmdb.NotFoundError("no records")
-        self._kv = self._tables["kv"]
+        self._scrub: Scrub | None = None
         #: The context for reading the whole file.
         self.scanning = ReadAhead(data_file(path))
         self._exports = 0
@@ -178,21 +171,22 @@ class Environment:
         """Refuse a file from a newer version, before anything is written."""
         with self._env.begin() as txn:
             names = [key.decode(errors="replace") for key, _ in txn.cursor()]
+        number = None
         if META_TABLE in names:
             meta = self._env.open_db(b"meta", create=False)
             with self._env.begin(meta) as txn:
-                number = txn.get(FORMAT_KEY) or b"1"
-            if not number.isdigit():
-                raise StoreDamagedError(self.path, -1, f"its format number is {number!r}")
-            if int(number) > formats.STORE:
-                raise NewerFormatError(self.path, int(number), formats.STORE)
-        unknown = [name for name in names if name not in TABLES]
-        if unknown and not set(TABLES).issubset(names):
-            # A newer version would keep the old tables, so the name of one is corrupt.
-            raise StoreDamagedError(self.path, -1, f"its tables are called {', '.join(names)}")
-        if unknown:
-            what = f"table {unknown[0]}"
-            raise NewerFormatError(self.path, formats.STORE + 1, formats.STORE, what)
+                number = txn.get(FORMAT_KEY)
+        check_format(self.path, names, number)
+
+    def _open_tables(self, *, readonly: bool) -> dict[str, lmdb._Database]:
+        tables = {}
+        for name in TABLES:
+            # An older file has fewer of them.
+            with suppress(lmdb.NotFoundError) if readonly else nullcontext():
+                tables[name] = self._env.open_db(name.encode(), create=not readonly)
+        if RECORD_TABLE not in tables:
+            raise lmdb.NotFoundError("no records")
+        return tables
 
     @classmethod
     def open_latest(cls, directory: Path, *, sync: bool = True) -> "Environment":
@@ -200,9 +194,8 @@ class Environment:
         directory.mkdir(parents=True, exist_ok=True)
         newest = latest(directory) or directory / FIRST
         newest.mkdir(exist_ok=True)
-        for path in directory.iterdir():
-            if path != newest:
-                shutil.rmtree(path)
+        for path in leftovers(newest):
+            shutil.rmtree(path)
         environment = cls(newest, sync=sync)
         if sync:
             fsync_directory(directory)
@@ -213,8 +206,12 @@ class Environment:
         records: Records | Sequence[tuple[int, bytes]],
         deleted: Iterable[int],
         meta: Mapping[tuple[str, bytes], bytes | None],
+        exclusively: Callable[[Callable[[], None]], None] = lambda work: work(),
     ) -> None:
-        """Commit records (ascending ids beyond all stored ones), removals and table entries."""
+        """Commit records (ascending ids beyond all stored ones), removals and table entries.
+
+        `exclusively` runs work while nothing reads the file; growing the map needs that.
+        """
         deleted = list(deleted)
         if not isinstance(records, Records):
             records = Records([each[0] for each in records], [each[1] for each in records])
@@ -223,7 +220,7 @@ class Environment:
                 self._write(records, deleted, meta)
                 return
             except lmdb.MapFullError:
-                self.exclusively(self._grow)
+                exclusively(self._grow)
 
     def _grow(self) -> None:
         """Double the address space. Raises lmdb.MapFullError if the system has no more."""
@@ -245,82 +242,68 @@ class Environment:
         deleted: Iterable[int],
         meta: Mapping[tuple[str, bytes], bytes | None],
     ) -> None:
-        with self._env.begin(write=True) as txn:
-            cursor = txn.cursor(self._kv)
-            keys = map(int.to_bytes, records.ids, repeat(ID_BYTES))
-            items = zip(keys, records.values, strict=True)
-            for _ in range(0, len(records.ids), PUT_SLICE):
-                cursor.putmulti(list(islice(items, PUT_SLICE)), append=True)
-            for record_id in deleted:
-                txn.delete(record_id.to_bytes(ID_BYTES, "big"), db=self._kv)
-            if meta:
-                write_entries(txn, self._tables, meta)
+        checked_from = self.contents.checked_from
+        try:
+            with self._env.begin(write=True) as txn:
+                removed = self.contents.write(txn, records, deleted, meta)
+        except lmdb.Error as error:
+            self.contents.checked_from = checked_from
+            if isinstance(error, BAD_PAGES):
+                raise self.contents.damaged(error) from None
+            raise
+        if self._scrub:
+            self._scrub.removed(removed)
 
-    def get(self, record_id: int) -> bytes | None:
-        """The value of one record."""
-        with self._env.begin(self._kv) as txn:
-            return txn.get(record_id.to_bytes(ID_BYTES, "big"))
+    def get(self, record_id: int) -> bytes:
+        """A record that must be in the file."""
+        with self._env.begin() as txn:
+            return self.contents.get(txn, record_id)
 
-    def head(self, record_id: int, size: int) -> bytes:
-        """The first bytes of a record, without copying the rest; empty if it is missing."""
-        with self._env.begin(self._kv, buffers=True) as txn:
-            return bytes((txn.get(record_id.to_bytes(ID_BYTES, "big")) or b"")[:size])
-
-    def get_some(self, record_ids: Iterable[int], size: int) -> list[bytes | None]:
-        """The values of records, in the order asked for, until `size` bytes are exceeded."""
-        found: list[bytes | None] = []
-        with self._env.begin(self._kv) as txn, txn.cursor() as cursor:
-            for value in map(cursor.get, map(int.to_bytes, record_ids, repeat(ID_BYTES))):
-                found.append(value)
-                if value is None or (size := size - len(value)) < 0:
-                    break
-        return found
-
-    def existing(self, record_ids: Iterable[int]) -> Iterator[tuple[int, bytes]]:
-        """Yield the id and value of each of these records that is in the file."""
-        with self._env.begin(self._kv) as txn, txn.cursor() as cursor:
-            for record_id in record_ids:
-                if value := cursor.get(record_id.to_bytes(ID_BYTES, "big")):
-                    yield record_id, value
+    def get_some(self, record_ids: list[int], size: int) -> list[bytes]:
+        """The first of these records, which must be in the file: one, or up to `size` bytes."""
+        with self._env.begin() as txn:
+            return self.contents.get_some(txn, record_ids, size)
 
     def scan(self, first: int, last: int) -> Iterator[tuple[int, bytes]]:
         """Records with `first <= id <= last`, ascending, from one read transaction."""
-        bound = last.to_bytes(ID_BYTES, "big")
-        with self._env.begin(self._kv) as txn, txn.cursor() as cursor:
-            if not cursor.set_range(first.to_bytes(ID_BYTES, "big")):
-                return
-            for key, value in cursor:
-                if key > bound:
-                    return
-                yield int.from_bytes(key, "big"), value
+        with self._env.begin() as txn:
+            yield from self.contents.scan(txn, first, last)
 
     def slices(self, together: int) -> Iterator[tuple[list[int], list[bytes]]]:
-        """As `pages.read_records`; nothing may be written meanwhile."""
+        """As `checking.read_records`; nothing may be written meanwhile."""
         return read_records(data_file(self.path), together)
 
     def newest(self) -> int:
         """The highest record id; 0 if there is no record."""
-        with self._env.begin(self._kv) as txn, txn.cursor() as cursor:
-            return int.from_bytes(cursor.key(), "big") if cursor.last() else 0
-
-    def count(self) -> int:
-        """The number of records."""
         with self._env.begin() as txn:
-            return txn.stat(self._kv)["entries"]
+            return self.contents.newest(txn)
 
     def table(self, name: str) -> list[tuple[bytes, bytes]]:
         """All entries of one of the small tables, in key order."""
-        if name not in self._tables:
-            return []
-        with self._env.begin(self._tables[name]) as txn, txn.cursor() as cursor:
-            return list(cursor)
+        with self._env.begin() as txn:
+            return self.contents.table(txn, name)
 
     def everything(self) -> Iterator[tuple[str, bytes, bytes]]:
         """Every `(table, key, value)`, tables in name order, from one read transaction."""
         with self._env.begin() as txn:
             for name in sorted(self._tables):
-                for key, value in txn.cursor(self._tables[name]):
-                    yield name, key, value
+                if name == RECORD_TABLE:
+                    for record_id, record in self.contents.scan(txn, 0, NEVER):
+                        yield name, record_id.to_bytes(ID_BYTES), record
+                else:
+                    for key, value in self.contents.table(txn, name):
+                        yield name, key, value
+
+    def scrub(self) -> tuple[int, bool]:
+        """Check the next part of the file, on the thread that commits.
+
+        Returns how many slices that was worth, and whether a pass has ended with it.
+        """
+        with self._env.begin() as txn:
+            scrub = self._scrub or Scrub(self.contents, txn)
+            slices = 1 if self._scrub else 1 + scrub.table_slices
+            self._scrub = None if scrub.step(txn) else scrub
+        return slices, self._scrub is None
 
     def sizes(self) -> tuple[int, int]:
         """`(bytes of the file, bytes of it in use)`."""
@@ -329,14 +312,12 @@ class Environment:
 
     def export(self) -> Export:
         """The state of the last commit, to be read as a compacted data file, and then closed."""
-        export = Export(self.path, self._env, self._tables, self._release)
+        export = Export(self._env, self.contents, self._release)
         with self._lock:
             self._exports += 1
-        self.scanning.count(1)
         return export
 
     def _release(self) -> None:
-        self.scanning.count(-1)
         with self._lock:
             self._exports -= 1
             last = self._removed and not self._exports
@@ -344,11 +325,40 @@ class Environment:
             Thread(target=self._remove, name="pykvd-remove", daemon=True).start()
 
     def copy_to(self, path: Path) -> None:
-        """Write a compacted copy of the data file to the directory `path`, synced."""
+        """Write a compacted copy to the new directory `path`, synced and checked.
+
+        Nothing may be written meanwhile. Raises OSError, lmdb.Error.
+        """
         path.mkdir()
-        with self.scanning:
-            copy_file(self._env, path / "data.mdb")
-            fsync_directory(path)
+        with self._env.begin() as txn:
+            lacks_checksums = self.contents.lacks_checksums(txn)
+        try:
+            if lacks_checksums:
+                self._rewrite(path)
+            else:
+                with closing(self.export()) as export:
+                    export.save(path / "data.mdb")
+            check_file(path / "data.mdb")
+        except StoreDamagedError as error:
+            self.contents.damaged(error.reason)
+            raise corrupt(self.path, error.reason) from None
+        fsync_directory(path)
+
+    def _rewrite(self, path: Path) -> None:
+        """Copy record by record, so that those of older formats get their checksums."""
+        with closing(Environment(path, sync=self._env.flags()["sync"])) as copy:
+            tables = {
+                (name, key): value for name in SMALL_TABLES for key, value in self.table(name)
+            }
+            copy.write([], [], tables)
+            waiting, size = Records([], []), 0
+            for ids, records in self.slices(CHECKED_TOGETHER):
+                waiting.ids.extend(ids)
+                waiting.values.extend(records)
+                if (size := size + sum(map(len, records))) >= SYNC_BYTES:
+                    copy.write(waiting, [], {})
+                    waiting, size = Records([], []), 0
+            copy.write(waiting, [], {})
 
     def adopt(self, file: Path, path: Path) -> None:
         """Move a data file on the same disk into the new directory `path`, synced."""
@@ -389,7 +399,8 @@ class Environment:
             if target.exists():
                 target.rename(temporary)
             raise
-        successor.path, successor.scanning.file = target, data_file(target)
+        successor.path = target
+        successor.scanning.file = successor.contents.file = data_file(target)
         return successor
 
     def close(self) -> None:

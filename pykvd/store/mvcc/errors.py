@@ -3,6 +3,10 @@
 from pathlib import Path
 
 from pykvd.common.corruption import DamagedError
+from pykvd.common.errors import Code, RpcError
+
+#: What a client gets from a member that knows that its data are corrupt; another one can answer.
+CORRUPT_TEXT = "pykvd: the data of this member are corrupt"
 
 
 class CompactedError(Exception):
@@ -26,3 +30,11 @@ class StoreDamagedError(DamagedError):
         self.file = file
         self.offset = offset
         self.reason = reason
+
+
+class CorruptStoreError(RpcError):
+    """An open store has met `damage`. That ends a read; no command may be skipped for it."""
+
+    def __init__(self, damage: StoreDamagedError) -> None:
+        super().__init__(Code.UNAVAILABLE, CORRUPT_TEXT)
+        self.damage = damage

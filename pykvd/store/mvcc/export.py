@@ -5,41 +5,35 @@ while a slow reader reads. `Backend` ends an export that takes too much space.
 """
 
 import asyncio
+import io
 import os
 import shutil
-from collections.abc import (
-    AsyncIterator,
-    Awaitable,
-    Callable,
-    Coroutine,
-    Iterable,
-    Iterator,
-    Mapping,
-)
-from concurrent.futures import ThreadPoolExecutor
-from contextlib import asynccontextmanager, suppress
+from collections.abc import AsyncIterator, Callable, Coroutine, Iterable, Iterator
+from contextlib import ExitStack, asynccontextmanager
 from pathlib import Path
-from threading import Thread
-from typing import BinaryIO
+from typing import BinaryIO, cast
 
 import lmdb
 
 from pykvd.common.histogram import Histogram, timing
 from pykvd.common.shield import shield
-from pykvd.common.system import sync_data, sync_file, widen_pipe
+from pykvd.common.system import sync_data, sync_file
+from pykvd.store.mvcc.contents import Contents
+from pykvd.store.mvcc.copying import copy_of
+from pykvd.store.mvcc.errors import StoreDamagedError
+from pykvd.store.mvcc.page_format import META_PAGES, Meta, current_meta
 
-#: The first pages of a file, which do not belong to a table.
-META_PAGES = 2
-#: Bytes that LMDB may write ahead of the reader, and bytes read at once.
+#: Bytes that are read at once for a file.
 PIPE_BYTES = 1 << 20
 #: Bytes of a copy that are synced together: one sync of gigabytes delays the log's.
 SYNC_BYTES = 16 << 20
 #: Growth of the store's file, in bytes, that an export may cause whatever the size of the store.
 GROWTH_BYTES = 256 << 20
+_MISCOUNTED = "its pages are not those that it has counted"
 
 
 class ExportEndedError(OSError):
-    """The export was ended to protect the store or the receiver; the text says why."""
+    """The export has failed, or was ended to protect the store or the receiver."""
 
 
 def measure(
@@ -55,109 +49,155 @@ def measure(
     return (environment.info()["last_pgno"] + 1) * page, (used + META_PAGES) * page
 
 
-def copy_file(environment: lmdb.Environment, file: Path) -> None:
-    """Write a compacted copy of an environment, synced. Raises lmdb.Error, OSError.
+def corrupt(path: Path, reason: str) -> ExportEndedError:
+    """The error for a copy of a corrupt store."""
+    return ExportEndedError(f"the store in {path} is corrupt: {reason}")
 
-    LMDB's own `copy` waits for the disk after each megabyte, which can take five times as long.
+
+def _ended(_: Exception | None) -> OSError:
+    return ExportEndedError("the copy was ended")
+
+
+class Pipe(io.BufferedIOBase):
+    """The bytes of `pieces` as a file; every copy goes through one.
+
+    `read` gives out the last of them only if there are exactly `size` and `pieces` has ended.
+    Otherwise it raises what `failed` makes of their error, or of None for another size.
+
+    Another thread may close it. A `read` then fails whatever it has found: its source is gone.
     """
-    reading, writing = os.pipe()
-    widen_pipe(writing, PIPE_BYTES)
 
-    def produce() -> None:
-        with open(writing, "wb"):
-            environment.copyfd(writing, compact=True)
+    def __init__(
+        self, pieces: Iterator[bytes], size: int, failed: Callable[[Exception | None], OSError]
+    ) -> None:
+        self._pieces = pieces
+        self._left = size
+        self._failed = failed
+        self._rest = memoryview(b"")
+        self._error: OSError | None = None
 
-    # After an error the pipe is closed first, which ends the thread.
-    with ThreadPoolExecutor(1, "pykvd-copy") as pool, open(reading, "rb") as source:
-        producing = pool.submit(produce)
-        with file.open("xb") as target:
-            while piece := source.read(PIPE_BYTES):
-                target.write(piece)
-                if target.tell() % SYNC_BYTES == 0:
-                    sync_data(target.fileno())
-            producing.result()
-            target.flush()
-            sync_file(target.fileno())
+    def read(self, size: int | None = -1, /) -> bytes:
+        """The next `size` bytes, or all that are left. Raises OSError."""
+        self._check()
+        wanted = self._left if size is None or size < 0 else min(size, self._left)
+        self._left -= wanted
+        cause = None
+        try:
+            taken = self._take(wanted)
+            is_sound = len(taken) == wanted and (self._left > 0 or not self._take(1))
+        except Exception as error:  # noqa: BLE001 - `failed` makes an OSError of it
+            cause, is_sound = error, False
+        if not is_sound:
+            self._error = self._failed(cause)
+        self._check()
+        return taken
+
+    def close(self) -> None:
+        """Drop the source, whose errors no longer count."""
+        super().close()
+        self._pieces, self._failed = iter(()), _ended
+
+    def _check(self) -> None:
+        if self._error or self.closed:
+            raise self._error or _ended(None)
+
+    def _take(self, size: int) -> bytes:
+        parts = []
+        while len(self._rest) < size:
+            parts.append(self._rest)
+            size -= len(self._rest)
+            piece = next(self._pieces, None)
+            self._rest = memoryview(piece or b"")
+            if piece is None:
+                break
+        parts.append(self._rest[:size])
+        self._rest = self._rest[size:]
+        return b"".join(parts)
 
 
 class Export:
     """An export; each `open` starts a new reader at its beginning, one at a time."""
 
     def __init__(
-        self,
-        path: Path,
-        environment: lmdb.Environment,
-        tables: Mapping[str, lmdb._Database],
-        released: Callable[[], None],
+        self, environment: lmdb.Environment, contents: Contents, released: Callable[[], None]
     ) -> None:
         """Export the state of the last commit. Create it on the thread that commits.
 
-        `path` is the directory of the environment; `released` is called by `close`.
+        `released` is called by `close`.
         """
-        self._environment = environment
-        self._tables = tables
+        self._contents = contents
+        self._path = path = contents.file.parent
         self._released = released
-        self._transaction = environment.begin()
-        self.total, self.size = measure(environment, tables.values(), self._transaction)
+        self._damage = ""
+        with ExitStack() as undo:
+            self._file = undo.enter_context(contents.file.open("rb", buffering=0))
+            self._transaction = environment.begin()
+            undo.callback(self._transaction.abort)
+            self._meta = self._read_meta()
+            undo.pop_all()
+        self.total, self.size = measure(environment, contents.tables.values(), self._transaction)
         """Bytes of the store's file, and of the export."""
         #: Exports with equal identity have equal bytes.
         self.identity = (str(path), self._transaction.id(), self.size)
         room = shutil.disk_usage(path).free // 2
         self._growth_allowed = min(room, max(GROWTH_BYTES, self.total // 4))
-        self._reader: BinaryIO | None = None
-        self._thread: Thread | None = None
+        self._reader: Pipe | None = None
         self._scope: asyncio.Timeout | None = None
         self._reason = ""
 
+    def _read_meta(self) -> Meta:
+        try:
+            meta = current_meta(self._contents.file, self._file.fileno())
+        except StoreDamagedError as error:
+            raise self._failed(error) from None
+        if meta.transaction != self._transaction.id():
+            raise self._failed(None)
+        return meta
+
     def table(self, name: str) -> dict[bytes, bytes]:
         """The entries of one of the small tables."""
-        return dict(self.entries(name))
-
-    def entries(self, name: str) -> Iterator[tuple[bytes, bytes]]:
-        """The same, one at a time; not while a reader is open."""
-        with self._transaction.cursor(self._tables[name]) as cursor:
-            yield from cursor
+        return dict(self._contents.table(self._transaction, name))
 
     def newest(self) -> int:
         """The highest record id; 0 if there is no record."""
-        with self._transaction.cursor(self._tables["kv"]) as cursor:
-            return int.from_bytes(cursor.key(), "big") if cursor.last() else 0
-
-    def count(self, table: str = "kv") -> int:
-        """The number of records, or of a table's entries."""
-        return self._transaction.stat(self._tables[table])["entries"]
-
-    def records(self) -> Iterator[tuple[int, bytes]]:
-        """All records with their ids; not while a reader is open."""
-        for key, value in self._transaction.cursor(self._tables["kv"]):
-            yield int.from_bytes(key, "big"), value
+        return self._contents.newest(self._transaction)
 
     def open(self) -> BinaryIO:
-        """A file with `size` bytes; it ends early if the store cannot be read."""
+        """A file with `size` bytes; `read` raises ExportEndedError before the end of bad ones."""
         self._stop()
-        reading, writing = os.pipe()
-        widen_pipe(writing, PIPE_BYTES)
-        self._reader = os.fdopen(reading, "rb", buffering=PIPE_BYTES)
-        self._thread = Thread(target=self._write, args=(writing,), name="pykvd-export", daemon=True)
-        self._thread.start()
-        return self._reader
+        if self._damage:
+            raise corrupt(self._path, self._damage)
+        descriptor = self._file.fileno()
+        pieces = copy_of(self._contents.file, descriptor, os.fstat(descriptor).st_size, self._meta)
+        self._reader = Pipe(pieces, self.size, self._failed)
+        return cast("BinaryIO", self._reader)
 
-    def _write(self, descriptor: int) -> None:
-        # The reader has either closed the pipe, or will see the error as an early end.
-        with suppress(lmdb.Error):
-            self._environment.copyfd(descriptor, compact=True, txn=self._transaction)
-        os.close(descriptor)
+    def save(self, file: Path) -> None:
+        """Write the export to a new file, synced. Raises OSError."""
+        with self.open() as source, file.open("xb") as target:
+            while piece := source.read(PIPE_BYTES):
+                target.write(piece)
+                if target.tell() % SYNC_BYTES == 0:
+                    sync_data(target.fileno())
+            target.flush()
+            sync_file(target.fileno())
+
+    def _failed(self, error: Exception | None) -> ExportEndedError:
+        if error is not None and not isinstance(error, StoreDamagedError):
+            return ExportEndedError(f"the store in {self._path} cannot be copied: {error}")
+        self._damage = _MISCOUNTED if error is None else error.reason
+        self._contents.damaged(self._damage)
+        return corrupt(self._path, self._damage)
 
     def _stop(self) -> None:
-        """End the thread by closing the pipe to which it writes."""
-        if self._reader and self._thread:
+        if self._reader:
             self._reader.close()
-            self._thread.join()
 
     def close(self) -> None:
         """Release the pages for the store; may be repeated."""
         released, self._released = self._released, lambda: None
         self._stop()
+        self._file.close()
         self._transaction.abort()
         released()
 
@@ -195,7 +235,6 @@ class Export:
 @asynccontextmanager
 async def exporting(
     open_export: Coroutine[object, object, Export],
-    check: Callable[[Export], Awaitable[None]],
     close_export: Callable[[Export], None],
     seconds: Histogram,
 ) -> AsyncIterator[Export]:
@@ -214,7 +253,6 @@ async def exporting(
             raise
         try:
             async with export.limited():
-                await check(export)
                 yield export
         finally:
             close_export(export)

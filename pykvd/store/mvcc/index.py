@@ -222,10 +222,7 @@ class Index:
     def page_at(
         self, key: bytes, end: bytes, revision: int, limit: int, *, reverse: bool = False
     ) -> tuple[Page, Resume | None]:
-        """As `page`, for an old revision; there may be fewer keys, because others are skipped.
-
-        It examines `limit` keys.
-        """
+        """As `page`, for an old revision. Keys that did not exist then count against `limit`."""
         names, rest = [key], None
         if end:
             live = islice(self.keys(key, end, reverse=reverse), limit + 1)

@@ -5,15 +5,10 @@ from itertools import compress
 from pathlib import Path
 
 from pykvd.pb.rpc_pb2 import RangeResponse
+from pykvd.store.mvcc.checking import CHECKED_TOGETHER, read_records
 from pykvd.store.mvcc.index import Index, LiveEntry, Slice
-from pykvd.store.mvcc.pages import read_records
+from pykvd.store.mvcc.page_format import Records
 from pykvd.store.mvcc.record import FRESH, LEASED, MAIN_SHIFT, TOMBSTONE, are_fresh, keys_of
-
-#: Records that are loaded together.
-LOADED_TOGETHER = 1000
-
-#: Gets the ids and the bytes of some records.
-Seen = Callable[[list[int], list[bytes]], None]
 
 
 class Loaded:
@@ -25,10 +20,15 @@ class Loaded:
         self.revision = 1
 
     def read(
-        self, file: Path, wanted: Callable[[bytes], bool] | None = None, seen: Seen | None = None
+        self,
+        file: Path,
+        wanted: Callable[[bytes], bool] | None = None,
+        *,
+        size: int | None = None,
+        wait: Callable[[int], int] | None = None,
     ) -> None:
-        """Check and read a file that nothing writes to, on any thread; see `Store.load`."""
-        slices = self._slices(file, seen)
+        """Check and read a file, on any thread; see `Store.load` and `read_records`."""
+        slices = self._slices(read_records(file, CHECKED_TOGETHER, size, wait=wait))
         self.index.load(_chosen(slices, wanted) if wanted else slices)
         # A key has the lease of its last leased record only if that is its newest record.
         for key in list(self.lease_of):
@@ -36,12 +36,10 @@ class Loaded:
             if not (found and found[0] & LEASED):
                 del self.lease_of[key]
 
-    def _slices(self, file: Path, seen: Seen | None) -> Iterator[Slice]:
+    def _slices(self, batches: Iterator[Records]) -> Iterator[Slice]:
         """Yield the records in the form that the index loads; note leases and the revision."""
-        for ids, records in read_records(file, LOADED_TOGETHER):
+        for ids, records in batches:
             keys = keys_of(records)
-            if seen:
-                seen(ids, records)
             self.revision = ids[-1] >> MAIN_SHIFT
             if are_fresh(ids):
                 yield ids, keys, None

@@ -1,175 +1,159 @@
-"""Checks the pages of a data file before LMDB reads them, and reads all records on the way.
+"""Reads a data file without LMDB, and checks all that LMDB would rely on.
 
-LMDB maps the file and trusts its content: a truncated file, or a flipped bit in the head of a page,
-can crash the process. This module visits all used pages and checks the values that LMDB relies on
-(numbers, kinds and bounds). Checking a record finds its id and its value, so a start takes them
-from here and needs no second pass with a cursor. `lmdb.verify` knows more rules and takes longer
-than a whole start.
+LMDB maps the file and trusts its content: a flipped bit in the head of a page can crash the
+process, one in the list of free pages makes it overwrite records, and one in a counter cuts copies
+short. So every page must be accounted for exactly once, as a page of a tree, of a large value or
+of the free list; keys must be in order, and the counters of each tree must be right.
 
-The format is that of LMDB 0.9 on a 64-bit little-endian machine (`struct MDB_page`, `MDB_node` and
-`MDB_meta` of its mdb.c).
+Checking a record finds its id and its value, so a start takes them from here and needs no second
+pass with a cursor. `checking.py` compares what is read here with its checksums.
 """
 
 import os
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from inspect import isfunction
 from pathlib import Path
-from struct import Struct
-from typing import Final, NamedTuple
+from typing import Final, Protocol
 
-from pykvd.common.system import check_machine
 from pykvd.store.mvcc.errors import StoreDamagedError
+from pykvd.store.mvcc.page_format import (
+    BIG_VALUE,
+    BRANCH,
+    HEAD_BYTES,
+    INTEGER_KEYS,
+    KEY_BYTES_MAX,
+    LEAF,
+    META_PAGES,
+    NO_PAGE,
+    NO_SUBDIR,
+    NODE,
+    NUMBER,
+    OVERFLOW,
+    OVERFLOW_PAGE,
+    PAGE,
+    TABLE_VALUE,
+    TREE,
+    Meta,
+    Records,
+    Tree,
+    children_of,
+    key_at,
+    pages_of,
+    pointers,
+    span_of,
+    tree_at,
+    usual_by_byte,
+    usual_by_struct,
+)
 from pykvd.store.mvcc.record import ID_BYTES
 
-_PAGE: Final = Struct("<QHHHH")  # number, padding, kind, end of the pointers, begin of the nodes
-_NODE: Final = Struct("<IHH")  # size of the data, flags, size of the key
-_META: Final = Struct("<II16x")  # magic, version
-# page size, flags, depth, branch, leaf, overflow pages, entries, root
-_TREE: Final = Struct("<IHHQQQQQ")
-_END: Final = Struct("<QQ")  # last page, transaction
-_NUMBER: Final = Struct("<Q")
-#: A node with an id: two bytes of its size, ten that most records share, and the rest of the id.
-_RECORD: Final = Struct(">BB10sQ")
-#: Those ten bytes: a size below 64 kB, no flags, the size of an id, and a revision below 2 ** 32.
-_USUAL: Final = _NODE.pack(0, 0, ID_BYTES)[2:] + bytes(4)
-
-_MAGIC: Final = 0xBEEFC0DE
-_VERSION: Final = 1
-_BRANCH, _LEAF, _OVERFLOW, _META_PAGE = 1, 2, 4, 8
-_BIG, _TABLE = 1, 2
-_NO_PAGE: Final = (1 << 64) - 1
-_HEAD: Final = _PAGE.size
-_META_BYTES: Final = _HEAD + _META.size + 2 * _TREE.size + _END.size
-_RECORDS: Final = b"kv"
+#: The most levels that a cursor of LMDB can descend.
+_DEPTH_MAX: Final = 32
 #: A leaf may point to 200 MB of values: they are read in parts that fit the CPU's cache.
 _PART_BYTES: Final = 256 << 10
-
-#: Ids and values.
-Records = tuple[list[int], list[bytes]]
-
-
-class _Tree(NamedTuple):
-    """The root of a tree, and how many entries its leaves should have."""
-
-    root: int
-    entries: int
+#: A gap between two reads up to which they count as consecutive.
+_NEAR_BYTES: Final = 32 << 10
 
 
-class _Meta(NamedTuple):
-    """One of the two meta pages; the one with the later transaction is current."""
+class Copy(Protocol):
+    """Gets the pages of trees as they are read: each branch before what is below it."""
 
-    transaction: int
-    last_page: int
-    page_size: int
-    free: _Tree
-    tables: _Tree
+    def branch(self, page: bytes) -> None:
+        """Take a branch."""
+
+    def value(self, pointer: int, value: memoryview, pages: int) -> None:
+        """Take a large value; the next leaf has the number of its first page at `pointer`."""
+
+    def leaf(self, page: bytes) -> None:
+        """Take a leaf."""
 
 
-def check_pages(file: Path, size: int | None = None) -> None:
-    """Check a data file that no process writes to. Raises StoreDamagedError, OSError.
+class Pages:
+    """One pass over a file that nothing writes to; each page may be read once.
 
-    Only the first `size` bytes are the data, if something else follows them.
+    Only the first `size` bytes are the data. All methods raise StoreDamagedError and OSError.
     """
-    for _ in read_records(file, 1, size):
-        pass
 
-
-def check_tables(file: Path) -> None:
-    """As `check_pages`, without the records: `read_records` must run before LMDB reads one."""
-    with file.open("rb") as source:
-        _Walk(file, source.fileno(), None).check_tables()
-
-
-def read_records(file: Path, together: int, size: int | None = None) -> Iterator[Records]:
-    """As `check_pages`, and yield the ids and values of all records, ascending.
-
-    A batch ends with the page that brings it to `together` records, or sooner if they are large.
-    """
-    with file.open("rb") as source:
-        walk = _Walk(file, source.fileno(), size)
-        yield from walk.records(walk.check_tables(), together)
-
-
-def _usual_by_struct(page: bytes) -> Records | None:
-    """The records of a leaf; None unless all are sound, small, and have the usual ids."""
-    _, _, _, lower, upper = _PAGE.unpack_from(page)
-    unpack, body = _RECORD.unpack_from, page[_RECORD.size :]
-    room = len(body)
-    ids: list[int] = []
-    values: list[bytes] = []
-    for node in memoryview(page)[_HEAD:lower].cast("H").tolist():
-        if node < upper or node > room:
-            return None
-        low, high, shape, record_id = unpack(page, node)
-        end = node + (low + 256 * high)
-        if shape != _USUAL or end > room:
-            return None
-        ids.append(record_id)
-        values.append(body[node:end])
-    return ids, values
-
-
-def _usual_by_byte(page: bytes) -> Records | None:
-    """The same for the compiled build, in half the time; interpreted it takes four times longer."""
-    lower, upper = page[12] + 256 * page[13], page[14] + 256 * page[15]
-    ids: list[int] = []
-    values: list[bytes] = []
-    for pointer in range(_HEAD, lower, 2):
-        node = page[pointer] + 256 * page[pointer + 1]
-        start = node + 20
-        if node < upper or start > len(page):
-            return None
-        end = start + page[node] + 256 * page[node + 1]
-        others = page[node + 2] | page[node + 3] | page[node + 4] | page[node + 5] | page[node + 7]
-        others |= page[node + 8] | page[node + 9] | page[node + 10] | page[node + 11]
-        if others or page[node + 6] != ID_BYTES or end > len(page):
-            return None
-        record_id = 0
-        for at in range(node + 12, start):
-            record_id = record_id << 8 | page[at]
-        ids.append(record_id)
-        values.append(page[start:end])
-    return ids, values
-
-
-class _Walk:
-    """One pass over the trees of a file."""
-
-    def __init__(self, file: Path, descriptor: int, size: int | None) -> None:
-        check_machine()  # otherwise an intact file would be reported as corrupt
+    def __init__(self, file: Path, descriptor: int, size: int, meta: Meta) -> None:
         self._file = file
         self._descriptor = descriptor
-        self._size = os.fstat(descriptor).st_size if size is None else size
-        if self._size < _META_BYTES:
-            raise StoreDamagedError(file, 0, "the file is cut short: its first page is missing")
-        first = self._read_meta(0)
-        self._meta = max(first, self._read_meta(first.page_size))
-        self._page_size = first.page_size
-        #: Pages that may still be visited; only a cycle leads to more.
-        self._left = self._meta.last_page + 1
+        self._size = size
+        self._meta = meta
+        self._page_size = meta.page_size
+        if size < META_PAGES * meta.page_size:
+            raise StoreDamagedError(file, 0, "the file is cut short: it ends in its head")
+        if meta.last_page < META_PAGES - 1:
+            raise StoreDamagedError(file, 0, f"it says that its last page is {meta.last_page}")
+        #: A byte for each page in the file: whether it is accounted for.
+        self._seen = bytearray(min(meta.last_page + 1, size // meta.page_size))
+        #: Free pages that LMDB has never written, so that the file ends before them.
+        self._unwritten: set[int] = set()
+        #: Pages of large values in the tree that is being read.
+        self._overflow_pages = 0
+        #: The bytes that were read last, their offset, and how many of them were asked for.
+        self._window = memoryview(b"")
+        self._window_offset = self._window_used = 0
+        #: Set to copy the trees that are read from then on.
+        self.copy: Copy | None = None
+        #: For a file that is still growing: waits until it has a size, and returns its present one.
+        self.wait: Callable[[int], int] | None = None
+        self._claim(0, META_PAGES)
 
-    def check_tables(self) -> _Tree:
-        """Check everything but what is below the root of the records; returns their tree."""
-        self._check_tree(self._meta.free)
-        records = _Tree(_NO_PAGE, 0)
-        tables = self._check_tree(self._meta.tables)
-        while tables:
-            name, tree = tables.pop()
-            if name == _RECORDS:
-                records = tree
-            else:
-                tables += self._check_tree(tree)
-        if records.root != _NO_PAGE:
-            self._page(records.root)  # LMDB reads it for the size of the table
-        return records
+    # Whole trees
 
-    def records(self, tree: _Tree, together: int) -> Iterator[Records]:
-        """Check and read the tree of the records."""
-        usual = _usual_by_struct if isfunction(_usual_by_byte) else _usual_by_byte
+    def tables(self) -> dict[str, Tree]:
+        """The trees of the tables, by name."""
+        found = {}
+        for number, page in self._leaves(self._meta.tables, 0):
+            for node in self._ordered_nodes(number, page, 0):
+                length, flags, _ = NODE.unpack_from(page, node)
+                if flags != TABLE_VALUE or length != TREE.size:
+                    raise self._corruption(number, f"a table in page {number} is damaged")
+                key = key_at(page, node, 0)
+                found[key.decode("latin-1")] = tree_at(page, node + NODE.size + len(key))
+        return found
+
+    def entries(self, tree: Tree, flags: int = 0) -> list[tuple[bytes, bytes]]:
+        """The keys and values of a small table, whose tree must have these flags."""
+        return [
+            self.entry(number, page, node)
+            for number, page in self._leaves(tree, flags)
+            for node in self._ordered_nodes(number, page, flags)
+        ]
+
+    def read_free_list(self) -> None:
+        """Account for the free pages: lists of their numbers, by the commit that freed them."""
+        meta = self._meta
+        entries = self.entries(meta.free, INTEGER_KEYS | meta.free.flags & NO_SUBDIR)
+        commit = meta.transaction
+        for key, value in entries:
+            commit = int.from_bytes(key, "little")
+            if len(key) != NUMBER.size or not commit or not value or len(value) % NUMBER.size:
+                raise self._corruption(meta.free.root, "its list of free pages is damaged")
+            numbers: list[int] = memoryview(value).cast("Q").tolist()
+            free = numbers[1 : 1 + numbers[0]]
+            if len(free) != numbers[0] or free != sorted(free, reverse=True):
+                raise self._corruption(meta.free.root, "its list of free pages is damaged")
+            for number in free:
+                self._claim_free(number)
+        # Each commit frees a page, if only that of the list of tables.
+        if commit != meta.transaction:
+            reason = f"its free pages are those of commit {commit}, not {meta.transaction}"
+            raise self._corruption(meta.free.root, reason)
+
+    def records(self, tree: Tree, together: int) -> Iterator[Records]:
+        """The ids of all records, ascending, and the key and value of each, joined as in a leaf.
+
+        A batch ends with the page that brings it to `together` records, or sooner if they are
+        large.
+        """
+        usual = usual_by_struct if isfunction(usual_by_byte) else usual_by_byte
         ids: list[int] = []
         values: list[bytes] = []
         size = 0
-        for number, page in self._leaves(tree):
+        # The copies of 0.3 and older end with the list of tables, so they are whole by now.
+        as_written = self.wait is not None and tree.root == self._meta.last_page
+        for number, page in self._leaves_as_written(tree) if as_written else self._leaves(tree, 0):
             whole = usual(page)
             for found in [whole] if whole else self._any_records(number, page):
                 ids += found[0]
@@ -181,134 +165,268 @@ class _Walk:
         if ids:
             yield ids, values
 
+    def unseen(self) -> list[int]:
+        """The pages in the file that are not accounted for yet."""
+        return [number for number, seen in enumerate(bytes(self._seen)) if not seen]
+
+    def check_all_seen(self) -> None:
+        """After all trees and the free list: no page may be left."""
+        lost = self._seen.find(0)
+        if lost >= 0:
+            raise self._corruption(lost, f"page {lost} is neither in use nor free")
+        found, pages = len(self._seen) + len(self._unwritten), self._meta.last_page + 1
+        if found != pages:
+            raise StoreDamagedError(self._file, 0, f"it has {found} pages instead of {pages}")
+
     def _any_records(self, number: int, page: bytes) -> Iterator[Records]:
         """The records of a leaf, in parts if their values are large; raises for corrupt ones."""
         ids: list[int] = []
         values: list[bytes] = []
-        size = 0
-        for node in self._nodes(number, page):
-            flags, key, value = self._entry(number, page, node)
-            if flags == _TABLE or len(key) != ID_BYTES:
+        nodes, room = pointers(page), len(page)
+        filled = page[14] + 256 * page[15]
+        if min(nodes) != filled or max(nodes) + NODE.size + ID_BYTES > room:
+            raise self._corruption(number, f"the pointers of page {number} are damaged")
+        size, previous = 0, -1
+        for node in nodes:
+            length, flags, key_size = NODE.unpack_from(page, node)
+            start = node + NODE.size + ID_BYTES
+            end = start + (NUMBER.size if flags else length)
+            if key_size != ID_BYTES or flags > BIG_VALUE or end > room:
                 raise self._corruption(number, f"a record of page {number} is damaged")
-            ids.append(int.from_bytes(key))
-            values.append(value)
-            size += len(value)
+            key = page[start - ID_BYTES : start]
+            if (record_id := int.from_bytes(key)) <= previous:
+                raise self._corruption(number, f"the keys of page {number} are out of order")
+            ids.append(previous := record_id)
+            if flags:
+                values.append(key + self._big_value(page, start, length))
+            else:
+                values.append(page[start - ID_BYTES : end])
+            filled += end - node + end % 2
+            size += length
             if size >= _PART_BYTES:
                 yield ids, values
                 ids, values, size = [], [], 0
+        if filled != room:  # LMDB moves entries by their sizes
+            raise self._corruption(number, f"the entries of page {number} are damaged")
         yield ids, values
 
-    def _check_tree(self, tree: _Tree) -> list[tuple[bytes, _Tree]]:
-        """Check a tree; returns those of its entries that are tables."""
-        tables = []
-        for number, page in self._leaves(tree):
-            for node in self._nodes(number, page):
-                flags, key, value = self._entry(number, page, node)
-                if flags == _TABLE:
-                    tables.append((key, _tree_at(value, 0)))
-        return tables
+    def _leaves(self, tree: Tree, flags: int) -> Iterator[tuple[int, bytes]]:
+        """The numbers and contents of a tree's leaves, in order; read the entries of each."""
+        # Each page with its level, and the bounds that its parents give its keys; b"" is none.
+        stack = [] if tree.root == NO_PAGE else [(tree.root, 1, b"", b"")]
+        branches = leaves = entries = depth = self._overflow_pages = 0
+        while stack:
+            number, level, low, high = stack.pop()
+            is_leaf, page = self.page(number)
+            if is_leaf != (level == tree.depth) or level > _DEPTH_MAX:
+                raise self._corruption(number, f"page {number} is on the wrong level of its tree")
+            if not is_leaf:
+                branches += 1
+                children = self._children(number, page, flags, low, high)
+                stack += [(child, level + 1, first, end) for child, first, end in children[::-1]]
+                if self.copy:
+                    self.copy.branch(page)
+                continue
+            first, last, count = span_of(page, flags)
+            if first < low or (high and last >= high):
+                raise self._corruption(number, f"the keys of page {number} are out of order")
+            leaves, entries, depth = leaves + 1, entries + count, level
+            yield number, page
+            if self.copy:
+                self.copy.leaf(page)
+        padding, overflows = self._page_size if flags else 0, self._overflow_pages
+        self._compare(
+            Tree(padding, flags, depth, branches, leaves, overflows, entries, tree.root), tree
+        )
 
-    def _leaves(self, tree: _Tree) -> Iterator[tuple[int, bytes]]:
-        """The numbers and contents of the leaves of a tree, in order."""
-        pages = [] if tree.root == _NO_PAGE else [tree.root]
-        found = 0
-        while pages:
-            number = pages.pop()
-            kind, entries, page = self._page(number)
-            if kind == _LEAF:
-                found += entries
+    def _leaves_as_written(self, tree: Tree) -> Iterator[tuple[int, bytes]]:
+        """As `_leaves`, for a tree whose pages each follow those that they point to."""
+        # The trees that wait for their parent: root, depth, first key, last key.
+        below: list[tuple[int, int, bytes, bytes]] = []
+        branches = leaves = entries = self._overflow_pages = 0
+        number = max(tree.root + 1 - pages_of(tree), 0)
+        while number <= tree.root:
+            at = self._read(number, HEAD_BYTES)
+            _, _, kind, count = OVERFLOW_PAGE.unpack_from(self._window, at)
+            if kind == OVERFLOW:
+                self._window_used += count * self._page_size
+                number += max(count, 1)
+                continue
+            is_leaf, page = self.page(number)
+            if is_leaf:
+                first, last, count = span_of(page, 0)
+                if below and first <= below[-1][3]:
+                    raise self._corruption(number, f"the keys of page {number} are out of order")
+                below.append((number, 1, first, last))
+                leaves, entries = leaves + 1, entries + count
                 yield number, page
             else:
-                nodes = self._nodes(number, page)
-                children = [_NODE.unpack_from(page, node) for node in reversed(nodes)]
-                pages += [low | high << 32 for low, high, _ in children]
-        if found != tree.entries:
-            reason = f"its pages have {found} entries instead of {tree.entries}"
-            raise StoreDamagedError(self._file, -1, reason)
+                branches += 1
+                self._join(number, page, below)
+            number += 1
+        if len(below) != 1 or below[0][1] > _DEPTH_MAX:
+            raise self._corruption(tree.root, f"page {tree.root} is not the root of its tree")
+        root, depth, _, _ = below[0]
+        self._compare(
+            Tree(0, 0, depth, branches, leaves, self._overflow_pages, entries, root), tree
+        )
 
-    def _corruption(self, number: int, reason: str) -> StoreDamagedError:
-        return StoreDamagedError(self._file, number * self._page_size, reason)
+    def _join(self, number: int, page: bytes, below: list[tuple[int, int, bytes, bytes]]) -> None:
+        """Replace the last trees of `below` with the branch that points to them."""
+        children = self._children(number, page, 0, b"", b"")
+        trees = below[-len(children) :]
+        if [each[0] for each in trees] != [each[0] for each in children]:
+            raise self._corruption(number, f"the entries of page {number} are damaged")
+        for (_, depth, first, last), (_, low, high) in zip(trees, children, strict=True):
+            if depth != trees[0][1] or first < low or (high and last >= high):
+                raise self._corruption(number, f"the keys of page {number} are out of order")
+        below[-len(children) :] = [(number, trees[0][1] + 1, trees[0][2], trees[-1][3])]
 
-    def _read_meta(self, offset: int) -> _Meta:
-        if offset + _META_BYTES > self._size:
-            raise StoreDamagedError(self._file, offset, "the file is cut short")
-        page = os.pread(self._descriptor, _META_BYTES, offset)
-        _, _, kind, _, _ = _PAGE.unpack_from(page)
-        magic, version = _META.unpack_from(page, _HEAD)
-        if not kind & _META_PAGE or (magic, version) != (_MAGIC, _VERSION):
-            raise StoreDamagedError(self._file, offset, "this is not the head of an LMDB file")
-        trees = _HEAD + _META.size
-        size = _TREE.unpack_from(page, trees)[0]
-        if not 512 <= size <= 1 << 16 or size & (size - 1):
-            raise StoreDamagedError(self._file, offset, f"it says that pages have {size} bytes")
-        last, transaction = _END.unpack_from(page, trees + 2 * _TREE.size)
-        free, tables = _tree_at(page, trees), _tree_at(page, trees + _TREE.size)
-        return _Meta(transaction, last, size, free, tables)
+    def _compare(self, found: Tree, tree: Tree) -> None:
+        for name, counted, stored in zip(Tree._fields, found, tree, strict=True):
+            if counted != stored:
+                reason = f"a tree says {name.replace('_', ' ')} {stored}, and has {counted}"
+                raise StoreDamagedError(self._file, -1, reason)
 
-    def _read(self, number: int, size: int) -> bytes:
-        """Read up to `size` bytes from a page; check that it is in the file and has its number."""
-        last, offset = self._meta.last_page, number * self._page_size
+    def _children(
+        self, number: int, page: bytes, flags: int, low: bytes, high: bytes
+    ) -> list[tuple[int, bytes, bytes]]:
+        """The pages below a branch, each with the bounds of its keys."""
+        self._nodes(number, page)
+        children = children_of(page, flags)
+        # LMDB ignores the first key of a branch, and aborts at a table's branch with one child.
+        bounds = [low, *(key for key, _ in children[1:]), high]
+        keys = bounds if high else bounds[:-1]
+        if keys != sorted(set(keys)) or not (flags or len(children) > 1):
+            raise self._corruption(number, f"the keys of page {number} are out of order")
+        return [(child, bounds[at], bounds[at + 1]) for at, (_, child) in enumerate(children)]
+
+    def _ordered_nodes(self, number: int, page: bytes, flags: int) -> list[int]:
+        """As `_nodes`, for a leaf, whose keys must ascend."""
+        nodes = self._nodes(number, page)
+        keys = [key_at(page, node, flags) for node in nodes]
+        if not keys[0] or keys != sorted(set(keys)):
+            raise self._corruption(number, f"the keys of page {number} are out of order")
+        return nodes
+
+    def _nodes(self, number: int, page: bytes) -> list[int]:
+        """The offsets of a page's entries, which must leave no gap: LMDB moves them by size."""
+        _, _, kind, _, end = PAGE.unpack_from(page)
+        nodes = pointers(page)
+        if max(nodes) + NODE.size > len(page):
+            raise self._corruption(number, f"the pointers of page {number} are damaged")
+        for node in sorted(nodes):
+            length, flags, key_size = NODE.unpack_from(page, node)
+            if node != end or key_size > KEY_BYTES_MAX:
+                raise self._corruption(number, f"the entries of page {number} are damaged")
+            length = 0 if kind == BRANCH else NUMBER.size if flags == BIG_VALUE else length
+            end += NODE.size + key_size + length
+            end += end % 2
+        if end != len(page):
+            raise self._corruption(number, f"the entries of page {number} are damaged")
+        return nodes
+
+    # Single pages
+
+    def page(self, number: int) -> tuple[bool, bytes]:
+        """Whether a page of a tree is a leaf, and its content."""
+        at = self._read(number, self._page_size)
+        page = self._window[at : at + self._page_size].tobytes()
+        _, _, kind, lower, upper = PAGE.unpack_from(page)
+        if not HEAD_BYTES < lower <= upper <= len(page) or lower % 2 or kind not in (BRANCH, LEAF):
+            raise self._corruption(number, f"the head of page {number} is damaged")
+        self._claim(number, 1)
+        return kind == LEAF, page
+
+    def entry(self, number: int, page: bytes, node: int) -> tuple[bytes, bytes]:
+        """Key and value of an entry of a leaf."""
+        if node + NODE.size > len(page):
+            raise self._corruption(number, f"the pointers of page {number} are damaged")
+        length, flags, key_size = NODE.unpack_from(page, node)
+        start = node + NODE.size + key_size
+        end = start + (NUMBER.size if flags == BIG_VALUE else length)
+        if flags not in (0, BIG_VALUE) or end > len(page):
+            raise self._corruption(number, f"a record of page {number} is damaged")
+        key = page[node + NODE.size : start]
+        return key, bytes(self._big_value(page, start, length)) if flags else page[start:end]
+
+    def _big_value(self, leaf: bytes, pointer: int, length: int) -> memoryview:
+        """A value that has pages of its own."""
+        first: int = NUMBER.unpack_from(leaf, pointer)[0]
+        # A corrupt length must not decide how much memory is taken.
+        at = self._read(first, HEAD_BYTES + (length if length <= _PART_BYTES else 0))
+        _, _, kind, count = OVERFLOW_PAGE.unpack_from(self._window, at)
+        if kind != OVERFLOW or count * self._page_size < HEAD_BYTES + length:
+            raise self._corruption(first, f"the head of page {first} is damaged")
+        if first + count > len(self._seen):
+            self._check_exists(first + count - 1)
+        self._claim(first, count)
+        self._overflow_pages += count
+        if length > _PART_BYTES:
+            at = self._read(first, HEAD_BYTES + length)
+        value = self._window[at + HEAD_BYTES : at + HEAD_BYTES + length]
+        if self.copy:
+            self.copy.value(pointer, value, count)
+        return value
+
+    def _read(self, number: int, size: int) -> int:
+        """Have `size` bytes from a page in the window, and return where; checks its number."""
+        at = number * self._page_size - self._window_offset
+        if at < 0 or at + size > len(self._window):
+            self._move_window(number, size)
+            at = 0
+        self._window_used += size
+        stored: int = NUMBER.unpack_from(self._window, at)[0]
+        if stored != number:
+            raise self._corruption(number, f"this should be page {number}, and says it is {stored}")
+        return at
+
+    def _move_window(self, number: int, size: int) -> None:
+        """Read from a page on, and further ahead the more of the last window was of use.
+
+        Each call gives up the interpreter lock, and getting it back can take longer than reading.
+        """
+        self._check_exists(number)
+        offset, end = number * self._page_size, len(self._seen) * self._page_size
+        is_near = 0 <= offset - self._window_offset <= len(self._window) + _NEAR_BYTES
+        ahead = min(2 * self._window_used, _PART_BYTES) if is_near else 0
+        if self.wait:
+            end = min(end, self.wait(min(offset + size, end)))
+        self._window = memoryview(
+            os.pread(self._descriptor, min(size + ahead, end - offset), offset)
+        )
+        self._window_offset, self._window_used = offset, 0
+        if len(self._window) < size:
+            self._check_exists((offset + size - 1) // self._page_size)
+            raise self._corruption(number, "the file is cut short while it is read")
+
+    def _check_exists(self, number: int) -> None:
+        last = self._meta.last_page
         if number > last:
             raise self._corruption(number, f"page {number} is in use, but the last one is {last}")
-        if offset + self._page_size > self._size:
+        if number >= len(self._seen):
             raise self._corruption(
                 number, f"the file is cut short: it ends at byte {self._size}, in or before a page"
             )
-        page = os.pread(self._descriptor, min(size, self._size - offset), offset)
-        (stored,) = _NUMBER.unpack_from(page)
-        if stored != number:
-            raise self._corruption(number, f"this should be page {number}, and says it is {stored}")
-        return page
 
-    def _page(self, number: int) -> tuple[int, int, bytes]:
-        """Kind, number of entries and content of a page of a tree."""
-        self._left -= 1
-        if self._left < 0:
-            raise self._corruption(number, "its pages refer to each other in a cycle")
-        page = self._read(number, self._page_size)
-        _, _, kind, lower, upper = _PAGE.unpack_from(page)
-        if not _HEAD <= lower <= upper <= len(page) or lower % 2 or kind not in (_BRANCH, _LEAF):
-            raise self._corruption(number, f"the head of page {number} is damaged")
-        return kind, (lower - _HEAD) // 2, page
+    def _claim(self, first: int, count: int) -> None:
+        """Account for pages that are in the file."""
+        if count == 1 and not self._seen[first]:
+            self._seen[first] = 1
+            return
+        twice = self._seen.find(1, first, first + count)
+        if twice >= 0:
+            raise self._corruption(twice, f"page {twice} is used twice, or both used and free")
+        self._seen[first : first + count] = b"\1" * count
 
-    def _nodes(self, number: int, page: bytes) -> list[int]:
-        """The offsets of the entries of a page."""
-        _, _, _, lower, upper = _PAGE.unpack_from(page)
-        nodes: list[int] = memoryview(page)[_HEAD:lower].cast("H").tolist()
-        if nodes and not (upper <= min(nodes) and max(nodes) + _NODE.size <= len(page)):
-            raise self._corruption(number, f"the pointers of page {number} are damaged")
-        return nodes
+    def _claim_free(self, number: int) -> None:
+        if number < len(self._seen):
+            self._claim(number, 1)
+        elif number > self._meta.last_page or number in self._unwritten:
+            raise self._corruption(self._meta.free.root, "its list of free pages is damaged")
+        else:
+            self._unwritten.add(number)
 
-    def _entry(self, number: int, page: bytes, node: int) -> tuple[int, bytes, bytes]:
-        """Flags, key and value of an entry of a leaf."""
-        length, flags, key_size = _NODE.unpack_from(page, node)
-        start = node + _NODE.size + key_size
-        end = start + (_NUMBER.size if flags == _BIG else _TREE.size if flags else length)
-        if flags not in (0, _BIG, _TABLE) or (flags and end > len(page)):
-            raise self._corruption(number, f"a record of page {number} is damaged")
-        if end > len(page):
-            raise self._corruption(number, f"a record of page {number} is longer than the page")
-        value = page[start:end]
-        if flags == _BIG:
-            value = self._big_value(_NUMBER.unpack(value)[0], length)
-        return flags, page[node + _NODE.size : start], value
-
-    def _big_value(self, first: int, length: int) -> bytes:
-        """A value that has pages of its own."""
-        # A corrupt length must not decide how much memory is taken.
-        page = self._read(first, _HEAD + (length if length <= _PART_BYTES else 0))
-        _, _, kind, low, high = _PAGE.unpack_from(page)
-        count = low | high << 16
-        if not kind & _OVERFLOW or count * self._page_size < _HEAD + length:
-            raise self._corruption(first, f"the head of page {first} is damaged")
-        end = first + count
-        if end * self._page_size > self._size or end > self._meta.last_page + 1:
-            raise self._corruption(first, f"the file is cut short: it ends at byte {self._size}")
-        if length <= _PART_BYTES:
-            return page[_HEAD:]
-        return os.pread(self._descriptor, length, first * self._page_size + _HEAD)
-
-
-def _tree_at(content: bytes, offset: int) -> _Tree:
-    entries, root = _TREE.unpack_from(content, offset)[-2:]
-    return _Tree(root, entries)
+    def _corruption(self, number: int, reason: str) -> StoreDamagedError:
+        offset = number * self._page_size if number <= self._meta.last_page else -1
+        return StoreDamagedError(self._file, offset, reason)

@@ -34,7 +34,7 @@ T = TypeVar("T")
 #: Bytes of records read in a step, unless one record is larger. Small enough to be still in the
 #: CPU's cache when they are joined.
 STEP_BYTES = 128 << 10
-#: Records looked up at once.
+#: Records looked up at once while their size is unknown.
 READ_TOGETHER = 64
 #: Steps whose rows are sorted together: about a millisecond.
 RUN_STEPS = 2
@@ -340,16 +340,19 @@ class RangeReader:
     def _records(self, ids: list[int]) -> Iterator[list[bytes]]:
         """Read records, STEP_BYTES at a time; yields at least once."""
         kvs: list[bytes] = []
-        start, left = 0, STEP_BYTES
+        start, left, together = 0, STEP_BYTES, READ_TOGETHER
         while start < len(ids):
-            asked = ids[start : start + READ_TOGETHER]
+            asked = ids[start : start + together]
             some = self._store.backend.get_some(asked, left)
             start += len(some)
             kvs += some
-            left -= sum(map(len, some))
+            size = sum(map(len, some))
+            left -= size
             if start < len(ids) and (left <= 0 or len(some) < len(asked)):
                 yield kvs
                 kvs, left = [], STEP_BYTES
+            # About as many as fill the step: each look-up takes a transaction.
+            together = max(left, 0) * len(some) // size + 1
         yield kvs
 
     def convert(

@@ -28,12 +28,14 @@ SUB_SHIFT: Final = 3
 #: Bytes of an id as an LMDB key; big endian, so that byte order is revision order.
 ID_BYTES: Final = 12
 
-#: Most bytes of a record before its value, apart from the key.
-HEAD_BYTES: Final = 64
-
 _VALUE_TAG: Final = 0x2A
 #: A key and value below this size make a record whose size is in `SMALL_VARINTS`.
 _SHORT: Final = (1 << 14) - 32
+
+
+def record_name(record_id: int) -> str:
+    """A record in messages: its revision, and its place in that."""
+    return f"record {record_id >> MAIN_SHIFT}.{(record_id & (1 << MAIN_SHIFT) - 1) >> SUB_SHIFT}"
 
 
 def are_fresh(ids: list[int]) -> bool:
@@ -134,14 +136,14 @@ def keys_of(records: list[bytes]) -> list[bytes]:
     ]
 
 
-def value_size(head: bytes) -> int:
-    """The length of a record's value, from the record or its first `HEAD_BYTES` + key's bytes."""
-    _, offset = read_varint(head, 1)
-    length, offset = read_varint(head, offset + 1)
+def value_size(framed: bytes) -> int:
+    """The length of a record's value, without parsing the rest."""
+    _, offset = read_varint(framed, 1)
+    length, offset = read_varint(framed, offset + 1)
     offset += length
-    while offset < len(head):
-        tag = head[offset]
-        number, offset = read_varint(head, offset + 1)
+    while offset < len(framed):
+        tag = framed[offset]
+        number, offset = read_varint(framed, offset + 1)
         if tag == _VALUE_TAG:
             return number
     return 0

@@ -1,20 +1,25 @@
-"""A checksum of the records that are in the file now, checked before the file is copied.
+"""A checksum of the records that are in the file now.
 
-The digest covers what compaction has removed too, so it cannot be computed anew. This one is a sum
-of the records' ids and CRCs: a commit adds what it writes and subtracts what it removes.
+The digest covers what compaction has removed too, so it cannot be computed anew. This one is a sum:
+a commit adds what it writes and subtracts what it removes. It has the ids of all records, so that
+none can go missing, and the CRCs of those that have no checksum of their own.
 """
 
-from collections import deque
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from struct import Struct
 from typing import NamedTuple
 
 from google_crc32c import value as crc32c
 
+from pykvd.store.mvcc.tables import DIGEST_KEY
+
 SEAL_KEY = b"seal"
+RECORDS_DIFFER = "stored records differ from their checksum"
 #: Records and bytes that are summed at once: a millisecond or two, and few reads of the disk.
 STEP_RECORDS = 2000
 STEP_BYTES = 256 << 10
+#: `Digest.encode` before the first record.
+NO_DIGEST = bytes(20)
 
 _FORMAT = Struct(">QQ")
 _MASK = (1 << 64) - 1
@@ -42,30 +47,19 @@ class Seal(NamedTuple):
         return seal if seal.records == records else None
 
     def changed(self, ids: Sequence[int], values: Iterable[bytes], sign: int = 1) -> "Seal":
-        """The seal with these records, or without them if `sign` is -1."""
+        """The seal with these ids and the CRCs of `values`, or without them if `sign` is -1."""
         added = sign * (sum(ids) + sum(map(crc32c, values)))
         return Seal(self.records + sign * len(ids), (self.total + added) & _MASK)
+
+    def plus(self, other: "Seal") -> "Seal":
+        """The seal with the records of another."""
+        return Seal(self.records + other.records, (self.total + other.total) & _MASK)
 
     def without(self, other: "Seal") -> "Seal":
         """The seal without the records of another."""
         return Seal(self.records - other.records, (self.total - other.total) & _MASK)
 
 
-def total(records: Iterable[tuple[int, bytes]]) -> Seal:
-    """The seal of all the records."""
-    return deque(sums(records), maxlen=1)[0]
-
-
-def sums(records: Iterable[tuple[int, bytes]]) -> Iterator[Seal]:
-    """Yield the running seal after each step; the last one covers all records."""
-    seal, size = Seal(), 0
-    ids: list[int] = []
-    values: list[bytes] = []
-    for record_id, value in records:
-        ids.append(record_id)
-        values.append(value)
-        size += len(value)
-        if size >= STEP_BYTES or len(ids) >= STEP_RECORDS:
-            seal, size, ids, values = seal.changed(ids, values), 0, [], []
-            yield seal
-    yield seal.changed(ids, values)
+def stored_seal(meta: Mapping[bytes, bytes], records: int) -> Seal | None:
+    """The seal in the table `meta` of a file with this many records; None if it has none."""
+    return Seal.decode(meta.get(SEAL_KEY, b""), records, meta.get(DIGEST_KEY) or NO_DIGEST)

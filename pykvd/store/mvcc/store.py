@@ -21,15 +21,15 @@ from typing import Protocol
 
 from pykvd.common.steps import ITEM_BYTES, STEP, Budget, Work
 from pykvd.pb.rpc_pb2 import RangeRequest
+from pykvd.store.mvcc.arriving import Arriving
 from pykvd.store.mvcc.backend import Backend
 from pykvd.store.mvcc.environment import data_file
 from pykvd.store.mvcc.errors import CompactedError, FutureRevisionError
 from pykvd.store.mvcc.index import Index, ids_of
 from pykvd.store.mvcc.key_runs import KeyRuns
-from pykvd.store.mvcc.loading import Loaded, Seen
+from pykvd.store.mvcc.loading import Loaded
 from pykvd.store.mvcc.ranges import RangeReader, Steps, has_filters
 from pykvd.store.mvcc.record import (
-    HEAD_BYTES,
     LEASED,
     MAIN_SHIFT,
     TOMBSTONE,
@@ -38,13 +38,12 @@ from pykvd.store.mvcc.record import (
     keys_of,
     value_size,
 )
-from pykvd.store.mvcc.tables import META_TABLE
+from pykvd.store.mvcc.tables import COMPACT_KEY, META_TABLE
 
 #: A Range is answered at once if its records take no more than this many steps to copy.
 BRIEF_STEPS = 4
 #: Records that a sweep removes in a step, if keys have many versions.
 SWEPT_TOGETHER = 5000
-COMPACT_KEY = b"compact_revision"
 
 
 class Event:
@@ -140,36 +139,46 @@ class Store:
         #: Records that compactions removed.
         self.compacted_records = 0
 
-    def load(self, wanted: Callable[[bytes], bool] | None = None, seen: Seen | None = None) -> None:
-        """Rebuild the index from the backend's committed records; `seen` gets all of them.
+    def load(self, wanted: Callable[[bytes], bool] | None = None) -> None:
+        """Rebuild the index from the backend's committed records.
 
         With `wanted` it has only the keys for which that returns True, and those with a lease. That
         takes little memory and is enough for changing these keys.
         """
         loaded = Loaded()
-        loaded.read(data_file(self.backend.environment.path), wanted, seen)
-        self._adopt(loaded)
+        loaded.read(data_file(self.backend.environment.path), wanted)
+        self.adopt(loaded)
 
     async def install(
         self,
         file: Path,
         meta: Mapping[tuple[str, bytes], bytes | None],
         installed: Callable[[int], None],
+        arriving: Arriving | None = None,
     ) -> None:
         """Switch to another data file, as `Backend.install`; `installed` gets the old revision.
 
-        Its index is built on the backend's thread, while the old state can still be read.
+        Its index is built while the old state can still be read: on the backend's thread, unless
+        `arriving` has done that.
         """
-        loaded = Loaded()
+        loaded = [Loaded()]
+
+        def prepare(path: Path) -> None:
+            early = arriving.result() if arriving and arriving.file == path else None
+            if early is None:
+                loaded[0].read(path)
+            else:
+                loaded[0] = early
 
         def switched() -> None:
             before = self.revision
-            self._adopt(loaded)
+            self.adopt(loaded[0])
             installed(before)
 
-        await self.backend.install(file, switched, meta, loaded.read)
+        await self.backend.install(file, switched, meta, prepare)
 
-    def _adopt(self, loaded: Loaded) -> None:
+    def adopt(self, loaded: Loaded) -> None:
+        """Use what was read from the backend's file."""
         self.index, self.lease_of = loaded.index, loaded.lease_of
         self.key_runs = KeyRuns()
         for key, value in self.backend.table(META_TABLE):
@@ -202,7 +211,7 @@ class Store:
         if entry is None:
             return 0
         record_id = entry if isinstance(entry, int) else entry[0]
-        return len(key) + value_size(self.backend.head(record_id, len(key) + HEAD_BYTES))
+        return len(key) + value_size(self.backend.get(record_id))
 
     def get_at(self, key: bytes, revision: int) -> bytes | None:
         """The framed KeyValue of a key as of a revision; None also if it was compacted."""

@@ -1,39 +1,85 @@
-"""The seal of leases, users and roles: a checksum like that of the records (`seal.py`).
+"""The checksums of the small tables: sums over their entries, which each commit updates.
 
-It is stored with the applied index, so that it is void once a program without seals has run.
+From format 3 on each table has one (`Checksums`). Older formats have one for leases, users and
+roles together. That is stored with the applied index, so that it is void once a program without
+seals has run.
 """
 
-from __future__ import annotations
+from collections.abc import Iterable, Mapping
+from struct import Struct
+from typing import NamedTuple
 
-from typing import TYPE_CHECKING
-
+from google_crc32c import extend
 from google_crc32c import value as crc32c
 
-from pykvd.store.mvcc.seal import Seal, total
+from pykvd.store.mvcc.record import ID_BYTES
+from pykvd.store.mvcc.seal import Seal
 from pykvd.store.mvcc.tables import (
     APPLIED_KEY,
     AUTH_TABLE,
     LEASE_TABLE,
     META_TABLE,
     ROLE_TABLE,
+    SMALL_TABLES,
     USER_TABLE,
 )
 
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Iterator, Mapping
-
-    import lmdb
-
+#: Table `meta`, formats 1 and 2.
 TABLE_SEAL_KEY = b"table_seal"
 SEALED_TABLES = (LEASE_TABLE, AUTH_TABLE, USER_TABLE, ROLE_TABLE)
 TABLES_DIFFER = "stored leases, users or roles differ from their checksum"
+#: Table `meta`, from format 3 on.
+CHECKSUMS_KEY = b"checksums"
+
+_CHECKSUMS = Struct(f">{ID_BYTES}s{len(SMALL_TABLES)}QI")
+_MASK = (1 << 64) - 1
+
+Entries = Iterable[tuple[bytes, bytes]]
 
 
-def sealed_entries(
-    read: Callable[[str], Iterable[tuple[bytes, bytes]]],
-) -> Iterator[tuple[int, bytes]]:
-    """The entries of the sealed tables, which `read` gives by name, as ids and values."""
-    return ((_id(table, key), value) for table in SEALED_TABLES for key, value in read(table))
+class Checksums(NamedTuple):
+    """The entry `CHECKSUMS_KEY`; it has a CRC of its own, and is in no sum."""
+
+    checked_from: int
+    """Records from this id on are stored with a checksum each."""
+    sums: dict[str, int]
+    """By table."""
+
+    def encode(self) -> bytes:
+        """Encode for the table `meta`."""
+        sums = (self.sums[table] & _MASK for table in SMALL_TABLES)
+        body = _CHECKSUMS.pack(self.checked_from.to_bytes(ID_BYTES), *sums, 0)[:-4]
+        return body + int.to_bytes(crc32c(body), 4)
+
+    @classmethod
+    def decode(cls, data: bytes) -> "Checksums | None":
+        """Read back what `encode` wrote; None if it has changed."""
+        if len(data) != _CHECKSUMS.size:
+            return None
+        first, *sums, crc = _CHECKSUMS.unpack(data)
+        if crc != crc32c(data[:-4]):
+            return None
+        return cls(int.from_bytes(first), dict(zip(SMALL_TABLES, sums, strict=True)))
+
+
+def table_sum(table: str, entries: Entries) -> int:
+    """What these entries add to the checksum of their table."""
+    own = CHECKSUMS_KEY if table == META_TABLE else None
+    return sum(len(key) << 32 | extend(crc32c(key), value) for key, value in entries if key != own)
+
+
+def table_differs(table: str) -> str:
+    """The text for a table that does not match its checksum."""
+    return f"its table {table} differs from its checksum"
+
+
+def resealed(seal: Seal, table: str, entries: Entries, sign: int = 1) -> Seal:
+    """The seal of formats 1 and 2 with these entries, or without them if `sign` is -1."""
+    if table not in SEALED_TABLES:
+        return seal
+    pairs = list(entries)
+    ids = [crc32c(table.encode() + key) for key, _ in pairs]
+    return seal.changed(ids, (value for _, value in pairs), sign)
 
 
 def stored_table_seal(meta: Mapping[bytes, bytes], entries: int) -> Seal | None:
@@ -41,36 +87,34 @@ def stored_table_seal(meta: Mapping[bytes, bytes], entries: int) -> Seal | None:
     return Seal.decode(meta.get(TABLE_SEAL_KEY, b""), entries, meta.get(APPLIED_KEY, b""))
 
 
-def write_entries(
-    txn: lmdb.Transaction[bytes],
-    tables: Mapping[str, lmdb._Database],
-    entries: Mapping[tuple[str, bytes], bytes | None],
-) -> None:
-    """Put or delete table entries and update the seal; a deleted seal is recomputed."""
-    meta = tables[META_TABLE]
-    seal = None
-    if (META_TABLE, TABLE_SEAL_KEY) not in entries:
-        known = {key: txn.get(key, db=meta) or b"" for key in (TABLE_SEAL_KEY, APPLIED_KEY)}
-        count = sum(txn.stat(tables[table])["entries"] for table in SEALED_TABLES)
-        seal = stored_table_seal(known, count)
-    for (table, key), value in entries.items():
-        if seal is not None and table in SEALED_TABLES:
-            if (old := txn.get(key, db=tables[table])) is not None:
-                seal = seal.changed([_id(table, key)], [old], -1)
-            if value is not None:
-                seal = seal.changed([_id(table, key)], [value])
-        if value is None:
-            txn.delete(key, db=tables[table])
+class TableCheck:
+    """Compares the small tables of a file, given in parts, with the checksums in its `meta`."""
+
+    def __init__(self, meta: Mapping[bytes, bytes]) -> None:
+        self._meta = meta
+        self._sums = dict.fromkeys(SMALL_TABLES, 0)
+        self._seal = Seal()
+
+    def add(self, table: str, entries: Entries) -> None:
+        """Add some entries of a table, `meta` too."""
+        if CHECKSUMS_KEY in self._meta:
+            self._sums[table] += table_sum(table, entries)
         else:
-            txn.put(key, value, db=tables[table])
-    if seal is None:
-        seal = total(sealed_entries(lambda table: txn.cursor(tables[table])))
-    if seal.records:
-        txn.put(TABLE_SEAL_KEY, seal.encode(txn.get(APPLIED_KEY, db=meta) or b""), db=meta)
-    else:
-        txn.delete(TABLE_SEAL_KEY, db=meta)
+            self._seal = resealed(self._seal, table, entries)
 
+    def differing(self) -> list[str]:
+        """The tables that have changed; all that share a checksum, if one of them has."""
+        if CHECKSUMS_KEY not in self._meta:
+            written = stored_table_seal(self._meta, self._seal.records)
+            return [] if written in (None, self._seal) else list(SEALED_TABLES)
+        stored = Checksums.decode(self._meta[CHECKSUMS_KEY])
+        if stored is None:
+            return [META_TABLE]
+        return [table for table, found in self._sums.items() if found & _MASK != stored.sums[table]]
 
-def _id(table: str, key: bytes) -> int:
-    checksum: int = crc32c(table.encode() + key)
-    return checksum
+    def difference(self) -> str:
+        """What is wrong with the tables; empty if nothing is."""
+        tables = self.differing()
+        if not tables:
+            return ""
+        return table_differs(tables[0]) if CHECKSUMS_KEY in self._meta else TABLES_DIFFER

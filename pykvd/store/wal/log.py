@@ -21,6 +21,7 @@ Not safe for use by several threads at once; see `writer.WalWriter`.
 from __future__ import annotations
 
 import errno
+import fnmatch
 import secrets
 from contextlib import suppress
 from dataclasses import dataclass
@@ -74,6 +75,8 @@ BUFFERS_MAX = 1024
 
 SUFFIX = ".wal"
 TEMPORARY_SUFFIX = ".tmp"
+#: A segment's name without its suffix, as a shell pattern: its sequence and its first index.
+_STEM = "-".join(["[0-9a-f]" * 16] * 2)
 
 _NO_SPACE = {errno.ENOSPC, errno.EDQUOT, errno.EFBIG}
 
@@ -472,12 +475,16 @@ class Wal:
         self._synced = self._offset
 
 
+def segment_paths(directory: Path) -> list[Path]:
+    """The segments in a directory, oldest first, without other programs' files."""
+    return [directory / name for name in _segment_names(directory, OsFileSystem())]
+
+
 def _segment_names(directory: Path, files: FileSystem) -> list[str]:
     """Names of the segments, oldest first: the names sort by sequence."""
-    return sorted(name for name in files.list_dir(directory) if name.endswith(SUFFIX))
+    return sorted(fnmatch.filter(files.list_dir(directory), _STEM + SUFFIX))
 
 
 def _remove_temporaries(directory: Path, files: FileSystem) -> None:
-    for name in files.list_dir(directory):
-        if name.endswith(TEMPORARY_SUFFIX):
-            files.unlink(directory / name)
+    for name in fnmatch.filter(files.list_dir(directory), _STEM + TEMPORARY_SUFFIX):
+        files.unlink(directory / name)

@@ -11,7 +11,7 @@ from typing import Self
 import pytest
 
 from pykvd.pb import rpc_pb2 as rpc
-from tests.harness import Client, Failure, free_port
+from tests.harness import Client, Failure, free_port, stray
 from tests.harness.methods import DEFRAGMENT, HASH, PUT
 from tests.harness.wait import wait_until
 
@@ -49,6 +49,7 @@ class Started:
         self.client.close()
         self.process.kill()
         self.process.wait()
+        stray.check_output(self.log)
 
     @property
     def log(self) -> str:

@@ -270,9 +270,8 @@ async def test_others_are_answered_while_a_long_range_is_read(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, options: dict[str, Any]
 ) -> None:
     """Server and clients share this loop: what is asked later is answered before."""
-    monkeypatch.setattr(
-        read_scheduler, "SLICE_S", 0.001
-    )  # so that a fast machine needs several, too
+    # So that a fast machine needs several slices, too.
+    monkeypatch.setattr(read_scheduler, "READ_SLICE_S", 0.001)
     async with serving(tmp_path) as client:
         await fill(client)
         whole = rpc.RequestOp(request_range=rpc.RangeRequest(**ALL, **options))

@@ -140,7 +140,7 @@ async def test_a_snapshot_given_up_leaves_nothing_behind(tmp_path: Path) -> None
 async def test_a_start_removes_what_was_left_of_a_received_snapshot(tmp_path: Path) -> None:
     incoming = tmp_path / "member" / "incoming"
     incoming.mkdir(parents=True)
-    (incoming / "0a.snapshot.part").write_bytes(b"the beginning")
+    (incoming / f"{'0a' * 16}.snapshot.part").write_bytes(b"the beginning")
     async with serving(tmp_path) as client:
         await client.put(b"k")
         assert list(incoming.iterdir()) == []

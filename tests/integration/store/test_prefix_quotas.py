@@ -3,6 +3,8 @@
 import asyncio
 import json
 import urllib.request
+from collections import Counter
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 
 import pytest
@@ -128,6 +130,39 @@ def test_writes_of_the_v2_api(server, client):
     assert client.quotas.list()[0].used_bytes == 0
 
 
+def v2(server, method, path, form=""):
+    request = urllib.request.Request(f"{server.url}/v2/keys/{path}", form.encode(), method=method)
+    try:
+        answer = urllib.request.urlopen(request)
+    except urllib.error.HTTPError as error:
+        answer = error
+    with answer:
+        return json.load(answer)
+
+
+def test_v2_keys_shrink_expire_and_are_deleted_at_a_full_quota():
+    with running(PYKVD, ["--enable-v2"]) as server:
+        for name in ("junk", "leader"):
+            v2(server, "PUT", name, "value=long")
+        ctl(server, "quota", "set", "/", "--keys=1", "--bytes=1")
+        assert "space exceeded" in v2(server, "PUT", "junk", "value=longer")["cause"]
+        assert v2(server, "PUT", "leader", "value=n1&ttl=1")["action"] == "set"
+        assert v2(server, "DELETE", "junk")["action"] == "delete"
+        wait_until(lambda: "node" not in v2(server, "GET", "leader"), "the expiry")
+        assert '"/" is full' in ctl(server, "doctor", "--dial-timeout=20s")[1]
+
+
+def test_a_full_v2_tenant_fails_alone():
+    with running(PYKVD, ["--enable-v2"]) as server, ThreadPoolExecutor(12) as pool:
+        ctl(server, "quota", "set", "/_etcd/v2/keys/a/", "--keys=3")
+        for tenant in "ab":
+            v2(server, "PUT", tenant, "dir=true")
+        paths = [f"{'ab'[number % 2]}/{number}" for number in range(120)]
+        answers = pool.map(lambda path: v2(server, "PUT", path, "value=x"), paths)
+        written = Counter(each["node"]["key"][1] for each in answers if "node" in each)
+        assert written == {"a": 3, "b": 60}
+
+
 def test_a_tenant_sees_the_quotas_over_its_keys(server, client):
     for prefix in ("/t/", "/t/a/", "/t/a/x/", "/t/b/"):
         client.quotas.set(prefix, max_keys=1)
@@ -199,8 +234,8 @@ def test_a_backup_has_the_quotas_of_its_moment(server, client, place, tmp_path):
     client.quotas.set("a", max_keys=1)
     client.quotas.delete("b")
     last = client.put("c", "v").revision
-    lines = lambda: Archive.open(str(place)).catalog().lines  # noqa: E731
-    wait_until(lambda: any(line.newest.last >= last for line in lines()), "the archive")
+    histories = lambda: Archive.open(str(place)).catalog().histories  # noqa: E731
+    wait_until(lambda: any(history.newest.last >= last for history in histories()), "the archive")
     restore = "backup", "restore", place, "--revision", moment
     with restored(server, tmp_path, *restore) as other:
         assert other.quotas.list() == then

@@ -8,10 +8,9 @@ import grpc.aio
 import pytest
 
 from pykvd.cluster.maintenance import space
-from pykvd.cluster.maintenance.space import SpaceKeeper
-from pykvd.cluster.node.space_quota import SpaceQuota
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.server.member import Server
+from pykvd.server.wiring import make_quota, make_space_keeper
 from pykvd.store.mvcc.backend import Backend
 from tests.harness import methods
 from tests.integration.store.serving import (
@@ -114,8 +113,10 @@ async def test_an_alarm_that_a_client_raised_stays(tmp_path: Path) -> None:
     async with Server(config(tmp_path)) as server, connected(server) as client:
         node = server._node
         assert node
-        await client.alarm(rpc.AlarmRequest.ACTIVATE, rpc.NOSPACE, node.member_id)
-        keeper = SpaceKeeper(node, SpaceQuota(node, QUOTA), auto_disarm=True, defragments=True)
+        await client.alarm(rpc.AlarmRequest.ACTIVATE, rpc.NOSPACE, node.local.member_id)
+        keeper = make_space_keeper(
+            node, make_quota(node, QUOTA), auto_disarm=True, defragments=True
+        )
         await keeper.look()
         assert await client.alarm(rpc.AlarmRequest.GET) == [rpc.NOSPACE]
 

@@ -150,11 +150,31 @@ def test_the_log_of_another_cluster_is_refused(data: Path, tmp_path: Path) -> No
 
 
 def test_copies_that_an_earlier_life_left_are_removed(data: Path) -> None:
-    left = data / "member" / "snapshot-x1"
+    left = data / "member" / "snapshot-x1y2z3_4.pykvd-tmp"
     (left / "copy").mkdir(parents=True)
     (left / "copy" / "data.mdb").write_bytes(bytes(10_000))
     closed(opened(data))
     assert not left.exists()
+
+
+@pytest.mark.parametrize(
+    "name",
+    [
+        "snapshot-20260131/kept",
+        "snapshot-before-upgrade.db",
+        "db/1.bak/data.mdb",
+        "db/lost+found/kept",
+        "db/notes.tmp",
+        "wal/upload.tmp",
+        "wal/other.wal",
+    ],
+)
+def test_files_of_others_stay(data: Path, name: str) -> None:
+    foreign = data / "member" / name
+    foreign.parent.mkdir(exist_ok=True)
+    foreign.write_text("text")
+    closed(opened(data))
+    assert foreign.read_text() == "text"
 
 
 def zeroed(data: Path, size: int) -> None:

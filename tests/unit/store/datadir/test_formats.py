@@ -10,10 +10,11 @@ import pytest
 
 from pykvd import backup
 from pykvd.common.formats import NewerFormatError
-from pykvd.server.offline.directory import stopped_member
-from pykvd.server.offline.findings import Severity
-from pykvd.server.offline.restore import RestoreError, Target, restore, snapshot_status
-from pykvd.server.offline.verify import verify
+from pykvd.common.levels import HIGHEST
+from pykvd.offline.directory import stopped_member
+from pykvd.offline.findings import Severity
+from pykvd.offline.restore import RestoreError, Target, restore, snapshot_status
+from pykvd.offline.verify import verify
 from pykvd.store.apply.commands import BatchId, decode_commands, encode_batch
 from pykvd.store.archive import ArchiveError
 from pykvd.store.mvcc.environment import Environment
@@ -24,7 +25,8 @@ from tests.unit.store.datadir.test_directory import closed, contents, opened
 if TYPE_CHECKING:
     from pathlib import Path
 
-WORDS = r"was written by a newer pykvd, version 3"
+NEXT = HIGHEST + 1
+WORDS = rf"was written by a newer pykvd, version {NEXT}"
 
 
 def written(encoder: FrameEncoder, kind: int, payload: bytes) -> bytes:
@@ -50,7 +52,7 @@ def with_head(data: Path) -> None:
     out: list[bytes] = []
     FrameEncoder.start(SegmentHead(1, 2, 0), 0, out)
     head = b"".join(out)[HEADER_BYTES:]
-    changed = head[:8] + struct.pack("<I", 3) + head[12:] + b"more"
+    changed = head[:8] + struct.pack("<I", NEXT) + head[12:] + b"more"
     name = f"{1:016x}-{2:016x}.wal"
     segment.with_name(name).write_bytes(written(FrameEncoder(0, 0), RecordKind.HEAD, changed))
 
@@ -58,7 +60,7 @@ def with_head(data: Path) -> None:
 def with_number(data: Path) -> None:
     """Give the store the next number."""
     environment = Environment(data / "member" / "db" / "1", sync=False)
-    environment.write([], [], {("meta", b"format"): b"3"})
+    environment.write([], [], {("meta", b"format"): b"%d" % NEXT})
     environment.close()
 
 
@@ -110,7 +112,7 @@ def test_a_snapshot_of_a_newer_version_is_no_damage(tmp_path: Path) -> None:
     closed(opened(tmp_path / "data"))
     store = tmp_path / "data" / "member" / "db" / "1"
     environment = Environment(store, sync=False)
-    environment.write([], [], {("meta", b"snapshot_format"): b"3"})
+    environment.write([], [], {("meta", b"snapshot_format"): b"%d" % NEXT})
     environment.close()
     with pytest.raises(RestoreError, match=WORDS):
         snapshot_status(store / "data.mdb")

@@ -10,10 +10,10 @@ from typing import TYPE_CHECKING
 
 import pytest
 
+from pykvd.offline.directory import stopped_member
+from pykvd.offline.restore import Target, restore, snapshot_status
+from pykvd.offline.verify import verify
 from pykvd.pb.auth_pb2 import Role, User
-from pykvd.server.offline.directory import stopped_member
-from pykvd.server.offline.restore import Target, restore, snapshot_status
-from pykvd.server.offline.verify import verify
 from pykvd.store.auth.store import entry_key
 from pykvd.store.membership import Member
 from pykvd.store.mvcc.hash import hash_kv

@@ -8,6 +8,7 @@ import os
 import shutil
 from pathlib import Path
 from typing import TYPE_CHECKING
+from unittest.mock import ANY
 
 import pytest
 
@@ -49,7 +50,7 @@ def test_no_commit_begins_while_the_file_is_replaced(disk: Disk) -> None:
 
     disk.run(install())
     assert disk.backend.idle
-    assert disk.backend.table("meta") == [(b"applied", b"new")]
+    assert disk.backend.table("meta") == [(b"applied", b"new"), (b"seal", ANY)]
     assert since(disk.backend, 0, 10) == [(1 << 40, b"theirs")]
 
 
@@ -60,7 +61,7 @@ def test_a_commit_under_way_ends_before_the_file_is_replaced(disk: Disk) -> None
     disk.backend.commit()
     disk.run(disk.backend.install(file, lambda: None))
     disk.settle()
-    assert disk.backend.table("meta") == [(b"applied", b"new")]
+    assert disk.backend.table("meta") == [(b"applied", b"new"), (b"seal", ANY)]
     assert not disk.failures
 
 

@@ -9,8 +9,8 @@ from google_crc32c import value as crc32c
 
 from pykvd.common.version import build
 from pykvd.pb.rpc_pb2 import RangeRequest
+from pykvd.store.mvcc.checking import check_file
 from pykvd.store.mvcc.record import keys_of
-from pykvd.store.mvcc.seal import total
 from pykvd.store.mvcc.store import Event
 from tests.harness.steps import count_steps
 from tests.unit.store.mvcc.disk import Disk
@@ -88,5 +88,5 @@ def test_many_keys_are_deleted_and_committed_in_bulk(pair: tuple[Disk, Disk]) ->
     assert count_steps(jobs[0]) < len(keys) / 2
     stored = list(disk.backend.scan(0, (1 << 96) - 1))
     assert keys_of([framed for _, framed in stored[-len(keys) :]]) == keys
-    assert disk.backend._seal == total(stored)
+    check_file(disk.backend.environment.path / "data.mdb")
     assert disk.backend.digest.newest.crc == crc32c(b"".join(framed for _, framed in stored))

@@ -3,6 +3,7 @@
 import random
 import shutil
 from pathlib import Path
+from unittest.mock import ANY
 
 import lmdb
 import pytest
@@ -31,7 +32,7 @@ def test_opening_again_finds_what_was_written(tmp_path: Path) -> None:
         environment.close()
     environment = Environment.open_latest(tmp_path)
     assert [number for number, _ in environment.scan(0, 100)] == [1, 2, 3]
-    assert environment.table("meta") == [(b"mark", b"3")]
+    assert environment.table("meta") == [(b"mark", b"3"), (b"seal", ANY)]
     environment.close()
 
 
@@ -107,7 +108,7 @@ def test_removals_and_records_of_one_batch(tmp_path: Path) -> None:
     environment = Environment.open_latest(tmp_path)
     write_one(environment, 5)
     environment.write([(6, b"a"), (7, b"b")], [6], {})
-    assert list(environment.existing([7, 6, 5])) == [(7, b"b"), (5, b"value 5")]
+    assert list(environment.scan(0, 9)) == [(5, b"value 5"), (7, b"b")]
     environment.close()
 
 

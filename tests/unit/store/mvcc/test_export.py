@@ -2,12 +2,20 @@
 
 import asyncio
 import os
+import re
 from collections.abc import Iterator
+from contextlib import closing
+from pathlib import Path
 
+import lmdb
 import pytest
 
 import pykvd.store.mvcc.export as export_module
-from pykvd.store.mvcc.export import ExportEndedError
+from pykvd.store.datadir.storage import open_storage
+from pykvd.store.mvcc.checking import check_file
+from pykvd.store.mvcc.environment import Environment
+from pykvd.store.mvcc.errors import StoreDamagedError
+from pykvd.store.mvcc.export import ExportEndedError, Pipe
 from tests.harness.wait import wait_until
 from tests.unit.store.mvcc.disk import Disk
 
@@ -114,3 +122,62 @@ def test_one_that_is_cancelled_before_it_begins_holds_nothing(disk: Disk) -> Non
         assert not disk.backend._exports
 
     disk.run(cancel())
+
+
+def writing(content: bytes, error: Exception | None) -> Pipe:
+    def produce() -> Iterator[bytes]:
+        yield content
+        if error:
+            raise error
+
+    return Pipe(produce(), 9, lambda cause: OSError(f"failed: {cause}"))
+
+
+@pytest.mark.parametrize(
+    ("content", "error"),
+    [
+        (b"", OSError(5, "Input/output error")),
+        (b"all pages", lmdb.IncompatibleError("the root is not where the first page says")),
+        (b"too few", None),
+        (b"too many pages", None),
+    ],
+)
+def test_the_end_of_a_failed_copy_is_never_read(content: bytes, error: Exception | None) -> None:
+    with writing(b"all pages", None) as pipe:
+        assert [pipe.read(5), pipe.read(5), pipe.read(5)] == [b"all p", b"ages", b""]
+    with writing(content, error) as pipe, pytest.raises(OSError, match="failed") as raised:
+        pipe.read(9)
+    assert str(raised.value) == f"failed: {error}"
+
+
+def test_a_changed_page_counter_fails_the_copy(tmp_path: Path) -> None:
+    environment = Environment(tmp_path, sync=False)
+    environment.write([(number, bytes(1000)) for number in range(1, 30)], [], {})
+    environment.close()
+    file = tmp_path / "data.mdb"
+    content = bytearray(file.read_bytes())
+    for table in re.finditer(b"\x02\x00\x02\x00kv", content):
+        content[table.end() + 16] ^= 2  # its leaves
+    file.write_bytes(content)
+    with pytest.raises(StoreDamagedError, match="leaf pages"):
+        check_file(file)
+    with closing(Environment(tmp_path)) as environment, closing(environment.export()) as copy:
+        reasons = []
+        environment.contents.on_damage = reasons.append
+        with pytest.raises(ExportEndedError, match="is corrupt"):
+            copy.open().read()
+    assert reasons
+
+
+@pytest.mark.parametrize(
+    ("name", "value", "fault"),
+    [
+        ("__version__", "1.8.1", "lmdb 1.8.1 is too old"),
+        ("version", lambda subpatch: (0, 9, 24, 0), "without py-lmdb's patches"),
+    ],
+)
+def test_an_lmdb_that_cannot_export_is_refused(tmp_path, monkeypatch, name, value, fault) -> None:
+    monkeypatch.setattr(lmdb, name, value)
+    with pytest.raises(OSError, match=f"{fault}.*pip install"):
+        open_storage(tmp_path, None, bootstrap=None, sync=False, post=print, on_failure=print)
+    assert not list(tmp_path.iterdir())

@@ -7,9 +7,7 @@ import threading
 import tracemalloc
 from itertools import pairwise
 from pathlib import Path
-from types import SimpleNamespace
 
-import lmdb
 import pytest
 
 from pykvd.store.datadir import compaction_hashes, sweeper
@@ -46,8 +44,8 @@ async def compact(disk):
 
 
 async def back_up(disk):
-    async with disk.backend.export():
-        pass
+    async with disk.backend.export() as whole:
+        whole.open().read()
 
 
 def reads_ahead(disk):
@@ -61,11 +59,9 @@ def reads_ahead(disk):
 @pytest.mark.parametrize(
     ("work", "owner", "name"),
     [
-        (back_up, export.Export, "records"),
         (compact, Environment, "scan"),
         (lambda disk: disk.backend.hash_revision(9, -1), Environment, "scan"),
         (lambda disk: disk.backend.hash(), Environment, "everything"),
-        (lambda disk: disk.backend.defragment(), environment, "fsync_directory"),
     ],
 )
 def test_the_file_is_read_ahead_only_during_scans(disk, monkeypatch, work, owner, name):
@@ -77,11 +73,12 @@ def test_the_file_is_read_ahead_only_during_scans(disk, monkeypatch, work, owner
     assert not reads_ahead(disk)
 
 
-def test_the_check_before_a_copy_reads_little_in_one_step(disk, monkeypatch):
-    steps, sleep = [], asyncio.sleep
-    monkeypatch.setattr(asyncio, "sleep", lambda delay: steps.append(delay) or sleep(delay))
+def test_a_copy_reads_the_file_once_and_little_at_a_time(disk, monkeypatch):
+    sizes, pread = [], os.pread
+    monkeypatch.setattr(os, "pread", lambda *given: sizes.append(given[1]) or pread(*given))
     disk.run(back_up(disk))
-    assert 2 * KEYS * VALUE_BYTES / len(steps) < 300_000
+    assert 2 * KEYS * VALUE_BYTES < sum(sizes) < 1.15 * disk.backend.size_in_use
+    assert max(sizes) < 300_000
 
 
 def test_a_compaction_pauses_by_records_whatever_their_size(disk, monkeypatch):
@@ -95,9 +92,9 @@ def test_a_compaction_pauses_by_records_whatever_their_size(disk, monkeypatch):
 def test_a_sweep_waits_for_its_removals_to_be_committed(disk, monkeypatch):
     removed, write = [], Environment.write
 
-    def counting(self, records, deleted, meta):
+    def counting(self, records, deleted, *more):
         removed.append(len(deleted))
-        write(self, records, deleted, meta)
+        write(self, records, deleted, *more)
 
     monkeypatch.setattr(sweeper, "PENDING_REMOVALS_MAX", BATCH)
     monkeypatch.setattr(Environment, "write", counting)
@@ -120,17 +117,16 @@ def test_a_commit_does_not_hold_all_removed_values_in_memory(disk):
 
 
 def test_a_start_holds_few_large_values_in_memory(disk):
-    sizes = []
-    disk.store.load(seen=lambda _, records: sizes.append(sum(map(len, records))))
+    sizes = [sum(map(len, records)) for _, records in disk.backend.environment.slices(1000)]
     assert sum(sizes) > 2 * KEYS * VALUE_BYTES
     assert max(sizes) < 600_000
 
 
-def test_a_start_reads_each_large_value_with_one_call(disk, monkeypatch):
+def test_a_start_reads_many_large_values_with_one_call(disk, monkeypatch):
     reads, pread = [], os.pread
     monkeypatch.setattr(os, "pread", lambda *given: reads.append(given) or pread(*given))
     disk.store.load()
-    assert 2 * KEYS < len(reads) < 2 * KEYS + 30
+    assert len(reads) < 2 * KEYS / 8
 
 
 @pytest.fixture
@@ -195,14 +191,5 @@ def test_a_copy_that_fails_half_way_leaves_the_old_file_and_no_thread(disk, monk
     with pytest.raises(OSError, match="No space"):
         disk.run(disk.backend.defragment())
     assert [each.name for each in disk.directory.iterdir()] == ["1"]
-    assert not [each for each in threading.enumerate() if each.name.startswith("pykvd-copy")]
+    assert not [each for each in threading.enumerate() if each.name.startswith("pykvd-export")]
     assert disk.store.get(b"0")
-
-
-def test_an_error_of_lmdb_after_the_last_byte_fails_the_copy(tmp_path):
-    def copyfd(descriptor, compact):
-        os.write(descriptor, b"all pages")
-        raise lmdb.IncompatibleError("the root is not where the first page says")
-
-    with pytest.raises(lmdb.IncompatibleError):
-        export.copy_file(SimpleNamespace(copyfd=copyfd), tmp_path / "data.mdb")

@@ -27,7 +27,7 @@ def test_index_and_leases_come_back(
     disk: Disk, monkeypatch: pytest.MonkeyPatch, together: int
 ) -> None:
     """Keys of all sizes: new, changed, leased, deleted, made again; in slices of any length."""
-    monkeypatch.setattr(module, "LOADED_TOGETHER", together)
+    monkeypatch.setattr(module, "CHECKED_TOGETHER", together)
     store = disk.store
     keys = [b"%d-" % size + b"k" * size for size in (0, 1, 110, 125, 126, 130, 16_400)]
     for size in (0, 100, 127, 20_000):

@@ -6,15 +6,14 @@ import random
 import subprocess
 import sys
 from typing import TYPE_CHECKING
-from unittest.mock import ANY
 
 import pytest
 
+from pykvd.store.mvcc.checking import check_file, read_records
 from pykvd.store.mvcc.environment import Environment
 from pykvd.store.mvcc.errors import StoreDamagedError
-from pykvd.store.mvcc.pages import _usual_by_byte as usual_compiled
-from pykvd.store.mvcc.pages import _usual_by_struct as usual
-from pykvd.store.mvcc.pages import check_pages, check_tables, read_records
+from pykvd.store.mvcc.page_format import usual_by_byte as usual_compiled
+from pykvd.store.mvcc.page_format import usual_by_struct as usual
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -55,7 +54,7 @@ def file(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 
 def test_a_sound_file_passes(file: Path) -> None:
-    check_pages(file)
+    check_file(file)
 
 
 def test_a_file_that_was_cut_short_is_told(file: Path, tmp_path: Path) -> None:
@@ -64,7 +63,7 @@ def test_a_file_that_was_cut_short_is_told(file: Path, tmp_path: Path) -> None:
     for size in (0, 10, 200, PAGE, 2 * PAGE, len(content) // 2, len(content) // 2 + 100):
         cut.write_bytes(content[:size])
         with pytest.raises(StoreDamagedError, match=r"cut short|not the head of an LMDB file"):
-            check_pages(cut)
+            check_file(cut)
 
 
 def test_no_flipped_bit_that_passes_ends_a_reader(file: Path, tmp_path: Path) -> None:
@@ -80,7 +79,7 @@ def test_no_flipped_bit_that_passes_ends_a_reader(file: Path, tmp_path: Path) ->
         copy = tmp_path / f"{number}.mdb"
         copy.write_bytes(damaged)
         try:
-            check_pages(copy)
+            check_file(copy)
         except StoreDamagedError:
             refused += 1
             copy.unlink()
@@ -103,7 +102,7 @@ def test_every_bit_of_the_kind_of_a_page_counts(file: Path, tmp_path: Path) -> N
             damaged[at + 10 + bit // 8] ^= 1 << bit % 8
         flipped.write_bytes(damaged)
         try:
-            check_pages(flipped)
+            check_file(flipped)
         except StoreDamagedError:
             found += 1
     assert found == 16
@@ -121,7 +120,7 @@ def test_a_page_that_has_lost_its_last_entry_is_noticed(file: Path, tmp_path: Pa
         ).to_bytes(2, "little")
         shorter.write_bytes(damaged)
         try:
-            check_pages(shorter)
+            check_file(shorter)
         except StoreDamagedError:
             found += 1
     assert found > len(leaves) / 2, "the others are free pages"
@@ -151,28 +150,6 @@ def test_records_of_every_size_and_with_high_ids(tmp_path: Path) -> None:
     assert [pair for each in slices for pair in zip(*each, strict=True)] == records
 
 
-def test_opening_reads_only_pages_that_the_check_of_tables_covers(
-    file: Path, tmp_path: Path
-) -> None:
-    """A start checks the pages of the records later; LMDB looks at their root before that."""
-    content, flipped = file.read_bytes(), tmp_path / "flipped.mdb"
-    passed = 0
-    for at in range(2 * PAGE, len(content), PAGE):
-        damaged = bytearray(content)
-        damaged[at : at + 16] = b"\xff" * 16
-        flipped.write_bytes(damaged)
-        try:
-            check_tables(flipped)
-        except StoreDamagedError:
-            continue
-        passed += 1
-        environment = Environment(flipped, readonly=True)
-        assert environment.sizes()[0] == len(content)
-        assert environment.table("meta") == [(b"k", b"v"), (b"table_seal", ANY)]
-        environment.close()
-    assert passed > 50
-
-
 def test_both_builds_read_a_leaf_alike(file: Path) -> None:
     """Each has a loop of its own. The bits are those of a pointer and of the last record."""
     content = file.read_bytes()
@@ -184,4 +161,4 @@ def test_both_builds_read_a_leaf_alike(file: Path) -> None:
             page = leaf[:at] + bytes([leaf[at] ^ 1 << bit]) + leaf[at + 1 :]
             results.append(usual(page))
             assert usual_compiled(page) == results[-1]
-    assert 80 < results.count(None) < 120
+    assert 150 < results.count(None) < 200

@@ -4,9 +4,10 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 
 import pytest
-from hypothesis import given
+from hypothesis import example, given
 from hypothesis import strategies as st
 
+from pykvd.store.mvcc.errors import StoreDamagedError
 from pykvd.store.mvcc.export import ExportEndedError
 from tests.harness.models import model_settings
 from tests.unit.store.mvcc.disk import Disk
@@ -40,20 +41,26 @@ def take(disk: Disk, step: str) -> None:
     elif step == "defragment":
         disk.run(backend.defragment())
     elif step in ("reopen", "old"):
+        if step == "old" and store.compact_revision < store.revision:
+            store.compact(store.revision)
         disk.commit()
         if step == "old":
-            # A release without seals compacts: it removes the records that are not needed.
+            # A release without seals has compacted: it removes the records that are not needed.
             needed = store.index.live
             ids = [each for each, _ in backend.scan(0, 1 << 95)]
-            backend.environment.write([], ids[:1] if len(ids) > len(needed) else [], {})
+            with backend.environment._env.begin(
+                backend.environment._tables["kv"], write=True
+            ) as txn:
+                for each in ids[:1] if len(ids) > len(needed) else []:
+                    txn.delete(each.to_bytes(12))
         disk.close()
         disk.open()
 
 
 def copy(disk: Disk) -> None:
     async def export() -> None:
-        async with disk.backend.export():
-            pass
+        async with disk.backend.export() as whole:
+            whole.open().read()
 
     disk.commit()
     disk.run(export())
@@ -68,6 +75,7 @@ def change_on_disk(disk: Disk) -> None:
 
 @model_settings(max_examples=60)
 @given(st.lists(STEPS, max_size=25))
+@example(["put", "put", "put", "old"])
 def test_only_a_changed_value_is_refused(steps: list[str]) -> None:
     with opened() as disk:
         for step in (*steps, "put"):
@@ -76,10 +84,9 @@ def test_only_a_changed_value_is_refused(steps: list[str]) -> None:
         change_on_disk(disk)
         with pytest.raises(ExportEndedError, match="is corrupt"):
             copy(disk)
-        take(disk, "reopen")
         take(disk, "put")
-        with pytest.raises(ExportEndedError, match="is corrupt"):
-            copy(disk)
+        with pytest.raises(StoreDamagedError):
+            take(disk, "reopen")
 
 
 TABLES = st.sampled_from(["lease", "auth", "user", "role"])
@@ -109,7 +116,6 @@ def test_only_a_changed_lease_user_or_role_is_refused(steps, corrupt) -> None:
         change_on_disk(disk)
         with pytest.raises(ExportEndedError, match="leases, users or roles differ"):
             copy(disk)
-        take(disk, "reopen")
         disk.backend.set("meta", b"applied", b"later")
-        with pytest.raises(ExportEndedError, match="leases, users or roles differ"):
-            copy(disk)
+        with pytest.raises(StoreDamagedError, match="leases, users or roles differ"):
+            take(disk, "reopen")

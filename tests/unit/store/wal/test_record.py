@@ -9,6 +9,7 @@ from google_crc32c import extend
 from hypothesis import given
 from hypothesis import strategies as st
 
+from pykvd.common.formats import LOG
 from pykvd.store.wal import EntryRecord, HardState, Record
 from pykvd.store.wal.record import (
     HEADER_BYTES,
@@ -100,15 +101,15 @@ def test_unknown_records_are_refused(kind: int, payload: bytes) -> None:
     with pytest.raises(NewerRecordError) as caught:
         decode_record(kind, payload)
     assert (caught.value.version, caught.value.what) == (
-        3,
+        LOG + 1,
         f"record kind {int(kind)} of {len(payload)} bytes",
     )
 
 
 def test_a_head_of_another_version_is_refused() -> None:
     with pytest.raises(NewerRecordError) as caught:
-        decode_head(struct.pack("<8sI", b"pykvdwal", 3))
-    assert caught.value.version == 3
+        decode_head(struct.pack("<8sI", b"pykvdwal", LOG + 1))
+    assert caught.value.version == LOG + 1
     with pytest.raises(FrameError, match="no head"):
         decode_head(b"")
 

@@ -1,0 +1,53 @@
+"""Checks a data file and builds its index while it is still being received."""
+
+from contextlib import suppress
+from pathlib import Path
+from threading import Condition, Thread
+
+from pykvd.store.mvcc.loading import Loaded
+
+
+class Arriving:
+    """Reads behind the writer of a file, on a thread, from what is still in the page cache."""
+
+    def __init__(self, file: Path, size: int) -> None:
+        """`size` is that of the whole file."""
+        self.file = file
+        self._changed = Condition()
+        self._arrived = 0
+        self._closed = False
+        self._loaded: Loaded | None = None
+        self._reader = Thread(target=self._read, args=(size,), name="pykvd-arriving", daemon=True)
+        self._reader.start()
+
+    def grown(self, size: int) -> None:
+        """Note that the first `size` bytes are written, and will not change."""
+        with self._changed:
+            self._arrived = size
+            self._changed.notify()
+
+    def close(self) -> None:
+        """Stop reading, and drop the index."""
+        with self._changed:
+            self._closed, self._loaded = True, None
+            self._changed.notify()
+
+    def result(self) -> Loaded | None:
+        """Wait until the whole file is read; None if that has failed."""
+        self._reader.join()
+        return self._loaded
+
+    def _read(self, size: int) -> None:
+        loaded = Loaded()
+        # The bytes may be from a transfer that fails. If not, reading them again gives the error.
+        with suppress(Exception):
+            loaded.read(self.file, size=size, wait=self._wait)
+            with self._changed:
+                self._loaded = None if self._closed else loaded
+
+    def _wait(self, size: int) -> int:
+        with self._changed:
+            self._changed.wait_for(lambda: self._closed or self._arrived >= size)
+            if self._closed:
+                raise EOFError
+            return self._arrived

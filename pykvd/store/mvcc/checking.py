@@ -1,0 +1,187 @@
+"""Checks a whole data file before LMDB opens it: its pages, its tables and its records.
+
+A start, every copy, a received snapshot and the offline tools all go through here.
+"""
+
+import os
+from bisect import bisect_left
+from collections.abc import Callable, Collection, Iterator
+from mmap import ACCESS_READ, mmap
+from pathlib import Path
+
+from pykvd.common import formats
+from pykvd.common.formats import NewerFormatError
+from pykvd.store.mvcc.digest import Digest, Recount
+from pykvd.store.mvcc.errors import StoreDamagedError
+from pykvd.store.mvcc.page_format import PAGE_BYTES_MAX, Records, Tree, current_meta
+from pykvd.store.mvcc.pages import Pages
+from pykvd.store.mvcc.record import ID_BYTES, record_name
+from pykvd.store.mvcc.record_checksum import CHECKSUM_BYTES, all_intact, is_intact
+from pykvd.store.mvcc.seal import NO_DIGEST, RECORDS_DIFFER, Seal, stored_seal
+from pykvd.store.mvcc.table_seal import CHECKSUMS_KEY, Checksums, TableCheck
+from pykvd.store.mvcc.tables import (
+    COMPACT_KEY,
+    DIGEST_KEY,
+    FORMAT_KEY,
+    META_TABLE,
+    RECORD_TABLE,
+    SMALL_TABLES,
+    TABLES,
+)
+
+#: `checked_from` of a file whose records have no checksums of their own: above every id.
+NEVER = (1 << 8 * ID_BYTES) - 1
+#: Records that are checked together.
+CHECKED_TOGETHER = 1000
+_RECORD = slice(ID_BYTES, -CHECKSUM_BYTES)
+#: The most digits of a number in the table `meta`.
+_DIGITS_MAX = 20
+
+
+class _RecordDiffersError(StoreDamagedError):
+    """`stored` has the bytes of the record."""
+
+    stored = b""
+
+
+def check_file(file: Path, size: int | None = None, *, free_list: bool = True) -> None:
+    """Check a data file that no process writes to.
+
+    Only the first `size` bytes are the data, if something else follows them. A file that LMDB will
+    only read needs no `free_list`. Raises StoreDamagedError, NewerFormatError, OSError.
+    """
+    for _ in read_records(file, CHECKED_TOGETHER, size, free_list=free_list):
+        pass
+
+
+def read_records(
+    file: Path,
+    together: int,
+    size: int | None = None,
+    *,
+    free_list: bool = True,
+    wait: Callable[[int], int] | None = None,
+) -> Iterator[Records]:
+    """As `check_file`, and yield the ids and bytes of all records, about `together` at a time.
+
+    Records of formats 1 and 2 have one checksum for all: they count only if the end is reached.
+    With `wait` (see `Pages`) the file may still be growing to its `size`.
+    """
+    if wait and size:
+        wait(min(size, 2 * PAGE_BYTES_MAX))
+    with file.open("rb") as source:
+        descriptor = source.fileno()
+        size = os.fstat(descriptor).st_size if size is None else size
+        pages = Pages(file, descriptor, size, current_meta(file, descriptor))
+        pages.wait = wait
+        trees = pages.tables()
+        meta = check_tables(file, pages, trees)
+        tree = trees[RECORD_TABLE]
+        try:
+            yield from checked(file, pages.records(tree, together), meta, tree.entries)
+        except _RecordDiffersError as error:
+            # The search reads the whole file, and holds the interpreter lock.
+            offset = -1 if wait else offset_of(file, error.stored)
+            raise StoreDamagedError(file, offset, error.reason) from None
+        if free_list:
+            pages.read_free_list()
+            pages.check_all_seen()
+
+
+def check_format(file: Path, tables: Collection[str], number: bytes | None) -> None:
+    """Refuse a file with these tables and this format number if a newer version wrote it."""
+    version = _number(file, "format number", number or b"1")
+    if version > formats.STORE:
+        raise NewerFormatError(file, version, formats.STORE)
+    unknown = [name for name in tables if name not in TABLES]
+    if unknown and not set(TABLES).issubset(tables):
+        # A newer version would keep the old tables, so the name of one is corrupt.
+        raise StoreDamagedError(file, -1, f"its tables are called {sorted(tables)!a}")
+    if unknown:
+        raise NewerFormatError(file, formats.STORE + 1, formats.STORE, f"table {unknown[0]}")
+
+
+def record_differs(record_id: int) -> str:
+    """The text for a record that does not match its checksum."""
+    return f"{record_name(record_id)} differs from its checksum"
+
+
+def offset_of(file: Path, stored: bytes) -> int:
+    """The offset of bytes in a file; -1 if they are missing, or also in an old page."""
+    if not stored:
+        return -1
+    with file.open("rb") as source, mmap(source.fileno(), 0, access=ACCESS_READ) as data:
+        first = data.find(stored)
+        return first if data.find(stored, first + 1) < 0 else -1
+
+
+def _number(file: Path, what: str, text: bytes) -> int:
+    if not text.isdigit() or len(text) > _DIGITS_MAX:
+        raise StoreDamagedError(file, -1, f"its {what} is {text[:_DIGITS_MAX]!r}")
+    return int(text)
+
+
+def check_tables(file: Path, pages: Pages, trees: dict[str, Tree]) -> dict[bytes, bytes]:
+    """Check the format and the small tables; returns the table `meta`."""
+    meta = dict(pages.entries(trees[META_TABLE])) if META_TABLE in trees else {}
+    check_format(file, trees, meta.get(FORMAT_KEY))
+    if RECORD_TABLE not in trees:
+        raise StoreDamagedError(file, -1, "it has no table of records")
+    check = TableCheck(meta)
+    for table in SMALL_TABLES:
+        # An older file has fewer of them.
+        if table in trees:
+            check.add(table, meta.items() if table == META_TABLE else pages.entries(trees[table]))
+    if difference := check.difference():
+        raise StoreDamagedError(file, -1, difference)
+    return meta
+
+
+def checked(
+    file: Path,
+    batches: Iterator[Records],
+    meta: dict[bytes, bytes],
+    count: int,
+    *,
+    opened: bool = True,
+) -> Iterator[Records]:
+    """The records of a file that says it has `count`, compared with all checksums that it has.
+
+    Unless they are to be `opened`, a batch may have only its ids.
+    """
+    checksums = Checksums.decode(meta.get(CHECKSUMS_KEY, b""))
+    checked_from = checksums.checked_from if checksums else NEVER
+    written, found = stored_seal(meta, count), Seal()
+    # 0.1.0 and 0.2.0 write no seal; their digest will do until a compaction.
+    recount = _recount(file, meta) if written is None else None
+    for ids, stored in batches:
+        old = bisect_left(ids, checked_from)
+        records = [each[ID_BYTES:] for each in stored[:old]]
+        found = found.changed(ids, records)
+        _check_intact(file, ids[old:], stored[old:])
+        if opened or recount:
+            records += [each[_RECORD] for each in stored[old:]]
+        if recount:
+            recount.add(ids, records)
+        yield ids, records
+    if found != written and (written or checksums):
+        raise StoreDamagedError(file, -1, RECORDS_DIFFER)
+    if recount and recount.difference:
+        raise StoreDamagedError(file, -1, recount.difference)
+
+
+def _check_intact(file: Path, ids: list[int], stored: list[bytes]) -> None:
+    """Check records that are between their keys and their checksums."""
+    if not all_intact(stored):
+        first = [is_intact(b"", each) for each in stored].index(False)
+        error = _RecordDiffersError(file, -1, record_differs(ids[first]))
+        error.stored = stored[first][ID_BYTES:]
+        raise error
+
+
+def _recount(file: Path, meta: dict[bytes, bytes]) -> Recount:
+    digest = meta.get(DIGEST_KEY) or NO_DIGEST
+    if len(digest) != len(NO_DIGEST):
+        raise StoreDamagedError(file, -1, f"its digest has {len(digest)} bytes")
+    compacted = _number(file, "compacted revision", meta.get(COMPACT_KEY, b"0"))
+    return Recount(Digest.decode(digest), compacted)

@@ -1,0 +1,356 @@
+"""The records and tables of an open file: written with checksums, and checked when they are read.
+
+Every access to the file's content goes through here, in a transaction of the caller. A file gets
+the checksums of format 3 in the commit that gives it that number. Its older records keep what they
+have, the seal of all records, until a defragmentation writes them anew.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_left
+from itertools import islice, repeat
+from typing import TYPE_CHECKING, NamedTuple
+
+import lmdb
+
+from pykvd.common.levels import Level
+from pykvd.store.mvcc.checking import NEVER, record_differs
+from pykvd.store.mvcc.errors import CorruptStoreError, StoreDamagedError
+from pykvd.store.mvcc.record import ID_BYTES, record_name
+from pykvd.store.mvcc.record_checksum import (
+    CHECKSUM_BYTES,
+    are_intact,
+    is_intact,
+    with_checksums,
+    without_checksums,
+)
+from pykvd.store.mvcc.seal import (
+    NO_DIGEST,
+    RECORDS_DIFFER,
+    SEAL_KEY,
+    STEP_BYTES,
+    STEP_RECORDS,
+    Seal,
+    stored_seal,
+)
+from pykvd.store.mvcc.table_seal import (
+    CHECKSUMS_KEY,
+    SEALED_TABLES,
+    TABLE_SEAL_KEY,
+    Checksums,
+    TableCheck,
+    resealed,
+    stored_table_seal,
+    table_differs,
+    table_sum,
+)
+from pykvd.store.mvcc.tables import (
+    APPLIED_KEY,
+    DIGEST_KEY,
+    FORMAT_KEY,
+    META_TABLE,
+    RECORD_TABLE,
+    SMALL_TABLES,
+)
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterable, Iterator, Mapping
+    from pathlib import Path
+
+    Transaction = lmdb.Transaction[bytes]
+    #: New values, or None for removals, by table and key.
+    Changes = Mapping[tuple[str, bytes], bytes | None]
+
+#: putmulti keeps the interpreter lock, about a quarter of a millisecond per slice.
+PUT_SLICE = 200
+#: LMDB's errors for pages that make no sense.
+BAD_PAGES = (lmdb.CorruptedError, lmdb.PageNotFoundError, lmdb.IncompatibleError)
+#: The entries of `meta` that describe this file alone, and that no caller writes.
+_OWN_KEYS = frozenset((META_TABLE, key) for key in (SEAL_KEY, TABLE_SEAL_KEY, CHECKSUMS_KEY))
+
+
+class Records(NamedTuple):
+    """Ids and values in two lists: a pair for each would be work for the garbage collector."""
+
+    ids: list[int]
+    values: list[bytes]
+
+
+class Contents:
+    """Methods raise CorruptStoreError for what is not as it was written, after `on_damage`."""
+
+    def __init__(self, file: Path, tables: Mapping[str, lmdb._Database], txn: Transaction) -> None:
+        #: Replaced when the file is renamed.
+        self.file = file
+        self.tables = tables
+        #: Called, on any thread, with the reason.
+        self.on_damage: Callable[[str], None] = lambda _: None
+        self._kv = tables[RECORD_TABLE]
+        self._is_damaged = False
+        checksums = self._checksums(txn) if META_TABLE in tables else None
+        #: Records from this id on have a checksum each.
+        self.checked_from = checksums.checked_from if checksums else NEVER
+
+    def damaged(self, reason: object) -> CorruptStoreError:
+        """Note that the file is corrupt; returns the error to raise."""
+        self._is_damaged = True
+        self.on_damage(str(reason))
+        return CorruptStoreError(StoreDamagedError(self.file, -1, str(reason)))
+
+    # Reading
+
+    def get(self, txn: Transaction, record_id: int) -> bytes:
+        """A record that must be in the file."""
+        key = record_id.to_bytes(ID_BYTES)
+        try:
+            stored = txn.get(key, db=self._kv)
+        except BAD_PAGES as error:
+            raise self.damaged(error) from None
+        if stored is None:
+            raise self.damaged(f"{record_name(record_id)} is missing")
+        return self._opened(record_id, key, stored)
+
+    def get_some(self, txn: Transaction, record_ids: list[int], size: int) -> list[bytes]:
+        """The first of these records, which must be in the file: one, or up to `size` bytes."""
+        keys = list(map(int.to_bytes, record_ids, repeat(ID_BYTES)))
+        found: list[bytes] = []
+        left = size
+        try:
+            with txn.cursor(self._kv) as cursor:
+                for stored in map(cursor.get, keys):
+                    if stored is None:
+                        raise self.damaged(f"{record_name(record_ids[len(found)])} is missing")
+                    if (left := left - len(stored)) < 0 and found:
+                        del keys[len(found) :]
+                        break
+                    found.append(stored)
+        except BAD_PAGES as error:
+            raise self.damaged(error) from None
+        first = self.checked_from
+        if first == NEVER and not self._is_damaged:
+            return found
+        if (not first or min(record_ids) >= first) and are_intact(keys, found, size - left):
+            return without_checksums(found)
+        return list(map(self._opened, record_ids, keys, found))
+
+    def scan(self, txn: Transaction, first: int, last: int) -> Iterator[tuple[int, bytes]]:
+        """Records with `first <= id <= last`, ascending."""
+        try:
+            with txn.cursor(self._kv) as cursor:
+                # From the record before: a changed id could lead the search past the first one.
+                found = cursor.set_range(first.to_bytes(ID_BYTES))
+                if not (cursor.prev() if found else cursor.last()):
+                    cursor.first()
+                elif int.from_bytes(cursor.key()) >= first:
+                    raise self.damaged(f"the records before {record_name(first)} are out of order")
+                previous = -1
+                for key, stored in cursor:
+                    record_id = int.from_bytes(key)
+                    if record_id <= previous:
+                        raise self.damaged(f"{record_name(record_id)} is out of order")
+                    previous, record = record_id, self._opened(record_id, key, stored)
+                    if record_id > last:
+                        return
+                    if record_id >= first:
+                        yield record_id, record
+        except BAD_PAGES as error:
+            raise self.damaged(error) from None
+
+    def _opened(self, record_id: int, key: bytes, stored: bytes) -> bytes:
+        if record_id < self.checked_from:
+            if self._is_damaged:
+                # Nothing says that this is not the one that has changed.
+                raise self.damaged(RECORDS_DIFFER)
+            return stored
+        if not is_intact(key, stored):
+            raise self.damaged(record_differs(record_id))
+        return stored[:-CHECKSUM_BYTES]
+
+    def newest(self, txn: Transaction) -> int:
+        """The highest record id; 0 if there is no record."""
+        with txn.cursor(self._kv) as cursor:
+            return int.from_bytes(cursor.key()) if cursor.last() else 0
+
+    def lacks_checksums(self, txn: Transaction) -> bool:
+        """Whether the file's format gives each record a checksum, and older ones have none."""
+        with txn.cursor(self._kv) as cursor:
+            return cursor.first() and int.from_bytes(cursor.key()) < self.checked_from < NEVER
+
+    def table(self, txn: Transaction, name: str) -> list[tuple[bytes, bytes]]:
+        """All entries of one of the small tables, in key order."""
+        if name not in self.tables:
+            return []
+        entries = [entry for part in self._parts(txn, name) for entry in part]
+        checksums = self._checksums(txn)
+        if checksums and table_sum(name, entries) != checksums.sums[name]:
+            raise self.damaged(table_differs(name))
+        return entries
+
+    def _parts(self, txn: Transaction, name: str) -> Iterator[list[tuple[bytes, bytes]]]:
+        try:
+            with txn.cursor(self.tables[name]) as cursor:
+                entries = iter(cursor)
+                while part := list(islice(entries, STEP_RECORDS)):
+                    yield part
+        except BAD_PAGES as error:
+            raise self.damaged(error) from None
+
+    def _meta(self, txn: Transaction, *keys: bytes) -> dict[bytes, bytes]:
+        """Those of these entries of `meta` that exist."""
+        try:
+            found = {key: txn.get(key, db=self.tables[META_TABLE]) for key in keys}
+        except BAD_PAGES as error:
+            raise self.damaged(error) from None
+        return {key: value for key, value in found.items() if value is not None}
+
+    def _checksums(self, txn: Transaction) -> Checksums | None:
+        stored = self._meta(txn, CHECKSUMS_KEY).get(CHECKSUMS_KEY)
+        checksums = None if stored is None else Checksums.decode(stored)
+        if stored is not None and checksums is None:
+            raise self.damaged(table_differs(META_TABLE))
+        return checksums
+
+    # Checking what is not asked for
+
+    def seal(self, txn: Transaction) -> Seal | None:
+        """The seal that all records should have; None if a release without seals wrote last."""
+        meta = self._meta(txn, SEAL_KEY, DIGEST_KEY, CHECKSUMS_KEY)
+        seal = stored_seal(meta, txn.stat(self._kv)["entries"])
+        if seal is None and CHECKSUMS_KEY in meta:
+            raise self.damaged(RECORDS_DIFFER)
+        return seal
+
+    def sum_slice(self, txn: Transaction, first: int, last: int, limit: int) -> tuple[Seal, int]:
+        """Check up to `limit` records from `first` on; their seal, and the id to continue with."""
+        ids: list[int] = []
+        records: list[bytes] = []
+        size = 0
+        for record_id, record in self.scan(txn, first, last):
+            ids.append(record_id)
+            records.append(record)
+            size += len(record)
+            if size >= STEP_BYTES or len(ids) >= limit:
+                last = record_id
+                break
+        return Seal().changed(ids, records[: bisect_left(ids, self.checked_from)]), last + 1
+
+    def check_tables(self, txn: Transaction) -> Iterator[None]:
+        """Check all small tables; yields after each step."""
+        check = TableCheck(self._meta(txn, CHECKSUMS_KEY, TABLE_SEAL_KEY, APPLIED_KEY))
+        for name in SMALL_TABLES:
+            for part in self._parts(txn, name):
+                check.add(name, part)
+                if len(part) == STEP_RECORDS:
+                    yield
+        if difference := check.difference():
+            raise self.damaged(difference)
+
+    def _sums(self, txn: Transaction) -> Iterator[Seal]:
+        first = 0
+        while first < NEVER:
+            found, first = self.sum_slice(txn, first, NEVER - 1, STEP_RECORDS)
+            yield found
+
+    # Writing
+
+    def write(
+        self, txn: Transaction, records: Records, deleted: Iterable[int], changes: Changes
+    ) -> list[tuple[int, Seal]]:
+        """Write records, removals, table entries, and the checksums of all that.
+
+        Returns the removed records, each with its part of the seal. If the transaction fails, the
+        caller must put `checked_from` back.
+        """
+        entries = {key: value for key, value in changes.items() if key not in _OWN_KEYS}
+        meta = self._meta(txn, SEAL_KEY, DIGEST_KEY, FORMAT_KEY)
+        meta |= {
+            key: value or b"" for (table, key), value in entries.items() if table == META_TABLE
+        }
+        seal, checksums = self.seal(txn), self._checksums(txn)
+        if seal is None:
+            seal = Seal()
+            for found in self._sums(txn):
+                seal = seal.plus(found)
+        if checksums is None and self.checked_from != NEVER:
+            raise self.damaged(table_differs(META_TABLE))
+        if checksums is None and int(meta.get(FORMAT_KEY) or 1) >= Level.V0_4:
+            checksums = self._begin_checksums(txn)
+        seal = self._append(txn, records, seal)
+        removed = list(self._remove(txn, deleted))
+        for _, part in removed:
+            seal = seal.without(part)
+        encoded = seal.encode(meta.get(DIGEST_KEY) or NO_DIGEST)
+        if encoded != meta.get(SEAL_KEY):
+            entries[META_TABLE, SEAL_KEY] = encoded
+        if checksums:
+            self._write_summed(txn, entries, checksums)
+        elif entries:
+            self._write_sealed(txn, entries)
+        return removed
+
+    def _begin_checksums(self, txn: Transaction) -> Checksums:
+        for _ in self.check_tables(txn):
+            pass
+        txn.delete(TABLE_SEAL_KEY, db=self.tables[META_TABLE])
+        newest = self.newest(txn)
+        self.checked_from = newest and newest + 1
+        sums = {name: table_sum(name, self.table(txn, name)) for name in SMALL_TABLES}
+        return Checksums(self.checked_from, sums)
+
+    def _append(self, txn: Transaction, records: Records, seal: Seal) -> Seal:
+        cursor = txn.cursor(self._kv)
+        for start in range(0, len(records.ids), PUT_SLICE):
+            ids = records.ids[start : start + PUT_SLICE]
+            values = records.values[start : start + PUT_SLICE]
+            keys = list(map(int.to_bytes, ids, repeat(ID_BYTES)))
+            old = bisect_left(ids, self.checked_from)
+            seal = seal.changed(ids, values[:old])
+            values[old:] = with_checksums(keys[old:], values[old:])
+            _, added = cursor.putmulti(list(zip(keys, values, strict=True)), append=True)
+            if added != len(ids):
+                raise self.damaged(f"it has a record after {record_name(ids[0])}, which is new")
+        return seal
+
+    def _remove(self, txn: Transaction, record_ids: Iterable[int]) -> Iterator[tuple[int, Seal]]:
+        for record_id in record_ids:
+            key = record_id.to_bytes(ID_BYTES)
+            if record_id >= self.checked_from:
+                if txn.delete(key, db=self._kv):
+                    yield record_id, Seal(1, record_id)
+            elif (stored := txn.pop(key, db=self._kv)) is not None:
+                yield record_id, Seal().changed([record_id], [stored])
+
+    def _replace(
+        self, txn: Transaction, entries: Changes
+    ) -> Iterator[tuple[str, int, list[tuple[bytes, bytes]]]]:
+        """Write table entries; yields each that goes, with -1, and each that comes, with 1."""
+        for (table, key), value in entries.items():
+            database = self.tables[table]
+            if (old := txn.get(key, db=database)) is not None:
+                yield table, -1, [(key, old)]
+            if value is None:
+                txn.delete(key, db=database)
+            else:
+                txn.put(key, value, db=database)
+                yield table, 1, [(key, value)]
+
+    def _write_summed(self, txn: Transaction, entries: Changes, checksums: Checksums) -> None:
+        for table, sign, entry in self._replace(txn, entries):
+            checksums.sums[table] += sign * table_sum(table, entry)
+        txn.put(CHECKSUMS_KEY, checksums.encode(), db=self.tables[META_TABLE])
+
+    def _write_sealed(self, txn: Transaction, entries: Changes) -> None:
+        """Write table entries to a file of format 1 or 2."""
+        count = sum(txn.stat(self.tables[table])["entries"] for table in SEALED_TABLES)
+        seal = stored_table_seal(self._meta(txn, TABLE_SEAL_KEY, APPLIED_KEY), count)
+        if seal is None:
+            seal = Seal()
+            for table in SEALED_TABLES:
+                seal = resealed(seal, table, self.table(txn, table))
+        for table, sign, entry in self._replace(txn, entries):
+            seal = resealed(seal, table, entry, sign)
+        meta = self.tables[META_TABLE]
+        if seal.records:
+            txn.put(TABLE_SEAL_KEY, seal.encode(txn.get(APPLIED_KEY, db=meta) or b""), db=meta)
+        else:
+            txn.delete(TABLE_SEAL_KEY, db=meta)

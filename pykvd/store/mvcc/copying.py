@@ -1,0 +1,105 @@
+"""Makes a compacted data file from the pages of another, while those are read and checked.
+
+So a copy takes one pass, and has the very bytes that were checked. Free pages are left out, and
+unused space in the others is zero.
+
+The order of the pages lets a receiver check them as they arrive: the list of tables, the small
+tables, the records. In each tree a page follows those that it points to.
+"""
+
+from collections.abc import Iterator
+from pathlib import Path
+
+from pykvd.store.mvcc.checking import CHECKED_TOGETHER, check_tables, checked
+from pykvd.store.mvcc.errors import StoreDamagedError
+from pykvd.store.mvcc.page_format import (
+    META_PAGES,
+    Meta,
+    Tree,
+    first_pages,
+    overflow_head,
+    pages_of,
+    pointers,
+)
+from pykvd.store.mvcc.pages import Pages
+from pykvd.store.mvcc.tables import RECORD_TABLE, SMALL_TABLES
+
+
+def copy_of(file: Path, descriptor: int, size: int, meta: Meta) -> Iterator[bytes]:
+    """The state that `meta` describes as a data file, in pieces that count only at the end.
+
+    Its pages must not change meanwhile. Raises StoreDamagedError, OSError.
+    """
+    pages = Pages(file, descriptor, size, meta)
+    trees = pages.tables()
+    if sum(map(pages_of, trees.values())) > size // meta.page_size:
+        raise StoreDamagedError(file, -1, "its trees count more pages than it has")
+    yield first_pages(meta.page_size, _placed(trees))
+    pages.copy = copy = _Copy(meta.page_size)
+    entries = check_tables(file, pages, trees)
+    tree = trees[RECORD_TABLE]
+    for _ in checked(
+        file, pages.records(tree, CHECKED_TOGETHER), entries, tree.entries, opened=False
+    ):
+        yield copy.take()
+    yield copy.take()
+
+
+def _placed(trees: dict[str, Tree]) -> dict[str, Tree]:
+    """The trees with their roots in the copy, in the order in which they are checked."""
+    placed, last = {}, META_PAGES
+    for name in filter(trees.__contains__, (*SMALL_TABLES, RECORD_TABLE)):
+        tree = trees[name]
+        last += pages_of(tree)
+        placed[name] = tree._replace(root=last) if pages_of(tree) else tree
+    return placed
+
+
+class _Copy:
+    """Gives pages their new numbers (`pages.Copy`)."""
+
+    def __init__(self, page_size: int) -> None:
+        self._page_size = page_size
+        self._next = META_PAGES + 1
+        self._pieces: list[bytes | bytearray | memoryview] = []
+        #: The branches above the present leaf, each with the entries that still wait for a page.
+        self._branches: list[tuple[bytearray, list[int]]] = []
+        #: Where the present leaf points to large values, and their new first pages.
+        self._values: list[tuple[int, int]] = []
+
+    def take(self) -> bytes:
+        """The pages since the last call."""
+        pieces, self._pieces = self._pieces, []
+        return b"".join(pieces)
+
+    def branch(self, page: bytes) -> None:
+        self._branches.append((bytearray(page), pointers(page)[::-1]))
+
+    def value(self, pointer: int, value: memoryview, pages: int) -> None:
+        head = overflow_head(self._next, pages)
+        self._pieces += (head, value, bytes(pages * self._page_size - len(head) - len(value)))
+        self._values.append((pointer, self._next))
+        self._next += pages
+
+    def leaf(self, page: bytes) -> None:
+        leaf = bytearray(page)
+        for pointer, first in self._values:
+            leaf[pointer : pointer + 8] = first.to_bytes(8, "little")
+        self._values.clear()
+        number = self._add(leaf)
+        while self._branches:
+            branch, waiting = self._branches[-1]
+            node = waiting.pop()
+            branch[node : node + 6] = number.to_bytes(6, "little")
+            if waiting:
+                return
+            number = self._add(self._branches.pop()[0])
+
+    def _add(self, page: bytearray) -> int:
+        number = self._next
+        page[:8] = number.to_bytes(8, "little")
+        lower, upper = page[12] + 256 * page[13], page[14] + 256 * page[15]
+        page[lower:upper] = bytes(upper - lower)  # what is left of removed entries
+        self._pieces.append(page)
+        self._next += 1
+        return number

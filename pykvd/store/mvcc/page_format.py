@@ -1,0 +1,218 @@
+"""The layout of a data file's pages: reading and writing one of them, without checks across pages.
+
+The format is that of LMDB 0.9 on a 64-bit little-endian machine (`struct MDB_page`, `MDB_node`,
+`MDB_db` and `MDB_meta` of its mdb.c).
+"""
+
+import os
+from pathlib import Path
+from struct import Struct
+from struct import error as StructError  # noqa: N812
+from typing import Final, NamedTuple
+
+from pykvd.common.system import check_machine
+from pykvd.store.mvcc.errors import StoreDamagedError
+from pykvd.store.mvcc.record import ID_BYTES
+
+PAGE: Final = Struct("<QHHHH")  # number, padding, kind, end of the pointers, begin of the nodes
+NODE: Final = Struct("<IHH")  # size of the data, flags, size of the key
+OVERFLOW_PAGE: Final = Struct("<QHHI")  # number, padding, kind, count of pages
+_META: Final = Struct("<II8xQ")  # magic, version, size of the map
+TREE: Final = Struct("<IHHQQQQQ")  # the fields of `Tree`
+_END: Final = Struct("<QQ")  # last page, transaction
+NUMBER: Final = Struct("<Q")
+#: A node with an id: two bytes of its size, ten that most records share, and the rest of the id.
+_RECORD: Final = Struct(">BB10sQ")
+#: Those ten bytes: a size below 64 kB, no flags, the size of an id, and a revision below 2 ** 32.
+_USUAL: Final = NODE.pack(0, 0, ID_BYTES)[2:] + bytes(4)
+#: By the high byte of a value's size, what is added to the low one for the size with the id.
+_SIZES: Final = tuple(256 * high + ID_BYTES for high in range(256))
+
+_MAGIC: Final = 0xBEEFC0DE
+_VERSION: Final = 1
+BRANCH, LEAF, OVERFLOW, _META_PAGE = 1, 2, 4, 8
+BIG_VALUE, TABLE_VALUE = 1, 2
+#: Flags of the free list: its keys are integers, and it may note that the file has no directory.
+INTEGER_KEYS, NO_SUBDIR = 8, 0x4000
+NO_PAGE: Final = (1 << 64) - 1
+HEAD_BYTES: Final = PAGE.size
+_META_BYTES: Final = HEAD_BYTES + _META.size + 2 * TREE.size + _END.size
+KEY_BYTES_MAX: Final = 511
+
+#: The first pages of a file, which do not belong to a table.
+META_PAGES: Final = 2
+PAGE_BYTES_MAX: Final = 1 << 16
+
+#: Ids and values.
+Records = tuple[list[int], list[bytes]]
+
+
+class Tree(NamedTuple):
+    """What a file says about one of its trees."""
+
+    padding: int
+    """Zero; the free list keeps the page size here."""
+    flags: int
+    depth: int
+    branch_pages: int
+    leaf_pages: int
+    overflow_pages: int
+    entries: int
+    root: int
+
+
+class Meta(NamedTuple):
+    """One of the two meta pages; the one with the later transaction is current."""
+
+    transaction: int
+    last_page: int
+    page_size: int
+    free: Tree
+    tables: Tree
+
+
+def usual_by_struct(page: bytes) -> Records | None:
+    """The records of a leaf; None unless all are sound, small, and have usual, ascending ids."""
+    _, _, _, lower, upper = PAGE.unpack_from(page)
+    unpack, body = _RECORD.unpack_from, page[NODE.size :]
+    room = len(body)
+    ids: list[int] = []
+    values: list[bytes] = []
+    nodes, previous = memoryview(page)[HEAD_BYTES:lower].cast("H").tolist(), -1
+    if min(nodes) != upper:
+        return None
+    try:
+        for node in nodes:
+            low, high, shape, record_id = unpack(page, node)
+            end = node + _SIZES[high] + low
+            if shape != _USUAL or end > room or record_id <= previous:
+                return None
+            ids.append(previous := record_id)
+            values.append(body[node:end])
+    except StructError:
+        return None
+    return ids, values
+
+
+def usual_by_byte(page: bytes) -> Records | None:
+    """The same for the compiled build, in half the time; interpreted it takes four times longer."""
+    lower, upper = page[12] + 256 * page[13], page[14] + 256 * page[15]
+    ids: list[int] = []
+    values: list[bytes] = []
+    lowest, previous = len(page), -1
+    for pointer in range(HEAD_BYTES, lower, 2):
+        node = page[pointer] + 256 * page[pointer + 1]
+        start = node + 20
+        if start > len(page):
+            return None
+        lowest = min(lowest, node)
+        end = start + page[node] + 256 * page[node + 1]
+        others = page[node + 2] | page[node + 3] | page[node + 4] | page[node + 5] | page[node + 7]
+        others |= page[node + 8] | page[node + 9] | page[node + 10] | page[node + 11]
+        if others or page[node + 6] != ID_BYTES or end > len(page):
+            return None
+        record_id = 0
+        for at in range(node + 12, start):
+            record_id = record_id << 8 | page[at]
+        if record_id <= previous:
+            return None
+        previous = record_id
+        ids.append(record_id)
+        values.append(page[node + 8 : end])
+    return (ids, values) if lowest == upper else None
+
+
+def read_meta(file: Path, descriptor: int, offset: int) -> Meta:
+    """The meta page at an offset. Raises StoreDamagedError, OSError."""
+    page = os.pread(descriptor, _META_BYTES, offset)
+    if len(page) < _META_BYTES:
+        raise StoreDamagedError(file, offset, "the file is cut short: it ends in its head")
+    _, _, kind, _, _ = PAGE.unpack_from(page)
+    magic, version, _ = _META.unpack_from(page, HEAD_BYTES)
+    if not kind & _META_PAGE or (magic, version) != (_MAGIC, _VERSION):
+        raise StoreDamagedError(file, offset, "this is not the head of an LMDB file")
+    trees = HEAD_BYTES + _META.size
+    size = TREE.unpack_from(page, trees)[0]
+    if not 512 <= size <= PAGE_BYTES_MAX or size & (size - 1):
+        raise StoreDamagedError(file, offset, f"it says that pages have {size} bytes")
+    last, transaction = _END.unpack_from(page, trees + 2 * TREE.size)
+    return Meta(transaction, last, size, tree_at(page, trees), tree_at(page, trees + TREE.size))
+
+
+def current_meta(file: Path, descriptor: int) -> Meta:
+    """The meta page that LMDB will use. Raises StoreDamagedError, OSError."""
+    check_machine()  # otherwise an intact file would be reported as corrupt
+    even = read_meta(file, descriptor, 0)
+    odd = read_meta(file, descriptor, even.page_size)
+    # Commits write the two in turn, and LMDB finds the current one by the parity of its number.
+    in_turn = not even.transaction % 2 and abs(even.transaction - odd.transaction) == 1
+    if even.page_size != odd.page_size or not (in_turn or even.transaction == odd.transaction == 0):
+        raise StoreDamagedError(file, 0, "its two meta pages do not fit each other")
+    return odd if odd.transaction > even.transaction else even
+
+
+def pointers(page: bytes) -> list[int]:
+    """The offsets that the head of a page gives for its entries."""
+    return memoryview(page)[HEAD_BYTES : page[12] + 256 * page[13]].cast("H").tolist()
+
+
+def children_of(page: bytes, flags: int = 0) -> list[tuple[bytes, int]]:
+    """The keys of a branch, each with the number of the page below it."""
+    return [
+        (key_at(page, node, flags), int.from_bytes(page[node : node + 6], "little"))
+        for node in pointers(page)
+    ]
+
+
+def pages_of(tree: Tree) -> int:
+    """The number of pages that a tree says it has."""
+    return tree.branch_pages + tree.leaf_pages + tree.overflow_pages
+
+
+def overflow_head(number: int, pages: int) -> bytes:
+    """The bytes before a value that has pages of its own."""
+    return OVERFLOW_PAGE.pack(number, 0, OVERFLOW, pages)
+
+
+def first_pages(page_size: int, trees: dict[str, Tree]) -> bytes:
+    """The meta pages and the list of tables, for a file with these trees and no free pages."""
+    offsets, nodes = b"", b""
+    for name in sorted(trees):
+        node = (
+            NODE.pack(TREE.size, TABLE_VALUE, len(name)) + name.encode() + TREE.pack(*trees[name])
+        )
+        nodes = node + bytes(len(node) % 2) + nodes
+        offsets += (page_size - len(nodes)).to_bytes(2, "little")
+    upper = page_size - len(nodes)
+    leaf = PAGE.pack(META_PAGES, 0, LEAF, HEAD_BYTES + len(offsets), upper) + offsets
+    last = META_PAGES + sum(map(pages_of, trees.values()))
+    head = _META.pack(_MAGIC, _VERSION, (last + 1) * page_size)
+    head += TREE.pack(page_size, INTEGER_KEYS, 0, 0, 0, 0, 0, NO_PAGE)
+    even = TREE.pack(0, 0, 0, 0, 0, 0, 0, NO_PAGE) + _END.pack(META_PAGES - 1, 0)
+    odd = TREE.pack(0, 0, 1, 0, 1, 0, len(trees), META_PAGES) + _END.pack(last, 1)
+    metas = [
+        (PAGE.pack(number, 0, _META_PAGE, 0, 0) + head + rest).ljust(page_size, b"\0")
+        for number, rest in enumerate([even, odd])
+    ]
+    return b"".join(metas) + leaf.ljust(upper, b"\0") + nodes
+
+
+def span_of(leaf: bytes, flags: int) -> tuple[bytes, bytes, int]:
+    """The first and the last key of a leaf, and the number of its entries."""
+    end = leaf[12] + 256 * leaf[13]
+    first = key_at(leaf, leaf[HEAD_BYTES] + 256 * leaf[HEAD_BYTES + 1], flags)
+    return first, key_at(leaf, leaf[end - 2] + 256 * leaf[end - 1], flags), (end - HEAD_BYTES) // 2
+
+
+def key_at(page: bytes, node: int, flags: int) -> bytes:
+    """The key of an entry, in bytes that sort as its tree sorts it."""
+    start = node + NODE.size
+    if start > len(page):
+        return b""
+    key = page[start : start + page[start - 2] + 256 * page[start - 1]]
+    return key[::-1] if flags else key
+
+
+def tree_at(content: bytes, offset: int) -> Tree:
+    """The description of a tree at an offset."""
+    return Tree(*TREE.unpack_from(content, offset))

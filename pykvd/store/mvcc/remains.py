@@ -1,0 +1,150 @@
+"""Reads what is left of a corrupt data file, and notes what is not."""
+
+import mmap
+from collections.abc import Iterator
+from contextlib import suppress
+from itertools import pairwise, repeat
+from pathlib import Path
+from typing import NamedTuple
+
+from pykvd.store.mvcc.checking import NEVER
+from pykvd.store.mvcc.errors import StoreDamagedError
+from pykvd.store.mvcc.page_format import Meta, Tree, children_of, current_meta, pointers, read_meta
+from pykvd.store.mvcc.pages import Pages
+from pykvd.store.mvcc.record import ID_BYTES
+from pykvd.store.mvcc.record_checksum import CHECKSUM_BYTES, is_intact
+from pykvd.store.mvcc.seal import Seal, stored_seal
+from pykvd.store.mvcc.table_seal import CHECKSUMS_KEY, Checksums, TableCheck
+from pykvd.store.mvcc.tables import META_TABLE, RECORD_TABLE, SMALL_TABLES
+
+
+class Remnant(NamedTuple):
+    """A record; `intact` is None if it has no checksum of its own."""
+
+    id: int
+    framed: bytes
+    intact: bool | None
+
+
+class Remains:
+    """The first `size` bytes of a file. Raises StoreDamagedError if it has no head, OSError."""
+
+    def __init__(self, file: Path, descriptor: int, size: int) -> None:
+        #: Whether the state may be that before the last commit.
+        self.may_be_older = False
+        self._pages, self._trees = self._open(file, descriptor, size)
+        #: The small tables that can be read, and match their checksums as far as that is known.
+        self.tables: dict[str, dict[bytes, bytes]] = {}
+        for name in set(SMALL_TABLES) & set(self._trees):
+            with suppress(StoreDamagedError):
+                self.tables[name] = dict(self._pages.entries(self._trees[name]))
+        meta = self.tables.get(META_TABLE, {})
+        check = TableCheck(meta)
+        for name, entries in self.tables.items():
+            check.add(name, entries.items())
+        for name in check.differing():
+            self.tables.pop(name, None)
+        checksums = Checksums.decode(meta.get(CHECKSUMS_KEY, b""))
+        self._checked_from = checksums.checked_from if checksums else NEVER
+        #: Whether the tables were compared with checksums, if the file ever had any.
+        self.tables_checked = bool(checksums) or META_TABLE in self.tables
+        tree = self._trees.get(RECORD_TABLE)
+        self._count = tree.entries if tree else None
+        self._written = stored_seal(meta, tree.entries) if tree else None
+        self._found = Seal()
+        #: After `records`: the bounds of the ids in each part from which some may be missing.
+        self.gaps: list[tuple[int, int]] = []
+
+    def _open(self, file: Path, descriptor: int, size: int) -> tuple[Pages, dict[str, Tree]]:
+        """Begin at the newest meta page that leads to the tables."""
+        metas: list[Meta] = []
+        for offset in (0, mmap.PAGESIZE):
+            with suppress(StoreDamagedError):
+                metas.append(read_meta(file, descriptor, offset))
+        metas.sort(reverse=True)
+        try:
+            current = current_meta(file, descriptor)
+        except StoreDamagedError:
+            if not metas:
+                raise
+            current = None
+        for meta in metas:
+            with suppress(StoreDamagedError):
+                pages = Pages(file, descriptor, size, meta)
+                trees = pages.tables()
+                if RECORD_TABLE in trees:
+                    self.may_be_older = meta != current
+                    return pages, trees
+        return Pages(file, descriptor, size, current or metas[0]), {}
+
+    @property
+    def matches_seal(self) -> bool | None:
+        """After `records`: whether they are those that were written; None without a seal."""
+        return self._written and self._written == self._found
+
+    def records(self) -> Iterator[Remnant]:
+        """All records that can be found, in no particular order."""
+        tree = self._trees.get(RECORD_TABLE)
+        stack = [(tree.root, 0, NEVER)] if tree and tree.entries else []
+        while stack:
+            number, low, high = stack.pop()
+            try:
+                is_leaf, page = self._pages.page(number)
+            except StoreDamagedError:
+                self.gaps.append((low, high))
+                continue
+            if is_leaf:
+                before = self._found.records
+                yield from map(self._counted, self._leaf(number, page))
+                if self._found.records - before < len(pointers(page)):
+                    self.gaps.append((low, high))
+                continue
+            children = children_of(page)
+            bounds = [low, *(int.from_bytes(key) for key, _ in children[1:]), high]
+            spans = pairwise(bounds) if bounds == sorted(bounds) else repeat((low, high))
+            stack += [(child, *span) for (_, child), span in zip(children, spans, strict=False)]
+        is_count_exact = True
+        if self._found.records != self._count:
+            self.gaps = self.gaps or [(0, NEVER)]
+            try:
+                self._pages.read_free_list()
+            except StoreDamagedError:
+                is_count_exact = False  # free pages have records that were removed
+            yield from map(self._counted, self._orphans(with_free=not is_count_exact))
+        if self.matches_seal or (is_count_exact and self._found.records == self._count):
+            self.gaps.clear()
+
+    def _orphans(self, *, with_free: bool) -> Iterator[Remnant]:
+        """The records of leaves to which no branch leads any more."""
+        known: set[int] = set()
+        for number in self._pages.unseen():
+            try:
+                is_leaf, page = self._pages.page(number)
+            except StoreDamagedError:
+                continue
+            for record in self._leaf(number, page) if is_leaf else ():
+                # A free page has removed records, and its large values may be overwritten.
+                is_stale = with_free and (record.intact is False or not self._in_gap(record.id))
+                if not is_stale and record.id not in known:
+                    known.add(record.id)
+                    yield record
+
+    def _in_gap(self, record_id: int) -> bool:
+        return any(low <= record_id < high for low, high in self.gaps)
+
+    def _counted(self, record: Remnant) -> Remnant:
+        summed = [record.framed] if record.intact is None else []
+        self._found = self._found.changed([record.id], summed)
+        return record
+
+    def _leaf(self, number: int, page: bytes) -> Iterator[Remnant]:
+        for node in dict.fromkeys(pointers(page)):
+            try:
+                key, stored = self._pages.entry(number, page, node)
+            except StoreDamagedError:
+                continue
+            if len(key) != ID_BYTES or not stored:
+                continue
+            record_id = int.from_bytes(key)
+            intact = is_intact(key, stored) or (None if record_id < self._checked_from else False)
+            yield Remnant(record_id, stored[:-CHECKSUM_BYTES] if intact else stored, intact)

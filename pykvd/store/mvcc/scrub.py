@@ -1,0 +1,49 @@
+"""Reads an open file again, a slice at a time, to find what has changed where no client reads."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from pykvd.store.mvcc.seal import RECORDS_DIFFER, Seal
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable
+
+    from pykvd.store.mvcc.contents import Contents, Transaction
+
+#: The most records of a slice: about a millisecond of the store's thread.
+SLICE_RECORDS = 1000
+
+
+class Scrub:
+    """One pass over the tables, and over the records that the file has when the pass begins.
+
+    It holds no transaction between its slices, and belongs to the thread that commits.
+    """
+
+    def __init__(self, contents: Contents, txn: Transaction) -> None:
+        """Begin with the tables. Raises CorruptStoreError."""
+        self._contents = contents
+        #: How many slices the tables were worth.
+        self.table_slices = sum(2 for _ in contents.check_tables(txn))
+        self._next, self._last = 0, contents.newest(txn)
+        #: Invariant: the seal of the records from `_next` to `_last`, as they were written.
+        self._left = contents.seal(txn)
+
+    def step(self, txn: Transaction) -> bool:
+        """Check the next slice; returns whether it was the last. Raises CorruptStoreError."""
+        if self._left is None:
+            return True
+        found, self._next = self._contents.sum_slice(txn, self._next, self._last, SLICE_RECORDS)
+        self._left = self._left.without(found)
+        if self._next <= self._last:
+            return False
+        if self._left != Seal():
+            raise self._contents.damaged(RECORDS_DIFFER)
+        return True
+
+    def removed(self, records: Iterable[tuple[int, Seal]]) -> None:
+        """Note the records that a commit has removed, each with its part of the seal."""
+        for record_id, part in records:
+            if self._left and self._next <= record_id <= self._last:
+                self._left = self._left.without(part)

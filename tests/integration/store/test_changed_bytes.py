@@ -1,0 +1,215 @@
+"""With a flipped bit or a zeroed block in its store, a member is refused, or right in everything.
+
+A member that starts must also take writes, make a snapshot and defragment, and its file must be
+sound afterwards. Of one that is refused, a salvage has every key that it does not list as lost.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import re
+import shutil
+from collections import Counter
+from contextlib import asynccontextmanager
+from random import Random
+from typing import TYPE_CHECKING, NamedTuple
+
+import pytest
+
+from pykvd.client import AsyncClient, EtcdError
+from pykvd.common.corruption import DamagedError
+from pykvd.common.formats import NewerFormatError
+from pykvd.config import Config
+from pykvd.offline.salvage import salvage
+from pykvd.offline.snapshot_file import check_digest
+from pykvd.offline.snapshot_range import snapshot_range
+from pykvd.offline.verify import verify_snapshot
+from pykvd.pb.rpc_pb2 import RangeRequest
+from pykvd.server.loop_transport import LoopTransport
+from pykvd.server.member import Server
+from pykvd.store.mvcc.checking import check_file
+from tests.harness.damage import PAGE, damage, store_file
+from tests.harness.models import new_seed
+from tests.harness.server import memory_directory
+
+if TYPE_CHECKING:
+    from collections.abc import AsyncIterator, Iterator
+    from pathlib import Path
+
+#: Before this revision the compacted store has no history.
+OLD_REVISION = 150
+
+
+class Sound(NamedTuple):
+    """A stopped member, what it tells, and its keys with their values."""
+
+    data: Path
+    told: list[object]
+    pairs: dict[bytes, bytes]
+
+
+@asynccontextmanager
+async def member(data: Path) -> AsyncIterator[Server]:
+    config = Config(data_dir=str(data), unsafe_no_fsync=True, bcrypt_cost=4)
+    async with Server(config, port=None) as server:
+        yield server
+
+
+def as_root(server: Server) -> AsyncClient:
+    return AsyncClient(transport=LoopTransport(server), user="root", password="secret")
+
+
+async def fill(data: Path, *, compacted: bool) -> None:
+    rng = Random(1)
+    async with member(data) as server, server.client() as client:
+        leases = [(await client.lease(100_000, id=number)).id for number in range(1, 30)]
+        await client.quotas.set("k1", max_keys=1000)
+        for number in range(300):
+            key, size = f"k{rng.randrange(120)}", rng.choice((5, 5, 100, 100, 900, 900, 5000))
+            if number % 10 == 9:
+                await client.delete(key)
+            else:
+                lease = rng.choice(leases) if number % 5 == 0 else None
+                await client.put(
+                    key, rng.randbytes(40_000 if number % 97 == 0 else size), lease=lease
+                )
+            if number % 40 == 0:
+                await client.maintenance.hash_kv()  # a commit, which frees pages
+        if compacted:
+            await client.compact(OLD_REVISION, physical=True)
+        for name in ("root", "alice"):
+            await client.auth.add_user(name, "secret")
+            await client.auth.add_role(name)
+            await client.auth.grant_role(name, name)
+        await client.auth.grant_permission("alice", "read", "k1", prefix=True)
+        await client.auth.enable()
+
+
+async def tell(server: Server) -> list[object]:
+    """Everything that clients can learn from a member."""
+    async with server.client() as anonymous:
+        with pytest.raises(EtcdError, match="user name is empty"):
+            await anonymous.get("k1")
+    async with as_root(server) as client:
+        return [
+            await client.range("k", prefix=True),
+            await client.range("k", prefix=True, revision=OLD_REVISION),
+            (await client.maintenance.hash_kv()).hash,
+            sorted(await client.leases()),
+            await client.quotas.list(),
+            await client.auth.users(),
+            await client.auth.user_roles("alice"),
+            await client.auth.permissions("alice"),
+            await client.cluster.members(),
+            await client.maintenance.alarms(),
+        ]
+
+
+async def prepare(data: Path, *, compacted: bool) -> Sound:
+    await fill(data, compacted=compacted)
+    async with member(data) as server:
+        told = await tell(server)
+    return Sound(data, told, {pair.key: pair.value for pair in told[0]})
+
+
+@pytest.fixture(scope="module", params=["compacted", "uncompacted"])
+def sound(request: pytest.FixtureRequest) -> Iterator[Sound]:
+    with memory_directory() as home:
+        made = asyncio.run(prepare(home / "sound", compacted=request.param == "compacted"))
+        for segment in made.data.glob("member/wal/*.wal"):  # without its room it is quick to copy
+            segment.write_bytes(segment.read_bytes().rstrip(b"\0") + bytes(1 << 16))
+        yield made
+
+
+async def use(server: Server, sound: Sound, snapshot: Path) -> None:
+    """Everything is as it was, also after free pages are used again."""
+    assert await tell(server) == sound.told
+    async with as_root(server) as client:
+        for number in range(3):
+            await client.put(f"new{number}", bytes(30_000))
+            await client.maintenance.hash_kv()
+        check_snapshot([each async for each in client.maintenance.snapshot()], snapshot)
+        await client.maintenance.defragment()
+        assert {pair.key: pair.value for pair in await client.range("k", "l")} == sound.pairs
+    assert not server.damage
+
+
+def check_snapshot(pieces: list[bytes], file: Path) -> None:
+    file.write_bytes(b"".join(pieces))
+    check_file(file, check_digest(file))
+
+
+def check_salvage(file: Path, sound: Sound, snapshot: Path) -> None:
+    losses = "\n".join(salvage(file, snapshot).losses)
+    found = snapshot_range(snapshot, RangeRequest(key=b"k", range_end=b"l")).kvs
+    values = {pair.key: pair.value for pair in found}
+    spans = re.findall(r"revision (\d+)(?: and (\d+|the last))?", losses)
+    assert spans or "last commit" in losses or values == sound.pairs
+    for pair in sound.told[0]:
+        is_listed = f'"{pair.key.decode()}"' in losses or any(
+            int(first) <= pair.mod_revision <= float((last or first).replace("the last", "inf"))
+            for first, last in spans
+        )
+        assert is_listed or values.get(pair.key) == pair.value, (pair.key, losses)
+
+
+async def trial(sound: Sound, seed: int) -> str:
+    """Half of the seeds aim at the bookkeeping."""
+    with memory_directory() as home:
+        data, snapshot = shutil.copytree(sound.data, home / "data"), home / "snapshot"
+        what = damage(store_file(data), Random(seed), aimed=bool(seed % 2))
+        try:
+            check_file(store_file(data))
+            verdict = "right"
+        except (DamagedError, NewerFormatError):
+            verdict = "refused"
+        try:
+            if verdict == "right":
+                async with member(data) as server:
+                    await use(server, sound, snapshot)
+                check_file(store_file(data))
+            else:
+                with pytest.raises((DamagedError, NewerFormatError)) as refusal:
+                    await member(data).__aenter__()
+                if refusal.errisinstance(DamagedError):
+                    assert "snapshot salvage" in str(refusal.value)
+                    check_salvage(store_file(data), sound, snapshot)
+        except BaseException as error:
+            error.add_note(f"seed {seed}: {what}")
+            raise
+    return verdict
+
+
+async def test_a_member_is_refused_or_right(sound: Sound) -> None:
+    verdicts = Counter([await trial(sound, seed) for seed in range(24)])
+    assert verdicts["refused"] > 10
+
+
+@pytest.mark.parametrize("lost", ["branches", "second half", "first page"])
+def test_records_are_salvaged_without_the_pages_that_lead_to_them(
+    sound: Sound, lost: str, tmp_path: Path
+) -> None:
+    content = store_file(sound.data).read_bytes()
+    pages = [content[at : at + PAGE] for at in range(0, len(content), PAGE)]
+    kept = {
+        "branches": [bytes(PAGE) if page[10:12] == b"\1\0" else page for page in pages],
+        "second half": pages[: len(pages) // 2],
+        "first page": [bytes(PAGE), *pages[1:]],
+    }
+    (file := tmp_path / "data.mdb").write_bytes(b"".join(kept[lost]))
+    saved = salvage(file, tmp_path / "saved.db")
+    assert verify_snapshot(tmp_path / "saved.db").sound
+    if lost == "second half":
+        assert saved.keys
+        assert "changes between revision" in str(saved.losses)
+    else:
+        assert saved.keys == len(sound.pairs)
+        assert len(saved.losses) == (lost == "first page")
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("part", range(20))
+async def test_a_member_is_refused_or_right_in_new_trials(sound: Sound, part: int) -> None:
+    first = new_seed()
+    verdicts = Counter([await trial(sound, first + number) for number in range(50)])
+    assert verdicts["right"]
