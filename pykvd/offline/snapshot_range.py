@@ -3,8 +3,8 @@
 from pathlib import Path
 
 from pykvd.common.keyrange import FROM_KEY
+from pykvd.offline.snapshot_file import opened_snapshot, readable_revision, revision_of
 from pykvd.pb.rpc_pb2 import RangeRequest, RangeResponse
-from pykvd.server.offline.snapshot_file import opened_snapshot, readable_revision, revision_of
 from pykvd.store.mvcc.record import MAIN_SHIFT, TOMBSTONE, key_of, parse
 
 

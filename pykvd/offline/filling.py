@@ -6,7 +6,7 @@ from typing import Protocol
 
 from pykvd.common.oserrors import opening, reason
 from pykvd.common.system import sync_file
-from pykvd.server.offline.snapshot_file import (
+from pykvd.offline.snapshot_file import (
     DIGEST_BYTES,
     RestoreError,
     digest_of,
@@ -14,7 +14,7 @@ from pykvd.server.offline.snapshot_file import (
     opened_etcd,
     parts_of,
 )
-from pykvd.server.offline.v2_import import V2ImportError, import_v2
+from pykvd.offline.v2_import import V2ImportError, import_v2
 from pykvd.store.datadir.storage import APPLIED
 from pykvd.store.etcdfiles.conversion import fill_store
 from pykvd.store.etcdfiles.database import EtcdDatabase, is_etcd

@@ -7,11 +7,11 @@ import pytest
 from hypothesis import HealthCheck, given
 from hypothesis import strategies as st
 
-from pykvd.server.offline.restore import RestoreError, Target, restore, snapshot_status
+from pykvd.offline.restore import RestoreError, Target, restore, snapshot_status
 from pykvd.store.mvcc.environment import Environment
 from pykvd.store.mvcc.hash import hash_all
 from tests.harness.models import model_settings
-from tests.unit.server.offline.conftest import RECORDS, REVISION, Old, make_snapshot
+from tests.unit.offline.conftest import RECORDS, REVISION, Old, make_snapshot
 
 SHARED_FOLDER = model_settings(
     max_examples=60, suppress_health_check=[HealthCheck.function_scoped_fixture]

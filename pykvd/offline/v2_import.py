@@ -13,8 +13,8 @@ from pykvd.api.v2 import records
 from pykvd.api.v2.changes import Event
 from pykvd.api.v2.nodes import Expiry, Fields, Node, to_bytes
 from pykvd.common.keyrange import prefix_end
+from pykvd.offline.v2_replay import AUTH, KEYS, V2Replay
 from pykvd.pb.etcd_files_pb2 import V2Request
-from pykvd.server.offline.v2_replay import AUTH, KEYS, V2Replay
 from pykvd.store.etcdfiles.log import LogError, LogTail
 from pykvd.store.etcdfiles.replay import editing
 from pykvd.store.etcdfiles.v2_log import read_v2

@@ -9,21 +9,21 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from pykvd.server.offline.restore import RestoreError, Target, restore
+from pykvd.offline.restore import RestoreError, Target, restore
 from pykvd.store.datadir.storage import StorageMismatchError
-from tests.unit.server.offline.test_restore import closed, opened, tables, target
+from tests.unit.offline.test_restore import closed, opened, tables, target
 
 if TYPE_CHECKING:
-    from tests.unit.server.offline.conftest import Old
+    from tests.unit.offline.conftest import Old
 
-ROOT = Path(__file__).parents[4]
+ROOT = Path(__file__).parents[3]
 #: Restores into directories 1, 2, 3 and so on, each time killed one file operation later, until one
 #: is not killed any more. The children are forked before anything has a thread.
 SCRIPT = """
 import os, signal, sys
 from pathlib import Path
-from pykvd.server.offline.restore import restore
-from tests.unit.server.offline.test_restore import target
+from pykvd.offline.restore import restore
+from tests.unit.offline.test_restore import target
 
 def run(folder, last):
     left = last

@@ -1,8 +1,8 @@
 """Makes a member's directory from a snapshot of pykvd or etcd, or from that of a stopped etcd.
 
 Each member of the new cluster is restored from the same file. Everything of the old cluster is kept
-except its members: keys with their history, leases, users, roles and alarms. Texts of errors are
-etcd's.
+except its members and the alarm CORRUPT: keys with their history, leases, users, roles and the
+alarm NOSPACE. Texts of errors are etcd's.
 """
 
 import os
@@ -14,14 +14,13 @@ from pathlib import Path
 
 from pykvd.config.urls import parse_members, parse_urls
 from pykvd.config.values import quote
-from pykvd.server.bootstrap import BootstrapError, check_named, new_cluster
-from pykvd.server.offline.filling import (
+from pykvd.offline.filling import (
     Progress,
     RestoreReport,
     fill_from_member,
     fill_from_snapshot,
 )
-from pykvd.server.offline.snapshot_file import (
+from pykvd.offline.snapshot_file import (
     RestoreError,
     SnapshotHash,
     SnapshotStatus,
@@ -30,12 +29,13 @@ from pykvd.server.offline.snapshot_file import (
     snapshot_hash,
     snapshot_status,
 )
+from pykvd.pb.rpc_pb2 import CORRUPT
+from pykvd.server.bootstrap import BootstrapError, check_named, new_cluster
 from pykvd.server.peer_urls import look_up, same_listeners
 from pykvd.store.datadir.directory import ASIDE, Directory, State
 from pykvd.store.datadir.storage import Bootstrap, bootstrap_again
 from pykvd.store.mvcc.environment import Environment, fsync_directory
-from pykvd.store.mvcc.store import COMPACT_KEY
-from pykvd.store.mvcc.tables import META_TABLE
+from pykvd.store.mvcc.tables import ALARM, ALARM_TABLE, COMPACT_KEY, META_TABLE
 
 __all__ = [
     "RestoreError",
@@ -101,8 +101,10 @@ def restore(
 
     The directory is created atomically. Raises RestoreError, OSError.
     """
+    if mark_compacted != (bump_revision > 0):
+        raise UsageError("--mark-compacted required if --revision-bump > 0")
 
-    def fill(store: Path) -> None:
+    def fill(store: Path) -> int:
         if snapshot.is_dir():
             alone = len(parse_members(target.initial_cluster)) == 1
             fill_from_member(
@@ -110,32 +112,18 @@ def restore(
             )
         else:
             fill_from_snapshot(snapshot, store, progress, skip_hash_check=skip_hash_check)
+        return bump_revision
 
-    return make_member(
-        target,
-        fill,
-        source=str(snapshot),
-        bump_revision=bump_revision,
-        mark_compacted=mark_compacted,
-        report=report,
-    )
+    return make_member(target, fill, source=str(snapshot), report=report)
 
 
 def make_member(
-    target: Target,
-    fill: Callable[[Path], None],
-    *,
-    source: str,
-    bump_revision: int = 0,
-    mark_compacted: bool = False,
-    report: RestoreReport = _silent,
+    target: Target, fill: Callable[[Path], int], *, source: str, report: RestoreReport = _silent
 ) -> Bootstrap:
     """Make the data directory of a member; `fill` makes the store in a given directory.
 
-    `source` is the name of the data's origin for `report`; the rest is as for `restore`.
+    It returns the `bump_revision` of `restore`. `source` names the data's origin for `report`.
     """
-    if mark_compacted != (bump_revision > 0):
-        raise UsageError("--mark-compacted required if --revision-bump > 0")
     bootstrap = _bootstrap(target)
     _check_vacant(target)
     fields = {
@@ -147,9 +135,10 @@ def make_member(
     report("restoring snapshot", **fields)
     with _appearing(target) as (member_dir, wal_dir):
         store = member_dir / "db" / "1"
-        fill(store)
+        bump_revision = fill(store)
         with opened(store, (store / "data.mdb").stat().st_size) as environment:
             report("Trimming membership information from the backend...")
+            _lift_corrupt(environment, report)
             if bump_revision:
                 _bump(environment, bump_revision, report)
         bootstrap_again(Directory(member_dir, wal_dir), bootstrap, sync=True)
@@ -239,6 +228,15 @@ def _move(source: Path, target: Path) -> None:
     target.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
     source.rename(target)
     fsync_directory(target.parent)
+
+
+def _lift_corrupt(environment: Environment, report: RestoreReport) -> None:
+    """Remove the alarms CORRUPT: they would stop all writes, and the new members are equal."""
+    for key, _ in environment.table(ALARM_TABLE):
+        member, kind = ALARM.unpack(key)
+        if kind == CORRUPT:
+            environment.write([], [], {(ALARM_TABLE, key): None})
+            report("dropped the alarm CORRUPT of the old cluster", member_id=f"{member:x}")
 
 
 def _bump(environment: Environment, amount: int, report: RestoreReport) -> None:

@@ -20,13 +20,14 @@ from io import BufferedIOBase
 from pathlib import Path
 from typing import IO
 
+from pykvd.common.formats import NewerFormatError
 from pykvd.common.oserrors import reason
-from pykvd.server.offline.snapshot_file import DIGEST_BYTES, RestoreError
+from pykvd.offline.snapshot_file import DIGEST_BYTES, RestoreError
 from pykvd.store.etcdfiles.bolt.pages import BoltError
 from pykvd.store.etcdfiles.bolt.reader import is_bolt, open_map, read_meta
 from pykvd.store.etcdfiles.database import is_etcd
+from pykvd.store.mvcc.checking import check_file
 from pykvd.store.mvcc.errors import StoreDamagedError
-from pykvd.store.mvcc.pages import check_pages
 
 Reader = IO[bytes] | BufferedIOBase
 
@@ -204,10 +205,10 @@ def missing_end(file: Path) -> str:
             with file.open("rb") as opened:
                 if not _is_snapshot(opened.read(_HEAD_BYTES)):
                     return ""
-            check_pages(file)
+            check_file(file)
     except (BoltError, StoreDamagedError) as error:
         is_cut = "cut short" in str(error) or size < _HEAD_BYTES
         return f"it ends after {size} bytes, inside the database" if is_cut else ""
-    except OSError:
+    except (OSError, NewerFormatError):
         return ""
     return "it ends inside its checksum" if 0 < size % _HEAD_BYTES < DIGEST_BYTES else ""

@@ -9,7 +9,7 @@ from pathlib import Path
 import lmdb
 
 from pykvd.common.oserrors import opening
-from pykvd.server.offline.snapshot_file import RestoreError, opened
+from pykvd.offline.snapshot_file import RestoreError, opened
 from pykvd.store.mvcc.environment import latest
 from pykvd.store.wal import DataDirLock, DataDirLocked
 from pykvd.store.wal.lock import LOCK_NAME

@@ -2,7 +2,7 @@
 
 LMDB has no checksums and trusts its pages, so a corrupt file may crash the process that reads it.
 `check_store` therefore runs this module in a separate process (`python -m
-pykvd.server.offline.store_check FILE`), which prints one JSON object.
+pykvd.offline.store_check FILE`), which prints one JSON object.
 """
 
 import json
@@ -12,7 +12,6 @@ import sys
 from collections.abc import Callable, Iterator
 from dataclasses import asdict, dataclass, field
 from itertools import islice
-from mmap import ACCESS_READ, mmap
 from pathlib import Path
 from struct import Struct
 from typing import NamedTuple
@@ -25,38 +24,35 @@ from pykvd.common.formats import NewerFormatError
 from pykvd.common.interpreter import module_command
 from pykvd.common.oserrors import reason
 from pykvd.common.protowire import KEY_VALUE, read_varint
+from pykvd.offline.findings import Finding, Severity
+from pykvd.offline.snapshot_file import RestoreError, opened_snapshot
 from pykvd.pb.auth_pb2 import Role, User
 from pykvd.pb.kv_pb2 import KeyValue
 from pykvd.raft import ConfState
 from pykvd.raft.errors import MessageDecodeError
-from pykvd.server.offline.findings import Finding, Severity
-from pykvd.server.offline.snapshot_file import RestoreError, opened_snapshot
 from pykvd.store.auth.store import entry_key
 from pykvd.store.datadir.storage import APPLIED, CONF_STATE_KEY
 from pykvd.store.etcdfiles.database import is_etcd
 from pykvd.store.membership import Member
-from pykvd.store.mvcc.backend import DIGEST_KEY, stored_seal
+from pykvd.store.mvcc.checking import check_file, offset_of
 from pykvd.store.mvcc.digest import Digest, Recount
-from pykvd.store.mvcc.environment import Environment
 from pykvd.store.mvcc.errors import StoreDamagedError
-from pykvd.store.mvcc.pages import check_pages
 from pykvd.store.mvcc.reading import StoreFile
 from pykvd.store.mvcc.record import (
     FRESH,
     ID_BYTES,
     LEASED,
     MAIN_SHIFT,
-    SUB_SHIFT,
     TOMBSTONE,
     parse,
+    record_name,
 )
-from pykvd.store.mvcc.seal import Seal, total
-from pykvd.store.mvcc.store import COMPACT_KEY
-from pykvd.store.mvcc.table_seal import TABLES_DIFFER, sealed_entries, stored_table_seal
 from pykvd.store.mvcc.tables import (
     ALARM,
     ALARM_TABLE,
     APPLIED_KEY,
+    COMPACT_KEY,
+    DIGEST_KEY,
     LEASE,
     LEASE_ID,
     LEASE_TABLE,
@@ -71,7 +67,6 @@ from pykvd.store.mvcc.tables import (
 FINDINGS_MAX = 20
 
 _TIME = Struct(">Q")
-_SUB_MASK = (1 << MAIN_SHIFT) - 1
 
 
 @dataclass
@@ -101,18 +96,15 @@ def check_store(file: Path) -> tuple[StoreReport, list[Finding]]:
     """Check a data file in a separate process."""
     try:
         if not is_etcd(file):
-            check_pages(file)
-            Environment(file, readonly=True).close()
+            check_file(file)
     except NewerFormatError as error:
         return StoreReport(), [Finding(Severity.NEWER, str(file), -1, str(error))]
-    except lmdb.Error:
-        pass  # the child reports the problem
     except StoreDamagedError as error:
         finding = Finding(Severity.DAMAGE, str(file), error.offset, error.reason, ANY_WAY_OUT)
         return StoreReport(), [finding]
     except OSError as error:
         return StoreReport(), [Finding(Severity.DAMAGE, str(file), -1, reason(error), ANY_WAY_OUT)]
-    command = module_command("pykvd.server.offline.store_check", str(file))
+    command = module_command("pykvd.offline.store_check", str(file))
     child = subprocess.run(command, capture_output=True, check=False)
     if child.returncode:
         how = f"signal {-child.returncode}" if child.returncode < 0 else "an error"
@@ -135,19 +127,10 @@ def examine(file: Path) -> StoreReport:
             found = list(islice(problems, FINDINGS_MAX))
             if next(problems, None) is not None:
                 found.append(Problem("and more of the kind"))
-        report.problems = [(_offset(file, each.stored), each.text) for each in found]
+        report.problems = [(offset_of(file, each.stored), each.text) for each in found]
     except (RestoreError, lmdb.Error, OSError) as error:
         report.problems.append((-1, f"it is not a complete store: {error}"))
     return report
-
-
-def _offset(file: Path, stored: bytes) -> int:
-    """The offset of bytes in the file; -1 if they are missing, or also in an old page."""
-    if not stored:
-        return -1
-    with file.open("rb") as opened_file, mmap(opened_file.fileno(), 0, access=ACCESS_READ) as data:
-        first = data.find(stored)
-        return first if data.find(stored, first + 1) < 0 else -1
 
 
 def _problems(environment: StoreFile, report: StoreReport) -> Iterator[Problem]:
@@ -159,13 +142,12 @@ def _problems(environment: StoreFile, report: StoreReport) -> Iterator[Problem]:
     recorded = meta.get(DIGEST_KEY)
     digest = Digest.decode(recorded) if recorded else Digest()
     recount = Recount(digest, report.compact_revision)
-    record_id, seal = 0, Seal()
+    record_id = 0
     for record_id, framed in environment.scan(0, (1 << 96) - 1):
         report.records += 1
         for text in chains.check(record_id, framed):
             yield Problem(text, record_id.to_bytes(ID_BYTES, "big") + framed)
         recount.add([record_id], [framed])
-        seal = seal.changed([record_id], [framed])
     report.keys = len(chains.live)
     report.revision = max(record_id >> MAIN_SHIFT, report.compact_revision, 1)
     for key, version in chains.live.items():
@@ -173,11 +155,6 @@ def _problems(environment: StoreFile, report: StoreReport) -> Iterator[Problem]:
             yield Problem(f"key {key!r} has lease {version.lease:x}, which does not exist")
     if difference := recount.difference:
         yield Problem(difference)
-    elif stored_seal(meta, report.records) not in (None, seal):
-        yield Problem("stored records differ from their checksum")
-    found = total(sealed_entries(environment.table))
-    if stored_table_seal(meta, found.records) not in (None, found):
-        yield Problem(TABLES_DIFFER)
 
 
 def _check_meta(environment: StoreFile, report: StoreReport) -> Iterator[str]:
@@ -250,16 +227,15 @@ class _Chains:
 
     def check(self, record_id: int, framed: bytes) -> Iterator[str]:
         """Find the problem of the next record, if any."""
-        record_name = f"record {record_id >> MAIN_SHIFT}.{(record_id & _SUB_MASK) >> SUB_SHIFT}"
         try:
-            kv = _parse(framed)
+            kv = parse_strictly(framed)
         except (ValueError, IndexError, DecodeError) as error:
-            yield f"{record_name} cannot be parsed: {error}"
+            yield f"{record_name(record_id)} cannot be parsed: {error}"
             return
         before = self.live.get(kv.key)
         complaint = self._complaint(record_id, kv, before)
         if complaint:
-            yield f"{record_name} of key {kv.key!r}: {complaint}"
+            yield f"{record_name(record_id)} of key {kv.key!r}: {complaint}"
         if record_id & TOMBSTONE:
             self.live.pop(kv.key, None)
         else:
@@ -286,7 +262,7 @@ class _Chains:
         return ""
 
 
-def _parse(framed: bytes) -> KeyValue:
+def parse_strictly(framed: bytes) -> KeyValue:
     """Parse a record; raises ValueError if its framing is wrong."""
     if framed[:1] != KEY_VALUE:
         raise ValueError("it is not framed as a KeyValue")

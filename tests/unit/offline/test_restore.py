@@ -5,14 +5,14 @@ from pathlib import Path
 
 import pytest
 
+from pykvd.offline.restore import RestoreError, Target, UsageError, restore, snapshot_status
 from pykvd.pb.rpc_pb2 import RangeRequest
 from pykvd.raft import ConfState
-from pykvd.server.offline.restore import RestoreError, Target, UsageError, restore, snapshot_status
 from pykvd.store.datadir.storage import BOOTSTRAP_ENTRY, Bootstrap, Storage, open_storage
 from pykvd.store.mvcc.environment import Environment
 from pykvd.store.mvcc.errors import CompactedError
 from pykvd.store.wal import Wal
-from tests.unit.server.offline.conftest import ALARM_ENTRY, LEASE_ENTRY, RECORDS, REVISION, Old
+from tests.unit.offline.conftest import ALARM_ENTRY, LEASE_ENTRY, RECORDS, REVISION, Old
 
 THREE = "m1=http://h1:2380,m2=http://h2:2380,m3=http://h3:2380"
 #: As etcd computes them for these URLs and the token `tok`.

@@ -14,18 +14,19 @@ from google.protobuf.message import DecodeError
 
 from pykvd.common.corruption import ANY_WAY_OUT
 from pykvd.common.formats import NewerFormatError
+from pykvd.offline.directory import DATA_FILE, MemberDirectory
+from pykvd.offline.findings import Finding, Severity
+from pykvd.offline.snapshot_file import check_digest
+from pykvd.offline.store_check import StoreReport, check_store
 from pykvd.raft import ConfChange, EntryKind
 from pykvd.raft.errors import MessageDecodeError
-from pykvd.server.offline.directory import DATA_FILE, MemberDirectory
-from pykvd.server.offline.findings import Finding, Severity
-from pykvd.server.offline.snapshot_file import check_digest
-from pykvd.server.offline.store_check import StoreReport, check_store
 from pykvd.store.apply.commands import decode_batch_head, decode_commands
 from pykvd.store.datadir.storage import Identity
 from pykvd.store.membership import MemberChange
+from pykvd.store.mvcc.environment import leftovers
 from pykvd.store.wal import EntryRecord, Replay, Wal, WalDamaged, WalError, WalNewer
 from pykvd.store.wal.filesystem import OsFileSystem
-from pykvd.store.wal.log import SUFFIX
+from pykvd.store.wal.log import segment_paths
 from pykvd.store.wal.segment import SegmentReader
 
 
@@ -106,7 +107,7 @@ def verify_snapshot(file: Path) -> Verification:
 
 
 def _check_log(directory: Path, result: Verification) -> None:
-    names = sorted(path for path in directory.glob(f"*{SUFFIX}"))
+    names = segment_paths(directory)
     result.segments = len(names)
     try:
         wal, replay = Wal.open(directory, filesystem=ReadOnlyFileSystem())
@@ -177,10 +178,9 @@ def _parse(entry: EntryRecord) -> None:
 
 
 def _leftovers(store: Path) -> Iterator[Finding]:
-    for path in sorted(store.parent.iterdir()):
-        if path != store:
-            text = "left over from an interrupted copy; the next start removes it"
-            yield Finding(Severity.NOTE, str(path), -1, text)
+    for path in leftovers(store):
+        text = "left over from an interrupted copy; the next start removes it"
+        yield Finding(Severity.NOTE, str(path), -1, text)
 
 
 def _compare(member: MemberDirectory, replay: Replay, store: StoreReport) -> Iterator[Finding]:

@@ -2,9 +2,9 @@
 
 from pathlib import Path
 
-from pykvd.server.offline.filling import Progress, RestoreReport, fill_from_snapshot
-from pykvd.server.offline.restore import Target, make_member
-from pykvd.server.offline.snapshot_file import opened, revision_of
+from pykvd.offline.filling import Progress, RestoreReport, fill_from_snapshot
+from pykvd.offline.restore import Target, make_member
+from pykvd.offline.snapshot_file import opened, revision_of
 from pykvd.store.apply.filling import FILLING, FILLING_KEY
 from pykvd.store.mvcc.tables import META_TABLE
 
@@ -12,10 +12,11 @@ from pykvd.store.mvcc.tables import META_TABLE
 def restore_copy(snapshot: Path, target: Target, report: RestoreReport, progress: Progress) -> None:
     """As `restore`, for a member whose leases are frozen from its first start on."""
 
-    def fill(store: Path) -> None:
+    def fill(store: Path) -> int:
         fill_from_snapshot(snapshot, store, progress, skip_hash_check=False)
         with opened(store, (store / "data.mdb").stat().st_size) as environment:
             state = FILLING.pack(0, revision_of(environment))
             environment.write([], [], {(META_TABLE, FILLING_KEY): state})
+        return 0
 
     make_member(target, fill, source=str(snapshot), report=report)

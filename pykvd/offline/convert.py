@@ -8,7 +8,7 @@ from pathlib import Path
 
 from pykvd.common.oserrors import reason
 from pykvd.common.system import sync_file
-from pykvd.server.offline.snapshot_file import (
+from pykvd.offline.snapshot_file import (
     RestoreError,
     check_digest,
     digest_of,
@@ -46,7 +46,7 @@ def convert_snapshot(
     if not replace and os.path.lexists(target):
         raise RestoreError(f"{target} exists")
     to_ours = is_etcd(source)
-    with _appearing(target) as part:
+    with appearing(target) as part:
         if to_ours:
             with opened_etcd(source) as database:
                 fill_store(database, part.parent, lambda done: progress(done, size))
@@ -61,7 +61,7 @@ def convert_snapshot(
 
 
 @contextmanager
-def _appearing(target: Path) -> Iterator[Path]:
+def appearing(target: Path) -> Iterator[Path]:
     """Yield a temporary file; on success append its digest and rename it to `target`."""
     try:
         with tempfile.TemporaryDirectory(prefix=f".{target.name}-", dir=target.parent) as scratch:

@@ -21,20 +21,20 @@ from pykvd.common.oserrors import reason
 from pykvd.common.version import STORAGE_VERSION
 from pykvd.store.etcdfiles.bolt.pages import BoltError
 from pykvd.store.etcdfiles.database import EtcdDatabase, is_etcd
+from pykvd.store.mvcc.checking import check_file
 from pykvd.store.mvcc.environment import Environment, data_file
 from pykvd.store.mvcc.errors import StoreDamagedError
 from pykvd.store.mvcc.hash import hash_all, hash_kv
-from pykvd.store.mvcc.pages import check_pages
 from pykvd.store.mvcc.reading import StoreFile
 from pykvd.store.mvcc.record import MAIN_SHIFT, TOMBSTONE, key_of
-from pykvd.store.mvcc.store import COMPACT_KEY
-from pykvd.store.mvcc.tables import APPLIED_KEY, META_TABLE, SNAPSHOT_KEY
+from pykvd.store.mvcc.tables import APPLIED_KEY, COMPACT_KEY, META_TABLE, SNAPSHOT_KEY
 
 DIGEST_BYTES = sha256().digest_size
 #: The size of a data file is a multiple of this; the remainder is the digest.
 _SECTOR = 512
 _CHUNK = 1 << 20
 _WAY_OUT = "way out: take another snapshot, or the data directory of another member"
+_SALVAGE = "; `pykvctl snapshot salvage` saves what is intact"
 
 
 class RestoreError(Exception):
@@ -150,10 +150,14 @@ def opened(path: Path, size: int, *, readonly: bool = False) -> Iterator[Environ
     """Open a data file or its directory; raises RestoreError if it is not a complete store."""
     invalid = RestoreError("invalid database")
     try:
-        check_pages(data_file(path), size)
+        check_file(data_file(path), size, free_list=not readonly)
         environment = Environment(path, readonly=readonly)
-    except (lmdb.Error, StoreDamagedError):
+    except lmdb.Error:
         raise invalid from None
+    except StoreDamagedError as error:
+        if not error.offset:  # it does not even begin as a store
+            raise invalid from None
+        raise RestoreError(f"{invalid}: {error.reason}\n{_WAY_OUT}{_SALVAGE}") from None
     except NewerFormatError as error:
         raise RestoreError(str(error)) from None
     try:
