@@ -19,10 +19,10 @@ from pykvd.backup.verbs import (
     restore,
     verify,
 )
-from pykvd.server.offline.restore import RestoreError, Target
+from pykvd.offline.restore import RestoreError, Target
 from pykvd.store.archive import ArchiveError, StoreError
-from pykvd.store.archive.catalog import BUMP_REVISION
 from pykvd.store.archive.history import Stretch
+from pykvd.store.archive.lineages import BUMP_REVISION
 
 __all__ = [
     "BUMP_REVISION",

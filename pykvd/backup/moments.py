@@ -2,19 +2,33 @@
 
 from dataclasses import dataclass
 from datetime import datetime
+from functools import partial
 from pathlib import Path
 
-from pykvd.backup.rebuilding import SHORT_TTL, Progress, Rebuilt, rebuild
-from pykvd.store.archive import ArchiveError
-from pykvd.store.archive.catalog import Catalog
+from pykvd.backup.locating import Locator
+from pykvd.backup.rebuilding import (
+    Progress,
+    Rebuilt,
+    discard,
+    read_through,
+    rebuild,
+    timeline_of,
+)
+from pykvd.store.archive import ArchiveError, RefusedError
+from pykvd.store.archive.catalog import Catalog, nearest
 from pykvd.store.archive.history import Plan
 from pykvd.store.archive.names import History, Name, show_time
 from pykvd.store.archive.objects import Archive, BadObjectError
+from pykvd.store.mvcc.tables import SHORT_TTL
 
 _NS = 10**9
 INEXACT = (
     "users, roles and leases may be those of a later moment; a lease that is unknown has a TTL of "
     f"{SHORT_TTL} seconds"
+)
+WAS_CORRUPT = (
+    "the alarm CORRUPT was raised at that moment, and the member that archived may be the one that "
+    "differed: check the data, or restore an earlier moment; the new cluster has no alarm"
 )
 
 
@@ -28,7 +42,8 @@ class Restored:
 
     `revision` and `time_ns` are those of the newest restored change; `bumped_to` is the revision
     from which the new cluster starts, equal to `revision` with `exact`. `warnings` name objects
-    that could not be used, and anything that is not as it was at that moment.
+    that could not be used, and anything that is not as it was at that moment. `time_ns` is 0 if a
+    clock was wrong or there is no change; `label_ns` is what the archive says even then.
     """
 
     revision: int
@@ -36,6 +51,7 @@ class Restored:
     bumped_to: int
     history: History | None = None
     warnings: tuple[str, ...] = ()
+    label_ns: int = 0
 
 
 @dataclass(frozen=True)
@@ -51,15 +67,18 @@ class Moment:
     history: str = ""
     cluster_id: int = 0
 
-    def plan(self, catalog: Catalog) -> Plan:
-        """Choose the objects to read. Raises ArchiveError."""
+    def __post_init__(self) -> None:
         if self.revision is not None and self.at is not None:
             raise ArchiveError("give a revision or a time, not both")
-        time_ns = int(self.at.timestamp() * _NS) if isinstance(self.at, datetime) else self.at
-        if time_ns is not None and time_ns > catalog.now_ns:
-            raise ArchiveError(f"{show_time(time_ns)} is in the future")
-        chosen = catalog.only(self.history) if self.history else catalog
-        return chosen.plan(self.revision, time_ns, self.cluster_id)
+
+    @property
+    def time_ns(self) -> int | None:
+        """`at` in nanoseconds since the epoch."""
+        return int(self.at.timestamp() * _NS) if isinstance(self.at, datetime) else self.at
+
+    def among(self, catalog: Catalog) -> Catalog:
+        """The histories that may be meant. Raises ArchiveError."""
+        return catalog.only(self.history) if self.history else catalog
 
 
 def rebuild_moment(
@@ -78,36 +97,76 @@ def rebuild_moment(
     """
     bad: dict[Name, str] = {}
     while True:
+        usable = moment.among(catalog.without(bad) if bad else catalog)
         try:
-            plan = moment.plan(catalog.without(bad) if bad else catalog)
-            if plan.keys_only and whole:
-                raise _inexact(plan, None)
-            found = rebuild(archive, plan, directory, progress)
-            if found.inexact and whole:
-                raise _inexact(plan, found)
+            plan, found = _attempt(archive, usable, moment, directory, progress, whole=whole)
         except BadObjectError as error:
             bad[error.name] = str(error)
-            for file in directory.iterdir():
-                file.unlink()
+            discard(directory)
         except ArchiveError as error:
             if not bad:
                 raise
+            # Where one object is damaged others may be, and the advice must work.
+            if more := _damage_in_advice(archive, usable, moment, error):
+                bad[more.name] = str(more)
+                discard(directory)
+                continue
             raise ArchiveError(f"{next(iter(bad.values()))}; without it, {error}") from None
         else:
             warnings = [f"{text}; other objects were used instead" for text in bad.values()]
-            warnings += [INEXACT] if found.inexact else []
-            history = plan.snapshot.history
-            return Restored(found.revision, found.time_ns, found.revision, history, (*warnings,))
+            warnings += [INEXACT] * found.inexact + [WAS_CORRUPT] * found.corrupt
+            revision, history = found.revision, plan.snapshot.history
+            return Restored(
+                revision, found.time_ns, revision, history, (*warnings,), found.label_ns
+            )
 
 
-def _inexact(plan: Plan, found: Rebuilt | None) -> ArchiveError:
-    """The error for a moment of which only the keys are known."""
-    what = f"revision {plan.revision}" if plan.time_ns is None else show_time(plan.time_ns)
-    known = max(each.last for each in (plan.snapshot, *plan.logs))
-    if found and plan.time_ns is not None:
-        known = max(found.revision, plan.snapshot.last)
-    return ArchiveError(
+def _damage_in_advice(
+    archive: Archive, catalog: Catalog, moment: Moment, error: ArchiveError
+) -> BadObjectError | None:
+    """Read the objects of the revision that an error advises; returns the first bad one's error."""
+    if isinstance(error, RefusedError) and error.nearest:
+        plan = catalog.plan(error.nearest, moment.cluster_id)
+        try:
+            for name in (plan.snapshot, *plan.logs):
+                read_through(archive, name)
+        except BadObjectError as found:
+            return found
+    return None
+
+
+def _attempt(
+    archive: Archive,
+    catalog: Catalog,
+    moment: Moment,
+    directory: Path,
+    progress: Progress,
+    *,
+    whole: bool,
+) -> tuple[Plan, Rebuilt]:
+    """Rebuild a moment as if all objects of the catalog could be read."""
+    lineage, time_ns = catalog.choose(moment.cluster_id), moment.time_ns
+    locator = None
+    if time_ns is not None:
+        times = partial(timeline_of, archive, directory=directory)
+        locator = Locator(archive, catalog, lineage, time_ns, times)
+    plan = locator.locate() if locator else catalog.plan(moment.revision, moment.cluster_id)
+    if plan.keys_only and whole:
+        raise _inexact(moment, nearest(lineage, plan.revision or 0))
+    found = rebuild(archive, plan, directory, progress)
+    if locator:
+        locator.confirm(plan, found)
+    if found.inexact and whole:
+        raise _inexact(moment, found.known or found.revision)
+    return plan, found
+
+
+def _inexact(moment: Moment, known: int | None) -> ArchiveError:
+    """The error for a moment of which only the keys are known; of revision `known` all is."""
+    what = f"revision {moment.revision}" if moment.time_ns is None else show_time(moment.time_ns)
+    return RefusedError(
         f"the archive has the keys of {what}, but not the users, roles and leases of that moment: "
         f"restore --revision {known}, write keys back with --into, or accept those of a later "
-        "moment with --later-auth"
+        "moment with --later-auth",
+        known,
     )

@@ -10,33 +10,34 @@ import google_crc32c
 
 from pykvd.backup.replay import Entries, Replay, ReplayOfFormat1
 from pykvd.common.system import sync_file
-from pykvd.pb.rpc_pb2 import NOSPACE
-from pykvd.server.offline.snapshot_file import opened
-from pykvd.server.offline.snapshot_file import revision_of as store_revision
+from pykvd.offline.snapshot_file import opened
+from pykvd.offline.snapshot_file import revision_of as store_revision
+from pykvd.pb.rpc_pb2 import CORRUPT
 from pykvd.store.archive.changes import Changes, sampled_revision
 from pykvd.store.archive.container import damaged
 from pykvd.store.archive.history import Plan
-from pykvd.store.archive.names import Name
+from pykvd.store.archive.names import Name, ObjectKind
 from pykvd.store.archive.objects import Archive, BadObjectError
-from pykvd.store.mvcc.backend import DIGEST_KEY
 from pykvd.store.mvcc.digest import Digest
 from pykvd.store.mvcc.environment import Environment
 from pykvd.store.mvcc.record import LEASED, MAIN_SHIFT, key_of, parse
 from pykvd.store.mvcc.tables import (
     ALARM,
     ALARM_TABLE,
+    DIGEST_KEY,
     LEASE,
     LEASE_ID,
     LEASE_TABLE,
     META_TABLE,
     QUOTA_USE_KEY,
+    SHORT_TTL,
     TIME_TABLE,
 )
+from pykvd.store.mvcc.timeline import Timeline
 
 #: Records that are removed from a store in one transaction.
 REMOVED_AT_ONCE = 10_000
-#: The TTL, in seconds, for a lease that a key needs and that the archive does not have.
-SHORT_TTL = 60
+DATA_FILE = "data.mdb"
 _END = (1 << 96) - 1
 
 Progress = Callable[[int, int], object]
@@ -49,24 +50,54 @@ class Rebuilt(NamedTuple):
     revision: int
     time_ns: int
     """When that revision was written, at most a second too early; 0 if it is unknown."""
+    label_ns: int
+    """The same even if the clock was wrong, or else the label of the last object that was read."""
+    base_ns: int
+    """The label of the newest change in the snapshot; 0 if it has none."""
     inexact: bool
     """Whether users, roles and leases may be those of a later moment."""
+    known: int | None
+    """Then a revision close by of which they are known, if the logs have shown one."""
+    corrupt: bool
+    """Whether the alarm CORRUPT was raised at that moment."""
+
+
+def fetch(archive: Archive, snapshot: Name, directory: Path) -> Path:
+    """Copy a snapshot to the data file in `directory`, unless it is there; returns the file."""
+    file = directory / DATA_FILE
+    if not file.exists():
+        with file.open("xb") as copy:
+            for block in archive.read(snapshot):
+                copy.write(block)
+            copy.flush()
+            sync_file(copy.fileno())
+    return file
+
+
+def discard(directory: Path) -> None:
+    """Remove what `fetch` and `rebuild` have made."""
+    for name in (DATA_FILE, "lock.mdb"):
+        (directory / name).unlink(missing_ok=True)
+
+
+def timeline_of(archive: Archive, snapshot: Name, directory: Path) -> Timeline:
+    """Fetch a snapshot, and read the times of its revisions."""
+    discard(directory)
+    timeline = Timeline()
+    with opened(directory, fetch(archive, snapshot, directory).stat().st_size) as environment:
+        timeline.load(environment.table(TIME_TABLE))
+    return timeline
 
 
 def rebuild(
     archive: Archive, plan: Plan, directory: Path, progress: Progress = lambda _done, _total: None
 ) -> Rebuilt:
-    """Make the data file in `directory`.
+    """Make the data file in `directory`, which is empty or has the plan's snapshot.
 
     Raises BadObjectError, other ArchiveErrors, RestoreError, OSError.
     """
     total = 1 + len(plan.logs)
-    file = directory / "data.mdb"
-    with file.open("xb") as copy:
-        for block in archive.read(plan.snapshot):
-            copy.write(block)
-        copy.flush()
-        sync_file(copy.fileno())
+    file = fetch(archive, plan.snapshot, directory)
     progress(1, total)
     with opened(directory, file.stat().st_size) as environment:
         builder = _Builder(environment, plan)
@@ -85,6 +116,15 @@ def read_log(archive: Archive, name: Name) -> Changes:
         raise BadObjectError(name, str(damaged(str(name)))) from None
 
 
+def read_through(archive: Archive, name: Name) -> None:
+    """Check an object by reading it. Raises BadObjectError, StoreError."""
+    if name.kind is ObjectKind.LOG:
+        read_log(archive, name)
+    else:
+        for _ in archive.read(name):
+            pass
+
+
 class _Builder:
     """A store that is being rebuilt."""
 
@@ -94,8 +134,11 @@ class _Builder:
         self._at = store_revision(environment)
         meta = dict(environment.table(META_TABLE))
         self._digest = Digest.decode(meta[DIGEST_KEY]) if DIGEST_KEY in meta else Digest()
-        kind = Replay if plan.snapshot.history.format > 1 else ReplayOfFormat1
-        self._replay = kind(environment, plan)
+        is_old = plan.snapshot.history.format == 1
+        self._replay = ReplayOfFormat1(plan, environment) if is_old else Replay(plan)
+        #: All samples of the times of revisions, including those that a compaction dropped.
+        self._samples = dict(environment.table(TIME_TABLE))
+        self._last = plan.snapshot
         #: All leases in the archive, for keys that need one.
         self._leases = dict(environment.table(LEASE_TABLE))
 
@@ -113,21 +156,17 @@ class _Builder:
         if ids:
             self._digest.extend(ids, records)
             entries[META_TABLE, DIGEST_KEY] = self._digest.encode()
-        self._leases.update(
-            (e.key, e.value) for e in changes.tables if e[1] == LEASE_TABLE and e.value
-        )
+        for table, seen in ((LEASE_TABLE, self._leases), (TIME_TABLE, self._samples)):
+            seen.update((e.key, e.value) for e in changes.tables if e.table == table and e.value)
         self._environment.write(list(zip(ids, records, strict=True)), [], entries)
-        self._at = max(self._at, revision)
+        self._at, self._last = max(self._at, revision), name
         return not is_last
 
     def finish(self) -> Rebuilt:
         """Remove what is newer than the plan's end, and what belongs to the old members."""
         plan, replay = self._plan, self._replay
-        revision = plan.revision
-        if plan.time_ns is not None and plan.time_ns < plan.snapshot.until and plan.keys_only:
-            revision = replay.revision_at(plan.time_ns, self._at)
-        if revision is not None and revision < self._at:
-            self._cut(max(revision, plan.snapshot.first))
+        if plan.revision is not None and plan.revision < self._at:
+            self._cut(plan.revision)
         leases = dict(self._environment.table(LEASE_TABLE))
         if replay.inexact:
             short = LEASE.pack(SHORT_TTL, 0)
@@ -136,15 +175,24 @@ class _Builder:
             (LEASE_TABLE, key): LEASE.pack(LEASE.unpack(value)[0], 0)
             for key, value in leases.items()
         }
-        for key, _ in self._environment.table(ALARM_TABLE):
-            if ALARM.unpack(key)[1] == NOSPACE:
-                entries[ALARM_TABLE, key] = None
+        # An alarm is about a member, and the new cluster has none of the old ones.
+        alarms = [key for key, _ in self._environment.table(ALARM_TABLE)]
+        entries |= {(ALARM_TABLE, key): None for key in alarms}
         # The quota usage is the snapshot's; without it the first start counts again.
         meta = self._environment.table(META_TABLE)
         entries |= {(META_TABLE, key): None for key, _ in meta if key.startswith(QUOTA_USE_KEY)}
         self._environment.write([], [], entries)
-        time_ns = replay.timeline().time_of(self._at, replay.end_ns) or 0
-        return Rebuilt(self._at, time_ns, replay.inexact)
+        corrupt = any(ALARM.unpack(key)[1] == CORRUPT for key in alarms)
+        timeline, until = Timeline(), self._last.until
+        timeline.load(self._samples.items())
+        time_ns = timeline.time_of(self._at, until) or 0
+        labels = time_ns or self._sampled(self._at) or until, self._sampled(plan.snapshot.last)
+        return Rebuilt(self._at, time_ns, *labels, replay.inexact, replay.known, corrupt)
+
+    def _sampled(self, revision: int) -> int:
+        """The label of a revision, right or wrong; 0 if it has none."""
+        samples = ((sampled_revision(v), int.from_bytes(k)) for k, v in self._samples.items())
+        return max((each for each in samples if each[0] < revision), default=(0, 0))[1]
 
     def _cut(self, revision: int) -> None:
         """Remove everything newer than `revision`."""

@@ -1,15 +1,13 @@
-"""Decides how much of each log object belongs to the moment that is restored."""
+"""Decides how much of each log object lies before the position that is restored."""
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from typing import NamedTuple
 
-from pykvd.store.archive import ArchiveError
-from pykvd.store.archive.changes import STEP, TABLES, Changes, TableChange, sampled_revision
+from pykvd.store.archive.changes import TABLES, Changes, TableChange, sampled_revision
 from pykvd.store.archive.history import Plan
-from pykvd.store.archive.names import Name, show_time
+from pykvd.store.archive.names import Name
 from pykvd.store.auth.store import REVISION
 from pykvd.store.mvcc.environment import Environment
-from pykvd.store.mvcc.errors import UncertainTimeError
 from pykvd.store.mvcc.tables import (
     AUTH_TABLE,
     LEASE,
@@ -18,7 +16,6 @@ from pykvd.store.mvcc.tables import (
     TIME_TABLE,
     USER_TABLE,
 )
-from pykvd.store.mvcc.timeline import Timeline
 
 Entries = dict[tuple[str, bytes], bytes | None]
 """Entries of the small tables by table and key; None deletes."""
@@ -37,94 +34,90 @@ class Part(NamedTuple):
 class Replay:
     """Replays format 2, in which every change has its position in the Raft log."""
 
-    def __init__(self, environment: Environment, plan: Plan) -> None:
+    def __init__(self, plan: Plan) -> None:
         self._plan = plan
         self._entry = plan.snapshot.end
-        #: All samples of the times of revisions, including those that a compaction dropped.
-        self.samples = dict(environment.table(TIME_TABLE))
-        #: The time of the last object.
-        self.end_ns = plan.snapshot.until
         #: Whether users, roles or leases may be those of another moment.
         self.inexact = plan.keys_only
+        #: Then a revision close by of which they are known, if the replay has met one.
+        self.known: int | None = None
 
     def take(self, name: Name, changes: Changes, at: int) -> Part:
-        """The part of the next log, when the store is at revision `at`. Raises ArchiveError."""
-        self.end_ns = name.until
-        for _, table, key, value, _ in changes.tables:
-            if table == TIME_TABLE and value:
-                self.samples[key] = value
-        return self._part(name, changes, at)
-
-    def _part(self, name: Name, changes: Changes, at: int) -> Part:
-        revision, time_ns = min(self._plan.revision or name.last, name.last), self._plan.time_ns
-        first, last, steps = self._entry, name.end, changes.steps
-        for offset in range(0, len(steps), STEP) if time_ns is not None else ():
-            if steps[offset] > first and steps[offset + 1] > (time_ns or 0):
-                last, revision = steps[offset] - 1, max(at, steps[offset + 2])
-                break
+        """The part of the next log, when the store is at revision `at`."""
+        revision = max(at, min(self._plan.revision or name.last, name.last))
+        first, last = self._entry, min(self._plan.entry or name.end, name.end)
         self._entry = last
         wanted = (each for each in changes.tables if first < each.entry <= last)
         times = (each for each in changes.tables if each.table == TIME_TABLE)
         entries = _entries(wanted, revision) | _entries(times, revision)
         return Part(revision, entries, is_last=last < name.end)
 
-    def revision_at(self, time_ns: int, newest: int) -> int:
-        """The newest revision at a time by the samples, to a second. Raises ArchiveError."""
-        try:
-            revision = self.timeline().revision_at(time_ns, newest, self.end_ns)
-        except UncertainTimeError:
-            raise ArchiveError(
-                f"a clock was wrong around {show_time(time_ns)}: name a revision instead"
-            ) from None
-        if revision is None:
-            raise ArchiveError(f"{show_time(time_ns)} is older than the history of the archive")
-        return revision
-
-    def timeline(self) -> Timeline:
-        """The times of all revisions so far."""
-        timeline = Timeline()
-        timeline.load(self.samples.items())
-        return timeline
-
 
 class ReplayOfFormat1(Replay):
     """Replays format 1, in which a table change has only a revision.
 
     The first log of each leader has the tables as it found them, which may be newer than most of
-    its records. Where that or a missing time leaves a doubt, the result is `inexact`.
+    its records. Where that or a loose position leaves a doubt, the result is `inexact`.
     """
 
-    def __init__(self, environment: Environment, plan: Plan) -> None:
-        super().__init__(environment, plan)
+    def __init__(self, plan: Plan, environment: Environment) -> None:
+        super().__init__(plan)
         self._tables: Entries = {
             (table, key): value for table in TABLES for key, value in environment.table(table)
         }
-        #: The first log of the last leader.
+        #: The last log that had all tables.
         self._takeover: Name | None = None
+        #: The previous log, whose table changes the next one may repeat.
+        self._previous = Changes((), (), [])
 
-    def _part(self, name: Name, changes: Changes, at: int) -> Part:
+    def take(self, name: Name, changes: Changes, at: int) -> Part:
+        """The part of the next log, when the store is at revision `at`."""
+        loose = self._plan.loose and name == self._plan.logs[-1]
         if self._is_stale(name, changes, at):
+            self.inexact |= loose
             return Part(at, {})
-        revision, time_ns = min(self._plan.revision or name.last, name.last), self._plan.time_ns
-        within = time_ns is not None and time_ns < name.until
-        if within:
-            revision = max(at, self.revision_at(time_ns or 0, name.last))
-        is_last = within or revision < name.last
-        cleared: Entries = dict.fromkeys(self._tables) if changes.complete else {}
-        cleared = {key: None for key in cleared if key[0] in TABLES}
-        if changes.complete:
-            self._takeover = name
-            if is_last and self._differs(cleared | _entries(changes.tables, at), {}):
-                if revision == name.first and not within:
-                    return Part(at, {}, is_last=True)  # the last state that is known to have it
-                self.inexact = True
-        entries = cleared | _entries(changes.tables, max(revision, name.first))
-        if within:
-            earlier = max(revision - 1, name.first if changes.complete else 0)
-            before = cleared | _entries(changes.tables, earlier) if revision > at else {}
-            self.inexact |= self._differs(entries, before)
+        revision = max(at, min(self._plan.revision or name.last, name.last))
+        is_last = loose or revision < name.last
+        tables, complete = self._news(name, changes)
+        cleared: Entries = {key: None for key in self._tables if complete and key[0] in TABLES}
+        if complete and is_last and self._hides_changes(cleared, tables, at):
+            if revision == at and not loose:
+                return Part(at, {}, is_last=True)  # the last state that is known to have it
+            self.inexact = True
+            self.known = min(at, name.last, key=lambda each: abs(each - revision))
+        elif loose:
+            before = cleared | _entries(tables, revision - 1) if revision > at else {}
+            for made_at, table, key, value, _ in tables:
+                if made_at == revision or made_at <= revision == at:
+                    entry = table, key
+                    after = self._effect(entry, {entry: value})
+                    self.inexact |= after != self._effect(entry, before)
+        entries = cleared | _entries(tables, revision)
         self._tables |= entries
         return Part(revision, entries, is_last)
+
+    def _news(self, name: Name, changes: Changes) -> tuple[Sequence[TableChange], bool]:
+        """A log's table changes without what it repeats, and whether they replace all entries."""
+        before, self._previous = self._previous, changes
+        if changes.complete:
+            self._takeover, previous = name, before.tables if before.complete else []
+        else:
+            previous = [each for each in before.tables if each.revision >= name.first]
+        rest = changes.tables[len(previous) :]
+        # Another leader's tables may begin alike, but they end with the times of later revisions.
+        is_other = any(each.table == TIME_TABLE and each.revision <= name.first for each in rest)
+        if previous and changes.tables[: len(previous)] == previous and not is_other:
+            return rest, False
+        return changes.tables, changes.complete
+
+    def _hides_changes(self, cleared: Entries, tables: Sequence[TableChange], at: int) -> bool:
+        """Whether a new leader's tables show that something changed at an unknown revision."""
+        found = cleared | _entries(tables, at)
+        granted = {each.key for each in tables if each.table == LEASE_TABLE and each.value}
+        ended = {each.key for each in tables if each.table == LEASE_TABLE} - granted
+        return any(self._effect(key, found) != self._effect(key, {}) for key in found) or any(
+            not self._tables.get((LEASE_TABLE, key)) for key in ended
+        )
 
     def _is_stale(self, name: Name, changes: Changes, at: int) -> bool:
         """Whether a deposed leader wrote this log: its successor's logs have all that is in it."""
@@ -134,24 +127,18 @@ class ReplayOfFormat1(Replay):
         present = self._tables.get(key) or b"0"
         if int(_entries(changes.tables, at).get(key) or present) < int(present):
             return True
-        return bool(
-            takeover and not changes.complete and takeover.since <= name.since < takeover.until
-        )
+        if takeover is None or changes.complete:
+            return False
+        if not name.since:
+            return takeover.last == at
+        return takeover.last == at and takeover.since <= name.since < takeover.until
 
-    def _differs(self, one: Entries, other: Entries) -> bool:
-        """Whether two sets of changes lead to different users, roles or leases."""
-        return any(
-            _effect(key, one, self._tables) != _effect(key, other, self._tables)
-            for key in one | other
-        )
-
-
-def _effect(key: tuple[str, bytes], changes: Entries, tables: Entries) -> object:
-    """What a restore keeps of an entry of users, roles or leases after some changes."""
-    value = changes[key] if key in changes else tables.get(key)
-    if key[0] == LEASE_TABLE and isinstance(value, bytes):
-        return LEASE.unpack(value)[0]
-    return value if key[0] in _AUTH_TABLES else None
+    def _effect(self, key: tuple[str, bytes], changes: Entries) -> object:
+        """What a restore keeps of an entry of users, roles or leases after some changes."""
+        value = changes[key] if key in changes else self._tables.get(key)
+        if key[0] == LEASE_TABLE and isinstance(value, bytes):
+            return LEASE.unpack(value)[0]
+        return value if key[0] in _AUTH_TABLES else None
 
 
 def _entries(changes: Iterable[TableChange], limit: int) -> Entries:

@@ -5,25 +5,26 @@ import tempfile
 import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import datetime
 from pathlib import Path
 from typing import Any
 
 from pykvd.backup.moments import INEXACT, Moment, Restored, no_progress, rebuild_moment
-from pykvd.backup.rebuilding import Progress, read_log, rebuild
+from pykvd.backup.rebuilding import Progress, read_through, rebuild
 from pykvd.backup.selection import Selection, selected
 from pykvd.client.requests import span
 from pykvd.config.backup import Keep
 from pykvd.config.urls import parse_members
+from pykvd.offline.restore import Target, make_member
+from pykvd.offline.store_check import check_store
 from pykvd.pb.kv_pb2 import KeyValue
 from pykvd.server.bootstrap import new_cluster
-from pykvd.server.offline.restore import Target, make_member
-from pykvd.server.offline.store_check import check_store
 from pykvd.store.archive import FORMAT, PARENT_KEY, ArchiveError, NewerArchiveError
-from pykvd.store.archive.catalog import BUMP_REVISION, Catalog
-from pykvd.store.archive.history import Plan, RestorableHistory, Stretch
-from pykvd.store.archive.names import History, Name, ObjectKind
+from pykvd.store.archive.catalog import Catalog
+from pykvd.store.archive.history import RestorableHistory, Stretch
+from pykvd.store.archive.lineages import BUMP_REVISION
+from pykvd.store.archive.names import History, Name
 from pykvd.store.archive.objects import Archive, BadObjectError
 from pykvd.store.archive.retention import to_remove
 from pykvd.store.mvcc.environment import Environment
@@ -67,7 +68,7 @@ def _catalog(archive: Archive, place: str, history: str = "") -> Catalog:
         raise NewerArchiveError(place, catalog.format)
     if catalog.unreadable and not history:
         raise ArchiveError(f"list {place}/{catalog.unreadable[0]}: permission denied")
-    if not catalog.lines:
+    if not catalog.histories:
         raise ArchiveError(f"there are no backups at {place}")
     return catalog
 
@@ -97,11 +98,9 @@ def restore(
         raise ArchiveError("an exact restore keeps the revision: give no bump")
     archive, moment = Archive.open(place, key_file), Moment(revision, at, history)
     catalog = _catalog(archive, place, history)
-    plan = moment.plan(catalog)
-    bump = 0 if exact else bump_revision or _bump(catalog, plan)
     found: builtins.list[Restored] = []
 
-    def fill(store: Path) -> None:
+    def fill(store: Path) -> int:
         done = rebuild_moment(
             archive, catalog, moment, store, whole=not later_auth, progress=progress
         )
@@ -109,44 +108,42 @@ def restore(
             _check_not_started(catalog, target, done.revision)
         environment = Environment(store)
         environment.write(
-            [], [], {(META_TABLE, PARENT_KEY): _replaced(catalog, plan).short.encode()}
+            [], [], {(META_TABLE, PARENT_KEY): _replaced(catalog, done.history).short.encode()}
         )
         environment.close()
-        found.append(done)
+        bump = 0 if exact else bump_revision or _bump(catalog, done.revision)
+        found.append(replace(done, bumped_to=done.revision + bump))
+        return bump
 
-    make_member(
-        target, fill, source=place, bump_revision=bump, mark_compacted=bump > 0, report=report
-    )
-    (done,) = found
-    return Restored(done.revision, done.time_ns, done.revision + bump, done.history, done.warnings)
+    make_member(target, fill, source=place, report=report)
+    return found[0]
 
 
-def _bump(catalog: Catalog, plan: Plan) -> int:
+def _bump(catalog: Catalog, revision: int) -> int:
     """How far to raise the revision to exceed every archived one by at least half a bump.
 
     It is a round number, so that all members get the same one while the archive grows.
     """
-    lost = max(line.newest.last for line in catalog.lines) - (plan.revision or plan.snapshot.last)
+    lost = max(history.newest.last for history in catalog.histories) - revision
     return BUMP_REVISION * (1 + (max(0, lost) + BUMP_REVISION // 2) // BUMP_REVISION)
 
 
-def _replaced(catalog: Catalog, plan: Plan) -> History:
+def _replaced(catalog: Catalog, source: History | None) -> History:
     """The newest history of the cluster that is restored."""
-    source = plan.snapshot.history
-    lineages = (each for each in catalog.lineages()[::-1] if any(e.history == source for e in each))
-    return next(lineages)[-1].history
+    lineages = (each for each in catalog.lineages()[::-1] if any(e.id == source for e in each))
+    return next(lineages)[-1].id
 
 
 def _check_not_started(catalog: Catalog, target: Target, revision: int) -> None:
     """Refuse what may be a late member of a restored cluster: it would get a higher revision."""
     members = parse_members(target.initial_cluster)
     cluster_id = new_cluster(target.name, members, target.initial_cluster_token).identity.cluster_id
-    for line in catalog.lines if len(members) > 1 else ():
-        bump = line.objects[0].name.first - revision
-        if line.history.cluster_id == cluster_id and bump > 0 and bump % BUMP_REVISION == 0:
+    for history in catalog.histories if len(members) > 1 else ():
+        bump = history.oldest.first - revision
+        if history.id.cluster_id == cluster_id and bump > 0 and bump % BUMP_REVISION == 0:
             raise ArchiveError(
                 f"a cluster with these members and this token was restored from revision "
-                f"{revision} and has run (history {line.history.short}): for a late member of it "
+                f"{revision} and has run (history {history.id.short}): for a late member of it "
                 f"add --bump-revision {bump}, for a new cluster use another --initial-cluster-token"
             )
 
@@ -168,10 +165,7 @@ def reading(
         done = rebuild_moment(archive, catalog, moment, scratch, whole=False, progress=progress)
         warnings = tuple(each for each in done.warnings if each != INEXACT)
         with selected(scratch / "data.mdb", selection) as pairs:
-            yield (
-                Restored(done.revision, done.time_ns, done.revision, done.history, warnings),
-                pairs,
-            )
+            yield replace(done, warnings=warnings), pairs
 
 
 def read(
@@ -202,10 +196,10 @@ def verify(place: str, *, key_file: str | Path = "", progress: Progress = no_pro
     archive = Archive.open(place, key_file)
     catalog, problems = survey(archive, _catalog(archive, place), progress)
     revision = 0
-    for line in catalog.lines:
-        revision, found = _try_newest(archive, line)
-        problems += [f"history {line.history.short}: {each}" for each in found]
-    sizes = [each.size for line in catalog.lines for each in line.objects]
+    for history in dict.fromkeys(each for lineage in catalog.lineages() for each in lineage):
+        revision, found = _try_newest(archive, history)
+        problems += [f"history {history.id.short}: {each}" for each in found]
+    sizes = [each.size for history in catalog.histories for each in history.objects]
     return Verified(
         len(sizes), sum(sizes), revision, (*problems,), (*catalog.stretches(past=False),)
     )
@@ -215,38 +209,30 @@ def survey(
     archive: Archive, catalog: Catalog, progress: Progress = no_progress
 ) -> tuple[Catalog, builtins.list[str]]:
     """Read every object; returns the catalog without the bad ones, and the problems."""
-    names = [each.name for line in catalog.lines for each in line.objects]
+    names = [each.name for history in catalog.histories for each in history.objects]
     bad: dict[Name, str] = {}
     for number, name in enumerate(names, 1):
         try:
-            _read_through(archive, name)
+            read_through(archive, name)
         except BadObjectError as error:
             bad[name] = str(error)
         progress(number, len(names))
     if bad:
         # The leader may have pruned them meanwhile.
         read = set(names)
-        listed = (each for line in archive.catalog().lines for each in line.objects)
+        listed = (each for history in archive.catalog().histories for each in history.objects)
         catalog = Catalog(((str(n), size) for n, size in listed if n in read), catalog.now_ns)
-        bad = {n: bad[n] for line in catalog.lines for n, _ in line.objects if n in bad}
-    holes = (each for line in catalog.lines for each in line.orphans())
+        bad = {n: bad[n] for history in catalog.histories for n, _ in history.objects if n in bad}
+    holes = (each for history in catalog.histories for each in history.orphans())
     problems = [*bad.values(), *(f"the object before {each} is missing" for each in holes)]
     return catalog.without(bad), problems
 
 
-def _read_through(archive: Archive, name: Name) -> None:
-    if name.kind is ObjectKind.LOG:
-        read_log(archive, name)
-    else:
-        for _ in archive.read(name):
-            pass
-
-
-def _try_newest(archive: Archive, line: RestorableHistory) -> tuple[int, Sequence[str]]:
+def _try_newest(archive: Archive, history: RestorableHistory) -> tuple[int, Sequence[str]]:
     """Restore a history's newest state and check its records; returns revision and problems."""
-    plan = line.plan_newest()
+    plan = history.plan_newest()
     if plan is None:
-        return 0, [f"its newest state, revision {line.newest.last}, cannot be restored"]
+        return 0, [f"its newest state, revision {history.newest.last}, cannot be restored"]
     with tempfile.TemporaryDirectory(prefix="pykvd-verify-") as scratch:
         try:
             revision = rebuild(archive, plan, Path(scratch)).revision
@@ -274,7 +260,9 @@ def prune(
         raise ArchiveError(str(error)) from None
     archive = Archive.open(place)
     catalog = _catalog(archive, place, history)
-    chosen = map(catalog.lineage, catalog.only(history).lines) if history else catalog.lineages()
+    chosen = (
+        map(catalog.lineage, catalog.only(history).histories) if history else catalog.lineages()
+    )
     old = [*dict.fromkeys(e for each in chosen for e in to_remove(each, rule, time.time_ns()))]
     removed = old if dry_run else archive.remove(old)
     if len(removed) < len(old):

@@ -1,1 +1,1 @@
-"""Background work on a running node: automatic compaction, backups, comparing members."""
+"""Background work on a running node: automatic compaction, repair, comparing members."""

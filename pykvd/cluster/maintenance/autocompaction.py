@@ -5,10 +5,12 @@ import time
 from collections import deque
 from collections.abc import Callable
 
-from pykvd.cluster.node.node import Node
+from pykvd.cluster.node.local_member import LocalMember
+from pykvd.cluster.node.proposals import Proposals
 from pykvd.common.errors import RpcError
 from pykvd.common.logs import get_logger
 from pykvd.pb import rpc_pb2 as rpc
+from pykvd.store.apply.applier import Applier
 from pykvd.store.apply.commands import Command
 
 #: Seconds between two checks in revision mode (etcd's figure).
@@ -31,14 +33,18 @@ class AutoCompactor:
 
     def __init__(
         self,
-        node: Node,
+        local: LocalMember,
+        applier: Applier,
+        proposals: Proposals,
         mode: str,
         retention: float,
         *,
         interval: float = REVISION_INTERVAL,
         is_urgent: Callable[[], bool] = lambda: False,
     ) -> None:
-        self._node = node
+        self._local = local
+        self._applier = applier
+        self._proposals = proposals
         self._retention = retention
         self._interval = interval
         self._is_urgent = is_urgent
@@ -62,7 +68,7 @@ class AutoCompactor:
         samples: deque[int] = deque(maxlen=round(self._retention / interval))
         ticks = 0
         while True:
-            samples.append(self._node.store.revision)
+            samples.append(self._applier.store.revision)
             await asyncio.sleep(interval)
             ticks += 1
             if len(samples) == samples.maxlen and self._is_due(ticks):
@@ -74,21 +80,21 @@ class AutoCompactor:
             await asyncio.sleep(self._interval / SAMPLES)
             ticks += 1
             if self._is_due(ticks):
-                await self._compact(self._node.store.revision - int(self._retention))
+                await self._compact(self._applier.store.revision - int(self._retention))
 
     def _is_due(self, ticks: int) -> bool:
         return ticks % SAMPLES == 0 or self._is_urgent()
 
     async def _compact(self, revision: int) -> None:
-        if revision <= max(0, self._node.store.compact_revision) or not self._node.is_leader:
+        if revision <= max(0, self._applier.store.compact_revision) or not self._local.is_leader:
             return
-        if self._node.applier.filling.active:
+        if self._applier.filling.active:
             return  # migrate-from repeats the source's compactions
         mode = f"auto {self._mode} compaction"
         started = time.monotonic()
         _log.info(f"starting {mode}", revision=revision)
         try:
-            await self._node.execute(Command.COMPACT, rpc.CompactionRequest(revision=revision))
+            await self._proposals.execute(Command.COMPACT, rpc.CompactionRequest(revision=revision))
         except RpcError as error:
             _log.warn(f"failed {mode}", revision=revision, error=error.message)
         else:

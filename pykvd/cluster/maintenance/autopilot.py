@@ -20,6 +20,7 @@ from pykvd.cluster.autopilot.changes import (
     Refused,
     may_remove,
 )
+from pykvd.common.beat import on_beat
 from pykvd.common.errors import Code, Failure, RpcError
 from pykvd.common.logs import get_logger
 from pykvd.pb import rpc_pb2 as rpc
@@ -30,9 +31,16 @@ from pykvd.store.membership import Action, Member, member_id
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from pykvd.cluster.node.node import Node
+    from pykvd.cluster.node.hand_over import HandOver
+    from pykvd.cluster.node.leadership import Leadership
+    from pykvd.cluster.node.local_member import LocalMember
+    from pykvd.cluster.node.peers import Peers
+    from pykvd.cluster.node.proposals import Proposals
+    from pykvd.cluster.node.reconfigurer import Reconfigurer
     from pykvd.config import Config
     from pykvd.net.tls import TlsClient
+    from pykvd.raft import RawNode
+    from pykvd.store.apply.applier import Applier
 
 #: Seconds between two checks of the members.
 INTERVAL = 1.0
@@ -49,8 +57,28 @@ _log = get_logger("autopilot")
 class Autopilot:
     """Runs on every member; only the leader's changes the membership."""
 
-    def __init__(self, node: Node, config: Config, tls: TlsClient | None) -> None:
-        self._node = node
+    def __init__(
+        self,
+        local: LocalMember,
+        applier: Applier,
+        proposals: Proposals,
+        peers: Peers,
+        config: Config,
+        tls: TlsClient | None,
+        *,
+        raft: RawNode,
+        reconfigurer: Reconfigurer,
+        leadership: Leadership,
+        hand_over: HandOver,
+    ) -> None:
+        self._local = local
+        self._applier = applier
+        self._proposals = proposals
+        self._peers = peers
+        self._raft = raft
+        self._reconfigurer = reconfigurer
+        self._leadership = leadership
+        self._hand_over = hand_over
         self._tls = tls
         self._wants_vote = bool(config.join)
         self._policy = Policy(
@@ -59,23 +87,21 @@ class Autopilot:
             min_members=config.min_members,
             # If only one learner is allowed, the next cannot join before this one has its vote.
             target=config.expected_members if config.max_learners > 1 else 0,
-            max_learners=node.config.max_learners,
+            max_learners=local.config.max_learners,
         )
         self._disarms = config.on_damage == "rejoin"
         self._planner = MembershipPlanner(self._policy)
         self._wishes: dict[int, float] = {}
         self._changing = asyncio.Lock()
         self._task: asyncio.Task[None] | None = None
-        node.answers |= {
-            JOIN: self._join,
-            ADMIT: self._admit,
-            VOTE: self._note_wish,
-            LEAVE: self._let_go,
-        }
+        peers.serve(JOIN, self._join)
+        peers.serve(ADMIT, self._admit)
+        peers.serve(VOTE, self._note_wish)
+        peers.serve(LEAVE, self._let_go)
 
     def start(self) -> None:
         """Start the periodic checks, if there are other members or may be some."""
-        if self._node.network:
+        if self._peers.network:
             self._task = asyncio.get_running_loop().create_task(self._run())
 
     def stop(self) -> None:
@@ -85,18 +111,17 @@ class Autopilot:
 
     async def _run(self) -> None:
         while True:
-            await asyncio.sleep(INTERVAL)
+            await asyncio.sleep(on_beat(self._now(), INTERVAL))
             try:
                 await self._check_members()
             except RpcError as error:
                 _log.warn("could not change the membership; trying again", error=error.message)
 
     async def _check_members(self) -> None:
-        node = self._node
-        if not node.is_leader:
+        if not self._local.is_leader:
             self._planner = MembershipPlanner(self._policy)
-            if self._wants_vote and node.is_learner and node.leader:
-                await node.leader_calls.ask(VOTE, node.member_id.to_bytes(8, "big"))
+            if self._wants_vote and self._local.is_learner and self._local.leader:
+                await self._peers.ask_leader(VOTE, self._local.member_id.to_bytes(8, "big"))
             return
         if self._disarms:
             await self._disarm_removed()
@@ -117,27 +142,26 @@ class Autopilot:
 
     async def _disarm_removed(self) -> None:
         """Disarm the CORRUPT alarms of removed members: their corrupt data left with them."""
-        node = self._node
-        for member, alarm in sorted(node.applier.alarms):
-            if alarm == rpc.CORRUPT and member in node.membership.removed:
+        for member, alarm in sorted(self._applier.alarms):
+            if alarm == rpc.CORRUPT and member in self._local.membership.removed:
                 action = rpc.AlarmRequest.DEACTIVATE
                 request = rpc.AlarmRequest(action=action, memberID=member, alarm=rpc.CORRUPT)
-                await node.execute(Command.ALARM, request, ITSELF)
+                await self._proposals.execute(Command.ALARM, request, ITSELF)
                 _log.info("ended the CORRUPT alarm of a removed member", member_id=f"{member:x}")
 
     async def _change(
         self, action: Action, member: int, reason: str, check: Callable[[], object]
     ) -> None:
         """Change the membership, unless `check` raises RpcError for the members' present health."""
-        known = self._node.membership.members.get(member)
+        known = self._local.membership.members.get(member)
 
         def check_here() -> None:
             # Another leader sees other members connected, and decides for itself.
-            if not self._node.is_leader:
+            if not self._local.is_leader:
                 raise Failure.NO_LEADER.error()
             check()
 
-        await self._node.change_member(action, Member(member, "", ()), check_here)
+        await self._reconfigurer.change(action, Member(member, "", ()), check_here)
         done = "gave a member its vote" if action is Action.PROMOTE else "removed a member"
         _log.info(done, member_id=f"{member:x}", name=known.name if known else "", reason=reason)
 
@@ -147,23 +171,23 @@ class Autopilot:
 
     def _seen(self) -> list[MemberHealth]:
         """Return the health of all members, as seen by this leader."""
-        node, now = self._node, self._now()
-        status = node.raft.status()
+        now = self._now()
+        status = self._raft.status()
         seen = []
-        for member in node.membership.in_order():
-            own = member.id == node.member_id
+        for member in self._local.membership.in_order():
+            own = member.id == self._local.member_id
             progress = status.progress.get(member.id)
-            connected = node.network and node.network.connected_since(member.id) is not None
+            connected = self._peers.connected_since(member.id) is not None
             seen.append(
                 MemberHealth(
                     id=member.id,
                     name=member.name,
                     urls=member.peer_urls,
                     voter=not member.is_learner,
-                    connected=own or bool(connected),
+                    connected=own or connected,
                     wants_vote=now - self._wishes.get(member.id, -WISH_S) < WISH_S,
                     behind=status.last_index - progress.match if progress else 0,
-                    stalled=node.leadership.is_stalled(member.id),
+                    stalled=self._leadership.is_stalled(member.id),
                 )
             )
         return seen
@@ -177,22 +201,21 @@ class Autopilot:
 
     async def leave(self) -> None:
         """Have the leader remove this member, if the others keep a majority. Raises RpcError."""
-        node = self._node
-        if node.membership.members.keys() <= {node.member_id}:
+        if self._local.membership.members.keys() <= {self._local.member_id}:
             return
-        await node.hand_over()
-        if node.is_leader:
-            node.stay()
+        await self._hand_over.resign()
+        if self._local.is_leader:
+            self._hand_over.stay()
             raise RpcError(Code.FAILED_PRECONDITION, "pykvd: no other member can lead")
         try:
-            await node.leader_calls.ask(LEAVE, node.member_id.to_bytes(8, "big"))
+            await self._peers.ask_leader(LEAVE, self._local.member_id.to_bytes(8, "big"))
         except RpcError:
-            node.stay()
+            self._hand_over.stay()
             raise
 
     async def _let_go(self, payload: bytes) -> bytes:
         """Answer a member that asks to be removed."""
-        if not self._node.is_leader:
+        if not self._local.is_leader:
             raise Failure.NO_LEADER.error()
         member = int.from_bytes(payload, "big")
 
@@ -209,9 +232,9 @@ class Autopilot:
 
     async def _join(self, payload: bytes) -> bytes:
         """Answer a member without data that wants to join: the leader adds it as a learner."""
-        if self._node.is_leader:
+        if self._local.is_leader:
             return await self._admit(payload)
-        return await self._node.leader_calls.ask(ADMIT, payload)
+        return await self._peers.ask_leader(ADMIT, payload)
 
     async def _admit(self, payload: bytes) -> bytes:
         try:
@@ -220,7 +243,7 @@ class Autopilot:
             nonce = str(request["nonce"])
         except (ValueError, KeyError, TypeError) as error:
             raise RpcError(Code.INVALID_ARGUMENT, f"peer: malformed request: {error}") from None
-        if not self._node.is_leader:
+        if not self._local.is_leader:
             raise Failure.NO_LEADER.error()
         async with self._changing:
             return await self._add(newcomer, nonce)
@@ -230,7 +253,6 @@ class Autopilot:
         from pykvd.cluster.peer import wire  # noqa: PLC0415 - a lone member starts without it
 
         await self._check_reachable(newcomer, nonce)
-        node = self._node
 
         def plan() -> list[int]:
             try:
@@ -247,9 +269,11 @@ class Autopilot:
             await self._change(Action.REMOVE, member, reason, partial(check, member))
         identity = member_id(newcomer.urls, str(time.time_ns()))
         learner = Member(identity, "", newcomer.urls, is_learner=True)
-        await node.change_member(Action.ADD, learner)
+        await self._reconfigurer.change(Action.ADD, learner)
         _log.info("added a learner", member_id=f"{identity:x}", name=newcomer.name)
-        return wire.encode_admission(identity, wire.encode_members(node.cluster_id, node.members()))
+        return wire.encode_admission(
+            identity, wire.encode_members(self._local.cluster_id, self._local.membership.encoded())
+        )
 
     async def _check_reachable(self, newcomer: BootstrapMember, nonce: str) -> None:
         """Check that a new member answers at its URLs. Raises RpcError."""

@@ -20,9 +20,15 @@ from typing import NamedTuple
 import google_crc32c
 import lmdb
 
-from pykvd.cluster.node.node import Node
+from pykvd.cluster.node.local_member import LocalMember
+from pykvd.cluster.node.peers import Peers
+from pykvd.store.datadir.committer import Committer
+from pykvd.store.datadir.compaction_hashes import CompactionHashes
+from pykvd.store.datadir.sweeper import Sweeper
 from pykvd.store.mvcc.environment import Environment
+from pykvd.store.mvcc.errors import CorruptStoreError
 from pykvd.store.mvcc.record import ID_BYTES
+from pykvd.store.mvcc.store import Store
 
 DIGEST, SLICE, HASH, COMPACTION = "digest", "slice", "hash", "compaction"
 #: A slice: about half a millisecond of the store's thread.
@@ -30,11 +36,10 @@ SLICE_RECORDS = 1000
 SLICE_BYTES = 256 << 10
 #: Seconds that a member waits to reach the index for which it is asked.
 PATIENCE = 2.0
-#: Checksum result when the member's file cannot be read; it differs from all others.
+#: Checksum result when the member's file is corrupt; it differs from all others.
 UNREADABLE = -1
 #: Checksum result when the member has applied the index but lacks the revision.
 ABSENT = -2
-_END = (1 << 96) - 1
 
 Reading = int | None
 
@@ -50,13 +55,28 @@ class Slice(NamedTuple):
 class Checksums:
     """Answers calls for this member's checksums, and calls others for theirs."""
 
-    def __init__(self, node: Node) -> None:
-        self._node = node
-        self._store = node.store
-        node.answers[DIGEST] = self._answer_digest
-        node.answers[SLICE] = self._answer_slice
-        node.answers[HASH] = self._answer_hash
-        node.answers[COMPACTION] = self._answer_compaction
+    def __init__(
+        self,
+        local: LocalMember,
+        store: Store,
+        committer: Committer,
+        sweeper: Sweeper,
+        compaction_hashes: CompactionHashes,
+        peers: Peers,
+        *,
+        replaces_itself: bool,
+    ) -> None:
+        """A corrupt member that `replaces_itself` is not compared: an alarm would stop writes."""
+        self._local = local
+        self._store = store
+        self._committer = committer
+        self._sweeper = sweeper
+        self._compaction_hashes = compaction_hashes
+        self._unreadable = None if replaces_itself else UNREADABLE
+        peers.serve(DIGEST, self._answer_digest)
+        peers.serve(SLICE, self._answer_slice)
+        peers.serve(HASH, self._answer_hash)
+        peers.serve(COMPACTION, self._answer_compaction)
 
     # Local checksums
 
@@ -66,7 +86,7 @@ class Checksums:
         The points are the revisions that are still remembered, and the log index of the last
         commit, whose entry includes the revision reached.
         """
-        digest, committer = self._store.backend.digest, self._node.committer
+        digest, committer = self._store.backend.digest, self._committer
         if digest.origin != origin:
             return {}
         found = {f"revision {revision}": digest.at(revision) for revision in revisions}
@@ -75,32 +95,44 @@ class Checksums:
             found[f"index {committer.settled_index}"] = newest.revision << 32 | newest.crc
         return {point: crc for point, crc in found.items() if crc is not None}
 
-    async def read_slice(self, first: int, last: int = _END) -> Slice | None:
+    async def read_slice(self, first: int, last: int) -> Slice | None:
         """Checksum the records from `first` to `last`; None while a compaction removes records.
 
-        Raises lmdb.Error for a file that cannot be read.
+        If the file is corrupt, the slice is only the first; `slice_reading` then says so.
         """
         if not await self._settled(self._store.compact_revision):
             return None
-        return await self._store.backend.read(lambda each: _scan(each, first, last))
+        return await self._slice(first, last) or Slice(first, 1, UNREADABLE)
+
+    async def _slice(self, first: int, last: int) -> Slice | None:
+        """None if the file is corrupt, there or anywhere."""
+        backend = self._store.backend
+        try:
+            found = await backend.read(lambda each: _scan(each, first, last))
+        except (lmdb.Error, CorruptStoreError):
+            return None
+        return None if backend.altered else found
 
     async def _settled(self, compacted: int) -> bool:
         """Whether the file has exactly the records that the compaction leaves and all applied ones.
 
         Later changes are committed after the next job of the store's thread.
         """
-        await self._node.committer.flush()
-        unswept = self._node.sweeper.sweeping or self._store.backend.removing
+        committer, backend = self._committer, self._store.backend
+        # A flush writes and syncs even if nothing has changed. In a halted member it raises.
+        if committer.settled_index != committer.reached or backend.removing or self._local.stopping:
+            await committer.flush()
+        unswept = self._sweeper.sweeping or backend.removing
         return not unswept and self._store.compact_revision == compacted
 
     async def _reach(self, index: int) -> bool:
         """Wait for a while until everything up to an index of the log is applied."""
         loop = asyncio.get_running_loop()
         deadline = loop.time() + PATIENCE
-        while self._node.committer.index < index:
+        while self._committer.index < index:
             if loop.time() > deadline:
                 return False
-            await asyncio.sleep(self._node.config.heartbeat_interval)
+            await asyncio.sleep(self._local.config.heartbeat_interval)
         return True
 
     async def hash(self, index: int, revision: int, compacted: int) -> Reading:
@@ -112,12 +144,12 @@ class Checksums:
             return ABSENT
         try:
             return await store.backend.hash_revision(revision, compacted)
-        except lmdb.Error:
-            return UNREADABLE
+        except (lmdb.Error, CorruptStoreError):
+            return self._unreadable
 
     def compaction(self, revision: int, compacted: int) -> Reading:
         """The hash that the compaction at a revision took."""
-        taken = self._node.compaction_hashes.get(revision)
+        taken = self._compaction_hashes.get(revision)
         return taken.hash if taken and taken.compact_revision == compacted else None
 
     # Handlers of peer calls
@@ -134,10 +166,8 @@ class Checksums:
         """Checksum the records with these ids; compaction and index are handled as in `hash`."""
         if not await self._reach(index) or not await self._settled(compacted):
             return None
-        try:
-            return (await self._store.backend.read(lambda each: _scan(each, first, last))).crc
-        except lmdb.Error:
-            return UNREADABLE
+        found = await self._slice(first, last)
+        return found.crc if found else self._unreadable
 
     async def _answer_hash(self, payload: bytes) -> bytes:
         query = json.loads(payload)

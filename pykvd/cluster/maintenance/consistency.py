@@ -13,8 +13,6 @@ from collections import Counter
 from collections.abc import Awaitable, Callable, Mapping
 from typing import Any
 
-import lmdb
-
 from pykvd.cluster.maintenance.checksums import (
     COMPACTION,
     DIGEST,
@@ -24,12 +22,20 @@ from pykvd.cluster.maintenance.checksums import (
     Checksums,
     Reading,
 )
-from pykvd.cluster.node.node import Node
+from pykvd.cluster.node.local_member import LocalMember
+from pykvd.cluster.node.peers import Peers
+from pykvd.cluster.node.proposals import Proposals
 from pykvd.cluster.node.responder import IGNORED
+from pykvd.common.beat import on_beat
 from pykvd.common.logs import get_logger
 from pykvd.pb import rpc_pb2 as rpc
+from pykvd.store.apply.applier import Applier
 from pykvd.store.apply.commands import Command
+from pykvd.store.datadir.committer import Committer
+from pykvd.store.datadir.compaction_hashes import CompactionHashes
 from pykvd.store.datadir.storage import StorageMismatchError
+from pykvd.store.datadir.sweeper import Sweeper
+from pykvd.store.mvcc.record import MAIN_SHIFT
 
 #: Seconds between two rounds of the cheap comparisons.
 INTERVAL = 1.0
@@ -73,18 +79,32 @@ class ConsistencyMonitor:
 
     def __init__(
         self,
-        node: Node,
+        local: LocalMember,
+        applier: Applier,
+        proposals: Proposals,
+        peers: Peers,
+        own: Checksums,
         *,
+        committer: Committer,
+        sweeper: Sweeper,
+        compaction_hashes: CompactionHashes,
         hash_interval: float = 0.0,
         compact_hash_interval: float = 0.0,
         interval: float = INTERVAL,
     ) -> None:
-        self._node = node
-        self._own = Checksums(node)
+        self._local = local
+        self._applier = applier
+        self._proposals = proposals
+        self._peers = peers
+        self._own = own
+        self._committer = committer
+        self._sweeper = sweeper
+        self._compaction_hashes = compaction_hashes
         self._interval = interval
         self._hash_interval = hash_interval
         self._compact_hash_interval = compact_hash_interval
-        self._cursor = 0
+        #: The ids of the next record to compare, and of the last one of this pass.
+        self._cursor = self._last = 0
         self._compared = -1
         self._undecided: Counter[str] = Counter()
         self._tasks: list[asyncio.Task[None]] = []
@@ -92,6 +112,8 @@ class ConsistencyMonitor:
         self.outcomes: Counter[tuple[str, str]] = Counter()
         #: How often all stored records have been compared.
         self.passes = 0
+        #: When the last time was, in seconds since the epoch; at first, when this member started.
+        self.passed_at = local.machine.time_ns() / 1e9
 
     def start(self) -> None:
         """Begin to compare whenever this member leads."""
@@ -106,25 +128,27 @@ class ConsistencyMonitor:
             task.cancel()
 
     def _every(self, seconds: float, compare: Callable[[], Awaitable[None]]) -> None:
+        loop = asyncio.get_running_loop()
+
         async def run() -> None:
             while True:
-                await asyncio.sleep(seconds)
-                if self._node.is_leader and len(self._node.membership.members) > 1:
+                await asyncio.sleep(on_beat(loop.time(), seconds))
+                if self._local.is_leader and len(self._local.membership.members) > 1:
                     await compare()
 
         if seconds > 0:
-            self._tasks.append(asyncio.get_running_loop().create_task(run()))
+            self._tasks.append(loop.create_task(run()))
 
     # The comparisons
 
     async def _compare_digest(self) -> None:
         """Compare the running checksum at a point that as many members as possible know."""
-        digest = self._node.store.backend.digest
+        digest = self._applier.store.backend.digest
         revisions = [mark.revision for mark in digest.marks]
         own = self._own.digest(digest.origin, revisions)
         query = {"origin": digest.origin, "revisions": revisions}
         answers = await self._ask(DIGEST, query, CALL_TIMEOUT)
-        answers[self._node.member_id] = own
+        answers[self._local.member_id] = own
         common = Counter(point for answer in answers.values() for point in answer)
         # The newest state covers more than a remembered revision.
         point = max(common, key=lambda each: (common[each], each.startswith("index")), default="")
@@ -133,38 +157,40 @@ class ConsistencyMonitor:
 
     async def _compare_slice(self) -> None:
         """Compare the next records on disk; a difference is checked again before the alarm."""
-        compacted = self._node.store.compact_revision
-        first = self._cursor
-        try:
-            found = await self._own.read_slice(first)
-        except lmdb.Error:
-            self._judge(SLICE, {self._node.member_id: UNREADABLE}, {"first": first})
-            return
+        store = self._applier.store
+        first, compacted = self._cursor, store.compact_revision
+        if not first:
+            # Or a pass would follow the writes for ever.
+            self._last = (store.revision + 1 << MAIN_SHIFT) - 1
+        found = await self._own.read_slice(first, self._last)
         if found is None:
             self.outcomes[SLICE, "skipped"] += 1
             return
         if not found.records:
             self._cursor = 0
-            self.passes += bool(first)
+            self.passes += 1
+            self.passed_at = self._local.machine.time_ns() / 1e9
             return
-        for _ in range(2):
-            index = self._node.committer.reached
+        for again in (found.crc == UNREADABLE, True):
+            index = self._committer.reached
             where = {"index": index, "first": first, "last": found.last, "compacted": compacted}
             readings = await self._ask(SLICE, where, CALL_TIMEOUT)
-            readings[self._node.member_id] = await self._own.slice_reading(**where)
-            if not divergent_members(readings, len(self._node.membership.members)):
+            own = await self._own.slice_reading(**where) if again else found.crc
+            readings[self._local.member_id] = own
+            if not divergent_members(readings, len(self._local.membership.members)):
                 break
         self._judge(SLICE, readings, where)
-        self._cursor = found.last + 1
+        if sum(reading is not None for reading in readings.values()) > 1:
+            self._cursor = found.last + 1
 
     async def _compare_compaction(self) -> None:
         """Compare the hashes of the newest compaction that all members have, once for each."""
-        for taken in self._node.compaction_hashes.newest_first():
+        for taken in self._compaction_hashes.newest_first():
             if taken.revision <= self._compared:
                 return
             where = {"revision": taken.revision, "compacted": taken.compact_revision}
             readings = await self._ask(COMPACTION, where, CALL_TIMEOUT)
-            readings[self._node.member_id] = taken.hash
+            readings[self._local.member_id] = taken.hash
             self._judge(COMPACTION, readings, where)
             if self._answered(readings):
                 self._compared = taken.revision
@@ -173,25 +199,23 @@ class ConsistencyMonitor:
     def _answered(self, readings: Mapping[int, Reading]) -> bool:
         """Whether every member could be compared."""
         known = sum(reading is not None for reading in readings.values())
-        return known == len(self._node.membership.members)
+        return known == len(self._local.membership.members)
 
     async def _compare_hash(self) -> None:
         """Compare HashKV of everything."""
-        store, index = self._node.store, self._node.committer.reached
+        store, index = self._applier.store, self._committer.reached
         revision, compacted = store.revision, store.compact_revision
         where = {"index": index, "revision": revision, "compacted": compacted}
         asking = self._ask(HASH, where, HASH_TIMEOUT)
         own, readings = await asyncio.gather(self._own.hash(**where), asking)
-        readings[self._node.member_id] = own
+        readings[self._local.member_id] = own
         self._judge(HASH, readings, where)
 
     async def _ask(self, kind: str, query: object, limit: float) -> dict[int, Any]:
         """Collect the other members' checksums, leaving out members that do not answer."""
-        network = self._node.network
-        assert network
         payload = json.dumps(query).encode()
-        others = [each for each in self._node.membership.members if each != self._node.member_id]
-        calls = (network.call(member, kind, payload, limit) for member in others)
+        others = [each for each in self._local.membership.members if each != self._local.member_id]
+        calls = (self._peers.call(member, kind, payload, limit) for member in others)
         replies = await asyncio.gather(*calls, return_exceptions=True)
         return {
             member: json.loads(reply)
@@ -204,7 +228,7 @@ class ConsistencyMonitor:
     def _judge(
         self, kind: str, readings: Mapping[int, Reading], where: Mapping[str, object]
     ) -> None:
-        members = len(self._node.membership.members)
+        members = len(self._local.membership.members)
         known = sum(reading is not None for reading in readings.values())
         wrong = divergent_members(readings, members)
         outcome = "different" if wrong else "equal" if known > 1 else "skipped"
@@ -223,7 +247,7 @@ class ConsistencyMonitor:
     def _accuse(
         self, member: int, kind: str, readings: Mapping[int, Reading], where: Mapping[str, object]
     ) -> None:
-        if (member, rpc.CORRUPT) in self._node.applier.alarms:
+        if (member, rpc.CORRUPT) in self._applier.alarms:
             return
         _log.error(
             "found data inconsistency between members; raising the CORRUPT alarm",
@@ -236,7 +260,7 @@ class ConsistencyMonitor:
             memberID=member, action=rpc.AlarmRequest.ACTIVATE, alarm=rpc.CORRUPT
         )
         payload = request.SerializeToString()
-        self._node.propose(Command.ALARM, payload, request, IGNORED)
+        self._proposals.propose(Command.ALARM, payload, request, IGNORED)
 
     # Before serving
 
@@ -246,10 +270,10 @@ class ConsistencyMonitor:
         Members that do not answer or cannot be compared now are ignored. Raises
         StorageMismatchError.
         """
-        store, index = self._node.store, self._node.committer.reached
+        store, index = self._applier.store, self._committer.reached
         # An earlier process may have left a compaction unfinished.
-        self._node.sweeper.resume()
-        await self._node.sweeper.swept()
+        self._sweeper.resume()
+        await self._sweeper.swept()
         revision, compacted = store.revision, store.compact_revision
         where = {"index": index, "revision": revision, "compacted": compacted}
         own = await self._own.hash(**where)
@@ -262,6 +286,6 @@ class ConsistencyMonitor:
                 )
         _log.info(
             "initial corruption checking passed; no corruption",
-            local_member_id=f"{self._node.member_id:x}",
+            local_member_id=f"{self._local.member_id:x}",
             compared_with=sorted(f"{each:x}" for each, r in readings.items() if r is not None),
         )

@@ -5,7 +5,9 @@ from collections.abc import Coroutine
 from itertools import count
 from time import perf_counter
 
-from pykvd.cluster.node.node import Node
+from pykvd.cluster.node.clock import ClusterClock
+from pykvd.cluster.node.local_member import LocalMember
+from pykvd.cluster.node.peers import Peers
 from pykvd.common.errors import RpcError
 from pykvd.common.histogram import Histogram, exponential
 
@@ -22,11 +24,13 @@ ROUND_TRIP_BOUNDS = exponential(0.0001, 2, 16)
 class Prober:
     """Probes every other member regularly; `seconds` has the round trips by member."""
 
-    def __init__(self, node: Node) -> None:
+    def __init__(self, local: LocalMember, peers: Peers, clock: ClusterClock) -> None:
         self.seconds: dict[int, Histogram] = {}
-        self._node = node
+        self._local = local
+        self._peers = peers
+        self._clock = clock
         self._tasks: list[asyncio.Task[None]] = []
-        node.answers[PING] = self._pong
+        peers.serve(PING, self._pong)
 
     def start(self) -> None:
         """Begin to probe."""
@@ -47,27 +51,25 @@ class Prober:
             # Rounds may overlap, so that a lost probe does not delay the next comparison.
             self._begin(self._round())
             await asyncio.sleep(FIRST_INTERVAL)
-            agreed = self._node.clock.agreed or len(self._node.membership.members) == 1
+            agreed = self._clock.agreed or len(self._local.membership.members) == 1
             if agreed or number >= FIRST_ROUNDS:
                 await asyncio.sleep(INTERVAL - FIRST_INTERVAL)
 
     async def _round(self) -> None:
-        members = [each for each in self._node.membership.members if each != self._node.member_id]
+        members = [each for each in self._local.membership.members if each != self._local.member_id]
         for gone in self.seconds.keys() - set(members):
             del self.seconds[gone]
-        self._node.clock.compare((), len(members) + 1)
+        self._clock.compare((), len(members) + 1)
         clocks_ns: dict[int, int] = {}
         await asyncio.gather(*(self._probe(member, clocks_ns) for member in members))
 
     async def _probe(self, member: int, clocks_ns: dict[int, int]) -> None:
         """Probe a member, and add its clock to this round's input for `ClusterClock.compare`."""
         seconds = self.seconds.setdefault(member, Histogram(ROUND_TRIP_BOUNDS))
-        network = self._node.network
-        assert network
-        clock = self._node.clock
+        clock = self._clock
         started, sent_ns = perf_counter(), clock.elapsed_ns()
         try:
-            answer = await network.call(member, PING, b"", INTERVAL)
+            answer = await self._peers.call(member, PING, b"", INTERVAL)
         except RpcError:
             return
         seconds.observe(perf_counter() - started)
@@ -75,7 +77,7 @@ class Prober:
         if answer:
             answered_ns = (sent_ns + clock.elapsed_ns()) // 2
             clocks_ns[member] = int.from_bytes(answer, "big") - answered_ns
-            clock.compare(clocks_ns.values(), len(self._node.membership.members))
+            clock.compare(clocks_ns.values(), len(self._local.membership.members))
 
     async def _pong(self, _payload: bytes) -> bytes:
-        return self._node.clock.own_ns().to_bytes(8, "big")
+        return self._clock.own_ns().to_bytes(8, "big")

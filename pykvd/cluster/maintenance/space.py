@@ -9,6 +9,7 @@ import asyncio
 import math
 from typing import TYPE_CHECKING
 
+from pykvd.common.beat import on_beat
 from pykvd.common.errors import Failure, RpcError
 from pykvd.common.logs import get_logger
 from pykvd.common.logs.repeats import Repeats
@@ -16,8 +17,13 @@ from pykvd.pb import rpc_pb2 as rpc
 from pykvd.store.apply.commands import Command
 
 if TYPE_CHECKING:
-    from pykvd.cluster.node.node import Node
+    from pykvd.cluster.node.local_member import LocalMember
+    from pykvd.cluster.node.peers import Peers
+    from pykvd.cluster.node.proposals import Proposals
     from pykvd.cluster.node.space_quota import SpaceQuota
+    from pykvd.store.apply.applier import Applier
+    from pykvd.store.datadir.committer import Committer
+    from pykvd.store.datadir.sweeper import Sweeper
 
 #: Seconds between two checks of the file.
 INTERVAL = 1.0
@@ -42,19 +48,34 @@ class SpaceKeeper:
     """
 
     def __init__(
-        self, node: Node, quota: SpaceQuota, *, auto_disarm: bool, defragments: bool
+        self,
+        local: LocalMember,
+        applier: Applier,
+        proposals: Proposals,
+        peers: Peers,
+        quota: SpaceQuota,
+        *,
+        committer: Committer,
+        sweeper: Sweeper,
+        auto_disarm: bool,
+        defragments: bool,
     ) -> None:
-        self._node = node
+        self._local = local
+        self._applier = applier
+        self._proposals = proposals
+        self._peers = peers
         self._quota = quota
-        self._backend = node.store.backend
+        self._committer = committer
+        self._sweeper = sweeper
+        self._backend = applier.store.backend
         self._auto_disarm = auto_disarm
         self._defragments = defragments and quota.limit > 0
         self._rest_until = 0.0
         self._repeats = Repeats()
         #: Members with an alarm at the start. After a restore they are those of the old cluster.
-        self._alarmed_before = {member for member, _ in node.applier.alarms}
+        self._alarmed_before = {member for member, _ in applier.alarms}
         self._task: asyncio.Task[None] | None = None
-        node.answers[DISARM] = self._disarm
+        peers.serve(DISARM, self._disarm)
 
     def start(self) -> None:
         """Start the periodic checks; call it after the node has started."""
@@ -69,12 +90,12 @@ class SpaceKeeper:
 
     async def _run(self) -> None:
         while True:
-            await asyncio.sleep(INTERVAL)
+            await asyncio.sleep(on_beat(asyncio.get_running_loop().time(), INTERVAL))
             await self.look()
 
     def is_short(self) -> bool:
         """Whether this member's quota is nearly used up, or that of any member was."""
-        alarmed = any(kind == rpc.NOSPACE for _, kind in self._node.applier.alarms)
+        alarmed = any(kind == rpc.NOSPACE for _, kind in self._applier.alarms)
         return alarmed or not self._is_below(SHORT)
 
     def _is_below(self, part: float) -> bool:
@@ -82,7 +103,7 @@ class SpaceKeeper:
         return limit <= 0 or self._backend.size < part * limit
 
     def _is_alarmed(self) -> bool:
-        return (self._node.member_id, rpc.NOSPACE) in self._node.applier.alarms
+        return (self._local.member_id, rpc.NOSPACE) in self._applier.alarms
 
     async def look(self) -> None:
         """Defragment and lift alarms if it is time. Errors are logged."""
@@ -99,7 +120,7 @@ class SpaceKeeper:
     # Room in the file
 
     def _is_worth_it(self) -> bool:
-        backend, sweeper = self._backend, self._node.sweeper
+        backend, sweeper = self._backend, self._sweeper
         free = backend.size - backend.size_in_use
         now = asyncio.get_running_loop().time()
         return (
@@ -113,7 +134,7 @@ class SpaceKeeper:
         clock = asyncio.get_running_loop().time
         started, before = clock(), self._backend.size
         try:
-            await self._node.committer.flush()
+            await self._committer.flush()
             await self._backend.defragment()
         except Exception as error:  # noqa: BLE001 - the member keeps using its present file
             self._rest_until = clock() + PAUSE_AFTER_FAILURE
@@ -130,17 +151,18 @@ class SpaceKeeper:
     # Alarms
 
     async def _end_alarms(self) -> None:
-        node = self._node
         if self.may_disarm():
-            own = node.member_id.to_bytes(8, "big")
-            await (self._disarm(own) if node.is_leader else node.leader_calls.ask(DISARM, own))
-        if node.is_leader:
-            for member, kind in sorted(node.applier.alarms):
+            own = self._local.member_id.to_bytes(8, "big")
+            await (
+                self._disarm(own) if self._local.is_leader else self._peers.ask_leader(DISARM, own)
+            )
+        if self._local.is_leader:
+            for member, kind in sorted(self._applier.alarms):
                 if kind == rpc.NOSPACE and self._is_gone(member):
                     await self._disarm(member.to_bytes(8, "big"))
 
     def _is_gone(self, member: int) -> bool:
-        membership = self._node.membership
+        membership = self._local.membership
         inherited = member in self._alarmed_before and member not in membership.members
         return inherited or member in membership.removed
 
@@ -156,16 +178,16 @@ class SpaceKeeper:
 
     async def _disarm(self, payload: bytes) -> bytes:
         """Lift the alarm of a member that has room, or was removed. Raises RpcError."""
-        node, member = self._node, int.from_bytes(payload, "big")
-        if not node.is_leader:
+        member = int.from_bytes(payload, "big")
+        if not self._local.is_leader:
             raise Failure.NO_LEADER.error()
         request = rpc.AlarmRequest(
             memberID=member, action=rpc.AlarmRequest.DEACTIVATE, alarm=rpc.NOSPACE
         )
-        await node.execute(Command.ALARM, request)
+        await self._proposals.execute(Command.ALARM, request)
         _log.info(
             "lifted the alarm NOSPACE: there is room again",
             member_id=f"{member:x}",
-            name=node.name_of(member),
+            name=self._peers.name_of(member),
         )
         return b""

@@ -1,9 +1,10 @@
 """The archive of a cluster: its objects, their names and their format.
 
-`names`, `history` and `catalog` find out from a listing what can be restored, `labels` which times
-can be trusted, `retention` what may be removed. `container` and `changes` are the formats of
-objects; `stores` and `object_store` read and write them. This package does not use a server:
-`pykvd.cluster.maintenance.archiver` fills an archive, `pykvd.backup` lists and restores.
+`names`, `history`, `format_1`, `lineages` and `catalog` find out from a listing what can be
+restored, and `stretches` describes it; `labels` says which times can be trusted, `retention` what
+may be removed. `container` and `changes` are the formats of objects; `stores` and `object_store`
+read and write them. This package does not use a server:
+`pykvd.cluster.archiver.archiver` fills an archive, `pykvd.backup` lists and restores.
 """
 
 from pykvd.common import formats
@@ -25,6 +26,14 @@ class NewerArchiveError(ArchiveError):
             f"{name} was written by a newer pykvd, version {version} of its format, and this one "
             f"knows version {FORMAT}: use a newer one"
         )
+
+
+class RefusedError(ArchiveError):
+    """A moment cannot be restored; the text advises the revision `nearest`, if there is one."""
+
+    def __init__(self, text: str, nearest: int | None) -> None:
+        super().__init__(text)
+        self.nearest = nearest
 
 
 class StoreError(ArchiveError):

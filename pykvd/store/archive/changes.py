@@ -19,10 +19,10 @@ from typing import NamedTuple
 
 from pykvd.common.protowire import read_varint
 from pykvd.store.mvcc.record import ID_BYTES, MAIN_SHIFT
-from pykvd.store.mvcc.store import COMPACT_KEY
 from pykvd.store.mvcc.tables import (
     ALARM_TABLE,
     AUTH_TABLE,
+    COMPACT_KEY,
     LEASE_TABLE,
     META_TABLE,
     QUOTA_KEY,
@@ -110,6 +110,8 @@ class Changes(NamedTuple):
             raise IndexError(f"ids of {width} bytes")
         offset += _COUNT.size
         end = offset + count * width
+        if end > len(data):
+            raise IndexError(f"{count} ids in {len(data)} bytes")
         ids = [
             int.from_bytes(data[start : start + width], "big")
             for start in range(offset, end, width)

@@ -174,7 +174,7 @@ def unpack(pieces: Iterable[bytes], name: str, keys: Sequence[bytes] = ()) -> It
     head = b"%b%b\n%b%b" % (magic, number, length, content)
     salt = _check_head(content, name)
     if salt and not any(keys):
-        raise ArchiveError(f"{name} is encrypted: a key file is needed")
+        raise ArchiveError(f"{name} is encrypted: a key file is needed (--key-file)")
     if keys and not salt and PLAIN not in keys:
         raise ArchiveError(
             f"{name} is not encrypted, although a key is given: leave it out, or add the line "

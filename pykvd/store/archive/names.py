@@ -4,8 +4,8 @@
 
 The directory is a *history*: the states of one cluster with one identity, in the order of its Raft
 log. An object leads from the state after entry START, where its predecessor ends, to the state
-after entry INDEX. Times are only labels. Each writer puts a random number into its names, so that
-two never write the same object.
+after entry INDEX. Times are only labels. WRITER is random, so that two members never write the same
+object; `lineages` has an exception.
 
 Names of format 1 end with WRITER, and only revisions and times order them.
 """
@@ -66,8 +66,9 @@ class History(NamedTuple):
 class Name(NamedTuple):
     """An object's content, from `since` to `until` in nanoseconds since the epoch.
 
-    `crc` is the store's running checksum (`pykvd.store.mvcc.digest`) at revision `last`. A log
-    whose `since` is 0 has changes that a wrong clock has dated.
+    `crc` is the store's running checksum (`pykvd.store.mvcc.digest`) at revision `last`. A `since`
+    of 0 says that a wrong clock has dated a log's changes, or that the writer's clock was set
+    since its previous object of that kind.
     """
 
     history: History
@@ -125,7 +126,7 @@ class Name(NamedTuple):
             times = _parse_time(since), _parse_time(until)
         except ValueError:
             return None
-        return cls(
+        name = cls(
             history._replace(identity=identity),
             *(
                 ObjectKind(kind),
@@ -138,6 +139,8 @@ class Name(NamedTuple):
             ),
             *(int(start or 0), int(end or 0), int(term or 0), int(parent or "0", 16)),
         )
+        # Objects are read and removed by `str`, so another spelling is another program's file.
+        return name if str(name) == text else None
 
 
 def show_time(time_ns: int) -> str:

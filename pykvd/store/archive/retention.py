@@ -1,11 +1,12 @@
 """Decides which objects of an archive to remove.
 
-No single reading of a clock makes a snapshot old. Its age by the clock is capped by the sum of the
-intervals between later snapshots, each counted as at most the usual interval.
+A snapshot goes only if two independent signs agree that its time is over: the clock, and the
+snapshots after it in the order of the log. Each of those counts for at most the usual interval, or
+for one hour, day or week. So no jump of a clock makes more due than one snapshot could.
 """
 
 from collections.abc import Iterator, Sequence
-from itertools import pairwise
+from itertools import accumulate, pairwise, takewhile, zip_longest
 from statistics import median_low
 
 from pykvd.config.backup import Keep
@@ -35,49 +36,80 @@ def to_remove(
     identity. `every_ns` is the interval of snapshots; `waited_ns` is the time since the last one,
     by a monotonic clock.
     """
-    snapshots = [each.name for line in lineage for each in line.snapshots]
-    ages = _ages(snapshots, now_ns, every_ns, waited_ns)
+    snapshots = [each.name for history in lineage for each in history.snapshots]
+    intervals = [max(0, later.until - each.until) for each, later in pairwise(snapshots)]
+    usual = every_ns or median_low(intervals[-_INTERVALS:] or [0])
+    ages = _ages(snapshots, now_ns, usual, waited_ns)
     # Restoring the start of the retention period needs the last snapshot before it.
-    base, age = next((each for each in ages if each[1] >= keep.seconds * _NS), (None, 0))
+    base = next((name for name, age in ages if age >= keep.seconds * _NS), None)
     if base is None:
         return []
-    kept = set(_thinned(snapshots, keep, base.until + age))
+    kept: set[Name] = set()
+    for length, count in (
+        (_HOUR_NS, keep.hourly),
+        (_DAY_NS, keep.daily),
+        (7 * _DAY_NS, keep.weekly),
+    ):
+        kept.update(_last_of_periods(snapshots, base, now_ns, usual, length, count))
     found: list[Archived] = []
-    for line in lineage:
-        if line.history == base.history:
-            return found + _before(line, base, kept)
-        is_last_state = line.history.format > 1 and line.snapshots
-        found += _before(line, line.snapshots[-1].name if is_last_state else None, kept)
+    for history in lineage:
+        if history.id == base.history:
+            return found + _before(history, base, kept)
+        is_last_state = history.id.format > 1 and history.snapshots
+        found += _before(history, history.snapshots[-1].name if is_last_state else None, kept)
     return found
 
 
-def _before(line: RestorableHistory, base: Name | None, kept: set[Name]) -> list[Archived]:
+def _before(history: RestorableHistory, base: Name | None, kept: set[Name]) -> list[Archived]:
     """The objects that a restore from `base` does not need; all of them if `base` is None."""
-    old = (each for each in line.objects if base is None or each.name.order < base.order)
+    old = takewhile(lambda each: each.name != base, history.objects)
     return [each for each in old if each.name not in kept]
 
 
 def _ages(
-    snapshots: Sequence[Name], now_ns: int, every_ns: int, waited_ns: int
+    snapshots: Sequence[Name], now_ns: int, usual: int, waited_ns: int
 ) -> Iterator[tuple[Name, int]]:
     """Each snapshot with a lower bound on its age, newest first."""
-    intervals = [max(0, later.until - each.until) for each, later in pairwise(snapshots)]
-    usual = every_ns or median_low(intervals[-_INTERVALS:] or [0])
-    age, doubted = waited_ns, False
-    for name in reversed(snapshots):
+    labels = [each.until for each in snapshots]
+    highest = [*accumulate(labels, max)]
+    age, doubted, lowest = waited_ns, False, now_ns
+    for position in reversed(range(len(snapshots))):
+        name, before = snapshots[position], max(position - 1, 0)
         yield name, min(age, now_ns - name.until)
-        interval = intervals.pop() if intervals else 0
-        if interval > 2 * usual and not doubted:
-            doubted = True  # perhaps a clock jump, with no time passed
-        else:
+        interval = name.until - labels[before]
+        in_order = labels[before] == highest[before] and name.until <= lowest
+        lowest = min(lowest, name.until)
+        is_planned = usual // 2 <= interval <= 2 * usual
+        if interval <= 0 or not (name.since or is_planned):
+            continue  # the clock was set
+        if interval <= 2 * usual or (doubted and in_order):
             age += min(interval, usual)
+        else:
+            doubted = True  # one long interval may be a jump; many are a cluster that is often down
 
 
-def _thinned(snapshots: Sequence[Name], keep: Keep, now_ns: int) -> Iterator[Name]:
-    """The last snapshot of each of the latest hours, days and weeks."""
-    periods = ((_HOUR_NS, keep.hourly), (_DAY_NS, keep.daily), (7 * _DAY_NS, keep.weekly))
-    for length, count in periods:
-        offset = _MONDAY_NS if length > _DAY_NS else 0
-        last_of = {(each.until + offset) // length: each for each in snapshots}
-        oldest = (now_ns + offset) // length - count
-        yield from (each for period, each in last_of.items() if count and period > oldest)
+def _last_of_periods(
+    snapshots: Sequence[Name], base: Name, now_ns: int, usual: int, length: int, count: int
+) -> Iterator[Name]:
+    """The last snapshot of each of the latest `count` hours, days or weeks, newest first.
+
+    A period has passed if the next snapshot is of the next period. Before `base` only the last
+    snapshots of periods are left, so the next one may be further away there.
+    """
+    if not count:
+        return
+    offset = _MONDAY_NS if length > _DAY_NS else 0
+    today = (now_ns + offset) // length
+    passed: set[int] = set()
+    longest, newest = 2 * usual, today
+    for name, later in reversed([*zip_longest(snapshots, snapshots[1:])]):
+        period = (name.until + offset) // length
+        # A snapshot from the future is as old as the first one after it that is not.
+        newest = period if period <= today else newest
+        if later is None or period != (later.until + offset) // length:
+            if later and 0 < later.until - name.until <= longest:
+                passed.add(period)
+            if len(passed) < count or newest > today - count:
+                yield name
+        if name == base:
+            longest = 2 * max(usual, length)

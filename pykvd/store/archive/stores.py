@@ -5,6 +5,7 @@ be temporary.
 """
 
 import os
+import re
 import secrets
 import stat
 import time
@@ -16,14 +17,14 @@ from typing import Protocol
 from pykvd.common.oserrors import reason
 from pykvd.common.system import sync_file
 from pykvd.store.archive import MissingError, StoreError
-from pykvd.store.archive.names import History
+from pykvd.store.archive.names import History, Name
 from pykvd.store.mvcc.environment import fsync_directory
 
 READ_BYTES = 1 << 20
 #: In a listing: the size of a history's directory that this user may not read.
 UNREADABLE = -1
-#: The suffix of unfinished files, which are never listed.
-_PART = ".part"
+#: An unfinished file, which is never listed, has the name of its object in the middle.
+_PART = re.compile(r"\.(.+)\.[0-9a-f]{8}\.part")
 #: Seconds without a write after which such a file is abandoned.
 _PART_SECONDS = 86_400
 
@@ -76,11 +77,12 @@ class DirectoryStore:
     def _files(self, directory: str, after: str) -> Iterator[tuple[str, int]]:
         with os.scandir(self._root / directory) as entries:
             for entry in entries:
-                if entry.name.endswith(_PART):
+                part = _PART.fullmatch(entry.name)
+                if part and Name.parse(f"{directory}/{part[1]}"):
                     with suppress(OSError):
                         if entry.stat().st_mtime < time.time() - _PART_SECONDS:
                             os.unlink(entry.path)  # a killed writer left it
-                elif entry.name > after:
+                elif entry.name > after and entry.is_file():
                     with suppress(FileNotFoundError):  # another member removed it
                         yield f"{directory}/{entry.name}", entry.stat().st_size
 
@@ -98,7 +100,7 @@ class DirectoryStore:
     def write(self, path: str, pieces: Iterable[Data]) -> int:
         """Write to a temporary file, sync, and rename it."""
         target = self._root / path
-        part = target.with_name(f".{target.name}.{secrets.token_hex(4)}{_PART}")
+        part = target.with_name(f".{target.name}.{secrets.token_hex(4)}.part")
         size = 0
         with self._failing("write to"):
             mode = self._make_directory(target.parent)

@@ -8,7 +8,7 @@ import pytest
 
 import pykvd
 import pykvd.backup
-from pykvd.cluster.maintenance.archive_tip import UNSHARED
+from pykvd.cluster.archiver.archive_tip import UNSHARED
 from tests.harness import wait_until
 from tests.integration.cluster.cluster import QUICK, clustered
 

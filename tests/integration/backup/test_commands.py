@@ -45,7 +45,7 @@ class Backups:
         archive = Archive.open(self.place)
 
         def holds() -> bool:
-            return any(line.newest.last >= revision for line in archive.catalog().lines)
+            return any(history.newest.last >= revision for history in archive.catalog().histories)
 
         wait_until(holds, "the archive")
         return revision
@@ -106,6 +106,22 @@ def test_a_prefix_is_brought_back(backups: Backups) -> None:
     assert backups(*command, "--dry-run") == ""
 
 
+def test_keys_beside_a_prefix_are_changed_only_on_request(backups: Backups) -> None:
+    for key in ("/web/a", "/web-prod/a"):
+        backups("put", key, "old")
+    revision = str(backups.archived())
+    for key in ("/web/a", "/web-prod/a", "/web-prod/b"):
+        backups("put", key, "new")
+    into = ("--into", backups.server.endpoint, "--prefix=/web", "--revision", revision)
+    values = ("get", "/web", "--prefix", "--print-value-only")
+    _, err, status = backups.run("backup", "restore", backups.place, *into)
+    assert (status, '2 keys such as "/web-prod/a"' in err) == (1, True)
+    assert backups(*values).split() == ["new", "new", "old"]
+    backups("backup", "restore", backups.place, *into, "--any-prefix")
+    assert backups(*values).split() == ["old", "old"]
+    backups("del", "/web", "--prefix")
+
+
 def test_a_namespace_is_brought_back_by_one_command(backups: Backups) -> None:
     shop = ["/r/namespaces/shop", "/r/pods/shop/a,b", "/r/x.io/things/shop/c"]
     for key in (*shop, "/r/pods/shop/edited", "/r/pods/shops/d", "/s/pods/shop/e"):
@@ -149,7 +165,10 @@ def test_large_and_busy_keys_do_not_keep_others_back(
         monkeypatch.setattr(backup_into, "transaction", interfering)
         into = ("--into", backups.server.endpoint, "--prefix=big/", f"--revision={revision}")
         out, err, status = backups.run("backup", "restore", backups.place, *into, "--keys-only")
-        assert (err, status) == ('Warning: "big/busy" has changed meanwhile and is left alone\n', 0)
+        read, *warnings = err.splitlines()
+        assert read.startswith(f"Read revision {revision}, written at 20")
+        assert warnings == ['Warning: "big/busy" has changed meanwhile and is left alone']
+        assert status == 0
         assert out.endswith(
             f"4 keys were written, as they were at revision {revision}; 1 had changed meanwhile\n"
         )

@@ -182,7 +182,7 @@ def test_the_manual_word_for_word(objects: ObjectServer, tmp_path: Path) -> None
             "'2026-12-17 14:05'": time.strftime("'%Y-%m-%d %H:%M:%S'", time.localtime(moment)),
             "91377": str(revision),
             "127.0.0.1:2379": server.endpoint,
-            "/var/lib/pykvd": str(tmp_path / "restored"),
+            "/var/lib/rehearsal": str(tmp_path / "restored"),
             " URL": f" {place}",
         }
         for line in typed_in_the_manual():

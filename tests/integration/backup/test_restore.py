@@ -1,20 +1,24 @@
 """Servers archive to a directory, and what is restored from it is started and looked at."""
 
+import os
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Any
 
+import grpc
 import pytest
 
 import pykvd
 import pykvd.backup
 from pykvd.backup import BUMP_REVISION, ArchiveError, Restored, Target
 from pykvd.config.urls import parse_members
+from pykvd.offline.restore import restore as restore_snapshot
+from pykvd.pb import rpc_pb2 as rpc
 from pykvd.server.bootstrap import new_cluster
-from pykvd.server.offline.restore import restore as restore_snapshot
 from pykvd.store.archive.objects import Archive
+from pykvd.store.mvcc.environment import TABLES
 from tests.harness import wait_until
 from tests.integration.pykvctl.runner import run_cli
 
@@ -44,7 +48,7 @@ class Site:
 
     def archived(self, revision: int) -> int:
         archive = Archive.open(self.place)
-        wait_until(lambda: archive.catalog().lines[-1].newest.last >= revision, "the archive")
+        wait_until(lambda: archive.catalog().histories[-1].newest.last >= revision, "the archive")
         return revision
 
     def restore(self, name: str, member: dict[str, str] | None = None, **moment: Any) -> Restored:
@@ -109,14 +113,14 @@ def test_every_restore_begins_beyond_all_revisions_before(site: Site) -> None:
     assert site.restore("three", three, revision=6).bumped_to == 2 * BUMP_REVISION + 6
     # Had the members of that cluster begun to archive, a late one would get another revision.
     archive = Archive.open(site.place)
-    name = archive.catalog().lines[-1].snapshots[0].name
+    name = archive.catalog().histories[-1].snapshots[0].name
     members = parse_members(three["initial_cluster"])
     history = name.history._replace(
         cluster_id=new_cluster("a", members, "etcd-cluster").identity.cluster_id, number=7
     )
     begun = 2 * BUMP_REVISION + 6
     archive.write(name._replace(history=history, first=begun, last=begun), [b""])
-    source = archive.catalog().lines[0].history.short
+    source = archive.catalog().histories[0].id.short
     with pytest.raises(ArchiveError, match=f"late member of it add --bump-revision {begun - 6}"):
         site.restore("four", three, revision=6, history=source)
     late = site.restore("four", three, revision=6, history=source, bump_revision=begun - 6)
@@ -155,6 +159,75 @@ def test_the_alarm_of_a_member_that_is_gone_ends(site: Site, source: str) -> Non
         restore_snapshot(file, Target(data_dir=site.home / "two"))
     with site.serving("two", backup_to="") as client:
         wait_until(lambda: not client.maintenance.alarms(), "the end of the alarm")
+
+
+@pytest.mark.parametrize("source", ["archive", "snapshot"])
+def test_a_restored_cluster_takes_writes_after_the_alarm_corrupt(site: Site, source: str) -> None:
+    file = site.home / "snapshot.db"
+    with site.serving("one") as client:
+        client.put("key", "old")
+        alarm = rpc.AlarmRequest(action=rpc.AlarmRequest.ACTIVATE, alarm=rpc.CORRUPT)
+        with grpc.insecure_channel(site.endpoint) as channel:
+            channel.unary_unary("/etcdserverpb.Maintenance/Alarm")(alarm.SerializeToString(), 30)
+        assert run_cli(["--endpoints", site.endpoint, "snapshot", "save", str(file)], {})[2] == 0
+    told: list[str] = []
+    if source == "archive":
+        told += site.restore("two").warnings
+    else:
+        target = Target(data_dir=site.home / "two")
+        restore_snapshot(file, target, report=lambda message, **_: told.append(message))
+    assert sum("alarm CORRUPT" in each for each in told) == 1
+    with site.serving("two", backup_to="") as client:
+        assert client.put("key", "new").revision
+        assert not client.maintenance.alarms()
+
+
+def test_the_manual_says_of_each_table_what_a_restore_keeps() -> None:
+    manual = (Path(__file__).parents[3] / "docs/reference/archives.md").read_text()
+    section = manual.partition("## What a restore keeps")[2].partition("\n## ")[0]
+    assert [each for each in TABLES if f"`{each}`" not in section] == []
+
+
+def test_a_rehearsal_that_archives_here_does_not_replace_a_cluster_that_goes_on(site: Site) -> None:
+    with site.serving("one") as client:
+        client.put("who", "one")
+    site.restore("two")
+    with site.serving("two") as client:
+        client.put("who", "two")
+    assert pykvd.backup.read(site.place)[1][0].value == b"two"
+    with site.serving("one") as client:
+        client.put("who", "one again")
+    with pytest.raises(ArchiveError, match="several clusters"):
+        pykvd.backup.read(site.place)
+
+
+def test_files_of_other_programs_are_left_alone(site: Site) -> None:
+    """They lie in the archive, in its history and beside the directory that is restored."""
+    with site.serving("one") as client:
+        client.put("key", "value")
+    first = site.objects("snapshot")[0]
+    history, name = first.parent, first.name
+    ours = history / f".{name}.0123abcd.part"
+    beside = ("notes.part", ".video.mp4.0123abcd.part", f"{name}.part", f".{name}.part")
+    beside += (f"{name}.bak", name.replace("-snapshot-", "-snapshot-0"))
+    foreign = [
+        *(history / each for each in beside),
+        history / name.replace("-snapshot-", "-log-") / "in a directory",
+        *(history.parent / each for each in (name, ours.name, f"0{history.name}/{name}")),
+        *(site.home / each for each in ("data.mdb", ".two-other/data.mdb", "two.part")),
+    ]
+    for path in (ours, *foreign):
+        path.parent.mkdir(exist_ok=True)
+        path.write_bytes(b"theirs")
+        os.utime(path, (0, 0))
+    with site.serving("one", backup_every=0.05, backup_keep="1ms") as client:
+        client.put("key", "later")
+        wait_until(lambda: not first.exists(), "pruning")
+    pykvd.backup.prune(site.place, "1ms")
+    assert not pykvd.backup.verify(site.place).problems
+    site.restore("two")
+    assert not ours.exists()
+    assert [each.read_bytes() for each in foreign] == [b"theirs"] * len(foreign)
 
 
 def test_clusters_in_one_place_are_not_mixed_up(site: Site) -> None:

@@ -9,9 +9,10 @@ from typing import TYPE_CHECKING, Self
 
 from google.protobuf.message import Message
 
-from pykvd.cluster.maintenance.archiver import Archiver
+from pykvd.cluster.archiver.archiver import Archiver
 from pykvd.cluster.node.machine import Machine
 from pykvd.config import Config
+from pykvd.server.wiring import source_of
 from pykvd.store.archive import MissingError, StoreError
 from pykvd.store.archive.names import Name
 from pykvd.store.archive.objects import Archive
@@ -108,7 +109,7 @@ class Member:
         self.node: Node
         config = CONFIG._replace(hold_level=self.config.hold_level)
         self.node, _ = await start_node(self._directory, machine=machine, config=config)
-        self.archiver = Archiver(self.node, self.config, self.archive)
+        self.archiver = Archiver(source_of(self.node), self.config, self.archive)
         self.archiver.start()
         await self.archived()
         return self
@@ -130,7 +131,7 @@ class Member:
     def hand_over(self) -> None:
         """Have another archiver take the place of this one, as after a restart."""
         self.archiver.stop()
-        self.archiver = Archiver(self.node, self.config, self.archive)
+        self.archiver = Archiver(source_of(self.node), self.config, self.archive)
         self.archiver.start()
 
 

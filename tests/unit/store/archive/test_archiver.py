@@ -8,9 +8,11 @@ from pathlib import Path
 import pytest
 
 from pykvd.backup.rebuilding import rebuild
-from pykvd.cluster.maintenance import archive_state, archive_writer, archiver, change_feed
+from pykvd.cluster.archiver import archive_state, archive_writer, archiver, change_feed
+from pykvd.cluster.archiver.archive_check import Inspector
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.store.archive import ArchiveError, StoreError
+from pykvd.store.archive.names import Name
 from pykvd.store.archive.objects import Archive
 from tests.unit.store.archive.cluster import LAG_S, Member, MemoryStore, until
 
@@ -162,7 +164,7 @@ async def test_snapshots_come_by_the_clock_and_go_by_the_retention(tmp_path: Pat
             await until(lambda: member.archiver.state.snapshot_age < HOUR)
             await member.archived()
             del hour
-        await until(lambda: len(Archive(store).catalog().lines[0].snapshots) <= 4)
+        await until(lambda: len(Archive(store).catalog().histories[0].snapshots) <= 4)
         stretch = Archive(store).catalog().stretches()[-1]
         assert 2 <= stretch.snapshots <= 4
         assert stretch.last == 13
@@ -176,8 +178,8 @@ async def test_without_the_log_only_snapshots_are_archived(tmp_path: Path) -> No
         await put(member, 5)
         member.skip(HOUR)
         await until(lambda: len(store.objects) == 2)
-    (line,) = Archive(store).catalog().lines
-    assert (len(line.snapshots), line.logs) == (2, [])
+    (history,) = Archive(store).catalog().histories
+    assert (len(history.snapshots), history.logs) == (2, [])
 
 
 async def test_a_large_backlog_is_cut_into_objects(
@@ -194,8 +196,8 @@ async def test_a_large_backlog_is_cut_into_objects(
         store.failure = None
         await member.archived()
         assert whole(store) == (1, 102)
-    (line,) = Archive(store).catalog().lines
-    assert len(line.logs) > 4
+    (history,) = Archive(store).catalog().histories
+    assert len(history.logs) > 4
 
 
 @pytest.mark.parametrize("loss", ["everything", "snapshot", "log", "last log", "damage"])
@@ -223,6 +225,22 @@ async def test_the_leader_notices_that_the_newest_moment_is_lost(tmp_path: Path,
         assert state.restorable_age < 100
         plan = member.archive.catalog().plan()
         assert (plan.snapshot.last, plan.logs) == (4, [])
+
+
+async def test_a_damaged_snapshot_of_another_leader_is_noticed(tmp_path: Path) -> None:
+    """Restores would begin with it, so the leader's own is no longer read back."""
+    store = MemoryStore()
+    async with Member(tmp_path / "member", store) as member:
+        (own,) = store.paths("snapshot")
+        await put(member, 1)
+        await member.archived()
+    log = Name.parse(store.paths("log")[-1])
+    other = Name.parse(own)._replace(first=log.last, last=log.last, start=log.end, end=log.end)
+    other_path = str(other._replace(term=log.term, until=log.until))
+    store.objects[other_path] = b"not a snapshot"
+    store.damage(own)
+    verdict = Inspector(Archive(store), 1.0).check(Name.parse(own), log.end)
+    assert verdict.problem.startswith(other_path)
 
 
 async def test_a_full_store_is_pruned_although_nothing_can_be_written(tmp_path: Path) -> None:
@@ -326,6 +344,6 @@ async def test_an_older_copy_of_the_data_begins_a_history_of_its_own(tmp_path: P
             await put(member, count)
             await member.archived()
     catalog = member.archive.catalog()
-    assert sorted(line.newest.last for line in catalog.lines) == [2, 6]
+    assert sorted(history.newest.last for history in catalog.histories) == [2, 6]
     with pytest.raises(ArchiveError, match="several clusters"):
         catalog.plan()

@@ -1,13 +1,21 @@
 """The listing alone says what can be restored, and how."""
 
+from itertools import pairwise
+from random import Random
+
 import pytest
 
+from pykvd.backup.locating import Locator
 from pykvd.config.backup import Keep
 from pykvd.store.archive import ArchiveError
-from pykvd.store.archive.catalog import Catalog
+from pykvd.store.archive.catalog import Catalog, nearest
+from pykvd.store.archive.changes import Changes
 from pykvd.store.archive.history import Plan
 from pykvd.store.archive.names import History, Name, ObjectKind
+from pykvd.store.archive.objects import Archive
 from pykvd.store.archive.retention import to_remove
+from pykvd.store.mvcc.timeline import Timeline
+from tests.unit.store.archive.cluster import MemoryStore
 
 S = 10**9
 HOUR, DAY = 3600, 86400
@@ -17,15 +25,17 @@ A, B = (History(1, number, 2, f"{number:032x}") for number in (10, 11))
 NOW = 1000 * DAY * S
 
 
-def snapshot(last: int, at: int, first: int = -1, since: int = -1, line: History = ONE) -> Name:
+def snapshot(last: int, at: int, first: int = -1, since: int = -1, history: History = ONE) -> Name:
     first, since = first if first > 0 else last, since if since >= 0 else at
-    return placed(Name(line, ObjectKind.SNAPSHOT, first, last, since * S, at * S, 0, 0), last)
+    return placed(Name(history, ObjectKind.SNAPSHOT, first, last, since * S, at * S, 0, last), last)
 
 
 def log(
-    first: int, last: int, since: int, until: int, line: History = ONE, writer: int = 0
+    first: int, last: int, since: int, until: int, history: History = ONE, writer: int = 0
 ) -> Name:
-    return placed(Name(line, ObjectKind.LOG, first, last, since * S, until * S, 0, writer), first)
+    return placed(
+        Name(history, ObjectKind.LOG, first, last, since * S, until * S, 0, writer), first
+    )
 
 
 def placed(name: Name, start: int) -> Name:
@@ -35,6 +45,22 @@ def placed(name: Name, start: int) -> Name:
 
 def catalog(*names: Name) -> Catalog:
     return Catalog(((str(each), 10) for each in names), NOW)
+
+
+def plan_at(found: Catalog, seconds: int) -> Plan:
+    """The plan for a time. All changes of a log or a snapshot's past are made at its end."""
+    archive = Archive(MemoryStore())
+    for name, _ in (each for history in found.histories for each in history.logs):
+        changes = Changes([], [], [], steps=[name.end, name.until, name.first])
+        archive.write(name, changes.encode(name.history.format))
+
+    def timeline_of(name: Name) -> Timeline:
+        timeline = Timeline()
+        timeline.note(name.since - S, name.first - 1)
+        timeline.note(name.until, name.first)
+        return timeline
+
+    return Locator(archive, found, found.choose(), seconds * S, timeline_of).locate()
 
 
 def spans(found: Catalog) -> list[tuple[int, int, bool]]:
@@ -58,7 +84,7 @@ def test_a_missing_log_is_a_gap() -> None:
     with pytest.raises(ArchiveError, match="does not hold revision 35; it has"):
         found.plan(35)
     with pytest.raises(ArchiveError, match="does not hold 1970-01-01T00:02:05Z"):
-        found.plan(time_ns=125 * S)
+        plan_at(found, 125)
 
 
 def test_the_past_that_a_snapshot_holds_has_only_keys() -> None:
@@ -67,7 +93,7 @@ def test_the_past_that_a_snapshot_holds_has_only_keys() -> None:
     assert spans(found) == [(10, 20, False), (20, 50, True), (50, 50, False)]
     assert found.stretches()[1].keys_only
     assert found.plan(35) == Plan(late, (), 35, keys_only=True)
-    assert found.plan(time_ns=125 * S) == Plan(late, (), time_ns=125 * S, keys_only=True)
+    assert plan_at(found, 125) == Plan(late, (), 15, keys_only=True)
     assert not found.plan(18).keys_only
 
 
@@ -77,7 +103,7 @@ def test_a_restore_reads_no_more_than_it_needs() -> None:
     assert found.plan(10) == Plan(base, logs[:1], 10)
     assert found.plan(15) == Plan(base, logs[:1], 15)
     assert found.plan(30) == Plan(base, logs, 30)
-    assert found.plan(time_ns=105 * S) == Plan(base, logs[:1], time_ns=105 * S)
+    assert plan_at(found, 105) == Plan(base, logs[:1], 20, loose=True)
     assert found.plan() == Plan(base, logs)
 
 
@@ -90,14 +116,14 @@ def test_objects_of_two_leaders_overlap_and_fit() -> None:
 
 def test_a_time_without_changes_is_covered() -> None:
     found = catalog(snapshot(10, 100), log(10, 20, 100, 110), snapshot(20, 5000))
-    assert found.plan(time_ns=3000 * S).snapshot.last == 10
+    assert plan_at(found, 3000).snapshot.last == 10
     with pytest.raises(ArchiveError):
-        found.plan(time_ns=5001 * S)
+        plan_at(found, 5001)
 
 
 def test_after_a_restore_the_history_of_the_time_counts() -> None:
-    found = catalog(snapshot(10, 100), log(10, 20, 100, 110), snapshot(1000, 500, line=TWO))
-    assert found.plan(time_ns=105 * S).snapshot.history == ONE
+    found = catalog(snapshot(10, 100), log(10, 20, 100, 110), snapshot(1000, 500, history=TWO))
+    assert plan_at(found, 105).snapshot.history == ONE
     assert found.plan().snapshot.history == TWO
     assert spans(found) == [(10, 20, False), (20, 999, True), (1000, 1000, False)]
     assert found.only("00000001").plan().snapshot.history == ONE
@@ -107,20 +133,20 @@ def test_after_a_restore_the_history_of_the_time_counts() -> None:
 
 def test_the_past_that_a_restored_cluster_brings_along_does_not_count() -> None:
     old = [snapshot(10, 100), log(10, 20, 100, 200)]
-    restored = snapshot(12, 500, first=1, since=50, line=B)._replace(parent=ONE.number)
+    restored = snapshot(12, 500, first=1, since=50, history=B)._replace(parent=ONE.number)
     found = catalog(*old, restored)
-    assert found.plan(time_ns=150 * S).snapshot.history == ONE
-    assert found.plan(time_ns=500 * S).snapshot.history == B
+    assert plan_at(found, 150).snapshot.history == ONE
+    assert plan_at(found, 500).snapshot.history == B
     # Where nothing else has a time, the later snapshot has its keys.
-    assert found.plan(time_ns=60 * S) == Plan(restored, (), time_ns=60 * S, keys_only=True)
+    assert plan_at(found, 60) == Plan(restored, (), 1, keys_only=True)
 
 
 def test_two_live_clusters_at_one_place_are_told_apart() -> None:
     found = catalog(
         snapshot(10, 100),
         log(10, 20, 100, 5000),
-        snapshot(15, 1000, line=ELSEWHERE),
-        log(15, 30, 1000, 5001, line=ELSEWHERE),
+        snapshot(15, 1000, history=ELSEWHERE),
+        log(15, 30, 1000, 5001, history=ELSEWHERE),
     )
     with pytest.raises(ArchiveError, match=r"--history 00000001 .* or 00000003 \(cluster 9, "):
         found.plan()
@@ -130,10 +156,22 @@ def test_two_live_clusters_at_one_place_are_told_apart() -> None:
 def test_a_history_after_an_upgrade_continues_that_of_format_1() -> None:
     left_by_pruning = log(5, 10, 90, 95)
     old = [left_by_pruning, snapshot(10, 100), log(10, 20, 100, 110)]
-    found = catalog(*old, snapshot(20, 120, first=1, since=50, line=A))
-    assert spans(found) == [(10, 20, False), (20, 20, False)]
+    found = catalog(*old, snapshot(20, 120, first=1, since=50, history=A))
+    assert spans(found) == [(10, 20, False), (20, 20, True), (20, 20, False)]
+    # Users may have changed between the two, although no key did.
+    seam = found.stretches()[1]
+    assert (seam.keys_only, seam.since, seam.until) == (True, 110 * S, 120 * S)
     assert (found.plan(15).snapshot.history, found.plan().snapshot.history) == (ONE, A)
-    assert found.lines[0].orphans() == []
+    assert found.histories[0].orphans() == []
+
+
+def test_the_last_log_of_a_deposed_leader_of_format_1_makes_no_second_cluster() -> None:
+    old = [snapshot(1, 100), log(1, 3, 100, 102, writer=3)]
+    upgraded = snapshot(3, 102, history=A)._replace(parent=ONE.number)
+    late = log(3, 5, 102, 103, writer=4)
+    assert catalog(*old, upgraded, late).plan().snapshot == upgraded
+    with pytest.raises(ArchiveError, match="several clusters"):
+        catalog(*old, upgraded, late, log(5, 6, 103, 104, writer=5)).plan()
 
 
 def test_nothing_there() -> None:
@@ -143,63 +181,157 @@ def test_nothing_there() -> None:
 
 @pytest.mark.parametrize("old", [ONE, A], ids=["format 1", "format 2"])
 def test_a_missing_log_refuses_the_newest_state(old: History) -> None:
-    orphan = log(30, 40, 120, 130, line=old)
-    found = catalog(snapshot(10, 100, line=old), log(10, 20, 100, 110, line=old), orphan)
+    orphan = log(30, 40, 120, 130, history=old)
+    found = catalog(snapshot(10, 100, history=old), log(10, 20, 100, 110, history=old), orphan)
     assert spans(found) == [(10, 20, False), (20, 40, True)]
-    assert found.lines[0].orphans() == [orphan]
+    assert found.histories[0].orphans() == [orphan]
     with pytest.raises(ArchiveError, match=r"revision 40, cannot be restored.* --revision 20"):
         found.plan()
 
 
 @pytest.mark.parametrize(("old", "new"), [(ONE, TWO), (A, B)], ids=["format 1", "format 2"])
 def test_a_restart_on_an_empty_disk_is_another_cluster(old: History, new: History) -> None:
-    found = catalog(snapshot(10, 100, line=old), snapshot(1, 9000, line=new))
+    found = catalog(snapshot(10, 100, history=old), snapshot(1, 9000, history=new))
     for revision in (None, 10):
         with pytest.raises(ArchiveError, match="several clusters: choose with --history"):
             found.plan(revision)
-    assert found.lineage(found.lines[-1]) == found.lines[-1:]
+    assert found.lineage(found.histories[-1]) == found.histories[-1:]
 
 
 def test_a_restored_cluster_replaces_only_one_that_has_ended() -> None:
-    old, restored = snapshot(10, 100, line=A), snapshot(99, 200, line=B)._replace(parent=A.number)
+    old = snapshot(10, 100, history=A)
+    restored = snapshot(99, 200, history=B)._replace(parent=A.number)
     assert catalog(old, restored).plan().snapshot == restored
     with pytest.raises(ArchiveError, match="several clusters"):
-        catalog(old, restored, log(10, 11, 100, 201, line=A)).plan()
+        catalog(old, restored, log(10, 11, 100, 201, history=A)).plan()
 
 
 def test_the_log_orders_objects_whatever_their_times() -> None:
     times = [100, 110, 30 * DAY, 30 * DAY + 1, 120, 130, 140, 150]
-    logs = [log(at, at + 1, times[at - 1], times[at], line=A) for at in range(1, len(times))]
-    found = catalog(snapshot(1, 100, line=A), *logs)
+    logs = [log(at, at + 1, times[at - 1], times[at], history=A) for at in range(1, len(times))]
+    found = catalog(snapshot(1, 100, history=A), *logs)
     assert found.plan().logs == logs
     dated = [(each.first, each.last, each.dated) for each in found.stretches()]
     assert dated == [(1, 2, True), (2, 5, False), (5, 8, True)]
-    assert found.plan(time_ns=125 * S).logs == logs[:5]
-    with pytest.raises(ArchiveError, match="a clock was wrong around"):
-        found.plan(time_ns=115 * S)
+    assert plan_at(found, 125).logs == logs[:5]
+    with pytest.raises(ArchiveError, match=r"a clock was wrong around .* labels: revision 2 "):
+        plan_at(found, 115)
+
+
+def test_a_label_s_own_time_gives_its_state_and_not_that_of_a_clock_a_little_behind() -> None:
+    start = [snapshot(1, 100, history=A), log(1, 5, 100, 110, history=A)]
+    behind = [snapshot(12, 101, history=A), log(12, 14, 101, 102, history=A)]
+    assert plan_at(catalog(*start, *behind), 110).revision == 5
+
+
+def test_an_undated_label_that_goes_back_is_not_taken_for_clocks_that_differ_a_little() -> None:
+    """The first clock was 15 s ahead, and nothing was archived for 8 s."""
+    ahead = [
+        snapshot(1, 120, history=A),
+        log(1, 3, 120, 121, history=A),
+        log(3, 5, 121, 125, history=A),
+    ]
+    right = [
+        log(5, 9, 0, 118, history=A),
+        log(9, 10, 118, 123, history=A),
+        log(10, 11, 123, 130, history=A),
+    ]
+    with pytest.raises(ArchiveError, match="a clock was wrong"):
+        plan_at(catalog(*ahead, *right), 122)
+
+
+def test_labels_that_go_back_for_good_leave_both_sides_in_doubt() -> None:
+    """The clock was ahead from revision 3 on, or has been behind since revision 6."""
+    times = [100, 110, 5000, 5010, 5020, 200, 210]
+    logs = [log(at, at + 1, times[at - 1], times[at], history=A) for at in range(1, len(times))]
+    found = catalog(snapshot(1, 100, history=A), *logs)
+    assert plan_at(found, 105).revision == 1
+    for seconds in (150, 5005):
+        with pytest.raises(ArchiveError, match="a clock was wrong"):
+            plan_at(found, seconds)
+    with pytest.raises(ArchiveError, match=r"revision 2 \(.*; revision 6 \(.* is --revision 6$"):
+        plan_at(found, 205)
+
+
+@pytest.mark.parametrize("error", [-50 * DAY, 0, 50 * DAY])
+@pytest.mark.parametrize("old", [ONE, A], ids=["format 1", "format 2"])
+def test_a_history_is_linked_to_its_parent_whatever_the_clocks(old: History, error: int) -> None:
+    now = 100 * DAY
+    before = [snapshot(10, now, history=old), log(10, 20, now, now + 10, history=old, writer=77)]
+    child = snapshot(10**9 + 15, now + 20 + error, history=B)._replace(parent=old.number, writer=77)
+    assert catalog(*before, child).plan().snapshot == child
+    went_on = log(20, 21, now + 10, now + 30, history=old)._replace(writer=78)
+    if old.format > 1:
+        with pytest.raises(ArchiveError, match="several clusters"):
+            catalog(*before, child, went_on).plan()
+
+
+def test_a_refusal_names_the_nearest_revision_that_works() -> None:
+    found = catalog(snapshot(10, 100), log(10, 20, 100, 110), snapshot(50, 150))
+    for wanted, named in ((3, 10), (24, 20), (45, 50), (99, 50)):
+        with pytest.raises(ArchiveError, match=f"can be restored is --revision {named}$"):
+            found.plan(wanted)
+    for seconds, named in ((5, 10), (115, 20), (145, 50), (2000 * DAY, 50)):
+        with pytest.raises(ArchiveError, match=f"can be restored is --revision {named}$"):
+            plan_at(found, seconds)
+
+
+@pytest.mark.parametrize(("history", "named"), [(ONE, 20), (A, 18)], ids=["format 1", "format 2"])
+def test_format_1_advises_only_the_ends_of_objects(history: History, named: int) -> None:
+    orphan = log(12, 17, 102, 107, history=history)
+    found = catalog(
+        snapshot(10, 100, history=history), orphan, log(10, 20, 100, 110, history=history)
+    )
+    assert nearest(found.choose(), 18) == named
+
+
+def test_format_1_takes_a_deposed_leader_s_log_after_its_successor_s() -> None:
+    start = [snapshot(12, 100), snapshot(13, 105), log(13, 13, 105, 107)]
+    late, newest = log(12, 13, 100, 108), snapshot(13, 115)
+    assert catalog(*start, late, newest).plan() == Plan(newest, [])
+
+
+def test_format_1_does_not_let_a_deposed_leader_s_last_log_replace_a_history() -> None:
+    """The rest of its own history is lost, and its successor's clock is behind."""
+    whole, stray = snapshot(3, 100), log(3, 3, 0, 100 + HOUR, history=TWO)
+    assert len(catalog(whole, stray).lineages()) == 2
+
+
+def test_format_1_refuses_logs_that_nothing_puts_in_order() -> None:
+    """Earlier releases wrote them when the clock went back."""
+    start = [snapshot(1, 5000), log(1, 8, 5000, 5010)]
+    one, other, leaving = log(8, 8, 5010, 100), log(8, 8, 100, 110), log(8, 9, 110, 5030)
+    assert catalog(*start, one, leaving).plan().logs == [start[1], one, leaving]
+    with pytest.raises(ArchiveError, match=r"cannot be restored.* --revision 8"):
+        catalog(*start, one, other, leaving).plan()
+    # The next leader's first log is undated, and has all tables.
+    mended = log(8, 8, 0, 5011)
+    assert catalog(*start, one, other, mended).plan().logs[-1] == mended
 
 
 def test_a_bad_snapshot_is_replaced_by_an_older_one_and_logs() -> None:
-    old, new = snapshot(1, 100, line=A), snapshot(5, 110, line=A)
-    logs = [log(1, 7, 100, 120, line=A)]
+    old, new = snapshot(1, 100, history=A), snapshot(5, 110, history=A)
+    logs = [log(1, 7, 100, 120, history=A)]
     found = catalog(old, new, *logs)
     assert found.plan() == Plan(new, logs)
     assert found.without({new}).plan() == Plan(old, logs)
 
 
-def hourly(count: int, line: History = A, first: int = 0) -> list[Name]:
-    return [snapshot(hour + 1, hour * HOUR, line=line) for hour in range(first, first + count)]
+def hourly(count: int, history: History = A, first: int = 0) -> list[Name]:
+    return [
+        snapshot(hour + 1, hour * HOUR, history=history) for hour in range(first, first + count)
+    ]
 
 
 def removed(names: list[Name], keep: Keep, now: float, **more: int) -> list[Name]:
     found = catalog(*names)
-    lineage = found.lineage(found.lines[-1])
+    lineage = found.lineage(found.histories[-1])
     return [each.name for each in to_remove(lineage, keep, int(now * S), **more)]
 
 
 def test_retention_keeps_every_moment_of_its_time() -> None:
     hours = hourly(4)
-    logs = [log(at + 1, at + 2, at * HOUR, (at + 1) * HOUR - 1, line=A) for at in range(3)]
+    logs = [log(at + 1, at + 2, at * HOUR, (at + 1) * HOUR - 1, history=A) for at in range(3)]
     gone = removed([*hours, *logs], Keep(1.5 * HOUR), 3 * HOUR)
     assert gone == [hours[0], logs[0]]
     # However old the newest state is, it stays.
@@ -213,7 +345,7 @@ def test_a_clock_that_jumps_removes_nothing(every: int) -> None:
     right = removed(hours, keep, 29 * HOUR, every_ns=every)
     assert right == hours[:5]
     assert removed(hours, keep, 30 * DAY, every_ns=every) == right
-    jumped = [*hours, snapshot(31, 30 * DAY, line=A)]
+    jumped = [*hours, snapshot(31, 30 * DAY, history=A)]
     assert removed(jumped, keep, 30 * DAY, every_ns=every) == right
     assert removed(jumped, keep, 29 * HOUR, every_ns=every) == right
 
@@ -221,7 +353,7 @@ def test_a_clock_that_jumps_removes_nothing(every: int) -> None:
 def test_retention_thins_out_what_is_older() -> None:
     hours = [snapshot(hour + 1, hour * HOUR) for hour in range(24 * 21)]
     now = (24 * 21 * HOUR - 60) * S
-    gone = {each.name for each in to_remove(catalog(*hours).lines, Keep(DAY, 0, 3, 2), now)}
+    gone = {each.name for each in to_remove(catalog(*hours).histories, Keep(DAY, 0, 3, 2), now)}
     kept = [each.until // (HOUR * S) for each in hours if each not in gone]
     # The epoch was a Thursday: weeks end after hour 95, 263 and 431.
     assert kept == [431, 455, *range(479, 504)]
@@ -234,3 +366,40 @@ def test_a_history_that_was_replaced_goes_when_its_time_is_over(old: History, le
     later = [each._replace(parent=old.number) for each in hourly(3, B, first=3)]
     assert removed([*ended, *later], Keep(HOUR), 5 * HOUR) == [*ended[: 3 - left], later[0]]
     assert removed([*ended, *later], Keep(DAY), 5 * HOUR) == []
+
+
+@pytest.mark.parametrize("seed", range(12))
+def test_no_clock_makes_pruning_take_what_is_not_due(seed: int) -> None:
+    """Three weeks of snapshots, pruned after each; the clock jumps for hours or for days."""
+    rng, keep, every = Random(seed), Keep(DAY, daily=7, weekly=2), 4 * HOUR
+    made: dict[Name, int] = {}
+    present: list[Name] = []
+    error, right_again, jumps = 0, 0, 0
+    for number in range(1, 21 * 6 + 1):
+        now = 500 * DAY + number * every
+        if now >= right_again:
+            error = 0
+            if rng.random() < 0.04 and number < 60:
+                error = rng.choice((-1, 1)) * rng.choice((2, 3, 30, 365)) * DAY
+                right_again, jumps = now + rng.choice((HOUR, DAY, 4 * DAY)), jumps + 1
+        present.append(snapshot(number, now + error, history=A))
+        made[present[-1]] = now
+        gone = removed(present, keep, now + error, every_ns=every * S)
+        present = [each for each in present if each not in gone]
+        ages = [now - made[each] for each in present]
+        assert not any(now - made[each] <= DAY for each in gone)
+        assert ages[0] >= min(now - 501 * DAY, 5 * DAY)
+        daily = [age for age in ages if age < 5 * DAY]
+        assert all(older - newer <= DAY for older, newer in pairwise(daily))
+    assert len(present) <= 7 + 7 + 2 + 2 * jumps
+
+
+@pytest.mark.parametrize("error", [-2 * DAY, 365 * DAY])
+def test_a_wrong_clock_leaves_the_daily_snapshots(error: int) -> None:
+    days = [snapshot(day, day * DAY - HOUR, history=A) for day in range(100, 104)]
+    first = 103 * DAY
+    today = [snapshot(200 + hour, first + hour * HOUR, history=A) for hour in range(4)]
+    wrong = [snapshot(300 + hour, first + hour * HOUR + error, history=A) for hour in range(4, 12)]
+    now, keep = wrong[-1].until / S, Keep(2 * HOUR, daily=14)
+    gone = removed([*days, *today, *wrong], keep, now, every_ns=HOUR * S)
+    assert gone == [*today[:-1], *wrong[:-3]]

@@ -2,7 +2,6 @@
 
 from collections.abc import AsyncIterator
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 import pytest
 
@@ -11,12 +10,10 @@ from pykvd.backup.rebuilding import read_log
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.pb.auth_pb2 import Role
 from pykvd.store.archive import ArchiveError
+from pykvd.store.archive.changes import Changes
 from pykvd.store.archive.names import Name
 from pykvd.store.mvcc.environment import Environment
 from tests.unit.store.archive.cluster import Member, MemoryStore
-
-if TYPE_CHECKING:
-    from pykvd.store.archive.changes import Changes
 
 
 @pytest.fixture
@@ -95,4 +92,19 @@ async def test_the_late_log_of_a_frozen_leader_is_ignored(member: Member, tmp_pa
     member.hand_over()
     now = await archive(member, rpc.AuthRoleDeleteRequest(role="temporary"))
     member.archive.write(late._replace(until=now, writer=1), changes.encode(1))
+    assert roles(member, tmp_path / "a", Moment()) == []
+
+
+async def test_a_new_leader_s_tables_replace_those_that_begin_alike(
+    member: Member, tmp_path: Path
+) -> None:
+    await member.do(rpc.AuthRoleAddRequest(name="gone"))
+    await archive(member, rpc.PutRequest(key=b"a"))
+    await archive(member, rpc.LeaseGrantRequest(ID=1, TTL=10**6))
+    member.archiver.stop()
+    last = Name.parse(member.store.paths("log")[-1])
+    (lease,) = [e for e in read_log(member.archive, last).tables if e.table == "lease"]
+    for number, complete in enumerate((False, True), 1):
+        name = last._replace(until=last.until + number * 10**9)
+        member.archive.write(name, Changes([], [], [lease], complete).encode(1))
     assert roles(member, tmp_path / "a", Moment()) == []

@@ -3,10 +3,9 @@
 from pathlib import Path
 from random import Random
 
-from pykvd.backup.rebuilding import rebuild
+from pykvd.backup.moments import Moment, rebuild_moment
+from pykvd.offline.snapshot_range import snapshot_range
 from pykvd.pb import rpc_pb2 as rpc
-from pykvd.server.offline.snapshot_range import snapshot_range
-from pykvd.store.archive.history import Plan
 from pykvd.store.archive.objects import Archive
 from pykvd.store.mvcc.environment import Environment
 from pykvd.store.mvcc.tables import LEASE_ID
@@ -16,10 +15,10 @@ Pairs = dict[bytes, tuple[bytes, int]]
 KEYS = [b"a", b"b", b"c", b"d"]
 
 
-def restored(archive: Archive, plan: Plan, directory: Path) -> tuple[int, Pairs]:
+def restored(archive: Archive, moment: Moment, directory: Path) -> tuple[int, Pairs]:
     """The revision and the pairs of a restored moment, whose leases must be there."""
     directory.mkdir()
-    found = rebuild(archive, plan, directory)
+    found = rebuild_moment(archive, archive.catalog(), moment, directory)
     answer = snapshot_range(directory / "data.mdb", rpc.RangeRequest(key=b"\0", range_end=b"\0"))
     environment = Environment(directory, readonly=True)
     leases = {LEASE_ID.unpack(key)[0] for key, _ in environment.table("lease")}
@@ -94,11 +93,11 @@ async def test_every_moment_comes_back(tmp_path: Path) -> None:
         await member.archived()
     catalog = member.archive.catalog()
     assert [stretch.gap for stretch in catalog.stretches()] == [False]
-    assert len(catalog.lines[-1].snapshots) > 2
+    assert len(catalog.histories[-1].snapshots) > 2
     for revision, pairs in event_log.at.items():
-        plan = catalog.plan(revision)
-        assert restored(member.archive, plan, tmp_path / f"r{revision}") == (revision, pairs)
+        moment = Moment(revision)
+        assert restored(member.archive, moment, tmp_path / f"r{revision}") == (revision, pairs)
     for time_ns, revision in event_log.times[:-1:5]:
-        plan = catalog.plan(time_ns=time_ns)
-        found, pairs = restored(member.archive, plan, tmp_path / f"t{time_ns}")
+        moment = Moment(at=time_ns)
+        found, pairs = restored(member.archive, moment, tmp_path / f"t{time_ns}")
         assert (found, pairs) == (revision, event_log.at[revision])

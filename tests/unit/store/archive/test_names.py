@@ -40,6 +40,8 @@ def test_a_name_of_format_2_has_its_place_in_the_log() -> None:
         TEXT.replace("20231114", "20231399"),
         TEXT.partition("/")[2],
         TEXT + ".part",
+        TEXT.replace("-log-12-", "-log-012-"),
+        "0" + TEXT,
     ],
 )
 def test_other_files_are_left_alone(text: str) -> None:

@@ -12,8 +12,8 @@ from typing import NamedTuple
 
 import google_crc32c
 
+from pykvd.cluster.archiver.source import Source
 from pykvd.cluster.maintenance.space import SHORT
-from pykvd.cluster.node.node import Node
 from pykvd.store.archive import ArchiveError
 from pykvd.store.mvcc.record import MAIN_SHIFT
 
@@ -35,11 +35,11 @@ class Piece(NamedTuple):
 class ChangeFeed:
     """The records after a revision, which `hold` advances; `release` it in the end."""
 
-    def __init__(self, node: Node, quota: int) -> None:
+    def __init__(self, source: Source, quota: int) -> None:
         """`quota` is the limit of the store in bytes; 0 or less is none."""
-        self._node = node
-        self._store = node.store
-        self._backend = node.store.backend
+        self._source = source
+        self._store = source.applier.store
+        self._backend = source.applier.store.backend
         self._quota = quota
         self._holding = ExitStack()
         self._written = 0
@@ -87,7 +87,7 @@ class ChangeFeed:
     def is_in_the_way(self) -> bool:
         """Whether it delays a sweep that a client waits for, or that a nearly full store needs."""
         is_short = 0 < SHORT * self._quota < self._backend.size
-        return self._delays_sweep and (is_short or self._node.sweeper.waiting > 0)
+        return self._delays_sweep and (is_short or self._source.sweeper.waiting > 0)
 
     async def read(self, revision: int, last: int, after: int = 0) -> AsyncIterator[Piece]:
         """Yield the records after `revision` up to `last`, with ids above `after`.
@@ -119,7 +119,7 @@ class ChangeFeed:
         if revision < self._store.swept_revision:
             return None
         with self._store.holding(revision):
-            await self._node.committer.flush()
+            await self._source.committer.flush()
             end = self._backend.digest.newest
             size = 0
             async for _, records in self.read(revision, end.revision):

@@ -8,18 +8,20 @@ leader writes. Blocking work runs in threads and is retried with growing pauses.
 import asyncio
 import math
 from collections.abc import Callable, Coroutine
+from enum import Enum, auto
 from functools import partial
 from typing import TYPE_CHECKING
 
-from pykvd.cluster.maintenance import archive_writer
-from pykvd.cluster.maintenance.archive_check import Inspector, Verdict
-from pykvd.cluster.maintenance.archive_state import ArchiveState, Attempts
-from pykvd.cluster.maintenance.archive_tip import TipFinder
-from pykvd.cluster.maintenance.archive_writer import Parts, Run, Writer, history_of
-from pykvd.cluster.maintenance.change_feed import ChangeFeed
-from pykvd.cluster.maintenance.change_journal import Journal
-from pykvd.cluster.maintenance.threads import in_thread
-from pykvd.cluster.node.node import Node
+from pykvd.cluster.archiver import archive_writer
+from pykvd.cluster.archiver.archive_check import Inspector, Verdict
+from pykvd.cluster.archiver.archive_formats import history_of
+from pykvd.cluster.archiver.archive_state import ArchiveState, Attempts, Trouble
+from pykvd.cluster.archiver.archive_tip import TipFinder
+from pykvd.cluster.archiver.archive_writer import Parts, Run, Writer
+from pykvd.cluster.archiver.change_feed import ChangeFeed
+from pykvd.cluster.archiver.change_journal import Journal
+from pykvd.cluster.archiver.source import Source
+from pykvd.cluster.archiver.threads import in_thread
 from pykvd.common.logs import get_logger
 from pykvd.config.backup import Keep
 from pykvd.store.archive.objects import Archive
@@ -43,11 +45,21 @@ CHECK_LAGS = 3
 CHECK_MIN_S, CHECK_MAX_S = 1.0, 60.0
 #: Least seconds for which every member remembers changes, in case it becomes the leader.
 JOURNAL_S = 60.0
-_BROKEN = "restore"
 _LEAST_S = 0.001
 _NS = 10**9
 
 _log = get_logger("backup")
+
+
+class Job(Enum):
+    """Work of which one task runs at a time."""
+
+    SNAPSHOT = auto()
+    LOG = auto()
+    CHECK = auto()
+    PRUNE = auto()
+    LEAVE = auto()
+    LOOK = auto()
 
 
 class Archiver:
@@ -57,30 +69,33 @@ class Archiver:
     """
 
     def __init__(
-        self, node: Node, config: "Config", archive: Archive, *, run: Run = in_thread
+        self, source: Source, config: "Config", archive: Archive, *, run: Run = in_thread
     ) -> None:
-        self._node, self._config, self._archive, self._run = node, config, archive, run
+        self._local = source.local
+        self._source, self._config, self._archive, self._run = source, config, archive, run
         lag = config.backup_lag
         self.state = ArchiveState(self._clock, lag if config.backup_log else config.backup_every)
-        self._journal = Journal(node, max(JOURNAL_S, 2 * CHECK_LAGS * lag))
+        self._journal = Journal(source, max(JOURNAL_S, 2 * CHECK_LAGS * lag))
         self._check_s = min(max(CHECK_LAGS * lag, CHECK_MIN_S), CHECK_MAX_S)
         self._inspector = Inspector(archive, self._check_s)
-        self._parts = Parts(node, archive, self._journal, self.state, run)
+        self._parts = Parts(source, archive, self._journal, self.state, run)
         self._tip_finder = TipFinder(self._parts, self._check_s)
         self._writer: Writer | None = None
         #: The newest snapshot of this cluster that this member knows of, and since when.
         self._base: Name | None = None
         self._base_seen = 0.0
         self._main: asyncio.Task[None] | None = None
-        self._tasks: dict[str, asyncio.Task[None]] = {}
+        self._tasks: dict[Job, asyncio.Task[None]] = {}
         self._log_due = self._check_due = self._snapshot_due = self._rest_until = 0.0
         self._in_the_way_since = math.inf
         self._logs = Attempts("archive changes", "archiving changes", self.state)
         self._snapshots = Attempts("archive a snapshot", "archiving a snapshot", self.state)
         self._checks = Attempts("check the archive", "checking the archive", self.state)
+        #: The newest moment cannot be restored.
+        self._broken = Trouble(self.state)
 
     def _clock(self) -> float:
-        return self._node.machine.elapsed_ns() / _NS
+        return self._local.machine.elapsed_ns() / _NS
 
     def start(self) -> None:
         """Start the background task."""
@@ -108,9 +123,9 @@ class Archiver:
         while True:
             writer = self._writer
             self._journal.trim(self._clock(), writer.tip.entry if writer and writer.tip else None)
-            if writer and not (self._node.keeps_leases and writer.is_current):
-                self._spawn("leave", self._hand_over)
-            elif self._node.keeps_leases and "leave" not in self._tasks:
+            if writer and not (self._local.keeps_leases and writer.is_current):
+                self._spawn(Job.LEAVE, self._hand_over)
+            elif self._local.keeps_leases and Job.LEAVE not in self._tasks:
                 self._lead()
             elif not writer:
                 self._follow()
@@ -119,7 +134,7 @@ class Archiver:
             wait = self._log_due - self._clock()
             await asyncio.sleep(max(wait, _LEAST_S) if 0 < wait < look else look)
 
-    def _spawn(self, job: str, work: Callable[[], Coroutine[None, None, None]]) -> None:
+    def _spawn(self, job: Job, work: Callable[[], Coroutine[None, None, None]]) -> None:
         """Start a job, unless it is running."""
         if job not in self._tasks:
             task = self._tasks[job] = asyncio.get_running_loop().create_task(work())
@@ -138,7 +153,7 @@ class Archiver:
 
     def _make_writer(self) -> Writer:
         config = self._config
-        feed = ChangeFeed(self._node, config.quota_backend_bytes) if config.backup_log else None
+        feed = ChangeFeed(self._source, config.quota_backend_bytes) if config.backup_log else None
         return Writer(self._parts, feed)
 
     # The leader
@@ -152,22 +167,21 @@ class Archiver:
             self.state.leads()
         writer, now = self._writer, self._clock()
         if self._snapshots.is_due and self._needs_snapshot(writer):
-            self._spawn("snapshot", partial(self._take_snapshot, writer))
+            self._spawn(Job.SNAPSHOT, partial(self._take_snapshot, writer))
         if not writer.joined:
             return
         if (feed := writer.feed) and writer.tip and self._logs.is_due:
             much = feed.waiting_bytes >= archive_writer.LOG_BYTES or feed.pressure >= 0.5
             if now >= self._log_due or much or feed.is_in_the_way:
-                self._spawn("log", partial(self._archive_changes, writer))
+                self._spawn(Job.LOG, partial(self._archive_changes, writer))
         if self._base and now >= self._check_due:
-            self._spawn("check", partial(self._check, writer))
+            self._spawn(Job.CHECK, partial(self._check, writer))
 
     def _needs_snapshot(self, writer: Writer) -> bool:
         now = self._clock()
         # Gaps may follow each other: snapshots for them take half of the time at most.
         has_gap = writer.feed is not None and writer.tip is None and now >= self._rest_until
-        is_broken = _BROKEN in self.state.errors
-        return not writer.joined or has_gap or is_broken or now >= self._snapshot_due
+        return not writer.joined or has_gap or self._broken.failing or now >= self._snapshot_due
 
     def _protect_the_store(self, writer: Writer) -> None:
         """Give up changes and snapshots that would fill the store; the archive gets a gap."""
@@ -180,32 +194,33 @@ class Archiver:
                 writer.drop()
         # Pages that an export reads cannot be reused.
         if (export := writer.export) and quota > 0:
-            backend = self._node.store.backend
+            backend = self._source.applier.store.backend
             unused = (backend.size - backend.size_in_use) - (export.total - export.size)
             if min(backend.size - export.total, unused) > max(0, quota - export.total) / 2:
                 export.end("the upload is too slow: the store would grow beyond its quota")
 
     async def _join(self, writer: Writer) -> None:
         catalog = await self._tip_finder.own_catalog(self._base)
-        line = await writer.join(catalog)
+        history = await writer.join(catalog)
         self._base, self._snapshot_due = None, 0.0
-        if line and line.snapshots:
-            base = self._base = line.snapshots[-1].name
+        if history and history.snapshots:
+            base = self._base = history.snapshots[-1].name
             self._base_seen, self._check_due = self._clock(), 0.0
             self.state.last_snapshot = self._moment(base.until)
-            self.state.archived_until = self.state.restorable_until = self._moment(line.until)
-            if base.until <= self._node.machine.time_ns() + TOLERANCE_NS:
+            until = self._moment(history.newest.until)
+            self.state.archived_until = self.state.restorable_until = until
+            if base.until <= self._local.machine.time_ns() + TOLERANCE_NS:
                 self._snapshot_due = self.state.last_snapshot + self._config.backup_every
 
     def _moment(self, time_ns: int) -> float:
         """Convert a wall-clock time to the monotonic clock; a future time becomes now."""
-        return self._clock() - max(0, self._node.machine.time_ns() - time_ns) / _NS
+        return self._clock() - max(0, self._local.machine.time_ns() - time_ns) / _NS
 
     def _archived(self, moment: float) -> None:
         """Note that everything up to a moment is written."""
         state = self.state
         state.archived_until = max(moment, state.archived_until or moment)
-        if _BROKEN not in state.errors and not self._checks.failing:
+        if not (self._broken.failing or self._checks.failing):
             state.restorable_until = state.archived_until
 
     async def _archive_changes(self, writer: Writer) -> None:
@@ -219,7 +234,7 @@ class Archiver:
                 writer.note_quiet()
         except Exception as error:  # noqa: BLE001 - no fault may end all later backups
             self._logs.failed(error)
-            self._spawn("prune", partial(self._prune, writer))
+            self._spawn(Job.PRUNE, partial(self._prune, writer))
         else:
             self._logs.succeeded()
             self._archived(started)
@@ -248,13 +263,13 @@ class Archiver:
                 "archived a snapshot", revision=name.last, bytes=size, took=f"{now - started:.3f}s"
             )
             self._snapshots.succeeded()
-            self.state.errors.pop(_BROKEN, None)
+            self._broken.end()
             self._base, self._base_seen, self.state.last_snapshot = name, now, started
             self._archived(started)
             self._snapshot_due = started + self._config.backup_every
-            self._rest_until, self._check_due = now + (now - started), now + self._check_s
+            self._rest_until = now + (now - started)
         # Also after a failure: the store may be full.
-        self._spawn("prune", partial(self._prune, writer))
+        self._spawn(Job.PRUNE, partial(self._prune, writer))
 
     async def _check(self, writer: Writer) -> None:
         """Check that the newest moment can be restored; if not, a snapshot is due."""
@@ -262,7 +277,7 @@ class Archiver:
         assert base
         reached = base.span[1]
         if tip and writer.feed:
-            reached = max(reached, tip.entry if base.history.format > 1 else tip.revision)
+            reached = max(reached, writer.format.position(tip))
         self._check_due = self._clock() + self._check_s
         try:
             verdict: Verdict = await self._run(partial(self._inspector.check, base, reached))
@@ -270,34 +285,35 @@ class Archiver:
             self._checks.failed(error)
             return
         self._checks.succeeded()
+        if verdict.history:
+            writer.format.seen(verdict.history)
         if verdict.problem and base is self._base:
-            if _BROKEN not in self.state.errors:
+            if self._broken.begin(verdict.problem):
                 _log.warn("the newest backup cannot be restored", error=verdict.problem)
                 self.state.failures += 1
-            self.state.errors[_BROKEN] = verdict.problem
             self.state.restorable_until = self._moment(verdict.until_ns)
 
     async def _prune(self, writer: Writer) -> None:
         """Remove this cluster's backups that the retention does not keep."""
-        now_ns, keep = self._node.machine.time_ns(), Keep.parse(self._config.backup_keep)
+        now_ns, keep = self._local.machine.time_ns(), Keep.parse(self._config.backup_keep)
         every_ns = int(self._config.backup_every * _NS)
         base, waited_ns = self._base, int((self._clock() - self._base_seen) * _NS)
 
         def work() -> tuple[int, int]:
             catalog = self._archive.catalog()
-            line = catalog.line(writer.history)
-            if line is None or not line.snapshots:
+            history = catalog.history(writer.history)
+            if history is None or not history.snapshots:
                 return 0, 0
-            waited = waited_ns if line.snapshots[-1].name == base else 0
+            waited = waited_ns if history.snapshots[-1].name == base else 0
             old = to_remove(
-                catalog.lineage(line), keep, now_ns, every_ns=every_ns, waited_ns=waited
+                catalog.lineage(history), keep, now_ns, every_ns=every_ns, waited_ns=waited
             )
             return len(old), len(self._archive.remove(old))
 
         try:
             expired, removed = await self._run(work) if base else (0, 0)
         except Exception as error:  # noqa: BLE001 - it is tried again after the next snapshot
-            if not self.state.errors:
+            if not any(each.failing for each in self.state.troubles):
                 _log.warn("failed to remove old backups", error=str(error))
             return
         if expired:
@@ -310,7 +326,7 @@ class Archiver:
 
     async def _hand_over(self) -> None:
         await self._archive_the_rest()
-        del self._tasks["leave"]
+        del self._tasks[Job.LEAVE]
         self._leave()
 
     async def _archive_the_rest(self) -> None:
@@ -322,17 +338,17 @@ class Archiver:
 
     async def _flush(self) -> None:
         """Archive what this member has and the archive lacks."""
-        if self._tasks.get("leave") not in (None, asyncio.current_task()):
-            self._tasks.pop("leave").cancel()
-        led = self._writer is not None or self._node.keeps_leases
+        if self._tasks.get(Job.LEAVE) not in (None, asyncio.current_task()):
+            self._tasks.pop(Job.LEAVE).cancel()
+        led = self._writer is not None or self._local.keeps_leases
         # In format 1 the tables of a follower would replace newer ones.
-        recent = history_of(self._node).format > 1 and self._journal.steps(0, self._journal.index)
+        recent = history_of(self._local).format > 1 and self._journal.steps(0, self._journal.index)
         if not (led or (recent and self._config.backup_log)):
             return
         writer = self._writer = self._writer or self._make_writer()
-        await self._wait_for("log")
+        await self._wait_for(Job.LOG)
         if not writer.tip:
-            await self._wait_for("snapshot")
+            await self._wait_for(Job.SNAPSHOT)
         if not led:
             await writer.join(await self._tip_finder.own_catalog(self._base), leads=False)
         elif not writer.joined or not self._base or (writer.feed and not writer.tip):
@@ -342,11 +358,11 @@ class Archiver:
         # Entries without an effect count too: the next process does not know that they had none.
         if writer.feed and tip and (writer.has_news or (led and writer.is_behind)):
             await writer.write_log()
-        if _BROKEN in self.state.errors:
-            self._spawn("snapshot", partial(self._take_snapshot, writer))
-        await self._wait_for("snapshot")
+        if self._broken.failing:
+            self._spawn(Job.SNAPSHOT, partial(self._take_snapshot, writer))
+        await self._wait_for(Job.SNAPSHOT)
 
-    async def _wait_for(self, job: str) -> None:
+    async def _wait_for(self, job: Job) -> None:
         if task := self._tasks.get(job):
             await asyncio.wait([task])
 
@@ -355,12 +371,14 @@ class Archiver:
     def _follow(self) -> None:
         if self._clock() >= self._check_due:
             self._check_due = self._clock() + self._check_s
-            self._spawn("look", self._look_for_backups)
+            self._spawn(Job.LOOK, self._look_for_backups)
 
     async def _look_for_backups(self) -> None:
         try:
-            self._base = await self._tip_finder.look(self._base)
+            base = await self._tip_finder.look(self._base)
         except Exception as error:  # noqa: BLE001 - as above
             self._checks.failed(error)
         else:
             self._checks.succeeded()
+            if base != self._base:
+                self._base, self._base_seen = base, self._clock()

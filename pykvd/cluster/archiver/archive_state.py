@@ -30,8 +30,7 @@ class ArchiveState:
     bytes: int = 0
     objects: int = 0
     failures: int = 0
-    errors: dict[str, str] = field(default_factory=dict)
-    """Current errors, by the work that fails."""
+    troubles: list["Trouble"] = field(default_factory=list)
 
     @property
     def archives(self) -> bool:
@@ -41,7 +40,7 @@ class ArchiveState:
     @property
     def error(self) -> str:
         """Why the archive is behind; empty if it is not."""
-        return "; ".join(dict.fromkeys(self.errors.values()))
+        return "; ".join(dict.fromkeys(each.text for each in self.troubles if each.text))
 
     @property
     def snapshot_age(self) -> float:
@@ -66,20 +65,44 @@ class ArchiveState:
         """Note that this member archives."""
         if self.since is None:
             self.since = self.clock()
-            self.errors.clear()
+            self._forget()
 
     def follows(self) -> None:
         """Note that another member archives."""
         if self.since is not None:
             self.since = self.last_snapshot = self.archived_until = self.restorable_until = None
-            self.errors.clear()
+            self._forget()
+
+    def _forget(self) -> None:
+        for each in self.troubles:
+            each.end()
 
 
-class Attempts:
+class Trouble:
+    """Something that can be wrong with the archive; the state shows its text while it is."""
+
+    def __init__(self, state: ArchiveState) -> None:
+        self.failing = False
+        self.text = ""
+        state.troubles.append(self)
+
+    def begin(self, text: str) -> bool:
+        """Note that it is wrong; returns whether that is new."""
+        is_new, self.failing, self.text = not self.failing, True, text
+        return is_new
+
+    def end(self) -> bool:
+        """Note that it is right; returns whether that is new."""
+        is_new, self.failing, self.text = self.failing, False, ""
+        return is_new
+
+
+class Attempts(Trouble):
     """Spaces the retries of failing work, and logs the first failure and the recovery."""
 
     def __init__(self, verb: str, doing: str, state: ArchiveState) -> None:
         """Take the work's name in two forms, such as `archive changes` and `archiving changes`."""
+        super().__init__(state)
         self._verb, self._doing, self._state = verb, doing, state
         self._pause = 0.0
         self._next = 0.0
@@ -89,20 +112,14 @@ class Attempts:
         """Whether to try again."""
         return not self.failing or self._state.clock() >= self._next
 
-    @property
-    def failing(self) -> bool:
-        """Whether the last attempt failed."""
-        return self._verb in self._state.errors
-
     def failed(self, error: Exception) -> None:
         """Record a failure, and back off before the next attempt."""
         text = error.message if isinstance(error, RpcError) else str(error) or repr(error)
-        if not self.failing:
-            _log.warn(f"failed to {self._verb}; trying again", error=text)
         self._pause = min(2 * self._pause, PAUSE_MAX_S) if self.failing else PAUSE_S
+        if self.begin(text):
+            _log.warn(f"failed to {self._verb}; trying again", error=text)
         self._next = self._state.clock() + self._pause
         self._state.failures += 1
-        self._state.errors[self._verb] = text
 
     def hurry(self) -> None:
         """End the pause: the cause may be gone."""
@@ -110,5 +127,5 @@ class Attempts:
 
     def succeeded(self) -> None:
         """Forget earlier failures."""
-        if self._state.errors.pop(self._verb, None):
+        if self.end():
             _log.info(f"{self._doing} works again")

@@ -12,13 +12,12 @@ from collections.abc import Sequence
 from itertools import pairwise
 from operator import attrgetter
 
-from pykvd.cluster.node.node import Node
-from pykvd.common.steps import Work
+from pykvd.cluster.archiver.source import Source
 from pykvd.raft import EntryKind
-from pykvd.store.apply.commands import Command, decode_batch_head, decode_commands
+from pykvd.store.apply.commands import Command, decode_commands
 from pykvd.store.archive.changes import STEP, TableChange, is_kept, sampled_revision
 from pykvd.store.mvcc.tables import LEASE, LEASE_TABLE, TIME_TABLE
-from pykvd.store.mvcc.timeline import RESOLUTION_NS
+from pykvd.store.mvcc.timeline import RESOLUTION_NS, TOLERANCE_NS
 
 #: With more than this the journal starts over, even if the archive then has a gap.
 STEPS_MAX = 1_000_000
@@ -41,28 +40,34 @@ _ENTRY = attrgetter("entry")
 class Journal:
     """The steps and table changes (`pykvd.store.archive.changes`) after some entry; `close` it."""
 
-    def __init__(self, node: Node, keep_s: float) -> None:
+    def __init__(self, source: Source, keep_s: float) -> None:
         """Start recording. Steps are kept for `keep_s` seconds, and longer if `trim` needs them."""
-        self._node = node
-        self._store = node.store
+        self._local, self._committer = source.local, source.committer
+        self._raft, self._batches = source.raft, source.batches
+        self._store = source.applier.store
         self._keep_s = keep_s
         self._steps = array("Q")
         self._tables: list[TableChange] = []
         self._marks: deque[tuple[float, int]] = deque()
         #: The entry that is being applied, or was last, and the revision before it.
-        self._entry = node.committer.reached
+        self._entry = self._committer.reached
         self._before = self._store.revision
         self._changed = False
         self._applying = False
-        self._start_over(node.committer.reached)
-        self._apply_batch, node.apply_batch = node.apply_batch, self._apply
-        self._store.backend.observer = self._observe
+        self._origin = self._local.machine.time_ns() - self._local.machine.elapsed_ns()
+        #: How often this member's clock was set.
+        self.jumps = 0
+        #: The last entry after which that happened, or a step followed with a wrong time.
+        self.doubted = -1
+        self._start_over(self._committer.reached)
+        self._batches.listeners.append(self)
+        self._store.backend.listeners.append(self._observe)
 
     def close(self) -> None:
-        """Stop observing the node."""
-        if self._node.apply_batch == self._apply:
-            self._node.apply_batch = self._apply_batch
-            self._store.backend.observer = None
+        """Stop observing the member."""
+        if self in self._batches.listeners:
+            self._batches.listeners.remove(self)
+            self._store.backend.listeners.remove(self._observe)
 
     def _start_over(self, index: int) -> None:
         #: Everything after this entry is known.
@@ -73,16 +78,29 @@ class Journal:
         self._keys = self._store.index
         del self._steps[:], self._tables[:]
 
-    def _apply(self, index: int, data: bytes) -> Work[None]:
-        store = self._store
-        if store.index is not self._keys:
+    def batch_begins(self, index: int) -> None:
+        """Attribute the changes that follow to an entry (BatchListener)."""
+        if self._store.index is not self._keys:
             self._start_over(index - 1)
-        before, self._entry, self._applying = store.revision, index, True
-        self._before = before
-        yield from self._apply_batch(index, data)
-        if store.revision != before or self._changed:
-            self._steps.extend((index, decode_batch_head(data)[1], before))
+        self._before, self._entry, self._applying = self._store.revision, index, True
+
+    def batch_applied(self, index: int, time_ns: int) -> None:
+        """Record a step if the entry has changed anything (BatchListener)."""
+        if self._store.revision != self._before or self._changed:
+            self._steps.extend((index, time_ns, self._before))
+            # Only a leader that has caught up applies an entry soon after it was proposed.
+            if self._local.keeps_leases and abs(self.now_ns() - time_ns) > TOLERANCE_NS:
+                self.doubted = max(self.doubted, index - 1)
         self._applying = self._changed = False
+
+    def now_ns(self) -> int:
+        """Read the wall clock, and note whether the monotonic one shows that it was set."""
+        now_ns = self._local.machine.time_ns()
+        origin = now_ns - self._local.machine.elapsed_ns()
+        if abs(origin - self._origin) > TOLERANCE_NS:
+            self.jumps, self.doubted = self.jumps + 1, self.index
+        self._origin = origin
+        return now_ns
 
     def _observe(self, table: str, key: bytes, value: bytes | None) -> None:
         # The remaining time of a lease is not restored.
@@ -93,7 +111,7 @@ class Journal:
     @property
     def index(self) -> int:
         """The last entry that was applied whole."""
-        committer = self._node.committer
+        committer = self._committer
         return committer.index if committer.paused else max(committer.index, self._entry)
 
     @property
@@ -103,7 +121,7 @@ class Journal:
 
     def covers(self, index: int) -> bool:
         """Whether all changes after an entry are known."""
-        if self._applying and not self._node.committer.paused:
+        if self._applying and not self._committer.paused:
             # An entry failed, and the store may have a part of it.
             return False
         return self._store.index is self._keys and self._start <= index <= self.index
@@ -133,12 +151,22 @@ class Journal:
             else None
         )
 
+    def at_revision(self, revision: int) -> int | None:
+        """The first known entry after which the store had a revision; None if that is too old."""
+        steps = self._steps
+        positions = range(0, len(steps), STEP)
+        if (steps[2] if steps else self.revision) > revision or not self.covers(self._start):
+            return None
+        count = bisect_right(positions, revision - 1, key=lambda at: steps[at + 2])
+        return steps[positions[count - 1]] if count else self._start
+
     def trim(self, now: float, needed: int | None) -> None:
         """Drop old steps, except those after the entry `needed`; `now` is monotonic."""
+        self.now_ns()
         too_long = len(self._steps) > STEP * STEPS_MAX or len(self._tables) > TABLE_CHANGES_MAX
         if too_long or self._store.index is not self._keys:
             # The applied index follows a replaced store only some loop iterations later.
-            self._start_over(self._node.raft.status().commit)
+            self._start_over(self._raft.status().commit)
         if self._marks and now < self._marks[-1][0] + TRIM_S:
             return
         self._marks.append((now, self.index))
@@ -157,7 +185,7 @@ class Journal:
         start = self._start
         if index >= start or not await self._only_keys(index, start):
             return self.covers(index)
-        await self._node.committer.flush()
+        await self._committer.flush()
         samples = await self._store.backend.read(lambda environment: environment.table(TIME_TABLE))
         if self._start != start or not self.covers(start):
             return False
@@ -167,7 +195,7 @@ class Journal:
         return True
 
     async def _only_keys(self, after: int, last: int) -> bool:
-        entries = self._node.raft.entries(after, last)
+        entries = self._raft.entries(after, last)
         size = 0
         for entry in entries or ():
             if entry.kind is EntryKind.CONF_CHANGE or not entry.data:

@@ -3,7 +3,9 @@
 A follower that never finds it uses a different object store, and would split the archive as leader.
 """
 
-from pykvd.cluster.maintenance.archive_writer import Parts, history_of, own_histories
+from pykvd.cluster.archiver.archive_formats import history_of
+from pykvd.cluster.archiver.archive_state import Trouble
+from pykvd.cluster.archiver.archive_writer import Parts, own_histories
 from pykvd.common.logs import get_logger
 from pykvd.store.archive.catalog import Catalog
 from pykvd.store.archive.names import Name
@@ -11,7 +13,6 @@ from pykvd.store.archive.names import Name
 UNSHARED = "this member does not see the leader's backups: do all members share --backup-to?"
 #: Checks within which the leader must have archived a revision.
 LOOKS = 3
-_UNSEEN = "see"
 
 _log = get_logger("backup")
 
@@ -20,8 +21,9 @@ class TipFinder:
     """Lists as little as it can: from `base`, the newest snapshot that the caller knows."""
 
     def __init__(self, parts: Parts, interval_s: float) -> None:
-        self._node, self._archive, _, self._state, self._run = parts
+        self._source, self._archive, _, self._state, self._run = parts
         self._interval_s = interval_s
+        self._unseen = Trouble(self._state)
         #: This member's revision at the last checks, the oldest first.
         self._revisions: list[int] = []
 
@@ -31,35 +33,34 @@ class TipFinder:
 
     async def own_catalog(self, base: Name | None) -> Catalog:
         """List the end of this cluster's history if it is intact, else the whole object store."""
-        own = history_of(self._node)
+        own = history_of(self._source.local)
         if base and own.identity and base.history.identity == own.identity:
             end = await self._list(base)
-            if end.lines and end.lines[-1].runs:
+            if end.histories and end.histories[-1].runs:
                 return end
         return await self._list(None)
 
     async def look(self, base: Name | None) -> Name | None:
         """Warn if the leader's backups are not there; returns the new base. Raises StoreError."""
-        node, errors = self._node, self._state.errors
-        self._revisions = [*self._revisions, node.store.revision][-LOOKS:] if node.leader else []
+        local, revision = self._source.local, self._source.applier.store.revision
+        self._revisions = [*self._revisions, revision][-LOOKS:] if local.leader else []
         # With a long lag, or without logs, any object of this cluster will do.
         is_due = self._revisions and self._state.allowed_age < self._interval_s
         wanted = self._revisions[0] if is_due else 0
         for since in (base, None) if base else (None,):
-            for line in own_histories(await self._list(since), node):
-                if line.snapshots and line.newest.last >= wanted:
-                    errors.pop(_UNSEEN, None)
-                    return line.snapshots[-1].name
-        if len(self._revisions) == LOOKS and _UNSEEN not in errors:
-            errors[_UNSEEN] = UNSHARED
+            for history in own_histories(await self._list(since), local):
+                if history.snapshots and history.newest.last >= wanted:
+                    self._unseen.end()
+                    return history.snapshots[-1].name
+        if len(self._revisions) == LOOKS and self._unseen.begin(UNSHARED):
             _log.warn(UNSHARED)
         return base
 
     async def _list(self, since: Name | None) -> Catalog:
         def work() -> Catalog:
             catalog = self._archive.catalog(since)
-            for line in catalog.lines:
-                _ = line.runs  # computed here, because a week of logs would block the loop
+            for history in catalog.histories:
+                _ = history.runs  # computed here, because a week of logs would block the loop
             return catalog
 
         catalog: Catalog = await self._run(work)

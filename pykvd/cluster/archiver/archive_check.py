@@ -22,6 +22,8 @@ class Verdict(NamedTuple):
 
     problem: str = ""
     until_ns: int = 0
+    history: RestorableHistory | None = None
+    """What was listed."""
 
 
 class Inspector:
@@ -39,21 +41,22 @@ class Inspector:
     def check(self, base: Name, reached: int) -> Verdict:
         """Whether a snapshot and the logs after it lead to a position. Raises StoreError."""
         catalog = self._archive.catalog(since=base)
-        if line := catalog.line(base.history):
-            self._read_back(line)
-        line = catalog.without(self._bad).line(base.history)
-        if line is None or not line.runs:
+        if history := catalog.history(base.history):
+            self._read_back(history)
+        history = catalog.without(self._bad).history(base.history)
+        if history is None or not history.runs:
             return Verdict(self._bad.get(base, f"{base} is missing"))
-        end = line.runs[-1][-1].name
-        if end.span[1] >= reached and line.plan_newest() and base not in self._bad:
-            return Verdict()
+        end = history.runs[-1][-1].name
+        # What would make up for a bad object has not been read back.
+        if end.span[1] >= reached and history.plan_newest() and not self._bad:
+            return Verdict(history=history)
         missing = f"the object that follows {end} is missing"
-        return Verdict(next(reversed(self._bad.values()), missing), end.until)
+        return Verdict(next(reversed(self._bad.values()), missing), end.until, history)
 
-    def _read_back(self, line: RestorableHistory) -> None:
-        plan = line.plan_newest()
+    def _read_back(self, history: RestorableHistory) -> None:
+        plan = history.plan_newest()
         needed = {plan.snapshot, *plan.logs} if plan else set()
-        sizes = {name: size for name, size in line.objects if name in needed}
+        sizes = {name: size for name, size in history.objects if name in needed}
         self._bad = {name: text for name, text in self._bad.items() if name in needed}
         self._read_at = {name: self._read_at.get(name, 0) for name in sizes}
         for name, size in sizes.items():

@@ -7,30 +7,29 @@ time, such as a leader that was frozen and its successor, only repeat each other
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
 from contextlib import asynccontextmanager
-from typing import Any, BinaryIO, NamedTuple
+from functools import partial
+from itertools import accumulate
+from typing import Any, NamedTuple
 
 import google_crc32c
 
-from pykvd.cluster.maintenance.archive_state import ArchiveState
-from pykvd.cluster.maintenance.change_feed import ChangeFeed
-from pykvd.cluster.maintenance.change_journal import Journal
-from pykvd.cluster.node.node import Node
+from pykvd.cluster.archiver.archive_formats import Tip, format_of, history_of
+from pykvd.cluster.archiver.archive_state import ArchiveState
+from pykvd.cluster.archiver.change_feed import ChangeFeed
+from pykvd.cluster.archiver.change_journal import Journal
+from pykvd.cluster.archiver.source import Source
+from pykvd.cluster.node.local_member import LocalMember
 from pykvd.common.errors import RpcError
-from pykvd.common.levels import Level
-from pykvd.common.logs import get_logger
-from pykvd.store.archive import PARENT_KEY, ArchiveError, StoreError
+from pykvd.store.archive import PARENT_KEY, ArchiveError
 from pykvd.store.archive.catalog import Catalog
-from pykvd.store.archive.changes import STEP, TABLES, Changes, TableChange, revision_of
+from pykvd.store.archive.changes import STEP, Changes, revision_of
 from pykvd.store.archive.history import RestorableHistory
 from pykvd.store.archive.names import History, Name, ObjectKind
 from pykvd.store.archive.objects import Archive
 from pykvd.store.datadir.storage import APPLIED
-from pykvd.store.mvcc.backend import DIGEST_KEY
 from pykvd.store.mvcc.digest import Digest
-from pykvd.store.mvcc.environment import Environment
 from pykvd.store.mvcc.export import Export
-from pykvd.store.mvcc.store import COMPACT_KEY
-from pykvd.store.mvcc.tables import APPLIED_KEY, META_TABLE
+from pykvd.store.mvcc.tables import APPLIED_KEY, COMPACT_KEY, DIGEST_KEY, META_TABLE
 from pykvd.store.mvcc.timeline import EMPTY, TOLERANCE_NS
 
 #: A log object is written once it has this many bytes of records. If that is before the lag is
@@ -45,70 +44,59 @@ _READ_BYTES = 1 << 20
 Run = Callable[[Callable[[], Any]], Awaitable[Any]]
 """Runs blocking work, and returns its result."""
 
-_log = get_logger("backup")
-
-
-class Tip(NamedTuple):
-    """Where a history ends: the entry, the revision and checksum after it, and a time."""
-
-    entry: int
-    revision: int
-    crc: int
-    time_ns: int
-
 
 class Parts(NamedTuple):
     """The dependencies that the archiver's classes share."""
 
-    node: Node
+    source: Source
     archive: Archive
     journal: Journal
     state: ArchiveState
     run: Run
 
 
-def history_of(node: Node) -> History:
-    """The history that a cluster begins; members of 0.2.0 can continue only format 1."""
-    if node.level < Level.V0_3:
-        return History(node.cluster_id, 0, 1)
-    return History(node.cluster_id, int(node.identity[:8], 16), identity=node.identity)
-
-
-def own_histories(catalog: Catalog, node: Node) -> list[RestorableHistory]:
+def own_histories(catalog: Catalog, local: LocalMember) -> list[RestorableHistory]:
     """The histories that may be this cluster's, the newest first."""
-    own = history_of(node)._replace(number=0)
-    return [each for each in catalog.lines[::-1] if each.history._replace(number=0) == own]
+    return _like(catalog, history_of(local))
+
+
+def _like(catalog: Catalog, history_id: History) -> list[RestorableHistory]:
+    """The histories that differ from one only in their number, the newest first."""
+    own = history_id._replace(number=0)
+    found = [each for each in catalog.histories[::-1] if each.id._replace(number=0) == own]
+    # The head of a lineage comes before what it has replaced, whatever their labels say.
+    return sorted(found, key=lambda each: -len(catalog.lineage(each))) if found[1:] else found
 
 
 class Writer:
     """Call `join` first, and `drop` in the end. `feed` is None if only snapshots are archived."""
 
     def __init__(self, parts: Parts, feed: ChangeFeed | None) -> None:
-        self._node, self._archive, self._journal, self._state, self._run = parts
-        self._store = self._node.store
-        self._machine = self._node.machine
+        self._source, self._archive, self._journal, self._state, self._run = parts
+        self._store = self._source.applier.store
+        self._machine = self._source.local.machine
         self.feed = feed
-        self.history = self._begun = history_of(self._node)
+        self.history = self._begun = history_of(self._source.local)
+        self.format = format_of(self.history, self._source, self._journal)
         self.joined = False
         #: None while only a snapshot can continue the history.
         self.tip: Tip | None = None
         #: The state of the store that is being uploaded.
         self.export: Export | None = None
         self._parent = 0
-        #: Format 1: all entries of the small tables, for the first log of a new leader.
-        self._complete: list[TableChange] | None = None
-        #: Format 1: when they were read. The journal does not date the changes before that.
-        self._joined_ns = 0
-        self._clock_origin = self._origin()
+        #: The WRITER with which the parent ended; snapshots repeat it (`store.archive.lineages`).
+        self._inherited: int | None = None
+        #: The journal's `jumps` at the last snapshot.
+        self._jumps = 0
 
     @property
     def is_current(self) -> bool:
-        """Whether the cluster still has the identity and feature level that it had at the start."""
-        return history_of(self._node) == self._begun
+        """Whether it can go on: the cluster has the identity and feature level of its start."""
+        return history_of(self._source.local) == self._begun and not self.format.is_spent
 
     def drop(self) -> None:
         """Give up the changes that are not archived; the next snapshot ends the gap."""
-        self.tip = self._complete = None
+        self.tip = None
         if self.feed:
             self.feed.release()
 
@@ -119,109 +107,91 @@ class Writer:
 
         Unless this member `leads`, it only adds to a history that is behind it.
         """
-        lines = own_histories(catalog, self._node)[:HISTORIES_TRIED]
-        if not leads and not (lines and lines[0].newest.end < self._journal.index):
+        histories = own_histories(catalog, self._source.local)[:HISTORIES_TRIED]
+        if not leads and not (histories and histories[0].newest.end < self._journal.index):
             return None
         found = None
-        for line in lines:
-            if await self._is_own(line):
-                found = line
+        for history in histories:
+            if await self._is_own(history):
+                found = history
                 break
         if found:
-            self.history, self._parent = found.history, found.parent
-            # The run before the last one may have ended for no more than a change of leader.
-            for run in found.runs[-2:] if self.history.format > 1 else found.runs[-1:]:
-                if await self._continue_from(run[-1].name):
+            self.history, self._parent = found.id, found.parent
+            if found.parent and found.snapshots:
+                self._inherited = found.snapshots[-1].name.writer
+            for name in self.format.ends(found):
+                if await self._continue_from(name):
                     break
-        elif self.history.format == 1 or lines:
-            self.history = self.history._replace(number=self._machine.rng.getrandbits(32))
-            if self.history.format > 1:
-                _log.warn(
-                    "the archive has changes that this cluster lacks; beginning a new history"
-                )
         else:
-            self._parent = await self._find_parent(catalog)
+            self.history = self.format.new_history(self._begun, is_taken=bool(histories))
+            if self.format.has_entries and not histories:
+                await self._find_parent(catalog)
         self.joined = True
         return found
 
-    async def _is_own(self, line: RestorableHistory) -> bool:
-        """Whether this store had the history's newest state; in format 1, provably."""
-        newest = line.newest
-        if newest.end > self._journal.index:
+    async def _is_own(self, history: RestorableHistory) -> bool:
+        """Whether this store had the history's newest state; without an identity, provably."""
+        newest = history.newest
+        if newest.end > self._journal.index or newest.last > self._journal.revision:
             # A later leader wrote it, unless the data directory is an older copy.
-            await self._node.read_barrier()
-        term = self._node.raft.term_of(newest.end)
+            await self._source.reads.read_barrier()
+        term = self._source.raft.term_of(newest.end)
         if newest.end > self._journal.index or (term and newest.term and term != newest.term):
             return False
-        proof = await (self.feed or ChangeFeed(self._node, 0)).leads_on_from(
+        proof = await (self.feed or ChangeFeed(self._source, 0)).leads_on_from(
             newest.last, newest.crc
         )
-        return proof or (proof is None and line.history.format > 1)
+        return proof or (proof is None and bool(history.id.identity))
 
     async def _continue_from(self, name: Name) -> bool:
         """Make an object's end the tip, if all changes since then are still known."""
-        feed, entry = self.feed, name.end
+        feed = self.feed
         if feed is None or name.last < self._store.swept_revision:
             return False
         with self._store.holding(name.last):
-            if self.history.format == 1:
-                entry = self._journal.index
-                self._complete = await self._all_tables(name.last)
-            elif not await self._journal.reach_back(entry, name.last):
-                return False
-            if not await feed.leads_on_from(name.last, name.crc):
+            entry = await self.format.resume(name)
+            if entry is None or not await feed.leads_on_from(name.last, name.crc):
                 return False
             feed.hold(name.last)
         self.tip = Tip(entry, name.last, name.crc, name.until)
-        self._joined_ns = self._machine.time_ns() if self.history.format == 1 else 0
         return True
 
-    async def _all_tables(self, revision: int) -> list[TableChange]:
-        """All present entries of the small tables, as if made at `revision`."""
-
-        def read(environment: Environment) -> list[TableChange]:
-            return [
-                TableChange(revision, table, key, value)
-                for table in TABLES
-                for key, value in environment.table(table)
-            ]
-
-        await self._node.committer.flush()
-        return await self._store.backend.read(read)
-
-    async def _find_parent(self, catalog: Catalog) -> int:
-        """The history that was replaced by --force-new-cluster, or by a restore."""
-        former = self._node.applier.cluster.former
-        for line in reversed(catalog.lines):
-            if line.history.identity in former:
-                return line.history.number
+    async def _find_parent(self, catalog: Catalog) -> None:
+        """Note the history that --force-new-cluster, a restore or a new feature level replaced."""
         meta = await self._store.backend.read(lambda environment: environment.table(META_TABLE))
-        return int(dict(meta).get(PARENT_KEY, b"0"), 16)
+        self._parent = int(dict(meta).get(PARENT_KEY, b"0"), 16)
+        former = self._source.applier.cluster.former
+        named = [e for identity in former for e in catalog.histories if e.id.identity == identity]
+        named += [each for each in catalog.histories if each.id.number == self._parent]
+        of_format_1 = History(self._source.local.cluster_id, 0, 1)
+        for history in [] if named else _like(catalog, of_format_1):
+            named += [history] if await self._is_own(history) else []
+        if named:
+            self._parent, self._inherited = named[0].id.number, named[0].newest.writer
 
     # Times
 
-    async def _confirmed_time(self) -> int:
-        """A time by which every committed entry is applied here; 0 if no majority confirms one.
+    async def _confirmed(self) -> int | None:
+        """A monotonic time by which every committed entry is applied here, if a majority confirms.
 
         A leader that was frozen or cut off must not claim that its state has lasted until now.
         """
-        now_ns = self._machine.time_ns()
-        if not self._node.leader:
-            return 0
+        began = self._machine.elapsed_ns()
+        if not self._source.local.leader:
+            return None
         try:
             async with asyncio.timeout(CONFIRM_S):
-                await self._node.read_barrier()
+                await self._source.reads.read_barrier()
         except (RpcError, TimeoutError):
-            return 0
-        return now_ns
+            return None
+        return began
 
-    def _label(self, at_least_ns: int, steps: Sequence[int]) -> int:
-        """The time of the state after some steps."""
-        return min(max((at_least_ns, *steps[-STEP:][1:2])), self._machine.time_ns())
-
-    def _origin(self) -> int:
-        """Return an offset that changes only when the wall clock is set."""
-        return self._machine.time_ns() - self._machine.elapsed_ns()
+    def _label(self, confirmed: int | None, at_least_ns: int, steps: Sequence[int]) -> int:
+        """The time of the state after some steps, by the wall clock as it is set now."""
+        now_ns = self._journal.now_ns()
+        if confirmed is not None:
+            at_least_ns = now_ns - (self._machine.elapsed_ns() - confirmed)
+        return min(max((at_least_ns, *steps[-STEP:][1:2])), now_ns)
 
     # The log
 
@@ -233,24 +203,24 @@ class Writer:
             return False
         if journal.revision > tip.revision or not journal.covers(tip.entry):
             return True
-        return bool(self._complete or journal.steps(tip.entry, journal.index))
+        return bool(self.format.owes_log or journal.steps(tip.entry, journal.index))
 
     @property
     def is_behind(self) -> bool:
-        """Whether entries follow the tip, perhaps without an effect; format 1 cannot say that."""
-        return self.history.format > 1 and bool(self.tip and self.tip.entry < self._journal.index)
+        """Whether entries follow the tip, perhaps without an effect, and a name can say so."""
+        return self.format.has_entries and bool(self.tip and self.tip.entry < self._journal.index)
 
     async def write_log(self) -> None:
         """Archive all changes up to now, in objects of a bounded size. Raises ArchiveError."""
         assert self.feed
-        confirmed = await self._confirmed_time()
+        confirmed = await self._confirmed()
         now = self._journal.index, self._journal.revision
         compress = self.feed.waiting_bytes < LOG_BYTES
         tip, end = self._checked(self.tip), None
         while end != now:
             end, content = await self._read(self.feed, tip, now)
-            at_least_ns = confirmed if end == now else 0
-            tip = await self._write_changes(tip, *end, at_least_ns, content, compress=compress)
+            lasted = confirmed if end == now else None
+            tip = await self._write_changes(tip, *end, lasted, content, compress=compress)
 
     async def _read(
         self, feed: ChangeFeed, tip: Tip, end: tuple[int, int]
@@ -265,8 +235,8 @@ class Writer:
             size += len(piece.records)
             if size >= LOG_BYTES:
                 boundary = self._journal.boundary(revision_of(ids[-1]))
-                # The complete tables of format 1 must not be in a log that ends before their time.
-                end = min(end, boundary) if boundary and boundary[0] >= tip.entry else end
+                if boundary and boundary[0] >= max(tip.entry, self.format.first_end):
+                    end = min(end, boundary)
                 break
         if size >= LOG_BYTES:
             async for piece in feed.read(tip.revision, end[1], after=ids[-1]):
@@ -287,7 +257,7 @@ class Writer:
         tip: Tip,
         entry: int,
         revision: int,
-        confirmed: int,
+        confirmed: int | None,
         content: tuple[list[int], list[bytes]],
         *,
         compress: bool,
@@ -296,26 +266,26 @@ class Writer:
         crc = self._checked(tip).crc
         for each in content[1]:
             crc = google_crc32c.extend(crc, each)
-        steps, origin = self._journal.steps(tip.entry, entry), self._origin()
-        until = self._label(confirmed or max(tip.time_ns, self._joined_ns), steps)
-        times = steps[1::STEP] or [until]
-        dated = self.history.format == 1 or (
-            abs(origin - self._clock_origin) <= TOLERANCE_NS
-            and tip.time_ns - TOLERANCE_NS <= min(times) <= max(times) <= until + TOLERANCE_NS
-        )
-        end = Tip(entry, revision, crc, until)
-        name = self._name(ObjectKind.LOG, tip._replace(time_ns=tip.time_ns if dated else 0), end)
-        tables = [*(self._complete or ()), *self._journal.tables(tip.entry, entry)]
-        changes = Changes(*content, tables, self._complete is not None, steps)
+        steps = self._journal.steps(tip.entry, entry)
+        end = Tip(entry, revision, crc, self._label(confirmed, tip.time_ns, steps))
+        times = [*steps[1::STEP], end.time_ns]
+        dated = self._journal.doubted < tip.entry and _ascend([tip.time_ns, *times])
+        if not dated and confirmed is None:
+            # The steps do not say since when this state lasts, and the next log begins here.
+            end = end._replace(time_ns=self._journal.now_ns())
+        since, until, tables = self.format.log(tip, end, tip.time_ns if dated else 0, min(times))
+        end = end._replace(time_ns=until)
+        name = self._name(ObjectKind.LOG, tip._replace(time_ns=since), end)
+        changes = Changes(*content, *tables, steps)
         await self._write(name, changes.encode(self.history.format), compress=compress)
         if self.tip is tip:
-            self._advance(end, origin)
+            self.format.log_is_tip(name, tables)
+            self._advance(end)
         return end
 
     def note_quiet(self) -> None:
-        """Record that nothing has changed until now; format 1 dates table changes by this."""
-        if self.tip and self.history.format == 1:
-            self.tip = self.tip._replace(time_ns=self._machine.time_ns())
+        """Record that nothing has changed until now."""
+        self.format.quiet(self._journal.now_ns())
 
     # Snapshots
 
@@ -326,44 +296,61 @@ class Writer:
         if feed and self.tip is None:
             feed.hold(self._store.revision)
         try:
-            confirmed = await self._confirmed_time()
-            await self._node.committer.flush()
+            begun = self._journal.index
+            confirmed = await self._confirmed()
+            await self._source.committer.flush()
             async with self._store.backend.export() as export:
                 self.export = export
                 first, end = self._describe(export, confirmed)
-                yield lambda: self._write_snapshot(export, first, end)
+                if begun < end.entry and self._journal.doubted >= begun:
+                    first = first._replace(time_ns=0)  # a wrong clock has dated its last changes
+                yield partial(self._write_snapshot, export, first, end, self._journal.jumps)
         finally:
             self.export = None
             if self.tip is None:
                 self.drop()
 
-    def _describe(self, export: Export, confirmed: int) -> tuple[Tip, Tip]:
+    def _describe(self, export: Export, confirmed: int | None) -> tuple[Tip, Tip]:
         """The oldest revision of an export and its time, and the exported state."""
         meta = export.table(META_TABLE)
         entry, _ = APPLIED.unpack(meta[APPLIED_KEY])
         crc = Digest.decode(meta[DIGEST_KEY]).newest.crc if DIGEST_KEY in meta else 0
         first, newest = max(int(meta.get(COMPACT_KEY, b"0")), EMPTY), revision_of(export.newest())
-        since = until = self._label(confirmed, self._journal.steps(0, entry))
+        since = until = self._label(confirmed, 0, self._journal.steps(0, entry))
         oldest = first + 1 if first == EMPTY else first
         # A restored store that was raised to a higher revision has no past.
         if oldest <= newest:
-            since = min(until, self._node.applier.timeline.time_of(oldest, until) or until)
+            since = min(until, self._source.applier.timeline.time_of(oldest, until) or until)
+        # A label that no majority confirms is a proposer's, whose clock may be another.
+        is_off = confirmed is None and until < self._journal.now_ns() - TOLERANCE_NS
+        since = 0 if is_off or self._journal.jumps > self._jumps else since
         return Tip(entry, first, 0, since), Tip(entry, max(newest, first), crc, until)
 
-    async def _write_snapshot(self, export: Export, first: Tip, end: Tip) -> tuple[Name, int]:
+    async def _write_snapshot(
+        self, export: Export, first: Tip, end: Tip, jumps: int
+    ) -> tuple[Name, int]:
         if not end.time_ns:
             raise ArchiveError("no majority confirms that this member is up to date")
         tip, journal = self.tip, self._journal
         if tip and journal.covers(tip.entry) and not journal.steps(tip.entry, end.entry):
             first = first._replace(entry=min(tip.entry, end.entry))
-        name, origin = self._name(ObjectKind.SNAPSHOT, first, end), self._origin()
-        size = await self._write(name, _blocks(export.open(), export.size))
-        if self.feed is None or (self.tip is None and self.feed.held is not None):
-            self._advance(end, origin)
+        until = self.format.snapshot_until(end)
+        if abs(until - end.time_ns) > TOLERANCE_NS:
+            first = first._replace(time_ns=0)
+        end = end._replace(time_ns=until)
+        name = self._name(ObjectKind.SNAPSHOT, first, end)
+        if self._inherited is not None:
+            name = name._replace(writer=self._inherited)
+        if tip is None and self.feed:
+            self.format.snapshot_is_tip(end, export)
+        size = await self._write(name, iter(partial(export.open().read, _READ_BYTES), b""))
+        self._jumps = jumps
+        if self.feed is None or (tip is None and self.tip is None and self.feed.held is not None):
+            self._advance(end)
         return name, size
 
-    def _advance(self, tip: Tip, clock_origin: int) -> None:
-        self.tip, self._complete, self._clock_origin = tip, None, clock_origin
+    def _advance(self, tip: Tip) -> None:
+        self.tip = tip
         if self.feed:
             self.feed.hold(tip.revision)
 
@@ -373,7 +360,7 @@ class Writer:
         name = Name(
             self.history, kind, *revisions, *times, end.crc, self._machine.rng.getrandbits(32)
         )
-        term = self._node.raft.term_of(end.entry) or 0
+        term = self._source.raft.term_of(end.entry) or 0
         name = name._replace(start=first.entry, end=end.entry, term=term, parent=self._parent)
         # As a listing shows it: format 1 has fewer fields and digits.
         return Name.parse(str(name)) or name
@@ -386,11 +373,7 @@ class Writer:
         return size
 
 
-def _blocks(file: BinaryIO, size: int) -> Iterator[bytes]:
-    """The bytes of an export. Raises StoreError when it ends early."""
-    while size:
-        block = file.read(min(_READ_BYTES, size))
-        if not block:
-            raise StoreError("the store ends early")
-        size -= len(block)
-        yield block
+def _ascend(times: Sequence[int]) -> bool:
+    """Whether no time is earlier than one before it by more than clocks may differ."""
+    highest = accumulate(times, max)
+    return all(high - each <= TOLERANCE_NS for high, each in zip(highest, times, strict=True))

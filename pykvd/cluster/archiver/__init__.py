@@ -1,0 +1,1 @@
+"""The leader's continuous backup; `pykvd.store.archive` has the formats and the storage."""

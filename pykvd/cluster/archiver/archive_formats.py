@@ -1,0 +1,235 @@
+"""What differs between the archive's formats when a history is written.
+
+Format 2 names entries of the Raft log, so each object says where it belongs. Format 1, which is
+written below feature level 2, has only revisions and labels.
+"""
+
+from collections.abc import Iterable, Sequence
+from typing import NamedTuple
+
+from pykvd.cluster.archiver.change_journal import Journal
+from pykvd.cluster.archiver.source import Source
+from pykvd.cluster.node.local_member import LocalMember
+from pykvd.common.levels import Level
+from pykvd.common.logs import get_logger
+from pykvd.store.archive import ArchiveError
+from pykvd.store.archive.changes import TABLES, TableChange
+from pykvd.store.archive.format_1 import is_keyless
+from pykvd.store.archive.history import RestorableHistory
+from pykvd.store.archive.names import History, Name
+from pykvd.store.mvcc.environment import Environment
+from pykvd.store.mvcc.export import Export
+
+#: Format 1: when a log would repeat more table changes, the writer begins anew with all tables.
+REPEATED_MAX = 10_000
+#: Format 1: the writer remembers its labels at this many revisions.
+REVISIONS_KEPT = 8
+#: The resolution of the labels of format 1.
+_TICK_NS = 10**6
+
+_log = get_logger("backup")
+
+
+class Tip(NamedTuple):
+    """Where a history ends: the entry, the revision and checksum after it, and a time."""
+
+    entry: int
+    revision: int
+    crc: int
+    time_ns: int
+
+
+class Tables(NamedTuple):
+    """The table changes of a log, as in `Changes`."""
+
+    changes: Sequence[TableChange]
+    complete: bool = False
+
+
+def history_of(local: LocalMember) -> History:
+    """The history that a cluster begins; members of 0.2.0 can continue only format 1."""
+    if local.level < Level.V0_3:
+        return History(local.cluster_id, 0, 1)
+    return History(local.cluster_id, int(local.identity[:8], 16), identity=local.identity)
+
+
+class Format2:
+    """The decisions of one writer of format 2."""
+
+    #: Whether names have an identity and entries: a follower may then add to the history too.
+    has_entries = True
+
+    def __init__(self, source: Source, journal: Journal) -> None:
+        self._source, self._journal = source, journal
+        #: Whether a log is due although nothing has changed.
+        self.owes_log = False
+        #: Whether a new writer should take this one's place.
+        self.is_spent = False
+        #: No log may end before this entry.
+        self.first_end = 0
+
+    def new_history(self, own: History, *, is_taken: bool) -> History:
+        """The history to begin; the cluster's `own` one `is_taken` if it cannot be continued."""
+        if not is_taken:
+            return own
+        _log.warn("the archive has changes that this cluster lacks; beginning a new history")
+        return own._replace(number=self._source.local.machine.rng.getrandbits(32))
+
+    def ends(self, history: RestorableHistory) -> list[Name]:
+        """Take up a history; returns the objects from which it may go on, the best first."""
+        # The run before the last one may have ended for no more than a change of leader.
+        return [run[-1].name for run in history.runs[-2:]]
+
+    async def resume(self, name: Name) -> int | None:
+        """The entry at which an object ends, if all table changes since then can be given."""
+        return name.end if await self._journal.reach_back(name.end, name.last) else None
+
+    def seen(self, history: RestorableHistory) -> None:
+        """Note what a check has listed of the history's end."""
+
+    def position(self, tip: Tip) -> int:
+        """A tip in the terms of `Name.span`."""
+        return tip.entry
+
+    def quiet(self, time_ns: int) -> None:
+        """Note that nothing has changed from the tip until a time."""
+
+    def snapshot_until(self, end: Tip) -> int:
+        """The label of a snapshot. Raises ArchiveError."""
+        return end.time_ns
+
+    def snapshot_is_tip(self, end: Tip, export: Export) -> None:
+        """Note that the history is to go on from a snapshot, which is not being read yet."""
+
+    def log(self, tip: Tip, end: Tip, since: int, earliest: int) -> tuple[int, int, Tables]:
+        """The two labels and the table changes of a log. Raises ArchiveError.
+
+        `since` is 0 if it is undated; `earliest` is the time of its first change.
+        """
+        del earliest
+        return since, end.time_ns, Tables(self._journal.tables(tip.entry, end.entry))
+
+    def log_is_tip(self, name: Name, tables: Tables) -> None:
+        """Note that a log is written."""
+
+
+class Format1(Format2):
+    """The decisions of one writer of format 1.
+
+    Names do not show that a log without a new revision is lost. So each log repeats the table
+    changes of the revision at which it begins, and the `since` of such logs before it. A writer
+    that lacks them gives all tables. Labels ascend within a revision, whatever the clock does.
+    """
+
+    has_entries = False
+
+    def __init__(self, source: Source, journal: Journal) -> None:
+        super().__init__(source, journal)
+        #: What the next log repeats. If complete, the tables were read at revision `_read_at`.
+        self._repeated = Tables([])
+        self._read_at = self._read_count = 0
+        #: The revision at which logs without a new one were written, and their `since`.
+        self._keyless = (0, 0)
+        self._quiet_ns = 0
+        #: The revision, entry and label of the latest objects.
+        self._labelled: list[tuple[int, int, int]] = []
+        #: Whether the history has objects, whose table changes a snapshot may skip.
+        self._has_past = False
+
+    def new_history(self, own: History, *, is_taken: bool) -> History:
+        """Without an identity, every history has a random number."""
+        del is_taken
+        return own._replace(number=self._source.local.machine.rng.getrandbits(32))
+
+    def ends(self, history: RestorableHistory) -> list[Name]:
+        """Only the last run, for logs before a hole would hide it."""
+        last = history.newest.last
+        names = [each.name for each in history.objects if each.name.last == last]
+        self._labelled, self._has_past = [(last, -1, each.until) for each in names], True
+        if keyless := [each.since for each in names if is_keyless(each)]:
+            # An undated log with all tables also ends a doubt about their order.
+            self._keyless = last, min(keyless) if history.plan_newest() else 0
+        return [run[-1].name for run in history.runs[-1:]]
+
+    def seen(self, history: RestorableHistory) -> None:
+        """Begin anew if a deposed leader has written meanwhile: its label may sort last."""
+        last = history.newest.last
+        known = {label // _TICK_NS for revision, _, label in self._labelled if revision == last}
+        listed = {name.until // _TICK_NS for name, _ in history.objects if name.last == last}
+        self.is_spent |= bool(known and listed - known)
+
+    async def resume(self, name: Name) -> int | None:
+        """Read all tables, if the journal has what happened after the object's revision."""
+
+        def read(environment: Environment) -> list[tuple[str, bytes, bytes]]:
+            return [(table, *entry) for table in TABLES for entry in environment.table(table)]
+
+        await self._source.committer.flush()
+        entries = await self._source.applier.store.backend.read(read)
+        self._begin_with(entries, name.last, self._journal.revision)
+        self.owes_log, self.first_end = True, self._journal.index
+        return self._journal.at_revision(name.last)
+
+    def _begin_with(self, entries: Iterable[tuple[str, bytes, bytes]], first: int, at: int) -> None:
+        """Have the next logs give all tables, as if made at revision `first`."""
+        self._repeated = Tables([TableChange(first, *each) for each in entries], complete=True)
+        self._read_at, self._read_count, self._quiet_ns = at, len(self._repeated.changes), 0
+
+    def position(self, tip: Tip) -> int:
+        """Its revision."""
+        return tip.revision
+
+    def quiet(self, time_ns: int) -> None:
+        """The next log begins then, which dates its table changes."""
+        self._quiet_ns = time_ns
+
+    def snapshot_until(self, end: Tip) -> int:
+        """In order with the other objects of its revision."""
+        return self._in_order(end)
+
+    def snapshot_is_tip(self, end: Tip, export: Export) -> None:
+        """If it is lost, the next log must make up for it."""
+        if self._has_past:
+            entries = ((table, *entry) for table in TABLES for entry in export.table(table).items())
+            self._begin_with(entries, end.revision, end.revision)
+        self._has_past = True
+
+    def log(self, tip: Tip, end: Tip, since: int, earliest: int) -> tuple[int, int, Tables]:
+        """With what is repeated."""
+        until = self._in_order(end)
+        if since and self._keyless[0] == tip.revision:
+            since = self._keyless[1]
+        elif since:
+            since = max(since, min(self._quiet_ns, earliest))
+        repeated, complete = self._repeated
+        # Until a later revision is left, so that a log without them shows a deposed writer.
+        if not (complete and (tip.revision <= self._read_at or tip.revision == end.revision)):
+            repeated, complete = [e for e in repeated if e.revision >= tip.revision], False
+        changes = [*repeated, *self._journal.tables(tip.entry, end.entry)]
+        return min(since, until), until, Tables(changes, complete)
+
+    def log_is_tip(self, name: Name, tables: Tables) -> None:
+        """The next log repeats it."""
+        self._repeated, self.owes_log, self._quiet_ns = tables, False, 0
+        if is_keyless(name):
+            self._keyless = name.last, name.since
+            self.is_spent |= len(tables.changes) > self._read_count + REPEATED_MAX
+
+    def _in_order(self, end: Tip) -> int:
+        """A label that sorts an object by its entry among those of its revision."""
+        if history_of(self._source.local).format > 1 and not self._source.local.is_leader:
+            raise ArchiveError("the next leader has begun a history of format 2")
+        same = [(at, label) for revision, at, label in self._labelled if revision == end.revision]
+        earlier = [label + _TICK_NS for at, label in same if at <= end.entry]
+        later = [label - _TICK_NS for at, label in same if at > end.entry]
+        label = min([max([end.time_ns, *earlier]), *later])
+        # A snapshot may be named after logs of some later revisions.
+        kept = sorted({end.revision, *(each[0] for each in self._labelled)})[-REVISIONS_KEPT:]
+        self._labelled = [each for each in self._labelled if each[0] in kept]
+        self._labelled.append((end.revision, end.entry, label))
+        return label
+
+
+def format_of(history: History, source: Source, journal: Journal) -> Format2:
+    """The decisions for a new writer of a history."""
+    return (Format2 if history.format > 1 else Format1)(source, journal)

@@ -1,0 +1,23 @@
+"""The parts of a member that its archiver reads."""
+
+from typing import NamedTuple
+
+from pykvd.cluster.node.batches import Batches
+from pykvd.cluster.node.local_member import LocalMember
+from pykvd.cluster.node.local_reads import LocalReads
+from pykvd.raft import RawNode
+from pykvd.store.apply.applier import Applier
+from pykvd.store.datadir.committer import Committer
+from pykvd.store.datadir.sweeper import Sweeper
+
+
+class Source(NamedTuple):
+    """The member that is archived."""
+
+    local: LocalMember
+    applier: Applier
+    committer: Committer
+    sweeper: Sweeper
+    raft: RawNode
+    reads: LocalReads
+    batches: Batches

@@ -1,0 +1,308 @@
+"""Whatever the clock does while a member archives, a restore is right or refused.
+
+`archives_0.3` is what 0.3.0 wrote in four simulated runs from which it then restored wrongly.
+"""
+
+from collections.abc import AsyncIterator
+from itertools import count
+from pathlib import Path
+from typing import NamedTuple
+
+import pytest
+
+import pykvd.backup
+from pykvd.backup.moments import Moment, rebuild_moment
+from pykvd.backup.rebuilding import read_log
+from pykvd.cluster.archiver import archive_state
+from pykvd.cluster.archiver.archive_writer import Writer
+from pykvd.cluster.node.local_member import LocalMember
+from pykvd.pb import rpc_pb2 as rpc
+from pykvd.store.archive import ArchiveError, StoreError
+from pykvd.store.archive.names import Name
+from pykvd.store.archive.objects import Archive
+from pykvd.store.mvcc.environment import Environment
+from pykvd.store.mvcc.tables import LEASE_ID
+from tests.unit.store.archive.cluster import LAG_S, START_NS, Member, MemoryStore, until
+
+SECOND = 10**9
+HOUR, DAY = 3600 * SECOND, 86400 * SECOND
+WRITTEN = Path(__file__).parents[3] / "data" / "archives_0.3"
+both_formats = pytest.mark.parametrize("held", [False, True], ids=["format 2", "format 1"])
+_numbers = count()
+
+
+class State(NamedTuple):
+    revision: int
+    leases: list[int]
+
+
+def restore(archive: Archive, moment: Moment, home: Path) -> State:
+    directory = home / f"restored-{next(_numbers)}"
+    directory.mkdir()
+    done = rebuild_moment(archive, archive.catalog(), moment, directory)
+    assert done.label_ns
+    environment = Environment(directory, readonly=True)
+    leases = [LEASE_ID.unpack(key)[0] for key, _ in environment.table("lease")]
+    environment.close()
+    return State(done.revision, leases)
+
+
+@pytest.fixture
+async def member(tmp_path: Path, held: bool) -> AsyncIterator[Member]:
+    async with Member(tmp_path / "member", MemoryStore(), hold_level=held) as running:
+        yield running
+
+
+async def archive(member: Member, request: object) -> int:
+    """Apply a request and archive it; returns a time at which nothing else has happened yet."""
+    await member.do(request)
+    await member.archived()
+    member.skip(2)
+    at = member.time_ns()
+    member.skip(2)
+    await member.archived()
+    return at
+
+
+def put() -> rpc.PutRequest:
+    return rpc.PutRequest(key=b"k")
+
+
+def grant(lease: int) -> rpc.LeaseGrantRequest:
+    return rpc.LeaseGrantRequest(ID=lease, TTL=10**6)
+
+
+@both_formats
+@pytest.mark.parametrize("error", [HOUR, -HOUR, 400 * DAY], ids=["ahead", "behind", "far ahead"])
+async def test_one_write_by_a_wrong_clock_spoils_only_its_own_moment(
+    member: Member, tmp_path: Path, error: int
+) -> None:
+    before = await archive(member, put())
+    await archive(member, put())
+    member.skip(20)
+    member.error_ns = error
+    during = member.elapsed_ns()
+    await member.do(put())
+    member.error_ns = 0
+    await member.archived()
+    times = [await archive(member, put()) for _ in range(4)]
+    assert restore(member.archive, Moment(at=before), tmp_path).revision == 2
+    assert restore(member.archive, Moment(at=times[2]), tmp_path).revision == 7
+    with pytest.raises(ArchiveError, match=r"clock was wrong.*labels: revision [34] .*--revision"):
+        restore(member.archive, Moment(at=during), tmp_path)
+
+
+@pytest.mark.parametrize("held", [True])
+async def test_a_sample_from_the_future_does_not_date_later_changes(
+    member: Member, tmp_path: Path
+) -> None:
+    """No change in the ten seconds before it gets a sample, and format 1 has no other labels."""
+    member.error_ns = 15 * SECOND
+    await member.do(put())
+    member.error_ns = 0
+    await member.archived()
+    member.skip(7)
+    await archive(member, put())
+    member.store.failure = StoreError("away")
+    await member.do(put())
+    member.skip(1.5)
+    at = member.time_ns()
+    member.skip(0.5)
+    await member.do(put())
+    member.store.failure = None
+    await member.archived()
+    with pytest.raises(ArchiveError, match="a clock was wrong"):
+        restore(member.archive, Moment(at=at), tmp_path)
+
+
+@both_formats
+async def test_a_first_snapshot_by_a_slow_clock_claims_no_time(tmp_path: Path, held: bool) -> None:
+    """The clock is set right while the snapshot waits for the store."""
+    store = MemoryStore()
+    async with Member(tmp_path / "member", store, hold_level=held) as member:
+        member.archiver.stop()
+        early = member.time_ns()
+        member.skip(1)
+        await member.do(grant(1))
+        store.objects.clear()
+        member.error_ns, listing = -DAY, store.list
+
+        def set_right(*part: str) -> object:
+            member.error_ns = 0
+            return listing(*part)
+
+        store.list = set_right
+        member.hand_over()
+        await member.archived()
+        await archive(member, put())
+        late = await archive(member, put())
+        await archive(member, put())
+        assert member.archive.catalog().histories[0].oldest.until < early - HOUR
+        with pytest.raises(ArchiveError, match="a clock was wrong"):
+            restore(member.archive, Moment(at=early), tmp_path)
+        assert restore(member.archive, Moment(at=late), tmp_path) == (3, [1])
+
+
+@both_formats
+@pytest.mark.parametrize("error", [DAY, -DAY])
+async def test_changes_without_keys_stay_in_order(
+    member: Member, tmp_path: Path, error: int
+) -> None:
+    await archive(member, put())
+    await archive(member, grant(1))
+    member.error_ns = error
+    await archive(member, grant(2))
+    await archive(member, rpc.LeaseRevokeRequest(ID=1))
+    member.error_ns = 0
+    await archive(member, rpc.LeaseRevokeRequest(ID=2))
+    await archive(member, grant(3))
+    assert restore(member.archive, Moment(), tmp_path) == (2, [3])
+    await archive(member, put())
+    assert restore(member.archive, Moment(2), tmp_path) == (2, [3])
+
+
+@pytest.mark.parametrize("held", [True])
+@pytest.mark.parametrize("fault", ["lost", "damaged"])
+async def test_format_1_makes_up_for_a_log_without_keys(
+    member: Member, tmp_path: Path, fault: str
+) -> None:
+    await archive(member, put())
+    at = await archive(member, grant(1))
+    victim = member.store.paths("log")[-1]
+    await archive(member, put())
+    member.archiver.stop()
+    member.store.damage(victim) if fault == "damaged" else member.store.delete([victim])
+    assert restore(member.archive, Moment(), tmp_path) == (3, [1])
+    with pytest.raises(ArchiveError, match=r"not the users, roles and leases .* --revision 2"):
+        restore(member.archive, Moment(at=at), tmp_path)
+
+
+@pytest.mark.parametrize("held", [True])
+async def test_format_1_outlasts_a_deposed_leader_whose_clock_is_ahead(
+    member: Member, tmp_path: Path
+) -> None:
+    await archive(member, put())
+    await archive(member, grant(1))
+    early = Name.parse(member.store.paths("log")[-1])
+    await archive(member, rpc.LeaseRevokeRequest(ID=1))
+    late = early._replace(until=early.until + HOUR, writer=1)
+    member.archive.write(late, read_log(member.archive, early).encode(1))
+    await until(lambda: member.store.paths("log")[-1] != str(late))
+    assert restore(member.archive, Moment(), tmp_path) == (2, [])
+
+
+@pytest.mark.parametrize("held", [False])
+async def test_a_slow_write_is_not_dated_early_by_a_leader_without_a_majority(
+    member: Member, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def no_majority() -> None:
+        raise TimeoutError
+
+    before = await archive(member, put())
+    with monkeypatch.context() as patch:
+        patch.setattr(member.node.reads, "read_barrier", no_majority)
+        patch.setattr(member.node.proposals, "_time_ns", lambda: member.time_ns() - DAY)
+        await archive(member, put())
+    await archive(member, put())
+    with pytest.raises(ArchiveError, match="a clock was wrong"):
+        restore(member.archive, Moment(at=before), tmp_path)
+
+
+@pytest.mark.parametrize("error", [DAY, -DAY])
+async def test_a_cluster_stays_one_when_the_clock_jumps_as_its_level_rises(
+    tmp_path: Path, error: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(archive_state, "PAUSE_S", LAG_S)
+    store = MemoryStore()
+    async with Member(tmp_path / "member", store, hold_level=True) as member:
+        await archive(member, put())
+    member = Member(tmp_path / "member", store)
+    member.error_ns = error
+    async with member:
+        await until(lambda: any(path.startswith("2-") for path in list(store.objects)))
+        await archive(member, put())
+    (lineage,) = member.archive.catalog().lineages()
+    assert [each.id.format for each in lineage] == [1, 2]
+    assert restore(member.archive, Moment(), tmp_path).revision == 3
+
+
+@pytest.mark.parametrize("held", [False])
+async def test_a_refusal_for_damage_advises_nothing_damaged(member: Member, tmp_path: Path) -> None:
+    for number in (2, 3):
+        await archive(member, put())
+        await archive(member, put())
+        member.skip(3600)
+        await until(lambda number=number: len(member.store.paths("snapshot")) == number)
+    member.archiver.stop()
+    for path in member.store.paths("snapshot")[:2]:
+        member.store.damage(path)
+    with pytest.raises(ArchiveError, match=r"is damaged.* --revision 5,"):
+        restore(member.archive, Moment(1), tmp_path)
+
+
+def written(name: str) -> Archive:
+    return Archive.open(str(WRITTEN / name))
+
+
+def test_a_snapshot_of_0_3_that_is_dated_before_its_changes(tmp_path: Path) -> None:
+    with pytest.raises(
+        ArchiveError, match=r"clock was wrong.* labels: revision 2 .* --revision 2$"
+    ):
+        restore(written("slow_first_snapshot"), Moment(at=START_NS + 1_643_092_992), tmp_path)
+
+
+def test_histories_of_0_3_with_wrong_labels_are_one_cluster(tmp_path: Path) -> None:
+    assert restore(written("clock_jumps_after_upgrade"), Moment(), tmp_path).revision == 7
+
+
+@pytest.mark.parametrize("moment", [Moment(), Moment(at=START_NS + 3_017_226_240)])
+def test_a_damaged_log_of_0_3_without_keys_is_not_skipped(tmp_path: Path, moment: Moment) -> None:
+    with pytest.raises(ArchiveError, match=r"is damaged.* --revision 1$"):
+        restore(written("damaged_log_without_keys"), moment, tmp_path)
+    assert pykvd.backup.verify(str(WRITTEN / "damaged_log_without_keys")).stretches[-1].gap
+
+
+def test_a_log_of_0_3_that_is_dated_before_its_predecessor_is_not_skipped(tmp_path: Path) -> None:
+    assert restore(written("clock_back_in_format_1"), Moment(9), tmp_path) == (9, [1116])
+
+
+async def test_a_new_leader_does_not_take_its_uptime_for_a_snapshot_s_age(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """It saw the snapshot as a follower, and prunes because it cannot take up the history."""
+    store, options = MemoryStore(), {"backup_keep": "2h", "backup_every": 600.0}
+    async with Member(tmp_path / "member", store, **options) as member:
+        await archive(member, put())
+        member.error_ns = -DAY
+        member.skip(600)
+        await until(lambda: len(store.paths("snapshot")) == 2)
+        member.error_ns = 0
+        monkeypatch.setattr(LocalMember, "keeps_leases", False)
+        monkeypatch.setattr(Writer, "join", None)
+        member.hand_over()
+        listed, before = store.attempts, set(store.objects)
+        await until(lambda: store.attempts > listed + 1)
+        monkeypatch.setattr(LocalMember, "keeps_leases", True)
+        await until(lambda: member.archiver.state.failures > 2)
+    assert set(store.objects) == before
+
+
+async def test_a_snapshot_is_undated_if_a_wrong_clock_wrote_while_it_was_taken(
+    tmp_path: Path,
+) -> None:
+    """Its label would be from before that write, which it has."""
+    store = MemoryStore()
+    async with Member(tmp_path / "member", store, backup_every=600.0) as member:
+        node, barrier = member.node, member.node.reads.read_barrier
+
+        async def write_meanwhile() -> None:
+            node.reads.read_barrier = barrier
+            node.proposals._time_ns = lambda: member.time_ns() - DAY
+            await member.do(put())
+            await barrier()
+
+        node.reads.read_barrier = write_meanwhile
+        member.skip(600)
+        await until(lambda: len(store.paths("snapshot")) == 2)
+    name = max(map(Name.parse, store.paths("snapshot")), key=lambda each: each.last)
+    assert (name.last, name.since) == (2, 0)

@@ -1,0 +1,107 @@
+"""Archives that simulated runs have left, written out so that they outlast the generator."""
+
+from pathlib import Path
+
+import pytest
+
+from pykvd.backup.moments import Moment
+from pykvd.backup.rebuilding import read_log
+from pykvd.backup.verbs import survey
+from pykvd.cluster.archiver import archive_state
+from pykvd.pb import rpc_pb2 as rpc
+from pykvd.store.archive import ArchiveError
+from pykvd.store.archive.names import Name
+from tests.unit.store.archive.cluster import LAG_S, Member, MemoryStore, until
+from tests.unit.store.archive.test_clocks import DAY, HOUR, SECOND, archive, grant, put, restore
+
+
+def is_listed(member: Member, time_ns: int) -> bool:
+    """Whether `backup verify`, which reads every object, promises a time."""
+    surveyed, _ = survey(member.archive, member.archive.catalog())
+    return any(each.dated and each.covers(time_ns) for each in surveyed.stretches())
+
+
+async def test_the_name_of_a_damaged_log_dates_a_state_that_another_log_has(tmp_path: Path) -> None:
+    """Two leaders archived the same changes, and the later one's log is damaged (seed 700478)."""
+    store = MemoryStore()
+    async with Member(tmp_path / "member", store) as member:
+        await archive(member, grant(1))
+        await archive(member, put())
+    whole = Name.parse(store.paths("log")[-1])
+    later = whole._replace(until=whole.until + SECOND, writer=1)
+    store.objects[str(later)] = b"damaged"
+    assert not is_listed(member, later.until)
+    for at in (later.until - SECOND // 2, later.until):
+        assert restore(member.archive, Moment(at=at), tmp_path) == (2, [1])
+    with pytest.raises(ArchiveError, match=r"does not hold .* --revision 2$"):
+        restore(member.archive, Moment(at=later.until + 1), tmp_path)
+
+
+async def test_a_log_behind_a_damaged_snapshot_dates_the_next_snapshot(tmp_path: Path) -> None:
+    """Format 1. Alone it is in doubt, for an undated log begins at its revision (seed 741630)."""
+    store = MemoryStore()
+    async with Member(tmp_path / "member", store, hold_level=True, backup_every=600.0) as member:
+        await archive(member, grant(1))
+        early = await archive(member, put())
+        await archive(member, put())
+        log = Name.parse(store.paths("log")[-1])
+        member.skip(600)
+        await until(lambda: len(store.paths("snapshot")) == 2)
+        member.skip(2)
+        member.error_ns = DAY
+        await archive(member, put())
+    member.error_ns = 0
+    first, second = store.paths("snapshot")
+    at = Name.parse(second).until
+    # The log that leads to the snapshot's revision was written just after it.
+    changes = read_log(member.archive, log)
+    store.delete([str(log)])
+    member.archive.write(log._replace(until=at + SECOND // 4), changes.encode(1))
+    store.damage(first)
+    assert not is_listed(member, at)
+    assert restore(member.archive, Moment(at=at), tmp_path) == (3, [1])
+    with pytest.raises(ArchiveError, match=r"is damaged.* not the users.* --revision 3, "):
+        restore(member.archive, Moment(at=early), tmp_path)
+
+
+@pytest.mark.parametrize(
+    ("old_error", "new_error", "is_linked"),
+    [(0, 0, True), (HOUR, 0, False), (0, -400 * DAY, False)],
+    ids=["right clocks", "ahead in format 1", "behind in format 2"],
+)
+async def test_only_labels_link_an_upgrade_after_an_unarchived_compaction(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, old_error: int, new_error: int, is_linked: bool
+) -> None:
+    """The store can no longer prove that the older history is its own (seeds 700865, 711549)."""
+    monkeypatch.setattr(archive_state, "PAUSE_S", LAG_S)
+    store = MemoryStore()
+    member = Member(tmp_path / "member", store, hold_level=True)
+    member.error_ns = old_error
+    async with member:
+        await archive(member, put())
+        member.archiver.stop()
+        await member.do(put())
+        await member.do(rpc.CompactionRequest(revision=await member.do(put())))
+        await member.node.sweeper.swept()
+        await member.node.committer.flush()
+    # The level rises while the archive is out of reach.
+    async with Member(tmp_path / "member", MemoryStore()) as member:
+        await until(lambda: member.store.paths("snapshot")[-1].startswith("2-"))
+        await member.node.committer.flush()
+    member = Member(tmp_path / "member", store)
+    member.skip(60)
+    member.error_ns = new_error
+    async with member:
+        await archive(member, put())
+    member.error_ns = 0
+    member.skip(2 * 3600)  # no label is in the future, where it would not count
+    old, new = sorted(member.archive.catalog().histories, key=lambda each: each.id.format)
+    assert (old.id.format, new.id.format, new.parent) == (1, 2, 0)
+    if is_linked:
+        assert restore(member.archive, Moment(), tmp_path).revision == 5
+    else:
+        with pytest.raises(ArchiveError, match="several clusters: choose with --history") as error:
+            restore(member.archive, Moment(), tmp_path)
+        assert all(each.id.short in str(error.value) for each in (old, new))
+    assert restore(member.archive, Moment(history=old.id.short), tmp_path).revision == 2
+    assert restore(member.archive, Moment(history=new.id.short), tmp_path).revision == 5
