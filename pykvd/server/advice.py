@@ -7,20 +7,23 @@ restored, from its own store if that is intact, else from a backup.
 from __future__ import annotations
 
 import shlex
+from datetime import UTC, datetime
+from threading import Thread
 from typing import TYPE_CHECKING
-
-import lmdb
 
 from pykvd.common.formats import NewerFormatError
 from pykvd.server.bootstrap import ForgottenError, directory_of
+from pykvd.store.archive import ArchiveError
+from pykvd.store.archive.objects import Archive
 from pykvd.store.datadir.storage import Identity
 from pykvd.store.membership import Member
-from pykvd.store.mvcc.environment import Environment, latest
+from pykvd.store.mvcc.checking import check_file
+from pykvd.store.mvcc.environment import latest
 from pykvd.store.mvcc.errors import StoreDamagedError
-from pykvd.store.mvcc.pages import check_pages
+from pykvd.store.mvcc.remains import Remains
 from pykvd.store.mvcc.tables import MEMBER_TABLE
 from pykvd.store.wal import Wal
-from pykvd.store.wal.log import SUFFIX
+from pykvd.store.wal.log import SUFFIX, segment_paths
 from pykvd.store.wal.record import FrameError, Metadata, NewerRecordError
 from pykvd.store.wal.segment import SegmentReader
 
@@ -32,6 +35,10 @@ if TYPE_CHECKING:
     from pykvd.config import Config
     from pykvd.store.datadir.directory import Directory
 
+#: Seconds to wait for the list of backups.
+LISTING_S = 10.0
+SALVAGE = "to save what is intact in its store as a snapshot, with a list of what is not"
+
 
 def advise(config: Config, error: DamagedError, members: Sequence[Member] = ()) -> None:
     """Add the advice for this member to `error`.
@@ -40,22 +47,26 @@ def advise(config: Config, error: DamagedError, members: Sequence[Member] = ()) 
     """
     directory = directory_of(config)
     store = _store_file(directory)
+    is_sound = bool(store and not isinstance(error, ForgottenError | StoreDamagedError))
     if not members and store:
-        members = _read_members(store)
+        members, is_sound = _read_members(store), is_sound and _is_sound(store)
     if isinstance(error, ForgottenError):
         members, own = error.members, f"{error.member.id:x}"
     else:
         own = _member_id(directory, members, _own_urls(config))
     aside, moved = _aside(directory)
-    source = ["BACKUP"]
-    if store and members and not isinstance(error, ForgottenError | StoreDamagedError):
-        source = [str(moved / store.relative_to(directory.member)), "--skip-hash-check"]
-    if len(members or config.initial_members or ()) <= 1:
+    kept = str(moved / store.relative_to(directory.member)) if store else ""
+    if is_sound and members:
+        what, source = "what its store holds", ["snapshot", "restore", kept, "--skip-hash-check"]
+    else:
+        what, source = _newest_backup(config)
+    error.is_alone = len(members) == 1 and not isinstance(error, ForgottenError)
+    if len(members or config.initial_members or ()) <= 1 and (members or not config.join):
         restore = _restoring(config, source, {config.name: _own_urls(config)})
-        what = "the snapshot file BACKUP, if there is one"
-        if source != ["BACKUP"]:
-            what = "what its store holds"
         error.way_out = f"back to {what}: {_quoted(*aside, restore)}, and start it again"
+        if kept and isinstance(error, StoreDamagedError):
+            salvage = _typed("pykvctl", "snapshot", "salvage", kept, "salvaged.db")
+            error.way_out += f"; {SALVAGE}: `{salvage}`"
         return
     others = [each for each in members if f"{each.id:x}" != own]
     endpoints = ",".join(url for each in others for url in each.client_urls)
@@ -69,9 +80,14 @@ def advise(config: Config, error: DamagedError, members: Sequence[Member] = ()) 
     named = {**(named or _initial(config)), config.name: _own_urls(config)}
     token = f"--initial-cluster-token={config.initial_cluster_token}-restored"
     restore = _restoring(config, [*source, token], named)
+    rejoining = (
+        f"{_quoted(*replacing)}, and start this member with `--initial-cluster-state=existing` "
+        "and the `--initial-cluster` that the addition printed"
+    )
+    if config.join:
+        rejoining = f"{_quoted(*aside)}, and start it again: --join replaces the old member"
     error.way_out = (
-        f"while the other members work: {_quoted(*replacing)}, and start this member with "
-        "`--initial-cluster-state=existing` and the `--initial-cluster` that the addition printed; "
+        f"while the other members work: {rejoining}; "
         "if the majority is lost for good, on every member and with copies of one file: "
         f"{_quoted(*aside, restore)}, and start it again"
     )
@@ -86,13 +102,13 @@ def _own_urls(config: Config) -> str:
 
 
 def _restoring(config: Config, source: list[str], members: dict[str, str]) -> str:
-    """The command that restores this member's directory."""
+    """The command, which begins with the words `source`, that restores this directory."""
     cluster = ",".join(f"{name}={url}" for name, urls in members.items() for url in urls.split(","))
     directories = [f"--data-dir={config.data_dir}"]
     if config.wal_dir:
         directories.append(f"--wal-dir={config.wal_dir}")
     return _typed(
-        *("pykvctl", "snapshot", "restore", *source, f"--name={config.name}"),
+        *("pykvctl", *source, f"--name={config.name}"),
         *(f"--initial-cluster={cluster}", f"--initial-advertise-peer-urls={_own_urls(config)}"),
         *directories,
     )
@@ -114,7 +130,7 @@ def _aside(directory: Directory) -> tuple[list[str], Path]:
     if directory.has_own_log_directory and directory.wal.exists():
         commands.append(_typed("mkdir", str(kept_log)))
         if Wal.exists(directory.wal):
-            segments = f"{shlex.quote(str(directory.wal))}/*{SUFFIX}"
+            segments = f"{shlex.quote(str(directory.wal))}/{'?' * 16}-{'?' * 16}{SUFFIX}"
             commands.append(f"mv {segments} {shlex.quote(str(kept_log))}")
     return commands, kept
 
@@ -125,21 +141,51 @@ def _store_file(directory: Directory) -> Path | None:
 
 
 def _read_members(file: Path) -> list[Member]:
-    """The members in a store; none if it is corrupt."""
+    """The members in a store; none if their table is corrupt."""
     try:
-        check_pages(file)
-        environment = Environment(file, readonly=True)
-        try:
-            return [Member.decode(value) for _, value in environment.table(MEMBER_TABLE)]
-        finally:
-            environment.close()
-    except (OSError, StoreDamagedError, NewerFormatError, lmdb.Error, LookupError, ValueError):
+        with file.open("rb") as source:
+            tables = Remains(file, source.fileno(), file.stat().st_size).tables
+        return [Member.decode(value) for value in tables.get(MEMBER_TABLE, {}).values()]
+    except (OSError, StoreDamagedError, LookupError, TypeError, ValueError):
         return []
+
+
+def _is_sound(file: Path) -> bool:
+    try:
+        check_file(file)
+    except (OSError, StoreDamagedError, NewerFormatError):
+        return False
+    return True
+
+
+def _newest_backup(config: Config) -> tuple[str, list[str]]:
+    """Describe the newest backup; also the words of `pykvctl` that restore it."""
+    if not config.backup_to:
+        return "the snapshot file BACKUP, if there is one", ["snapshot", "restore", "BACKUP"]
+    words = ["backup", "restore", config.backup_to, "--latest"]
+    if config.backup_key_file:
+        words.append(f"--key-file={config.backup_key_file}")
+    found = [f"which was not listed within {LISTING_S:g} s"]
+    # A daemon: an object store that does not answer must not keep the process.
+    listing = Thread(target=lambda: found.append(_describe_newest(config)), daemon=True)
+    listing.start()
+    listing.join(LISTING_S)
+    return f"the newest backup in {config.backup_to}, {found[-1]}", words
+
+
+def _describe_newest(config: Config) -> str:
+    try:
+        plan = Archive.open(config.backup_to).catalog().plan()
+    except (ArchiveError, OSError) as error:
+        return f"if there is one ({error})"
+    newest = plan.logs[-1] if plan.logs else plan.snapshot
+    made = datetime.fromtimestamp(newest.until // 10**9, UTC)
+    return f"revision {newest.last} of {made:%Y-%m-%dT%H:%M:%SZ}"
 
 
 def _member_id(directory: Directory, members: Sequence[Member], urls: str) -> str:
     """The member's id from its log or else its store; "ID" if neither can be read."""
-    for segment in sorted(directory.wal.glob(f"*{SUFFIX}")):
+    for segment in segment_paths(directory.wal):
         reader = SegmentReader(segment.read_bytes())
         try:
             reader.read_head()

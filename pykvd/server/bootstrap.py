@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-import asyncio
-from contextlib import contextmanager
+from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, NamedTuple
 
+from pykvd.cluster.autopilot import rule
 from pykvd.cluster.autopilot.bootstrap import BootstrapMember
 from pykvd.common.corruption import DamagedError
-from pykvd.common.errors import RpcError
 from pykvd.common.logs import get_logger
 from pykvd.config.urls import URL
 from pykvd.config.values import quote
@@ -20,16 +19,14 @@ from pykvd.store.datadir.directory import Directory, State
 from pykvd.store.datadir.known_cluster import KnownCluster
 from pykvd.store.datadir.storage import Bootstrap, Identity
 from pykvd.store.membership import Member, cluster_id, member_id
-from pykvd.store.mvcc.tables import MEMBER_TABLE
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator, Mapping, Sequence
+    from collections.abc import Callable, Mapping, Sequence
     from contextlib import AbstractAsyncContextManager
 
     from pykvd.config import Config
     from pykvd.net.tls import TlsClient
     from pykvd.net.transport import StreamHandler, UnaryHandler
-    from pykvd.store.datadir.storage import Storage
 
     Answering = Callable[
         [Mapping[str, UnaryHandler], Mapping[str, StreamHandler]], AbstractAsyncContextManager[None]
@@ -37,12 +34,8 @@ if TYPE_CHECKING:
 
 #: The timeout, in seconds, for a joining member to get the member list from its peers.
 JOIN_TIMEOUT = 10.0
-#: Seconds that a member without data waits for peers that may already know it.
+#: Seconds that a member without --join waits for the answers of its peers.
 ASKING_TIMEOUT = 1.0
-ASKING_PAUSE = 0.05
-ASKING_PAUSE_MAX = 1.0
-#: Longest time, in seconds, between two log lines about members that do not answer.
-SILENCE_MAX = 600.0
 
 #: The file with a member's bootstrap promises to its peers; removed once it has data.
 PROMISES = "founders.json"
@@ -66,18 +59,31 @@ class FullClusterError(BootstrapError):
 
 
 class ForgottenError(BootstrapError, DamagedError):
-    """The cluster has seen this member run, but now its directory is empty.
+    """The cluster has seen this member run, but now its directory is empty or an old copy.
 
     Its votes and acknowledgements are lost, so it must not take part under its old id.
     """
 
-    def __init__(self, member: Member, members: list[Member]) -> None:
-        super().__init__(
-            f"member {member.id:x} has already been bootstrapped, and its data are gone"
-        )
-        self.member = member
+    def __init__(self, stop: rule.Stop) -> None:
+        super().__init__(f"member {stop.member.id:x} {stop.cause.value}")
+        self.member = stop.member
         #: All members of the cluster.
-        self.members = members
+        self.members = list(stop.witness.members)
+
+
+def refusal_of(stop: rule.Stop, memory: KnownCluster) -> BootstrapError:
+    """The error of a member that must stop; `memory` keeps that, if the disk can."""
+    if stop.cause is rule.Cause.REMEMBERED:
+        return BootstrapError(memory.refusal())
+    names = ", ".join(each.name for each in stop.witness.members if each.started)
+    with suppress(OSError):
+        memory.note(f"the cluster has gone on with {names or 'other members'}")
+    if stop.cause is not rule.Cause.REMOVED:
+        return ForgottenError(stop)
+    return BootstrapError(
+        f"member {stop.member.id:x} was removed from its cluster, which runs: `pykvctl member add` "
+        "it, and start it with --initial-cluster-state=existing"
+    )
 
 
 def directory_of(config: Config) -> Directory:
@@ -127,8 +133,10 @@ async def bootstrap_member(
     if config.initial_cluster_state == "existing":
         return await _join(config, named, tls)
     bootstrap = new_cluster(config.name, named, initial.token)
-    with _never_seen(KnownCluster(directory_of(config).member)):
-        await _ask_about(bootstrap, tls)
+    memory = KnownCluster(directory_of(config).member)
+    decision = await ask_others(bootstrap, tls, memory.refusal())
+    if isinstance(decision, rule.Stop):
+        raise refusal_of(decision, memory)
     return bootstrap
 
 
@@ -137,18 +145,22 @@ async def _join_or_bootstrap(
 ) -> Bootstrap:
     """Join the cluster that --join leads to, or bootstrap one with others."""
     from pykvd.cluster.discovery.acceptor import BootstrapAcceptor  # noqa: PLC0415
-    from pykvd.cluster.discovery.join_loop import Bootstrapped, JoinLoop  # noqa: PLC0415 - as below
+    from pykvd.cluster.discovery.join_loop import JoinLoop  # noqa: PLC0415 - as below
     from pykvd.cluster.peer import wire  # noqa: PLC0415
 
     own = BootstrapMember(config.name, _texts(config.initial_advertise_peer_urls))
     acceptor = BootstrapAcceptor(
-        own, config.initial_cluster_token, directory_of(config).member / PROMISES
+        own, config.initial_cluster_token, directory_of(config).member / PROMISES, config.join
     )
     if was_set_aside(config):
         acceptor.known_cluster.note("it was a member, and has set its data aside")
-    async with answering({wire.MEET: acceptor.serve}, {wire.STREAM: acceptor.refuse_stream}):
+    unary: dict[str, UnaryHandler] = {
+        wire.MEET: acceptor.serve,
+        wire.MEMBERS: acceptor.refuse_members,
+    }
+    async with answering(unary, {wire.STREAM: acceptor.refuse_stream}):
         outcome = await JoinLoop(config, acceptor, tls, on_wait).run()
-    if isinstance(outcome, Bootstrapped):
+    if isinstance(outcome, rule.Bootstrapped):
         named = {
             each.name: [URL.parse(url) for url in each.urls] for each in outcome.initial_members
         }
@@ -160,23 +172,18 @@ async def _join_or_bootstrap(
     return Bootstrap(Identity(outcome.member_id, outcome.cluster_id), members, joining=True)
 
 
-async def _ask_about(bootstrap: Bootstrap, tls: TlsClient | None) -> None:
+async def ask_others(
+    bootstrap: Bootstrap, tls: TlsClient | None, remembered: str = ""
+) -> rule.Decision:
+    """Ask all other members once whether they have seen this one run; one alone may lag behind."""
     number, identity = bootstrap.identity
-    own = next(each for each in bootstrap.members if each.id == number)
-    others = [each for each in bootstrap.members if each.id != number]
-    await ask_others(own, identity, others, tls, is_listed=not bootstrap.joining)
+    own = rule.Standing(identity, tuple(bootstrap.members), member_id=number)
+    heard = rule.Heard({})
+    if urls := [url for each in own.members if each.id != number for url in each.peer_urls]:
+        from pykvd.cluster.discovery.survey import Survey  # noqa: PLC0415 - one without others starts sooner
 
-
-@contextmanager
-def _never_seen(known_cluster: KnownCluster) -> Iterator[None]:
-    """Remember a cluster that knows this member; raise BootstrapError if one ever did."""
-    try:
-        yield
-    except BootstrapError:
-        known_cluster.note("one that this member was in")
-        raise
-    if refusal := known_cluster.refusal():
-        raise BootstrapError(refusal)
+        heard = rule.Heard(await Survey(None, tls, timeout=ASKING_TIMEOUT).ask_all(None, urls))
+    return rule.decide(rule.Data(own, is_blank=True, remembered=remembered), heard)
 
 
 class _Initial(NamedTuple):
@@ -228,81 +235,6 @@ def new_cluster(name: str, named: Mapping[str, Sequence[URL]], token: str) -> Bo
     identity = Identity(own, cluster_id(member.id for member in members))
     names = {str(url): each for each, urls in named.items() for url in urls}
     return Bootstrap(identity, members, joining=False, names=names)
-
-
-async def ask_others(
-    own: Member,
-    identity: int,
-    others: Sequence[Member],
-    tls: TlsClient | None,
-    *,
-    is_listed: bool = False,
-) -> list[str]:
-    """Ask the other members of the cluster `identity` whether they have seen this one run.
-
-    Asks all members, since one alone may be out of date, and returns the errors of those that did
-    not answer. This member may have another id there if it was replaced since the cluster was
-    bootstrapped. Raises ForgottenError if they have seen it run, and BootstrapError if it
-    `is_listed` among the initial members and they no longer have it.
-    """
-    failures: list[str] = []
-    if not others:
-        return failures
-    from pykvd.cluster.peer import fetch_members  # noqa: PLC0415 - one without others starts sooner
-
-    asked = (fetch_members(each.peer_urls, ASKING_TIMEOUT, tls=tls) for each in others)
-    for answer in await asyncio.gather(*asked, return_exceptions=True):
-        if isinstance(answer, RpcError):
-            failures.append(answer.message)  # it may not be running yet
-            continue
-        if isinstance(answer, BaseException):
-            raise answer
-        if answer[0] != identity:
-            continue  # a member of another cluster, which will refuse the connection and log that
-        members = [Member.decode(data) for data in answer[1]]
-        for each in members:
-            same = each.id == own.id or sorted(each.peer_urls) == sorted(own.peer_urls)
-            if same and each.started:
-                raise ForgottenError(each, members)
-        if is_listed and all(each.id != own.id for each in members):
-            raise BootstrapError(
-                f"member {own.id:x} was removed from its cluster, which runs: `pykvctl member add` "
-                "it, and start it with --initial-cluster-state=existing"
-            )
-    return failures
-
-
-async def confirm_new(storage: Storage, tls: TlsClient | None) -> None:
-    """Wait until this member, which has no data, may vote.
-
-    A member that lost its data must not vote again. So it waits until enough others for a majority
-    have answered that they have never seen it run; without them no leader could be elected anyway.
-    Raises ForgottenError.
-    """
-    number = storage.identity.member_id
-    members = [Member.decode(value) for _, value in storage.backend.table(MEMBER_TABLE)]
-    own = next((each for each in members if each.id == number), None)
-    if own is None or not storage.never_took_part:
-        return
-    others = [each for each in members if each.id != number]
-    with _never_seen(KnownCluster(storage.scratch)):
-        await _ask_majority(own, storage.identity.cluster_id, others, tls)
-
-
-async def _ask_majority(
-    own: Member, identity: int, others: Sequence[Member], tls: TlsClient | None
-) -> None:
-    loop = asyncio.get_running_loop()
-    begin, silence = loop.time(), 1.0
-    while True:
-        failures = await ask_others(own, identity, others, tls)
-        if len(others) - len(failures) >= (len(others) + 1) // 2:
-            return
-        waited = loop.time() - begin
-        if waited >= silence:
-            _log.warn("waiting for other members before voting", no_answer=failures)
-            silence = waited + min(waited, SILENCE_MAX)
-        await asyncio.sleep(min(max(ASKING_PAUSE, waited / 10), ASKING_PAUSE_MAX))
 
 
 def _texts(urls: Sequence[URL]) -> tuple[str, ...]:
@@ -381,7 +313,10 @@ async def _join(
     bootstrap = Bootstrap(
         Identity(members[config.name].id, identity), list(members.values()), joining=True
     )
-    await _ask_about(bootstrap, tls)
+    decision = await ask_others(bootstrap, tls)
+    # One that does not list this member may not have applied its addition yet.
+    if isinstance(decision, rule.Stop) and decision.cause is rule.Cause.FORGOTTEN:
+        raise ForgottenError(decision)
     return bootstrap
 
 

@@ -24,11 +24,10 @@ SERVER_CLOSED = "the embedded server is closed"
 _INTERRUPTED = RpcError(Code.CANCELLED, "interrupted")
 
 
-class LoopTransport:
-    """An `AsyncTransport`; `host` is the server.
+class InProcessTransport:
+    """What transports to `host`, a server in this process, have in common.
 
-    It outlives a restart of the server. Raises RuntimeError on another loop than the server's, and
-    ForkedError after a fork.
+    They outlive a restart of the server, and raise ForkedError after a fork.
     """
 
     def __init__(self, host: Host) -> None:
@@ -36,6 +35,33 @@ class LoopTransport:
         self._peer = new_peer()
         self._owner = os.getpid()
         self._closed = False
+
+    def _enter(self, deadline: float) -> InProcessServices:
+        """Return the server's services if a call may start; else raise CallError."""
+        if os.getpid() != self._owner:
+            raise ForkedError(self._owner)
+        if self._closed:
+            raise CallError(Code.CANCELLED, CLOSED, sent=False)
+        if self._host.closed:
+            raise CallError(Code.CANCELLED, SERVER_CLOSED, sent=False)
+        services = self._host.in_process
+        if services is None:
+            raise CallError(Code.UNAVAILABLE, NOT_RUNNING, sent=False)
+        self._check_caller(services)
+        if deadline <= time.monotonic():
+            raise CallError(Code.DEADLINE_EXCEEDED, DEADLINE, sent=False)
+        return services
+
+    def _check_caller(self, services: InProcessServices) -> None:
+        """Raise RuntimeError if the caller runs on the wrong thread or loop."""
+        raise NotImplementedError
+
+
+class LoopTransport(InProcessTransport):
+    """An `AsyncTransport`. Raises RuntimeError on another loop than the server's."""
+
+    def __init__(self, host: Host) -> None:
+        super().__init__(host)
         self._calls: dict[asyncio.Future[bytes], None] = {}
         self._streams: dict[LoopStream, None] = {}
 
@@ -77,30 +103,9 @@ class LoopTransport:
         for stream in list(self._streams):
             stream.close()
 
-    def _enter(self, deadline: float) -> InProcessServices:
-        services = services_of(self._host, self._owner, closed=self._closed)
+    def _check_caller(self, services: InProcessServices) -> None:
         if asyncio.get_running_loop() is not services.loop:
             raise RuntimeError("this client belongs to the event loop on which its server runs")
-        if deadline <= time.monotonic():
-            raise CallError(Code.DEADLINE_EXCEEDED, DEADLINE, sent=False)
-        return services
-
-
-def services_of(host: Host, owner: int, *, closed: bool) -> InProcessServices:
-    """Return the server's services for a client of process `owner`, unless that client is `closed`.
-
-    Raises CallError if the client or the server is closed, and ForkedError after a fork.
-    """
-    if os.getpid() != owner:
-        raise ForkedError(owner)
-    if closed:
-        raise CallError(Code.CANCELLED, CLOSED, sent=False)
-    if host.closed:
-        raise CallError(Code.CANCELLED, SERVER_CLOSED, sent=False)
-    services = host.in_process
-    if services is None:
-        raise CallError(Code.UNAVAILABLE, NOT_RUNNING, sent=False)
-    return services
 
 
 class LoopStream:

@@ -8,19 +8,24 @@ from typing import TYPE_CHECKING
 from pykvd.api.metrics import Metrics
 from pykvd.api.v3.services import Services
 from pykvd.cluster.maintenance.autocompaction import AutoCompactor
-from pykvd.cluster.maintenance.autopilot import Autopilot
-from pykvd.cluster.maintenance.consistency import ConsistencyMonitor
 from pykvd.cluster.maintenance.prober import Prober
-from pykvd.cluster.maintenance.space import SpaceKeeper
+from pykvd.cluster.maintenance.scrubber import Scrubber
 from pykvd.cluster.node.node import Node
-from pykvd.cluster.node.space_quota import SpaceQuota
 from pykvd.common.logs import get_logger
 from pykvd.config import Config, ConfigError
 from pykvd.server.addresses import Addresses
+from pykvd.server.wiring import (
+    make_autopilot,
+    make_monitor,
+    make_quota,
+    make_space_keeper,
+    source_of,
+)
+from pykvd.store.mvcc.errors import StoreDamagedError
 
 if TYPE_CHECKING:
     from pykvd.api.v3.tracing import CallTracer
-    from pykvd.cluster.maintenance.archiver import Archiver
+    from pykvd.cluster.archiver.archiver import Archiver
     from pykvd.net.tls import TlsClient
     from pykvd.store.archive.objects import Archive
 
@@ -42,32 +47,38 @@ class MaintenanceTasks:
         self._node = node
         self._config = config
         gates = config.feature_gates
-        self.quota = SpaceQuota(node, config.quota_backend_bytes)
-        self._space = SpaceKeeper(
+        self.quota = make_quota(node, config.quota_backend_bytes)
+        self._space = make_space_keeper(
             node,
             self.quota,
             auto_disarm=config.auto_disarm,
             defragments=config.compaction_retention > 0,
         )
         self._compactor = AutoCompactor(
-            node,
+            node.local,
+            node.applier,
+            node.proposals,
             config.auto_compaction_mode,
             config.compaction_retention,
             is_urgent=self._space.is_short,
         )
-        self._prober = Prober(node)
-        self._monitor = ConsistencyMonitor(
+        self._prober = Prober(node.local, node.peers, node.clock)
+        self._monitor = make_monitor(
             node,
             hash_interval=config.corrupt_check_time,
             compact_hash_interval=(
                 config.compact_hash_check_time if gates.enabled("CompactHashCheck") else 0.0
             ),
+            replaces_itself=config.on_damage == "rejoin",
         )
-        self.autopilot = Autopilot(node, config, tls)
-        self._addresses = Addresses(node, config, tls)
+        self._scrubber = Scrubber(node.store, node.local.machine)
+        self._reporting: asyncio.Task[None] | None = None
+        node.local.while_corrupt.append(self._report_corruption)
+        self.autopilot = make_autopilot(node, config, tls)
+        self._addresses = Addresses(node.local, node.peers, node.reconfigurer, config)
         self.archiver = _make_archiver(node, config, archive) if archive else None
         state = self.archiver.state if self.archiver else None
-        self.metrics = Metrics(node, config, self._prober, self._monitor, state)
+        self.metrics = Metrics(node, config, self._prober, self._monitor, self._scrubber, state)
         self._tracer = _make_tracer(config) if config.enable_distributed_tracing else None
 
     def traced(self, services: Services) -> Services:
@@ -81,9 +92,8 @@ class MaintenanceTasks:
         """Defragment and check the data before the start. Raises StorageMismatchError."""
         await self._defragment_if_worth_it()
         if self._config.feature_gates.enabled("InitialCorruptCheck"):
-            self._node.follower.reach_members()
+            self._node.membership_follower.reach_members()
             await self._monitor.check_at_start()
-        self._addresses.find_others()
 
     async def _defragment_if_worth_it(self) -> None:
         """Defragment when that frees `--bootstrap-defrag-threshold-megabytes` or more."""
@@ -96,12 +106,31 @@ class MaintenanceTasks:
         await backend.defragment()
         _log.info("defragmented before the start", before=before, after=backend.size)
 
+    def _report_corruption(self) -> None:
+        """Log once that the member's data are corrupt, and what to do."""
+        from pykvd.server.advice import advise  # noqa: PLC0415 - sound members start without
+
+        def report() -> None:
+            advise(self._config, error, members)
+            _log.error("the data of this member are corrupt; it serves no keys", error=str(error))
+
+        if self._reporting is None:
+            node = self._node
+            file, members = (
+                node.store.backend.environment.contents.file,
+                node.local.membership.in_order(),
+            )
+            error = StoreDamagedError(file, -1, node.local.corruption)
+            # On a thread: the advice looks for the newest backup.
+            self._reporting = asyncio.create_task(asyncio.to_thread(report))
+
     def start(self) -> None:
         """Start the background tasks; the node must have started."""
         self._compactor.start()
         self._space.start()
         self._prober.start()
         self._monitor.start()
+        self._scrubber.start()
         self.autopilot.start()
         self._addresses.record_own()
         if self.archiver:
@@ -114,6 +143,7 @@ class MaintenanceTasks:
         self._space.stop()
         self._prober.stop()
         self._monitor.stop()
+        self._scrubber.stop()
         self.autopilot.stop()
         self._addresses.stop()
         self.metrics.stop()
@@ -148,9 +178,9 @@ def open_archive(config: Config) -> "Archive | None":
 
 
 def _make_archiver(node: Node, config: Config, archive: "Archive") -> "Archiver":
-    from pykvd.cluster.maintenance.archiver import Archiver  # noqa: PLC0415
+    from pykvd.cluster.archiver.archiver import Archiver  # noqa: PLC0415
 
-    return Archiver(node, config, archive)
+    return Archiver(source_of(node), config, archive)
 
 
 def _make_tracer(config: Config) -> "CallTracer":

@@ -121,12 +121,12 @@ class Server:
     @property
     def leader_id(self) -> int:
         """The id of the leader that this member knows; 0 if none, or if it is not running."""
-        return self._node.leader if self._node else 0
+        return self._node.local.leader if self._node else 0
 
     @property
     def damage(self) -> DamagedError | None:
-        """Corruption that the member has detected and keeps running with."""
-        text = self._node.corruption if self._node else ""
+        """Corruption that the member has detected and keeps running with; it serves no keys."""
+        text = self._node.local.corruption if self._node else ""
         return DamagedError(text) if text else None
 
     @property
@@ -137,14 +137,14 @@ class Server:
             return self._running.waiting_for if self._running else "its start"
         return (
             "catching up with the leader"
-            if node.leader
-            else node.event_log.leaderless(node.network)
+            if node.local.leader
+            else node.event_log.leaderless(node.peers.network)
         )
 
     def campaign(self) -> None:
         """Start an election now if this member knows no leader and no election is in progress."""
         if self._node:
-            self._node.campaign()
+            self._node.ticker.campaign()
 
     def client(self) -> AsyncClient:
         """A client in this process and on this loop: no socket, the same checks."""
@@ -187,9 +187,11 @@ class Server:
 
     def _failed(self, error: BaseException) -> None:
         if isinstance(error, InvariantError):
-            corruption = DamagedError(f"the log does not fit what the other members have: {error}")
-            _advise(self.config, corruption, self._node.membership.in_order() if self._node else ())
-            error = corruption
+            error = DamagedError(f"the log does not fit what the other members have: {error}")
+        if isinstance(error, DamagedError):
+            _advise(
+                self.config, error, self._node.local.membership.in_order() if self._node else ()
+            )
         self._failure = self._failure or error
         self._ended.set()
 

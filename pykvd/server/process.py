@@ -11,15 +11,15 @@ from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
 
-import uvloop
-
 from pykvd.common.corruption import DamagedError
 from pykvd.common.errors import RpcError
 from pykvd.common.formats import NewerFormatError
 from pykvd.common.levels import HIGHEST
 from pykvd.common.logs import get_logger
 from pykvd.common.logs.repeats import Repeats
+from pykvd.common.logs.unhandled import new_event_loop
 from pykvd.common.oserrors import opening
+from pykvd.common.systemd import STOPPING, notify, notify_ready
 from pykvd.common.version import API_VERSION, VERSION, build
 from pykvd.config import Config, ConfigError
 from pykvd.server.bootstrap import BootstrapError, FullClusterError
@@ -27,12 +27,11 @@ from pykvd.server.descriptors import raise_limit
 from pykvd.server.member import Server
 from pykvd.server.rejoining import left_file, may_rejoin, set_aside, stay_out
 from pykvd.server.running import RemovedError
-from pykvd.server.systemd import READY, STOPPING, notify
 from pykvd.store.mvcc.environment import fsync_directory
 from pykvd.store.wal import WalError
 
 #: The switch interval: threads that return from the disk should not wait 5 ms for a busy loop
-#: (docs/adr/0002-wal-format.md has the measurement).
+#: (docs/adr/0002-wal-format.md says why).
 SWITCH_INTERVAL_S = 0.0002
 
 #: Bytes of freed memory that the C library should keep for reuse.
@@ -64,7 +63,7 @@ def run(config: Config, on_hangup: Callable[[], None] | None = None) -> int:
         highest_feature_level=int(HIGHEST),
         api_version=API_VERSION,
     )
-    with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
+    with asyncio.Runner(loop_factory=new_event_loop) as runner:
         return runner.run(_serve(config, on_hangup))
 
 
@@ -192,8 +191,7 @@ def _started(config: Config) -> None:
     left_file(config).unlink(missing_ok=True)  # still a member, so a request to leave has failed
     gc.freeze()
     _keep_freed_memory()
-    if notify(READY):
-        _log.info("successfully notified init daemon")
+    notify_ready()
 
 
 def _ended(server: Server, failure: BaseException, *, started: bool) -> int:

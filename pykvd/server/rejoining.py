@@ -14,7 +14,7 @@ from pykvd.common.corruption import DamagedError
 from pykvd.common.logs import get_logger
 from pykvd.store.datadir.directory import ASIDE, LEFT, Directory
 from pykvd.store.wal import DataDirLock
-from pykvd.store.wal.log import SUFFIX
+from pykvd.store.wal.log import segment_paths
 
 if TYPE_CHECKING:
     from pykvd.config import Config
@@ -30,7 +30,7 @@ def may_rejoin(config: Config, reason: BaseException) -> bool:
     if config.force_new_cluster:
         return False  # this is the cluster's last copy of the data
     if isinstance(reason, DamagedError):
-        return config.on_damage == "rejoin"
+        return config.on_damage == "rejoin" and not reason.is_alone
     return bool(config.join)
 
 
@@ -58,8 +58,8 @@ def set_aside(config: Config, reason: BaseException) -> None:
     directory = Directory.of(Path(config.data_dir), wal)
     kept, kept_log = directory.paths_aside()
     with DataDirLock(directory.member):
-        segments = directory.wal.glob(f"*{SUFFIX}") if directory.has_own_log_directory else ()
-        for segment in sorted(segments):
+        segments = segment_paths(directory.wal) if directory.has_own_log_directory else ()
+        for segment in segments:
             kept_log.mkdir(exist_ok=True, mode=0o700)
             segment.rename(kept_log / segment.name)
         directory.member.rename(kept)

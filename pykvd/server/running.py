@@ -26,7 +26,6 @@ from pykvd.raft import InvariantError
 from pykvd.server.bootstrap import (
     BootstrapError,
     bootstrap_member,
-    confirm_new,
     directory_of,
     has_data,
 )
@@ -35,6 +34,7 @@ from pykvd.server.listeners import client_limits, listen
 from pykvd.server.machine_memory import usable_memory
 from pykvd.server.maintenance import MaintenanceTasks, open_archive
 from pykvd.server.storage_report import report_opened
+from pykvd.server.wiring import make_lookout
 from pykvd.store.auth.options import InvalidAuthOptionsError, make_tokens
 from pykvd.store.datadir.storage import Storage, open_storage, reading
 
@@ -45,10 +45,12 @@ if TYPE_CHECKING:
 
     from pykvd.api.pages import Endpoints
     from pykvd.api.v3.services import Services
+    from pykvd.cluster.node.peer_events import PeerEvents
     from pykvd.cluster.peer import PeerNetwork
     from pykvd.config.urls import URL
     from pykvd.net.tls.configured import MemberTls
     from pykvd.net.transport import Http, StreamHandler, UnaryHandler
+    from pykvd.server.lookout import Lookout
     from pykvd.server.workers.processes import Workers
     from pykvd.store.auth.tokens import Tokens
 
@@ -120,8 +122,12 @@ class RunningMember:
             node, config, self._tls and self._tls.dialler, archive
         )
         self._make_services(node, maintenance)
+        lookout = make_lookout(
+            node, config, self._tls and self._tls.dialler, is_fresh=storage.fresh
+        )
+        self._refusing.callback(lookout.stop)
         await self._listen_to_peers()
-        await self._join(node, maintenance, storage)
+        await self._join(node, maintenance, lookout)
         await self._listen_to_clients(node, maintenance)
         _log.info("enabled capabilities for version", cluster_version=API_VERSION[:3])
         _log.info("ready to serve client requests")
@@ -131,8 +137,8 @@ class RunningMember:
         node, self.node = self.node, None
         self._refusing.close()
         if node:
-            await node.hand_over()
-            seconds = node.config.request_timeout if grace is None else grace
+            await node.hand_over.resign()
+            seconds = node.local.config.request_timeout if grace is None else grace
             await asyncio.gather(*(drain(seconds) for drain in self._draining))
             if self.maintenance:
                 await self.maintenance.finish()
@@ -203,7 +209,7 @@ class RunningMember:
         self._refusing.callback(maintenance.stop)
         self._closing.push_async_callback(maintenance.send_last_spans)
         self.services = services = maintenance.traced(
-            make_services(node, config, node.directory, maintenance.quota)
+            make_services(node, config, node.local.directory, maintenance.quota)
         )
         self._refusing.callback(services.stop)
         if _listens(config):
@@ -243,13 +249,13 @@ class RunningMember:
             await listen(self._config, listener, [url], self._tls and self._tls.peers)
             _log.info("serving peer traffic", address=url)
 
-    async def _join(self, node: Node, maintenance: MaintenanceTasks, storage: Storage) -> None:
+    async def _join(self, node: Node, maintenance: MaintenanceTasks, lookout: Lookout) -> None:
         """Check the data and catch up with the cluster; health probes are answered meanwhile."""
         if self.endpoints:
             await self.endpoints.listen_early(self._listen_for_clients)
-        if len(storage.conf_state.members()) > 1:
-            await confirm_new(storage, self._tls and self._tls.dialler)
+        await lookout.confirm()
         await maintenance.prepare()
+        lookout.start()
         await node.start()
         if self._network:
             await self._network.caught_up()
@@ -304,14 +310,15 @@ class RunningMember:
         finally:
             await listener.close()
 
-    def _make_network(self, node: Node) -> PeerNetwork:
+    def _make_network(self, handler: PeerEvents) -> PeerNetwork:
         from pykvd.cluster.peer import PeerLimits, PeerNetwork  # noqa: PLC0415
 
+        local = handler.local
         self._network = (self._network_type or PeerNetwork)(
-            member_id=node.member_id,
-            cluster_id=node.cluster_id,
-            handler=node,
-            scratch=node.directory / "incoming",
+            member_id=local.member_id,
+            cluster_id=local.cluster_id,
+            handler=handler,
+            scratch=local.directory / "incoming",
             limits=PeerLimits(max_connections=connections().peers),
             tls=(self._tls or _member_tls(self._config)).dialler,
         )
@@ -324,7 +331,10 @@ class RunningMember:
         from pykvd.server.workers.processes import Parts  # noqa: PLC0415
 
         parts = Parts(
-            node=node,
+            local=node.local,
+            applier=node.applier,
+            reads=node.reads,
+            scheduler=node.scheduler,
             services=self.services,
             http=self._clients_http(),
             limits=self.listener.limits,

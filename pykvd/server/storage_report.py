@@ -3,9 +3,7 @@
 from typing import TYPE_CHECKING
 
 from pykvd.common.logs import get_logger
-from pykvd.store.membership import Member
-from pykvd.store.mvcc.errors import StoreDamagedError
-from pykvd.store.mvcc.tables import MEMBER_TABLE, REMOVED_TABLE
+from pykvd.store.mvcc.tables import REMOVED_TABLE
 
 if TYPE_CHECKING:
     from pykvd.config import Config
@@ -29,8 +27,6 @@ def report_opened(storage: "Storage", config: "Config") -> None:
         cluster_id=f"{storage.identity.cluster_id:x}",
         revision=storage.store.revision,
     )
-    if storage.altered:
-        _report_altered(storage, config)
     alone = storage.conf_state.members() == (storage.identity.member_id,)
     others = sorted(set(config.initial_members or ()) - {config.name})
     if alone and others and not storage.backend.table(REMOVED_TABLE):
@@ -40,18 +36,3 @@ def report_opened(storage: "Storage", config: "Config") -> None:
             others=others,
             cluster_id=f"{storage.identity.cluster_id:x}",
         )
-
-
-def _report_altered(storage: "Storage", config: "Config") -> None:
-    """Log that the store has changed on disk; the member continues, as most of it is intact."""
-    from pykvd.server.advice import advise  # noqa: PLC0415 - sound members start without
-
-    file = storage.backend.environment.path / "data.mdb"
-    error = StoreDamagedError(file, -1, storage.altered)
-    members = [Member.decode(value) for _, value in storage.backend.table(MEMBER_TABLE)]
-    advise(config, error, members)
-    _log.error(
-        "some stored records are not what was written: keep running with them, or stop this "
-        "member and follow the way out",
-        error=str(error),
-    )

@@ -72,10 +72,8 @@ def _disagree(identified: Announcement, other: Announcement) -> bool:
     """Whether `other` has no identity, and lagging behind `identified` cannot explain that."""
     if not identified.identity or other.identity or other.is_silent:
         return False
-    if other.started:
-        return not identified.peer_started
-    # From level 2 on a member publishes its name only when the identity is on its disk.
-    return identified.peer_started and identified.level >= Level.V0_3
+    # A member publishes its name only when the identity is on its disk, whatever the level is.
+    return other.started != identified.peer_started
 
 
 def holds_back(member: Announcement | None, level: int) -> str:

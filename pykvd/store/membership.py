@@ -137,6 +137,10 @@ class Membership:
                 self.members[member.id] = self.members[member.id]._replace(is_learner=False)
         return self.members[member.id]
 
+    def encoded(self) -> list[bytes]:
+        """The members in order, as a member that wants to join gets them."""
+        return [member.encode() for member in self.in_order()]
+
     def can_add_voter(self) -> bool:
         """Whether the started voters are still a majority after adding a voter.
 

@@ -1,5 +1,8 @@
 """Finds the other members of a new member's cluster when no option lists them.
 
+`--join`: `survey` asks the addresses of `join_addresses`; without data, `join_loop` acts on the
+answers and `acceptor` gives them.
+
 `srv` asks DNS for the SRV records of a domain; `domain` makes members of them (`--discovery-srv`).
 `service` registers the member with a key-value store and waits for the others to do the same
 (`--discovery-token`, `--discovery-endpoints`); `registry` has the keys there, which are those of

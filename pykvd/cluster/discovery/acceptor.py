@@ -17,23 +17,26 @@ from pykvd.cluster.autopilot.bootstrap import (
     BootstrapMember,
     as_bootstrap_members,
 )
+from pykvd.cluster.autopilot.rule import HAS_SEEN, Empty, Newcomer, Standing
+from pykvd.cluster.discovery.survey import Caller, caller_of
 from pykvd.cluster.peer import wire
 from pykvd.common.errors import Code, RpcError
 from pykvd.common.levels import HIGHEST
 from pykvd.store.datadir.known_cluster import KnownCluster, write_durably
 
 if TYPE_CHECKING:
+    from collections.abc import Sequence
     from pathlib import Path
 
     from pykvd.net.transport import Call, Stream
-
-HAS_SEEN = "it has seen a cluster with data, and bootstraps no other"
 
 
 class BootstrapAcceptor:
     """The acceptor of one member without data. `chosen` has the initial members once agreed."""
 
-    def __init__(self, initial_member: BootstrapMember, token: str, file: Path) -> None:
+    def __init__(
+        self, initial_member: BootstrapMember, token: str, file: Path, join: Sequence[str] = ()
+    ) -> None:
         """Load earlier promises from `file`, where new ones are stored too."""
         self.initial_member = initial_member
         #: Distinguishes this process from another one with the same name.
@@ -41,7 +44,10 @@ class BootstrapAcceptor:
         self.chosen: tuple[BootstrapMember, ...] = ()
         self.woken = asyncio.Event()
         self.known_cluster = KnownCluster(file.parent)
-        self._token = token
+        #: Members with data that have called and can be asked to add this one, by URL.
+        self.callers: dict[str, Standing] = {}
+        self.token = token
+        self._join = set(join)
         self._path = file
         self.acceptor = self._read()
 
@@ -56,11 +62,17 @@ class BootstrapAcceptor:
         write_durably(self._path, acceptor.encode())
         self.acceptor = acceptor
 
+    def disk(self, expected: int) -> Empty:
+        """What this member has promised and seen, for the rule."""
+        own, value = Newcomer(self.initial_member, self.nonce), self.acceptor.vote.initial_members
+        refusal = self.known_cluster.refusal()
+        return Empty(own, expected, self.token, self.chosen or value, bool(self.chosen), refusal)
+
     def request(self, kind: str, **fields: object) -> bytes:
         """Encode a request to another member without data."""
-        return json.dumps({"kind": kind, "token": self._token, **fields}).encode()
+        return json.dumps({"kind": kind, "token": self.token, **fields}).encode()
 
-    def serve(self, call: Call, payload: bytes) -> bytes:
+    def serve(self, call: Call | None, payload: bytes) -> bytes:
         """Answer another member (`UnaryHandler` of `Meet`)."""
         del call
         try:
@@ -77,19 +89,33 @@ class BootstrapAcceptor:
 
     def refuse_stream(self, stream: Stream) -> NoReturn:
         """Refuse a member that mistakes this one for its peer (`StreamHandler` of `Stream`)."""
-        self.called_by(wire.Handshake.parse(stream.metadata))
-        raise RpcError(Code.UNIMPLEMENTED, "this member has no data")
-
-    def called_by(self, handshake: wire.Handshake) -> None:
-        """Remember the cluster of a caller, if it has data."""
+        handshake = wire.Handshake.parse(stream.metadata)
         if handshake.announcement.has_data:
             self.known_cluster.note(f"member {handshake.sender:x} of it has called")
+        raise RpcError(Code.UNIMPLEMENTED, "this member has no data")
+
+    def refuse_members(self, _call: Call, request: bytes) -> NoReturn:
+        """Refuse `Members`, by which a running member of 0.3.0 searches for those that moved."""
+        if request == wire.PRESENT_URLS:
+            self.known_cluster.note("a member of it has called")
+        raise RpcError(Code.UNIMPLEMENTED, "this member has no data")
+
+    def _called_by(self, caller: Caller) -> None:
+        standing = caller.standing
+        if standing.has_data:
+            self.known_cluster.note(f"member {standing.member_id:x} of it has called")
+        # One with another --join has come to an address that a member of its own once had.
+        if not self._join.isdisjoint(caller.join):
+            urls = dict(standing.addresses).get(standing.member_id, ())
+            self.callers |= dict.fromkeys(urls, standing)
 
     def _answer(self, request: dict[str, Any]) -> dict[str, Any]:
         kind = request["kind"]
         if kind == "hello":
+            if caller := caller_of(request):
+                self._called_by(caller)
             return {"level": HIGHEST, "has_seen_cluster": bool(self.known_cluster.refusal())}
-        if request["token"] != self._token:
+        if request["token"] != self.token:
             raise RpcError(Code.FAILED_PRECONDITION, "the --initial-cluster-token differs")
         if kind == "chosen":
             self.chosen = as_bootstrap_members(request["founders"])

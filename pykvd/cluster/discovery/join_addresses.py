@@ -4,13 +4,16 @@ from __future__ import annotations
 
 import asyncio
 import socket
+from ipaddress import ip_address
 from typing import TYPE_CHECKING, NamedTuple
 
 from pykvd.cluster.discovery.srv import LookupFailed, lookup
 from pykvd.config.urls import URL, parse_address
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator, Sequence
+    from collections.abc import Iterator
+
+    from pykvd.config import Config
 
 
 class JoinAddress(NamedTuple):
@@ -18,36 +21,57 @@ class JoinAddress(NamedTuple):
 
     url: str
     server_name: str
+    is_own: bool = False
+    """Whether it is this member, which may not reach itself there, or not pass its own checks."""
 
 
-async def find_addresses(
-    addresses: Sequence[str], own: URL, failures: dict[str, str]
-) -> list[JoinAddress]:
-    """Resolve `addresses`, without duplicates; missing parts come from the peer URL `own`.
+async def find_addresses(config: Config, failures: dict[str, str]) -> list[JoinAddress]:
+    """Resolve --join, without duplicates; missing parts come from the member's first peer URL.
 
     A name that does not resolve yet keeps its position. Errors of SRV look-ups are added to
     `failures`, by address.
     """
-    found = await asyncio.to_thread(lambda: [*_addresses(addresses, own, failures)])
+    found = await asyncio.to_thread(lambda: [*_addresses(config, failures)])
     return list(dict.fromkeys(found))
 
 
-def _addresses(
-    addresses: Sequence[str], own: URL, failures: dict[str, str]
-) -> Iterator[JoinAddress]:
-    for address in addresses:
+def _addresses(config: Config, failures: dict[str, str]) -> Iterator[JoinAddress]:
+    advertised = config.initial_advertise_peer_urls
+    for address in config.join:
         try:
-            urls = _urls(address, own)
+            urls = _urls(address, advertised[0])
         except LookupFailed as error:
             failures[address] = str(error)
             continue
         for url in urls:
             if url.is_unix:
-                yield JoinAddress(str(url), "")
+                yield JoinAddress(str(url), "", url in advertised)
                 continue
+            is_named = any(_place(url) == _place(each) for each in advertised)
             for host in _resolved(url):
                 bracketed = f"[{host}]" if ":" in host else host
-                yield JoinAddress(f"{url.scheme}://{bracketed}:{url.port}", url.host)
+                is_own = is_named or _listens_at(config, host, url.port)
+                yield JoinAddress(f"{url.scheme}://{bracketed}:{url.port}", url.host, is_own)
+
+
+def _place(url: URL) -> tuple[str, int | None]:
+    return url.host.lower().removesuffix("."), url.port
+
+
+def _listens_at(config: Config, host: str, port: int | None) -> bool:
+    """Whether a peer listener of this member has this IP address and port."""
+    hosts = {each.host for each in config.listen_peer_urls if each.port == port}
+    try:
+        address = ip_address(host)
+        if host in hosts or hosts.isdisjoint(("0.0.0.0", "::")):  # noqa: S104 - only compared
+            return host in hosts
+        # Nothing is sent: the route to an address of this machine begins at that address.
+        family = socket.AF_INET6 if ":" in host else socket.AF_INET
+        with socket.socket(family, socket.SOCK_DGRAM) as probe:
+            probe.connect((host, port))
+            return address.is_loopback or probe.getsockname()[0] == host
+    except (OSError, ValueError):
+        return False
 
 
 def _urls(address: str, own: URL) -> list[URL]:

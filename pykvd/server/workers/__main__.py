@@ -11,9 +11,8 @@ import socket
 import sys
 from typing import TYPE_CHECKING
 
-import uvloop
-
 from pykvd.common.logs import open_log
+from pykvd.common.logs.unhandled import new_event_loop
 from pykvd.common.version import VERSION
 from pykvd.net.transport import Server
 from pykvd.net.transport.budget import MemoryBudget
@@ -85,6 +84,7 @@ class Worker:
     def _count(self, counters: Counters, sent: int) -> None:
         """Send the counters to the main process if there was any traffic."""
         received = counters.bytes_received + counters.connections_accepted
+        received += sum(counters.cutoffs.values())
         if received != sent:
             self._channel.send(kind.COUNTERS, 0, 0, pickle.dumps(counters))
         self._loop.call_later(COUNT_S, self._count, counters, received)
@@ -110,7 +110,8 @@ def main() -> None:
         # The channel protocol differs between versions.
         sys.exit(f"pykvd {version} runs, but {VERSION} is installed by now: restart the server")
     gc.set_threshold(*GC_THRESHOLDS)
-    uvloop.run(_run(int(descriptor)))
+    with asyncio.Runner(loop_factory=new_event_loop) as runner:
+        runner.run(_run(int(descriptor)))
 
 
 async def _run(descriptor: int) -> None:

@@ -13,6 +13,8 @@ from struct import Struct
 from time import monotonic
 from typing import TYPE_CHECKING, Final, cast
 
+from pykvd.common.steps import WORKER_SLICE_S
+
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
 
@@ -50,10 +52,8 @@ COPIED: Final = 25  # number: bytes of the key; extra: epoch; payload: key and c
 TOO_LARGE: Final = 26  # extra: epoch; payload: a key whose record is too large to cache
 DRAIN: Final = 27  # extra: the grace period for calls, in milliseconds
 REFUSAL: Final = 28  # instead of ANSWER: fail all waiting reads; fields as in FAILURE
-HOLD: Final = 29  # extra: 1 to stop reading a connection, 0 to resume; payload: its address
+HOLD: Final = 29  # extra: 1 to hold back requests of a connection, else 0; payload: its address
 
-#: After this many seconds a channel yields to the loop, at the end of the current batch.
-SLICE: Final = 0.01
 
 #: Unsent bytes above which a channel is congested.
 CONGESTED_BYTES: Final = 1 << 20
@@ -121,7 +121,7 @@ class Channel(asyncio.Protocol):
             data = bytes(self._rest)
             self._rest.clear()
         position, end = 0, len(data)
-        until = monotonic() + SLICE
+        until = monotonic() + WORKER_SLICE_S
         while end - position >= _HEAD.size:
             if position and monotonic() > until:
                 self._need = _HEAD.size

@@ -62,7 +62,7 @@ class Front:
             kind.HEADERS: lambda number, _, __: self._with(number, lambda one: one.send_headers()),
             kind.MESSAGE: self._new_message,
             kind.OWN_MESSAGE: self._own_message,
-            kind.AGAIN: lambda number, _, __: self._deliver(number),
+            kind.AGAIN: lambda number, count, _: self._deliver(number, count),
             kind.FINISH: self._finish,
             kind.PAUSE: lambda number, _, __: self._with(number, lambda one: one.pause_reading()),
             kind.RESUME: lambda number, _, __: self._with(number, lambda one: one.resume_reading()),
@@ -192,13 +192,13 @@ class Front:
         if receiver := self._streams.get(number):
             step(receiver.stream)
 
-    def _new_message(self, number: int, _extra: int, framed: bytes) -> None:
+    def _new_message(self, number: int, count: int, framed: bytes) -> None:
         self._message = framed
-        self._deliver(number)
+        self._deliver(number, count)
 
-    def _deliver(self, number: int) -> None:
+    def _deliver(self, number: int, count: int) -> None:
         if receiver := self._streams.get(number):
-            receiver.stream.send_shared(self._message)
+            receiver.stream.send_shared(self._message, count)
             receiver.sent(len(self._message))
 
     def _own_message(self, number: int, _extra: int, message: bytes) -> None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import pickle
+from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, NamedTuple
 
@@ -10,14 +11,17 @@ from pykvd.api.v3.calls import LocalCall, LocalStream
 from pykvd.common.status import RpcError
 from pykvd.server.workers import channel as kind
 from pykvd.server.workers.read_cache import CachedKeys
+from pykvd.store.mvcc.errors import CorruptStoreError
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
 
     from pykvd.api.v3.calls import ClientEvent
     from pykvd.api.v3.services import Services
-    from pykvd.cluster.node.node import Node
+    from pykvd.cluster.node.local_member import LocalMember
+    from pykvd.cluster.node.local_reads import LocalReads
     from pykvd.net.transport.statistics import Counters
+    from pykvd.store.apply.applier import Applier
     from pykvd.store.mvcc.index import Index
     from pykvd.store.mvcc.store import Events
 
@@ -40,9 +44,17 @@ class Link:
     """
 
     def __init__(
-        self, node: Node, services: Services, counters: Counters, ready: Callable[[], None]
+        self,
+        local: LocalMember,
+        applier: Applier,
+        reads: LocalReads,
+        services: Services,
+        counters: Counters,
+        ready: Callable[[], None],
     ) -> None:
-        self._node = node
+        self._local = local
+        self._applier = applier
+        self._reads = reads
         self._services = services
         self.counters = counters
         self._heads: dict[int, Head] = {}
@@ -50,7 +62,7 @@ class Link:
         self._streams: dict[int, RelayedStream] = {}
         self._copied = CachedKeys()
         #: The store's index when the cache was filled; a replaced store has another index.
-        self._index: Index | None = node.store.index
+        self._index: Index | None = applier.store.index
         self._message = b""
         self.channel = kind.Channel(
             {
@@ -119,13 +131,13 @@ class Link:
         if stream := self._streams.get(number):
             stream.consumed(extra)
 
-    def message(self, number: int, framed: bytes) -> None:
-        """Send a message; one that goes to many streams in a row crosses the channel once."""
+    def message(self, number: int, framed: bytes, count: int) -> None:
+        """Send messages; those that go to many streams in a row cross the channel once."""
         if framed is self._message:
-            self.channel.send(kind.AGAIN, number)
+            self.channel.send(kind.AGAIN, number, count)
         else:
             self._message = framed
-            self.channel.send(kind.MESSAGE, number, 0, framed)
+            self.channel.send(kind.MESSAGE, number, count, framed)
 
     def finished(self, number: int, end: RpcError | None) -> None:
         """End a stream, with OK or an error."""
@@ -137,8 +149,9 @@ class Link:
 
     def _copy(self, _number: int, _extra: int, key: bytes) -> None:
         # With auth on, every read goes to the main process, which checks permissions.
-        if not self._node.auth.enabled:
-            self._send_copy(key, self._copied.add(key, self._node.store.get(key)))
+        if not self._applier.auth.enabled:
+            with suppress(CorruptStoreError):  # no read of the cache is allowed after that
+                self._send_copy(key, self._copied.add(key, self._applier.store.get(key)))
 
     def changed(self, events: Events) -> None:
         """Send the changes of cached keys; a long write invalidates the whole cache."""
@@ -156,31 +169,31 @@ class Link:
             self.channel.send(kind.COPIED, len(key), self._copied.epoch, key + copy)
 
     def _ask(self, number: int, extra: int, _payload: bytes) -> None:
-        if self._node.can_read:
+        if self._reads.can_read:
             self._allow(number, extra)
             return
-        if self._node.is_learner or not self._node.leader:
+        if self._local.is_learner or not self._local.leader:
             self._deny(number)
             return
         barrier = _ReadBarrier(partial(self._allow, number, extra), partial(self._refuse, number))
         try:
-            self._node.read_later(barrier, lambda: b"")
+            self._reads.read_later(barrier, lambda: b"")
         except RpcError as error:
             self._refuse(number, error.code, error.message)
 
     def _allow(self, number: int, reads: int) -> None:
         """After the read barrier: let the worker read its cache, unless that is invalid."""
-        store = self._node.store
-        if self._node.auth.enabled or self._index is not store.index:
+        store = self._applier.store
+        if self._applier.auth.enabled or self._index is not store.index or self._local.corruption:
             self._deny(number)
             return
         store.ranges += reads
-        self.channel.send(kind.ANSWER, number, 1, self._node.header(store.revision))
+        self.channel.send(kind.ANSWER, number, 1, self._applier.header.at(store.revision))
 
     def _deny(self, number: int) -> None:
         """Have the worker drop its cache and send its reads here."""
         self._copied.clear(0)
-        self._index = self._node.store.index
+        self._index = self._applier.store.index
         self.channel.send(kind.ANSWER, number, 0)
 
     def _refuse(self, number: int, code: int, text: str) -> None:
@@ -221,11 +234,11 @@ class RelayedStream(LocalStream):
         """Have the worker send the response headers."""
         self._link.channel.send(kind.HEADERS, self._number)
 
-    def send_shared(self, framed: bytes) -> None:
-        """Send a message that is already framed."""
+    def send_shared(self, framed: bytes, count: int = 1) -> None:
+        """Send messages that are already framed."""
         if not self.done:
             self.count(len(framed))
-            self._link.message(self._number, framed)
+            self._link.message(self._number, framed, count)
 
     def pause_reading(self) -> None:
         """Have the worker stop reading the client's messages."""

@@ -25,11 +25,14 @@ if TYPE_CHECKING:
     from collections.abc import Sequence
 
     from pykvd.api.v3.services import Services
-    from pykvd.cluster.node.node import Node
+    from pykvd.cluster.node.local_member import LocalMember
+    from pykvd.cluster.node.local_reads import LocalReads
     from pykvd.config import Config
     from pykvd.config.urls import URL
     from pykvd.net.tls import TlsServer
     from pykvd.net.transport import Http, Limits
+    from pykvd.net.transport.scheduler import Scheduler
+    from pykvd.store.apply.applier import Applier
     from pykvd.store.mvcc.store import Events
 
 #: Connections that wait in the kernel while a worker is busy, or is being replaced.
@@ -45,7 +48,10 @@ _log = get_logger("workers")
 class Parts(NamedTuple):
     """The parts of the member that the workers serve, and its listener's settings."""
 
-    node: Node
+    local: LocalMember
+    applier: Applier
+    reads: LocalReads
+    scheduler: Scheduler
     services: Services
     http: Http | None
     limits: Limits
@@ -103,8 +109,8 @@ class Workers:
         """Start the workers; returns when all serve. Raises OSError."""
         if self._parts.http:
             await self._listen_for_relays(self._parts.http)
-        self._parts.node.applier.listeners.append(self._changed)
-        self._parts.node.scheduler.on_hold.append(self._hold)
+        self._parts.applier.listeners.append(self._changed)
+        self._parts.scheduler.on_hold.append(self._hold)
         serving = [self._loop.create_future() for _ in self._sockets]
         for slot, ready in enumerate(serving):
             self._tasks.append(self._loop.create_task(self._keep(slot, ready)))
@@ -152,7 +158,9 @@ class Workers:
     async def _live(self, slot: int, counters: Counters, ready: asyncio.Future[None]) -> str:
         """Run one worker; returns how it ended. Raises OSError if it cannot be started."""
         link = self._links[slot] = Link(
-            self._parts.node,
+            self._parts.local,
+            self._parts.applier,
+            self._parts.reads,
             self._parts.services,
             counters,
             lambda: None if ready.done() else ready.set_result(None),

@@ -49,6 +49,8 @@ class Load:
         self.times: list[float] = []
         self.watched: list[kv_pb2.Event] = []
         self.stopped = threading.Event()
+        #: While it is set, no new request is sent.
+        self.paused = threading.Event()
         #: No more acknowledgements will come.
         self.complete = threading.Event()
         self._floor: dict[bytes, int] = {}
@@ -201,7 +203,10 @@ class _Worker:
             with Client(next(self._members).endpoint) as client:
                 try:
                     while not self._load.stopped.is_set():
-                        self._act(client)
+                        if self._load.paused.is_set():
+                            self._load.stopped.wait(0.02)
+                        else:
+                            self._act(client)
                 except grpc.RpcError as error:
                     if error.code() not in EXPECTED:
                         self._load.surprise(f"{error.code().name} {error.details()}")

@@ -14,7 +14,9 @@ from typing import TYPE_CHECKING
 import pytest
 
 from pykvd.pb import rpc_pb2
+from pykvd.server.advice import SALVAGE
 from tests.harness import PYKVD, Client, Server, wait_until
+from tests.harness.damage import change_in_place, store_file
 from tests.harness.methods import PUT, RANGE
 from tests.harness.server import memory_directory
 from tests.integration.cluster.cluster import clustered
@@ -195,6 +197,7 @@ def recover(server: Server) -> None:
 
 def restore(server: Server, said: str) -> None:
     """Follow the advice of a lone member, and start it."""
+    said, _, _ = said.partition(SALVAGE)
     follow(said, {" BACKUP ": f" {shlex.quote(str(server.home / 'backup.db'))} "})
     server.start()
     with Client(server.endpoint) as client:
@@ -238,24 +241,26 @@ def replace(victim: Member, said: str, helper: Member) -> None:
         assert value(client, b"k29") == b"v"
 
 
-def test_a_flipped_value_is_told() -> None:
+def test_a_lone_member_names_its_newest_backup_and_what_can_be_salvaged() -> None:
     with single() as server:
+        server.flags = (f"--backup-to={server.home / 'archive'}",)
         server.start()
         fill(server)
         server.stop()
-        (file,) = server.data.glob("member/db/*/data.mdb")
-        content = file.read_bytes()
-        # Pages that are no longer used may have copies of the record.
-        for copy in re.finditer(b"k29\x10", content):
-            flip(file, content.index(b"v", copy.end()))
+        change_in_place(store_file(server.data), b"k29\x10\x1f\x18\x1f \x01*\x01v", b"k29\x10\x1e")
+        server.spawn()
+        said = complaint(server)
+        assert "record 31.0 differs from its checksum" in said
+        assert re.search(r"the newest backup in .*archive, revision 31 of 2\S+Z: ", said)
+        salvaged = server.home / "salvaged.db"
+        assert follow(said, {"salvaged.db": shlex.quote(str(salvaged))}).splitlines()[-3:] == [
+            'lost: a change of revision 31 is damaged; it reads as key "k29"',
+            'lost: key "k29" is left out: its last change is damaged',
+            f"Snapshot of 29 keys at revision 31 saved at {salvaged}",
+        ]
         server.start()
         with Client(server.endpoint) as client:
-            assert value(client, b"k29") == b"f"
-        (line,) = (line for line in server.log() if line["level"] == "error")
-        assert "are not what was written" in line["msg"]
-        server.stop()
-        restore(server, line["error"])
-        assert not [line for line in server.log() if line["level"] == "error"]
+            assert value(client, b"k29") == b"v"
 
 
 def test_an_old_directory_is_noticed_by_the_others(three: Cluster) -> None:

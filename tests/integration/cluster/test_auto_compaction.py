@@ -22,6 +22,10 @@ def compactions(node: Any, *, succeeded: bool) -> int:
     return sum(found.counts) if found else 0
 
 
+def compactor_of(node: Any, *settings: Any, **more: Any) -> AutoCompactor:
+    return AutoCompactor(node.local, node.applier, node.proposals, *settings, **more)
+
+
 async def write_until_compacted(cluster: Together, at_least: int) -> None:
     async def compacted() -> bool:
         await cluster.clients["n1"].put(b"k")
@@ -39,7 +43,7 @@ async def test_compacts_at_every_look_while_space_is_short(
     async with together(tmp_path) as cluster:
         name = await cluster.leader()
         store = cluster.node(name).store
-        compactor = AutoCompactor(
+        compactor = compactor_of(
             cluster.node(name), "revision", 3.0, interval=3600.0, is_urgent=lambda: True
         )
         for _ in range(9):
@@ -58,13 +62,13 @@ async def test_only_the_leader_compacts(tmp_path: Path, mode: str, retention: fl
     async with together(tmp_path) as cluster:
         first = await cluster.leader()
         compactors = [
-            AutoCompactor(cluster.node(name), mode, retention, interval=0.05) for name in NAMES
+            compactor_of(cluster.node(name), mode, retention, interval=0.05) for name in NAMES
         ]
         for each in compactors:
             each.start()
         await write_until_compacted(cluster, 3)
         second = next(name for name in NAMES if name != first)
-        await cluster.node(first).move_leader(cluster.node(second).member_id)
+        await cluster.node(first).hand_over.move_leader(cluster.node(second).local.member_id)
         assert await cluster.leader() == second
         await write_until_compacted(cluster, 6)
         for each in compactors:

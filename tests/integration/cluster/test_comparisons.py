@@ -8,14 +8,17 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from pykvd.cluster.maintenance.consistency import ConsistencyMonitor
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.server import maintenance
+from pykvd.server.wiring import make_monitor
+from tests.harness.damage import forge, forge_stopped
 from tests.integration.cluster.together import NAMES, Together, together
 from tests.integration.store.serving import eventually
 
 if TYPE_CHECKING:
     from pathlib import Path
+
+    from pykvd.cluster.maintenance.consistency import ConsistencyMonitor
 
 SECRET = b"the value that the disk will change"
 
@@ -27,8 +30,8 @@ def only(monkeypatch: pytest.MonkeyPatch):
     def choose(**intervals: float) -> None:
         monkeypatch.setattr(
             maintenance,
-            "ConsistencyMonitor",
-            lambda node, **_: ConsistencyMonitor(node, **intervals),
+            "make_monitor",
+            lambda node, **_: make_monitor(node, **intervals),
         )
 
     return choose
@@ -54,11 +57,7 @@ async def with_a_changed_value(cluster: Together, home: Path, name: str) -> None
 
     await eventually(applied, "the member to apply it")
     await cluster.stop()
-    (path,) = (home / name / "member" / "db").glob("*/data.mdb")
-    content = path.read_bytes()
-    assert SECRET in content
-    # Also in pages that are not used any more.
-    path.write_bytes(content.replace(SECRET, bytes([SECRET[0] ^ 1]) + SECRET[1:]))
+    forge_stopped(home / name, SECRET, SECRET.upper())
     await cluster.start()
 
 
@@ -79,8 +78,35 @@ async def test_whole_hashes_find_a_changed_value(tmp_path: Path, only, leader: s
     async with together(tmp_path) as cluster:
         await with_a_changed_value(cluster, tmp_path, "n2")
         await cluster.lead(leader)
-        assert await accused(cluster) == {(cluster.node("n2").member_id, rpc.CORRUPT)}
+        assert await accused(cluster) == {(cluster.node("n2").local.member_id, rpc.CORRUPT)}
         assert outcomes(cluster)["hash", "different"]
+
+
+async def test_passes_go_round_while_the_cluster_is_written_to(tmp_path: Path, only) -> None:
+    only(interval=0.05)
+    async with together(tmp_path) as cluster:
+        client, leader = cluster.clients["n1"], await cluster.leader()
+        monitor = cluster.servers[leader]._running.maintenance._monitor
+        odd, begun = cluster.node(next(each for each in NAMES if each != leader)), monitor.passed_at
+
+        async def passed(count: int) -> bool:
+            return monitor.passes >= count
+
+        first = monitor.passes + 1
+        await eventually(lambda: passed(first), "a pass over no keys")
+        assert monitor.passed_at > begun
+        await client.put(b"secret", SECRET)
+
+        async def write() -> None:
+            while True:
+                await client.put(b"beat")
+
+        writers = asyncio.gather(write(), write(), return_exceptions=True)
+        later = monitor.passes + 3
+        await eventually(lambda: passed(later), "passes beside writes")
+        await odd.store.backend.read(lambda store: forge(store, SECRET, SECRET.upper()))
+        assert await accused(cluster) == {(odd.local.member_id, rpc.CORRUPT)}
+        assert all("corrupt cluster" in str(each) for each in await writers)
 
 
 async def test_a_compaction_is_compared_once(tmp_path: Path, only) -> None:
@@ -99,7 +125,7 @@ async def test_a_compaction_is_compared_once(tmp_path: Path, only) -> None:
         assert not outcomes(cluster)["compaction", "different"]
         await with_a_changed_value(cluster, tmp_path, "n3")
         await cluster.clients["n1"].compact(cluster.node("n1").store.revision)
-        assert await accused(cluster) == {(cluster.node("n3").member_id, rpc.CORRUPT)}
+        assert await accused(cluster) == {(cluster.node("n3").local.member_id, rpc.CORRUPT)}
 
 
 async def test_a_member_that_applied_something_else_is_found_without_reading(
@@ -113,7 +139,7 @@ async def test_a_member_that_applied_something_else_is_found_without_reading(
         odd.store.put(b"a", b"not what the others have", 0)
         odd.store.end()
         await cluster.clients["n1"].put(b"b")
-        assert await accused(cluster) == {(odd.member_id, rpc.CORRUPT)}
+        assert await accused(cluster) == {(odd.local.member_id, rpc.CORRUPT)}
 
         async def by_digest() -> bool:
             return bool(outcomes(cluster)["digest", "different"])

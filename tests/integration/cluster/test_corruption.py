@@ -9,7 +9,8 @@ import pytest
 
 from pykvd.pb import rpc_pb2
 from tests.harness import Failure, wait_until
-from tests.harness.methods import ALARM, MOVE_LEADER, PUT, STATUS
+from tests.harness.damage import change_in_place, forge_stopped, store_file
+from tests.harness.methods import ALARM, PUT, RANGE, STATUS
 from tests.integration.cluster.cluster import QUICK, clustered
 from tests.integration.cluster.requests import add, get, put, remove, when_connected
 
@@ -17,16 +18,13 @@ if TYPE_CHECKING:
     from tests.integration.cluster.cluster import Cluster, Member
 
 CORRUPT = Failure("DATA_LOSS", "etcdserver: corrupt cluster")
+NO_KEYS = Failure("UNAVAILABLE", "pykvd: the data of this member are corrupt")
 SECRET = b"the value that the disk will change"
 
 
-def flip_a_bit(member: Member) -> None:
-    """Change one stored value of a member that does not run."""
-    (path,) = (member.data / "member" / "db").glob("*/data.mdb")
-    content = path.read_bytes()
-    assert SECRET in content
-    # Also in pages that are not used any more.
-    path.write_bytes(content.replace(SECRET, bytes([SECRET[0] ^ 1]) + SECRET[1:]))
+def forge_value(member: Member) -> None:
+    """Change one stored value of a member that does not run, and its checksum with it."""
+    forge_stopped(member.data, SECRET, SECRET.upper())
 
 
 def alarms(member: Member) -> list[tuple[int, int]]:
@@ -62,20 +60,18 @@ def test_a_value_changed_on_one_disk_is_found_and_named(role: str) -> None:
         cluster.start()
         cluster.leader()
         write(cluster)
-        victim = stopped(cluster["n3"])
-        flip_a_bit(victim)
-        cluster.start()
-        leader = cluster.leader()
-        if role == "leader" and leader is not victim:
-            move = rpc_pb2.MoveLeaderRequest(targetID=victim.id)
-            leader.call(MOVE_LEADER, move)
+        victim = cluster.leader() if role == "leader" else cluster.followers()[0]
+        other = next(each for each in cluster if each is not victim)
+        change_in_place(store_file(victim.data), SECRET, b"T")
         accused = [(victim.id, rpc_pb2.CORRUPT)]
         for member in cluster:
             wait_until(lambda: alarms(member) == accused, f"{member.name} to be alarmed")  # noqa: B023
-        assert cluster["n1"].ask(PUT, rpc_pb2.PutRequest(key=b"k")) == CORRUPT
-        assert get(cluster["n1"], b"secret") == SECRET
-        errors = list(cluster["n1"].call(STATUS).errors)
+        assert other.ask(PUT, rpc_pb2.PutRequest(key=b"k")) == CORRUPT
+        assert get(other, b"secret") == SECRET
+        assert victim.ask(RANGE, rpc_pb2.RangeRequest(key=b"k1", serializable=True)) == NO_KEYS
+        errors = list(other.call(STATUS).errors)
         assert errors == [f"memberID:{victim.id} alarm:CORRUPT "]
+        wait_until(lambda: f"member remove {victim.id:x}" in victim.messages(), "the advice")
 
 
 def test_the_way_out_is_to_let_the_member_join_anew() -> None:
@@ -84,10 +80,12 @@ def test_the_way_out_is_to_let_the_member_join_anew() -> None:
         cluster.leader()
         write(cluster)
         victim = stopped(cluster["n3"])
-        flip_a_bit(victim)
+        forge_value(victim)
         cluster.start()
         accused = [(victim.id, rpc_pb2.CORRUPT)]
         wait_until(lambda: alarms(cluster["n1"]) == accused, "an alarm")
+        wait_until(lambda: alarms(victim) == accused, "the member to know of it")
+        assert victim.ask(RANGE, rpc_pb2.RangeRequest(key=b"secret")) == NO_KEYS
         victim_id = victim.id
         victim.kill()
         assert when_connected(lambda: remove(cluster["n1"], victim_id)) is None
@@ -129,7 +127,7 @@ def test_a_member_with_other_data_may_not_start() -> None:
         cluster["n3"].start()
         assert "initial corruption checking passed; no corruption" in victim.messages()
         stopped(victim)
-        flip_a_bit(victim)
+        forge_value(victim)
         victim.spawn()
         assert victim.wait_exit() == 1
         assert "found data inconsistency with peers" in victim.messages()

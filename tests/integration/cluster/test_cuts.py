@@ -10,6 +10,7 @@ import pytest
 
 from tests.harness import wait_until
 from tests.harness.methods import STATUS
+from tests.harness.models import new_seed
 from tests.integration.cluster.load import Load
 from tests.integration.cluster.namespaces import available, namespaced
 
@@ -61,7 +62,7 @@ def test_a_leader_without_peers_steps_down_and_serves_no_stale_read(
 
 
 def test_random_cuts_lose_nothing(cluster: NamespacedCluster) -> None:
-    seed = random.SystemRandom().getrandbits(32)
+    seed = new_seed()
     print(f"seed {seed}")
     rng = random.Random(seed)
     for _ in range(ROUNDS):

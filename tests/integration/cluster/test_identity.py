@@ -34,6 +34,7 @@ def test_a_static_cluster_that_is_bootstrapped_again_refuses_an_old_disk():
         lose(one, two)
         one.spawn()
         two.start()
+        one.wait_ready()
         put(two, b"owner", b"new")
         assert (one.status().header.cluster_id, one.id) == ids
 

@@ -61,8 +61,8 @@ def by_name(cluster: Cluster) -> dict[str, rpc_pb2.Member]:
 
 def wait_voters(cluster: Cluster, names: Sequence[str]) -> None:
     def voting() -> bool:
-        # n1 is a learner if the others bootstrapped without it, and then lists no members.
-        if getattr(cluster["n1"].status(), "isLearner", False):
+        # A learner lists no members and serves no keys until it has applied its own promotion.
+        if any(getattr(cluster[name].status(), "isLearner", False) for name in {"n1", *names}):
             return False
         members = by_name(cluster)
         return sorted(members) == sorted(names) and not any(m.isLearner for m in members.values())

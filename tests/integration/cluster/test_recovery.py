@@ -4,18 +4,26 @@ from __future__ import annotations
 
 import shutil
 import socket
+import threading
+from contextlib import contextmanager
+from functools import partial
+from random import Random
 from typing import TYPE_CHECKING
 
 import pytest
 
 from pykvd.pb import rpc_pb2
-from tests.harness import Failure, free_port, wait_until
-from tests.harness.methods import ALARM, PUT
+from tests.harness import Client, Failure, free_port, wait_until
+from tests.harness.damage import change_in_place, damage, store_file
+from tests.harness.methods import ALARM, COMPACT, PUT, RANGE
+from tests.harness.models import new_seed
 from tests.integration.cluster.requests import get, put
 from tests.integration.cluster.test_joining import by_name, forming, wait_voters  # noqa: F401
 from tests.integration.http.serving import get as fetch
 
 if TYPE_CHECKING:
+    from collections.abc import Iterator
+
     from tests.integration.cluster.cluster import Cluster, Member
 
 NAMES = ["n1", "n2", "n3"]
@@ -70,16 +78,86 @@ def test_a_rolled_back_volume_rejoins(formed: Cluster) -> None:
     wait_replaced(formed, member, old_id)
 
 
+@contextmanager
+def steady_writes(member: Member) -> Iterator[None]:
+    """Write through a member during the block; none of it may be refused for an alarm."""
+    done, refusals = threading.Event(), set()
+
+    def write() -> None:
+        with Client(member.endpoint) as client:
+            while not done.wait(0.02):
+                request = rpc_pb2.PutRequest(key=b"beat", value=bytes(3000))
+                if isinstance(answer := client.attempt(PUT, request), Failure):
+                    refusals.add(answer.code)
+
+    writer = threading.Thread(target=write)
+    writer.start()
+    try:
+        yield
+    finally:
+        done.set()
+        writer.join()
+    assert "DATA_LOSS" not in refusals
+
+
+def is_right(member: Member, pairs: dict[bytes, bytes]) -> bool:
+    """Whether it answers as a voter; an answer must have these pairs."""
+    answer = member.ask(RANGE, rpc_pb2.RangeRequest(key=b"k", range_end=b"l"))
+    assert isinstance(answer, Failure) or {kv.key: kv.value for kv in answer.kvs} == pairs
+    return not isinstance(answer, Failure)
+
+
 @pytest.mark.long
-def test_a_member_with_a_changed_value_rejoins(formed: Cluster) -> None:
-    member = formed["n3"]
-    old_id = member.id
+@pytest.mark.parametrize("part", range(4))
+def test_members_with_changed_bytes_are_right_or_rejoin(formed: Cluster, part: int) -> None:
+    rng = Random(seed := new_seed())
+    pairs = {b"k%d" % n: rng.randbytes(rng.choice((10, 500, 9000))) for n in range(60)}
+    for key, value in pairs.items():
+        revision = put(formed["n1"], key, value)
+    pairs[b"key"] = b"the right value"
+    if part % 2:
+        formed["n1"].call(COMPACT, rpc_pb2.CompactionRequest(revision=revision))
+    with steady_writes(formed["n1"]):
+        for trial in range(4):
+            member = formed[rng.choice(NAMES[1:])]
+            rng.choice((member.stop, member.kill))()
+            what = damage(store_file(member.data), rng, aimed=bool(trial % 2))
+            member.spawn()
+            wait_until(partial(is_right, member, pairs), f"seed {seed}: {what}", pause=0.1)
+            wait_voters(formed, NAMES)
+            assert "Traceback" not in member.log_text()
     formed.wait_equal()
-    assert member.stop() == 0
-    (file,) = member.data.glob("member/db/*/data.mdb")
-    file.write_bytes(file.read_bytes().replace(b"the right value", b"the wrong value"))
-    member.spawn()
-    wait_replaced(formed, member, old_id)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("role", ["leader", "follower"])
+def test_a_running_member_with_a_changed_value_rejoins(formed: Cluster, role: str) -> None:
+    formed.wait_equal()
+    member = formed.leader() if role == "leader" else formed.followers()[0]
+    old_id = member.id
+    with steady_writes(next(each for each in formed if each is not member)):
+        change_in_place(store_file(member.data), b"the right value", b"the wrong")
+
+        def is_set_aside() -> bool:
+            is_right(member, {b"key": b"the right value"})
+            return "set the data of this member aside" in member.log_text()
+
+        wait_until(is_set_aside, "the member to notice", pause=0.1)
+        wait_replaced(formed, member, old_id)
+
+
+def test_a_lone_member_keeps_its_corrupt_data_in_place(forming: Cluster) -> None:  # noqa: F811
+    """There is no cluster that it could join again."""
+    one = forming["n1"]
+    one.flags = (*one.flags, "--on-damage=rejoin")
+    one.start()
+    put(one, b"key", b"the right value")
+    assert one.stop() == 0
+    change_in_place(store_file(one.data), b"the right value", b"the wrong")
+    one.spawn()
+    assert one.wait_exit() == 1
+    assert "pykvctl snapshot restore BACKUP" in one.messages()
+    assert [each.name for each in one.data.iterdir()] == ["member"]
 
 
 @pytest.mark.long

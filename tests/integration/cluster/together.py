@@ -70,11 +70,11 @@ class Together:
 
         async def led() -> bool:
             nodes = {name: self.node(name) for name in self.servers}
-            leaders = {node.leader for node in nodes.values()}
-            return len(leaders) == 1 and any(node.is_leader for node in nodes.values())
+            leaders = {node.local.leader for node in nodes.values()}
+            return len(leaders) == 1 and any(node.local.is_leader for node in nodes.values())
 
         await eventually(led, "a leader")
-        return next(name for name in self.servers if self.node(name).is_leader)
+        return next(name for name in self.servers if self.node(name).local.is_leader)
 
     async def lead(self, name: str) -> None:
         """Transfer leadership to a member; it may hand it on at once."""
@@ -82,9 +82,9 @@ class Together:
 
         async def leads() -> bool:
             for node in map(self.node, self.servers):
-                if node.is_leader and node is not wanted:
-                    node.raft.transfer_leader(wanted.member_id)
-            return bool(wanted.is_leader)
+                if node.local.is_leader and node is not wanted:
+                    node.raft.transfer_leader(wanted.local.member_id)
+            return bool(wanted.local.is_leader)
 
         await eventually(leads, f"{name} to lead")
 

@@ -76,6 +76,7 @@ async def test_a_bad_size(service: Server, size: str, text: str) -> None:
 
 
 async def test_a_missing_token_and_a_place_that_is_no_service(service: Server) -> None:
+    token(service, "other", "1")  # etcd names the first directory that is missing
     with pytest.raises(DiscoveryError, match=r"\(100: Key not found \(/discovery/none\) \[\d+\]\)"):
         await join(member(f"{service.url}{KEYS}/none", 1))
     with pytest.raises(DiscoveryError, match="bad discovery endpoint"):

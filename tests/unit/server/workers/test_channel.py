@@ -81,7 +81,7 @@ async def test_a_flood_leaves_time_for_others(
     pair: tuple[socket.socket, socket.socket], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """With no time at all each batch is handled in a turn of its own."""
-    monkeypatch.setattr("pykvd.server.workers.channel.SLICE", -1)
+    monkeypatch.setattr("pykvd.server.workers.channel.WORKER_SLICE_S", -1)
     loop, recorder, turns = asyncio.get_running_loop(), Recorder(len(RECORDS)), []
     receiver, sender = Channel(recorder.handlers, lambda: None), Channel({}, lambda: None)
 

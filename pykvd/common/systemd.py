@@ -11,6 +11,12 @@ STOPPING = "STOPPING=1"
 _log = get_logger("server")
 
 
+def notify_ready() -> None:
+    """Report that the service takes requests."""
+    if notify(READY):
+        _log.info("successfully notified init daemon")
+
+
 def notify(state: str) -> bool:
     """Send a state to the socket that NOTIFY_SOCKET names; whether it was sent."""
     address = os.environ.get("NOTIFY_SOCKET", "")

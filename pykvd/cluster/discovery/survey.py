@@ -1,0 +1,175 @@
+"""Asks addresses who is there, for `autopilot.rule`.
+
+The call is `Meet` with the kind `hello`, in JSON. A caller with data sends its standing with it,
+and so every question is heard too. Running members of releases before 0.4.0 answer only `Members`.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+from contextlib import suppress
+from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
+
+from pykvd.cluster.autopilot.bootstrap import BootstrapMember
+from pykvd.cluster.autopilot.rule import Newcomer, Standing
+from pykvd.cluster.discovery.join_addresses import JoinAddress, find_addresses
+from pykvd.cluster.peer import ask, wire
+from pykvd.common import methods
+from pykvd.common.errors import Code, RpcError
+from pykvd.common.oserrors import reason as system_reason
+from pykvd.pb import rpc_pb2 as rpc
+from pykvd.store.membership import Member
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterable, Sequence
+
+    from pykvd.config import Config
+    from pykvd.net.tls import TlsClient
+
+#: Seconds that an address may take to answer.
+TIMEOUT = 2.0
+
+T = TypeVar("T")
+
+
+class NotServedError(Exception):
+    """The server at an address does not know the call."""
+
+
+class Survey:
+    """The calls of one member. `reasons` says by URL why the last ones failed."""
+
+    def __init__(
+        self,
+        config: Config | None,
+        tls: TlsClient | None,
+        itself: Callable[[bytes], bytes] = bytes,
+        timeout: float = TIMEOUT,
+    ) -> None:
+        """`config` has --join, if anything; `itself` answers `Meet` at this member's addresses."""
+        self._config = config if config and config.join else None
+        self._tls = tls
+        self._itself = itself
+        self._timeout = timeout
+        self._addresses: dict[str, JoinAddress] = {}
+        self.reasons: dict[str, str] = {}
+        #: The URLs behind --join.
+        self.listed: list[str] = []
+
+    async def ask_all(
+        self, own: Standing | None = None, further: Iterable[str] = ()
+    ) -> dict[str, Newcomer | Standing | None]:
+        """The answers at the addresses of --join and at `further` URLs, in this order."""
+        self.reasons.clear()
+        found = await find_addresses(self._config, self.reasons) if self._config else []
+        self._addresses = {each.url: each for each in found}
+        self.listed = list(self._addresses)
+        join = self._config.join if self._config else ()
+        hello = json.dumps({"kind": "hello", "join": join, "standing": own and as_json(own)})
+        urls = list(dict.fromkeys((*self.listed, *further)))
+        answers = await asyncio.gather(*(self._look(url, hello.encode()) for url in urls))
+        return dict(zip(urls, answers, strict=True))
+
+    async def _look(self, url: str, hello: bytes) -> Newcomer | Standing | None:
+        with suppress(NotServedError):
+            return await self._at_peer_url(url, hello)
+        with suppress(NotServedError):
+            for peer_url in await self.call(url, methods.MEMBER_LIST.path, b"", _peer_urls) or ():
+                if isinstance(answer := await self._at_peer_url(peer_url, hello), Standing):
+                    self._addresses[url] = JoinAddress(peer_url, "")
+                    return answer
+        return None
+
+    async def _at_peer_url(self, url: str, hello: bytes) -> Newcomer | Standing | None:
+        with suppress(NotServedError):
+            return await self.call(url, wire.MEET, hello, _answer)
+        return await self.call(url, wire.MEMBERS, wire.PRESENT_URLS, _old_standing)
+
+    async def call(
+        self, url: str, path: str, payload: bytes, read: Callable[[bytes], T], limit: float = 0.0
+    ) -> T | None:
+        """Call an address and parse the answer with `read`; returns None and notes why if it fails.
+
+        Raises NotServedError if the server there does not know the call.
+        """
+        target, server_name, is_own = self._addresses.get(url) or JoinAddress(url, "")
+        limit = limit or self._timeout
+        try:
+            if is_own:
+                return read(self._itself(payload))
+            async with asyncio.timeout(limit):
+                return read(
+                    await ask(target, path, payload, limit, tls=self._tls, server_name=server_name)
+                )
+        except RpcError as error:
+            if error.code == Code.UNIMPLEMENTED:
+                raise NotServedError from None
+            self.reasons[url] = error.message
+        except OSError as error:
+            self.reasons[url] = system_reason(error) or "no answer"
+        except (ValueError, KeyError, TypeError) as error:
+            self.reasons[url] = str(error) or "no answer"
+        return None
+
+
+class Caller(NamedTuple):
+    """A member with data that has said hello."""
+
+    standing: Standing
+    join: Sequence[str]
+
+
+def caller_of(hello: dict[str, Any]) -> Caller | None:
+    """The sender of a hello, if it has data. Raises ValueError, KeyError, TypeError."""
+    if not hello.get("standing"):
+        return None
+    return Caller(_standing(hello["standing"]), _texts(hello["join"]))
+
+
+def as_json(standing: Standing) -> dict[str, object]:
+    """Encode for a hello or its answer."""
+    members = [each.encode().decode() for each in standing.members]
+    return standing._asdict() | {"members": members, "removed": sorted(standing.removed)}
+
+
+def _standing(fields: dict[str, Any]) -> Standing:
+    index, term = map(int, fields["applied"])
+    return Standing(
+        cluster_id=int(fields["cluster_id"]),
+        members=tuple(Member.decode(each) for each in fields["members"]),
+        addresses=tuple((int(each), _texts(urls)) for each, urls in fields["addresses"]),
+        member_id=int(fields["member_id"]),
+        identity=str(fields["identity"]),
+        former=_texts(fields["former"]),
+        removed=frozenset(map(int, fields["removed"])),
+        applied=(index, term),
+        leader=int(fields["leader"]),
+    )
+
+
+def _answer(data: bytes) -> Newcomer | Standing:
+    fields = json.loads(data)
+    if "cluster_id" in fields:
+        return _standing(fields)
+    return Newcomer(
+        BootstrapMember(fields["name"], _texts(fields["urls"])),
+        fields["nonce"],
+        has_seen_cluster=fields.get("has_seen_cluster", False),
+        is_old="level" not in fields,
+    )
+
+
+def _old_standing(data: bytes) -> Standing:
+    cluster_id, encoded = wire.decode_members(data)
+    members = tuple(map(Member.decode, encoded))
+    return Standing(cluster_id, members, tuple((each.id, each.peer_urls) for each in members))
+
+
+def _texts(items: Iterable[object]) -> tuple[str, ...]:
+    return tuple(map(str, items))
+
+
+def _peer_urls(data: bytes) -> list[str]:
+    members = rpc.MemberListResponse.FromString(data).members
+    return [url for member in members for url in member.peerURLs]

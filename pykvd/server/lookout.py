@@ -1,0 +1,282 @@
+"""Applies `autopilot.rule` to a member with data: before it votes or leads, and while it runs.
+
+The member asks the addresses of --join, and without a leader also the members that it knows. Its
+questions tell members without data that the cluster exists and where; the answers tell it where
+the others have moved.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+from typing import TYPE_CHECKING, NamedTuple
+
+from pykvd.cluster.autopilot import rule
+from pykvd.common.beat import on_beat
+from pykvd.common.errors import Code, Failure, RpcError
+from pykvd.common.logs import get_logger
+from pykvd.server.addresses import advertised
+from pykvd.server.bootstrap import ASKING_TIMEOUT, refusal_of
+from pykvd.store.datadir.known_cluster import KnownCluster, OldCopy
+from pykvd.store.datadir.storage import BOOTSTRAP_ENTRY
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from pykvd.cluster.discovery.survey import Survey
+    from pykvd.cluster.node.event_log import EventLog
+    from pykvd.cluster.node.local_member import LocalMember
+    from pykvd.cluster.node.peers import Peers
+    from pykvd.config import Config
+    from pykvd.net.tls import TlsClient
+    from pykvd.raft import RawNode
+    from pykvd.store.datadir.committer import Committer
+
+#: Seconds between two rounds; with a round's timeout it must stay below `rule.LISTEN`.
+INTERVAL = 1.0
+#: The same while all addresses of --join are connected members, and the least before a first vote.
+CALM_INTERVAL = 10.0
+BLANK_INTERVAL = 0.05
+#: Longest time, in seconds, between two log lines about members that do not answer.
+SILENCE_MAX = 600.0
+
+_ASKING = "asking the other members"
+
+_log = get_logger("bootstrap")
+
+
+class Controls(NamedTuple):
+    """What the rule may make a member do."""
+
+    campaign: Callable[[], None]
+    leave: Callable[[], None]
+    fail: Callable[[BaseException], None]
+
+
+class Lookout:
+    """Made before the member answers peers. `is_fresh` says that it had no data until now."""
+
+    def __init__(
+        self,
+        local: LocalMember,
+        peers: Peers,
+        config: Config,
+        tls: TlsClient | None,
+        *,
+        raft: RawNode,
+        committer: Committer,
+        event_log: EventLog,
+        controls: Controls,
+        is_fresh: bool,
+    ) -> None:
+        self._local = local
+        self._peers = peers
+        self._raft = raft
+        self._committer = committer
+        self._event_log = event_log
+        self._controls = controls
+        self._config = config
+        self._tls = tls
+        self._is_fresh = is_fresh
+        self._now = asyncio.get_running_loop().time
+        self._begun = self._now()
+        self._survey: Survey | None = None
+        self._task: asyncio.Task[None] | None = None
+        self._heard: rule.Heard | None = None
+        # What each member of this cluster's id said last: its going away does not unsay it.
+        self._known: dict[int, rule.Standing] = {}
+        self._is_blank = self._raft.log_state().last == BOOTSTRAP_ENTRY
+        # --force-new-cluster has only taken effect once the log is applied up to here.
+        self._first_commit = self._raft.status().commit
+        self._old_copy = OldCopy(local.directory)
+        if config.force_new_cluster:
+            self._old_copy.forget()
+        self._memory = KnownCluster(local.directory) if self._is_blank else self._old_copy
+        self._remembered = self._memory.refusal()
+        self._at_start = self._present()
+        peers.serve("meet", self._serve)
+
+    async def confirm(self) -> None:
+        """Wait until the member may vote. Raises ForgottenError, BootstrapError, RpcError."""
+        self._begun, silence = self._now(), 1.0
+        while self._is_blank or self._remembered:
+            await self._ask()
+            decision = self._decide()
+            if isinstance(decision, rule.Stop):
+                raise self._end(decision) or Failure.STOPPED.error()
+            if not isinstance(decision, rule.Wait):
+                self._is_blank, self._memory = False, self._old_copy
+                return
+            waited = self._now() - self._begun
+            if decision != rule.LISTENING and waited >= silence and self._survey:
+                silent = [f"{url}: {text}" for url, text in self._survey.reasons.items()]
+                _log.warn(decision.reason, no_answer=silent)
+                silence = waited + min(waited, SILENCE_MAX)
+            await asyncio.sleep(min(max(BLANK_INTERVAL, waited / 10), INTERVAL))
+
+    def start(self) -> None:
+        """Keep the member from campaigning until the rule allows it; call before its start."""
+        if self._peers.network:
+            if self._heard is None and (self._config.join or self._recorded_urls()):
+                self._abstain(_ASKING)
+            self._task = asyncio.get_running_loop().create_task(self._run())
+
+    def stop(self) -> None:
+        """Stop asking."""
+        if self._task:
+            self._task.cancel()
+            self._task = None
+
+    async def _run(self) -> None:
+        asked = self._now()
+        while True:
+            begun = self._now()
+            if not (self._local.leader and self._heard) or self._is_due(self._heard, asked):
+                asked = begun
+                await self._ask()
+            self._follow_rule()
+            await asyncio.sleep(max(0.0, begun + on_beat(begun, INTERVAL) - self._now()))
+
+    def _is_due(self, heard: rule.Heard, asked: float) -> bool:
+        """Whether anything may have changed behind --join since the round at the time `asked`."""
+        if not (self._config.join and self._survey and self._peers.network):
+            return False
+        members = self._local.membership.members.keys()
+        connected = map(self._peers.connected_since, members - {self._local.member_id})
+        answers = (heard.answers[url] for url in self._survey.listed)
+        return (
+            self._now() - asked >= CALM_INTERVAL
+            or any(since is None or since > asked for since in connected)
+            or not all(
+                isinstance(each, rule.Standing) and each.member_id in members for each in answers
+            )
+        )
+
+    # Hearing
+
+    def _recorded_urls(self) -> list[str]:
+        others = (
+            each for each in self._local.membership.in_order() if each.id != self._local.member_id
+        )
+        return [url for each in others for url in each.peer_urls]
+
+    async def _ask(self) -> None:
+        further = [] if self._local.leader else self._recorded_urls()
+        if not (self._config.join or further):
+            self._heard = rule.Heard({})
+            return
+        from pykvd.cluster.discovery.survey import TIMEOUT, Survey  # noqa: PLC0415 - a lone member starts without it
+
+        timeout = TIMEOUT if self._config.join else ASKING_TIMEOUT
+        self._survey = self._survey or Survey(self._config, self._tls, self._answer, timeout)
+        answers = await self._survey.ask_all(self._standing(), further)
+        self._heard = heard = rule.Heard(answers)
+        own = self._standing()
+        for _, other in heard.standings:
+            self._note(own, other)
+        self._event_log.other_clusters = [
+            url
+            for url, other in heard.standings
+            if url in self._survey.listed and rule.is_another_cluster(own, other)
+        ]
+
+    def _note(self, own: rule.Standing, other: rule.Standing) -> None:
+        if other.cluster_id != own.cluster_id:
+            return
+        self._known[other.member_id] = other
+        if self._peers.network and not rule.is_another_cluster(own, other):
+            for member_id, urls in other.addresses:
+                # A member knows best where it is.
+                said = dict(self._known.get(member_id, other).addresses).get(member_id, ())
+                self._peers.network.hint(member_id, sorted({*urls, *said}))
+
+    async def _serve(self, request: bytes) -> bytes:
+        """Answer `Meet` of another member."""
+        from pykvd.cluster.discovery.survey import caller_of  # noqa: PLC0415
+
+        try:
+            hello = json.loads(request)
+            if "standing" not in hello:
+                # Older releases take whoever answers for a member without data.
+                raise RpcError(Code.UNIMPLEMENTED, "this member has data")
+            caller = caller_of(hello)
+        except (ValueError, TypeError, KeyError, AttributeError) as error:
+            raise RpcError(Code.INVALID_ARGUMENT, f"peer: malformed request: {error}") from None
+        if caller:
+            self._note(self._standing(), caller.standing)
+            if self._task:
+                self._follow_rule()
+        return self._answer(request)
+
+    def _answer(self, _request: bytes) -> bytes:
+        from pykvd.cluster.discovery.survey import as_json  # noqa: PLC0415
+
+        return json.dumps(as_json(self._standing())).encode()
+
+    def _standing(self) -> rule.Standing:
+        # Half of --force-new-cluster would pass for a change that the old cluster has committed.
+        is_replaying = self._committer.index < self._first_commit
+        return self._at_start if is_replaying else self._present()
+
+    def _present(self) -> rule.Standing:
+        members = self._local.membership.members
+        addresses = {
+            each: urls
+            for each, other in self._known.items()
+            if each in members and (urls := dict(other.addresses).get(each))
+        }
+        addresses[self._local.member_id] = advertised(self._config)
+        return rule.Standing(
+            cluster_id=self._local.cluster_id,
+            members=tuple(self._local.membership.in_order()),
+            addresses=tuple(addresses.items()),
+            member_id=self._local.member_id,
+            identity=self._local.identity,
+            former=self._local.former,
+            removed=frozenset(self._local.membership.removed),
+            applied=self._raft.log_state().applied,
+            leader=self._local.leader,
+        )
+
+    # Deciding
+
+    def _decide(self) -> rule.Decision:
+        log = self._raft.log_state()
+        disk = rule.Data(
+            self._standing(),
+            last=log.last,
+            is_blank=self._is_blank,
+            is_changing=log.is_changing,
+            joins=bool(self._config.join),
+            is_fresh=self._is_fresh,
+            remembered=self._remembered,
+        )
+        known = {f"{each:x}": other for each, other in self._known.items()}
+        answers = self._heard.answers if self._heard else {}
+        return rule.decide(disk, rule.Heard(answers, known, self._now() - self._begun))
+
+    def _follow_rule(self) -> None:
+        if self._committer.index < self._first_commit:
+            return
+        decision = self._decide()
+        if isinstance(decision, rule.Stop):
+            self.stop()
+            if error := self._end(decision):
+                self._controls.fail(error)
+        elif isinstance(decision, rule.Wait):
+            self._abstain(decision.reason)
+        elif self._heard and self._event_log.abstaining:
+            self._abstain("")
+            if len(self._local.membership.voters) == 1 and not self._local.is_learner:
+                self._controls.campaign()
+
+    def _abstain(self, reason: str) -> None:
+        self._event_log.abstaining = reason
+        self._raft.allow_campaigns(allowed=not reason)
+
+    def _end(self, stop: rule.Stop) -> Exception | None:
+        """Leave, if the member was removed; else return its error, which it remembers."""
+        if stop.cause is not rule.Cause.REMOVED:
+            return refusal_of(stop, self._memory)
+        self._controls.leave()
+        return None

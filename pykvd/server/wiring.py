@@ -1,0 +1,111 @@
+"""Builds each background task from the parts of a node; simulations build theirs here too."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from pykvd.cluster.archiver.source import Source
+from pykvd.cluster.maintenance.autopilot import Autopilot
+from pykvd.cluster.maintenance.checksums import Checksums
+from pykvd.cluster.maintenance.consistency import INTERVAL, ConsistencyMonitor
+from pykvd.cluster.maintenance.space import SpaceKeeper
+from pykvd.cluster.node.space_quota import SpaceQuota
+from pykvd.server.lookout import Controls, Lookout
+
+if TYPE_CHECKING:
+    from pykvd.cluster.node.node import Node
+    from pykvd.config import Config
+    from pykvd.net.tls import TlsClient
+
+
+def make_quota(node: Node, limit: int) -> SpaceQuota:
+    """The limit of the store's file."""
+    return SpaceQuota(node.local.member_id, node.applier, node.proposals, limit)
+
+
+def make_space_keeper(
+    node: Node, quota: SpaceQuota, *, auto_disarm: bool, defragments: bool
+) -> SpaceKeeper:
+    """The task that frees space and lifts NOSPACE."""
+    return SpaceKeeper(
+        node.local,
+        node.applier,
+        node.proposals,
+        node.peers,
+        quota,
+        committer=node.committer,
+        sweeper=node.sweeper,
+        auto_disarm=auto_disarm,
+        defragments=defragments,
+    )
+
+
+def make_monitor(
+    node: Node,
+    *,
+    hash_interval: float = 0.0,
+    compact_hash_interval: float = 0.0,
+    interval: float = INTERVAL,
+    replaces_itself: bool = False,
+) -> ConsistencyMonitor:
+    """The task that compares the members' data, and this member's answers to it."""
+    own = Checksums(
+        node.local,
+        node.store,
+        node.committer,
+        node.sweeper,
+        node.compaction_hashes,
+        node.peers,
+        replaces_itself=replaces_itself,
+    )
+    return ConsistencyMonitor(
+        node.local,
+        node.applier,
+        node.proposals,
+        node.peers,
+        own,
+        committer=node.committer,
+        sweeper=node.sweeper,
+        compaction_hashes=node.compaction_hashes,
+        hash_interval=hash_interval,
+        compact_hash_interval=compact_hash_interval,
+        interval=interval,
+    )
+
+
+def make_autopilot(node: Node, config: Config, tls: TlsClient | None) -> Autopilot:
+    """The task that adds, promotes and removes members."""
+    return Autopilot(
+        node.local,
+        node.applier,
+        node.proposals,
+        node.peers,
+        config,
+        tls,
+        raft=node.raft,
+        reconfigurer=node.reconfigurer,
+        leadership=node.leadership,
+        hand_over=node.hand_over,
+    )
+
+
+def make_lookout(node: Node, config: Config, tls: TlsClient | None, *, is_fresh: bool) -> Lookout:
+    """The task that decides whether the member may vote and lead."""
+    return Lookout(
+        node.local,
+        node.peers,
+        config,
+        tls,
+        raft=node.raft,
+        committer=node.committer,
+        event_log=node.event_log,
+        controls=Controls(node.ticker.campaign, node.leave, node.failed),
+        is_fresh=is_fresh,
+    )
+
+
+def source_of(node: Node) -> Source:
+    """The parts that an archiver reads."""
+    return Source(
+        node.local, node.applier, node.committer, node.sweeper, node.raft, node.reads, node.batches
+    )
