@@ -8,9 +8,12 @@ so it can be a measured time. A client earns no credit while it has nothing in t
 from collections import deque
 from collections.abc import Callable
 from heapq import heapify, heappop, heappush, heapreplace
-from typing import Generic, NamedTuple, TypeVar
+from typing import Final, Generic, NamedTuple, TypeVar
 
 T = TypeVar("T")
+
+#: Where cost is counted in bytes, that of a second of work.
+SECOND_COST: Final = 32 << 20
 
 
 class Client(NamedTuple):
@@ -83,6 +86,12 @@ class _Shares:
             self._served[key] = self._served.get(key, self._start) + cost
             self._start += cost / (len(self._waiting) + 1)
 
+    def surcharge(self, key: str, cost: float, most: float) -> None:
+        """As `charge`, but only so far that the key waits for `most` of the others."""
+        if self._waiting:
+            debt = max(0.0, self._served.get(key, self._start) - self._floor)
+            self.charge(key, max(0.0, min(cost, most / len(self._waiting) - debt)))
+
 
 class _Tenant(Generic[T]):
     def __init__(self) -> None:
@@ -138,6 +147,16 @@ class FairQueue(Generic[T]):
         tenant = self._tenants.get(client.tenant)
         if tenant is not None:
             tenant.shares.charge(client.connection, cost)
+
+    def surcharge(self, client: Client, cost: float, most: float) -> None:
+        """Count service beyond what was expected.
+
+        On each level it delays the client by no more than `most` of the others' service together.
+        """
+        self._shares.surcharge(client.tenant, cost, most)
+        tenant = self._tenants.get(client.tenant)
+        if tenant is not None:
+            tenant.shares.surcharge(client.connection, cost, most)
 
     def remove(self, unwanted: Callable[[T], bool]) -> list[tuple[Client, T]]:
         """Take out and return the unwanted items."""

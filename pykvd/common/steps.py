@@ -24,6 +24,21 @@ ITEM_BYTES: Final = 1024
 #: Sorting is done in C, so a step sorts this many times its items.
 _SORTED_STEPS: Final = 4
 
+# The seconds that each kind of work may take in one loop iteration; a step that has begun is
+# finished. They add up to 34 ms, for which Raft waits when all kinds are busy.
+#: Requests of all clients.
+REQUESTS_SLICE_S: Final = 0.005
+#: Applying committed entries.
+APPLY_SLICE_S: Final = 0.005
+#: Long reads.
+READ_SLICE_S: Final = 0.005
+#: Sending watch events.
+WATCH_SLICE_S: Final = 0.004
+#: The requests in the body of one streaming call of the gateway.
+GATEWAY_SLICE_S: Final = 0.005
+#: The messages of one process of --workers.
+WORKER_SLICE_S: Final = 0.01
+
 
 class Budget:
     """Counts the work of a step, in items."""

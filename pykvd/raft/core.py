@@ -77,6 +77,7 @@ class Raft:
         self.election_elapsed = 0
         self.randomized_election_timeout = 0
         self.campaign_delay = 0
+        self.may_campaign = True
         self.role: RoleState = Follower(self)
         self._reset_election_timer()
 
@@ -171,6 +172,10 @@ class Raft:
         """
         self.election_elapsed = 0
         if self.role.kind is Role.LEADER:
+            return
+        if not (self.may_campaign or transfer):
+            if self.leader != NONE:
+                self.become_follower(self.term, NONE)
             return
         if not self.promotable:
             self.logger.warning("%x is not a voter and cannot campaign", self.id)

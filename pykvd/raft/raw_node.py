@@ -13,7 +13,7 @@ from pykvd.raft.core import Raft
 from pykvd.raft.errors import InvariantError, ProposalDropped
 from pykvd.raft.leader import Leader
 from pykvd.raft.log import RaftLog
-from pykvd.raft.ready import Ready, Status
+from pykvd.raft.ready import LogState, Ready, Status
 from pykvd.raft.types import NONE, Entry, EntryId, EntryKind, HardState, Logger, SoftState
 
 if TYPE_CHECKING:
@@ -92,6 +92,10 @@ class RawNode:
     def delay_campaigns(self, timeouts: int) -> None:
         """Delay campaigns by this many election timeouts, so that other members win first."""
         self._raft.campaign_delay = timeouts * self._raft.config.election_ticks
+
+    def allow_campaigns(self, *, allowed: bool) -> None:
+        """Whether this member starts elections; it follows, votes and takes over in any case."""
+        self._raft.may_campaign = allowed
 
     def propose(self, data: bytes) -> None:
         """Append `data` to the replicated log, through the leader.
@@ -269,6 +273,16 @@ class RawNode:
         if after < log.offset or last > log.last_index:
             return None
         return log.slice(after + 1, last + 1)
+
+    def log_state(self) -> LogState:
+        """How far the log is applied, and where it ends."""
+        log = self._raft.log
+        rest = log.slice(max(log.applied, log.offset) + 1, log.last_index + 1)
+        return LogState(
+            applied=(log.applied, log.term(log.applied) or 0),
+            last=(log.last_index, log.last_term),
+            is_changing=any(entry.kind is EntryKind.CONF_CHANGE for entry in rest),
+        )
 
     def status(self) -> Status:
         """A copy of the member's state for reports."""

@@ -24,7 +24,8 @@ class Ready(NamedTuple):
        index was written before replaces that one and all after it.
     3. When that and the same of all earlier Readys is durable, call `persisted(number)`, then send
        `persisted_messages`. A Ready with nothing to write is durable when those before it are;
-       one without `must_sync` as soon as it is written. (Losing a commit index is harmless.)
+       one without `must_sync` as soon as it is written. (Losing a commit index is safe. One that
+       commits a CONF_CHANGE is best synced before step 1: the old majority may not come back.)
     4. Apply `committed_entries`, calling `apply_conf_change` for each CONF_CHANGE entry, then
        `applied_to`. This does not wait for steps 2 and 3 of this Ready, because the entries were
        persisted by earlier ones: committed entries are handed out only once this member's own
@@ -54,6 +55,15 @@ class Ready(NamedTuple):
     """Reads that may be served."""
     must_sync: bool
     """Whether there are entries, a snapshot, or a new term or vote, to make durable."""
+
+
+class LogState(NamedTuple):
+    """Two entries of a log, each as index and term."""
+
+    applied: tuple[int, int]
+    last: tuple[int, int]
+    is_changing: bool
+    """Whether there is a membership change after the one and up to the other."""
 
 
 class Status(NamedTuple):

@@ -6,17 +6,27 @@ over a certificate.
 """
 
 from collections.abc import Callable, Mapping
-from typing import Any, Protocol
+from contextlib import suppress
+from typing import Any, NamedTuple, Protocol
 
-from pykvd.cluster.node.node import Node
+from pykvd.cluster.node.observation.audit import Audit
 from pykvd.common.errors import Failure, RpcError
 from pykvd.common.fairqueue import Client, client_of
-from pykvd.store.auth.identity import Identity
+from pykvd.store.apply.applier import Applier
+from pykvd.store.auth.identity import Identity, name_of
+from pykvd.store.datadir.committer import Committer
 
 #: Metadata by which the JSON gateway marks its requests: their certificate is the gateway's own.
 GATEWAY = "grpcgateway-accept"
 
 Caller = Identity | None
+
+
+class Login(NamedTuple):
+    """A user, and the fingerprint of its password and permissions when its token was last valid."""
+
+    user: str
+    fingerprint: bytes
 
 
 class Asking(Protocol):
@@ -38,13 +48,20 @@ class Asking(Protocol):
 class Access:
     """Identifies callers and checks their permissions; does nothing while auth is off."""
 
-    def __init__(self, node: Node, *, client_cert_auth: bool = False) -> None:
-        self._node = node
-        self._auth = node.auth
-        self._audit = node.audit
-        self._tokens = node.applier.tokens
+    def __init__(
+        self,
+        applier: Applier,
+        committer: Committer,
+        audit: Audit,
+        *,
+        client_cert_auth: bool = False,
+    ) -> None:
+        self._committer = committer
+        self._auth = applier.auth
+        self._audit = audit
+        self._tokens = applier.tokens
         self._client_cert_auth = client_cert_auth
-        self.permissions = node.applier.permissions
+        self.permissions = applier.permissions
 
     def permit(
         self, call: Asking, action: str, check: Callable[..., None] | None = None, *args: Any
@@ -66,13 +83,33 @@ class Access:
             raise
         return caller
 
+    def login(self, call: Asking) -> Login | None:
+        """The caller for `permit_watch`; None while auth is off, and without valid credentials."""
+        with suppress(RpcError):
+            caller = self._identify(call) if self._auth.enabled else None
+            if caller is not None:
+                return Login(caller.user, self._auth.grants_of(caller).fingerprint)
+        return None
+
+    def permit_watch(self, stream: Asking, login: Login | None, key: bytes, end: bytes) -> None:
+        """Raise RpcError unless the stream may watch the range.
+
+        A stream cannot get a new token, so its `login` counts until the user changes.
+        """
+        if login is not None:
+            with suppress(RpcError):  # the user is deleted
+                grants = self._auth.grants_of(Identity(login.user, self._auth.revision))
+                if grants.fingerprint == login.fingerprint and grants.read.covers(key, end):
+                    return
+        self.permit(stream, "watch", self._auth.check_read, key, end)
+
     def user(self, call: Asking) -> str:
         """The name of the caller; empty while auth is off, and without valid credentials."""
         try:
             caller = self._identify(call) if self._auth.enabled else None
         except RpcError:
             return ""
-        return caller.user if caller else ""
+        return name_of(caller)
 
     def client(self, call: Asking) -> Client:
         """The client of a call, for taking turns in a `FairQueue`."""
@@ -108,7 +145,7 @@ class Access:
     def must_wait(self, call: Asking) -> bool:
         """Whether the call's token comes from a login that this member has not applied yet."""
         token = _token(call.metadata)
-        return token is not None and self._tokens.awaits(token) > self._node.committer.index
+        return token is not None and self._tokens.awaits(token) > self._committer.index
 
 
 def _check_known(caller: Caller) -> None:

@@ -14,13 +14,18 @@ from pykvd.api.v3.decode import decode
 from pykvd.api.v3.passwords import Passwords, check_length
 from pykvd.api.v3.read_scheduler import ReadScheduler
 from pykvd.api.v3.tasks import CallTasks
-from pykvd.cluster.node.node import Node
-from pykvd.common.errors import Failure, RpcError
+from pykvd.cluster.node.local_reads import LocalReads
+from pykvd.cluster.node.machine import Machine
+from pykvd.cluster.node.observation.audit import Audit
+from pykvd.cluster.node.proposals import Proposals
+from pykvd.common.errors import Code, Failure, RpcError
 from pykvd.common.steps import STEP, Budget, Work, in_order, joined
 from pykvd.net.transport import Call, UnaryHandler
 from pykvd.pb import auth_pb2
 from pykvd.pb import rpc_pb2 as rpc
+from pykvd.store.apply.applier import Applier
 from pykvd.store.apply.commands import REQUEST_TYPES, Command
+from pykvd.store.auth.identity import SERVER
 from pykvd.store.auth.store import NO_PASSWORD, ROOT
 from pykvd.store.auth.tokens import make_prefix
 
@@ -46,13 +51,27 @@ CHANGES = {
 class AuthService:
     """All methods of `etcdserverpb.Auth`."""
 
-    def __init__(self, node: Node, access: Access, passwords: Passwords) -> None:
-        self._node = node
-        self._auth = node.auth
+    def __init__(
+        self,
+        applier: Applier,
+        proposals: Proposals,
+        reads: LocalReads,
+        access: Access,
+        passwords: Passwords,
+        *,
+        audit: Audit,
+        machine: Machine,
+    ) -> None:
+        self._applier = applier
+        self._proposals = proposals
+        self._reads = reads
+        self._auth = applier.auth
         self._access = access
         self._passwords = passwords
         self._tasks = CallTasks()
-        self._turns = ReadScheduler(node.machine.stopwatch)
+        self._turns = ReadScheduler(machine.stopwatch)
+        self._audit = audit
+        self._rng = machine.rng
 
     def unary(self) -> dict[str, UnaryHandler]:
         """The service's methods by path."""
@@ -83,13 +102,16 @@ class AuthService:
         action = command.name.lower()
         caller = self._access.permit(call, action)
         payload = request.SerializeToString()
-        self._node.admission.check_size(payload, caller)
-        change = _Change(self._node, call, action, caller, request)
-        self._node.propose(command, payload, request, change, caller=caller)
+        self._proposals.admission.check_size(payload, caller)
+        change = _Change(self._audit, call, action, caller, request)
+        self._proposals.propose(command, payload, request, change, caller=caller)
 
     def user_add(self, call: Call, payload: bytes) -> None:
         """Add a user; only the hash of the password is written to the log."""
         request = decode(rpc.AuthUserAddRequest, payload)
+        if request.name == SERVER:
+            text = f"pykvd: the user name {SERVER} stands for the server itself"
+            raise RpcError(Code.INVALID_ARGUMENT, text)
         if request.options.no_password:
             request.password = request.hashedPassword = ""
             self._propose(call, Command.USER_ADD, request)
@@ -131,26 +153,26 @@ class AuthService:
             try:
                 reply = await self._log_in(call, request.name, request.password)
             except RpcError as error:
-                self._node.audit.refused("authenticate", None, call.peer, error, name=request.name)
+                self._audit.refused("authenticate", None, call.peer, error, name=request.name)
                 raise
             call.reply(reply)
 
         self._tasks.run(call, work())
 
     async def _log_in(self, call: Call, name: str, password: str) -> bytes:
-        await self._node.read_barrier()
+        await self._reads.read_barrier()
         while True:
             revision = await self._check_password(call, name, password)
             login = rpc.InternalAuthenticateRequest(
-                name=name, simple_token=make_prefix(self._node.machine.rng.choice)
+                name=name, simple_token=make_prefix(self._rng.choice)
             )
-            reply = await self._node.execute(Command.AUTHENTICATE, login, call=call)
+            reply = await self._proposals.execute(Command.AUTHENTICATE, login, call=call)
             if revision == self._auth.revision:
                 break
             # The password or auth state changed while we checked; try again.
         if rpc.AuthenticateResponse.FromString(reply).token:
             return reply
-        tokens = self._node.applier.tokens
+        tokens = self._applier.tokens
         token = await self._passwords.run(lambda: tokens.issue(name, revision))
         return reply + rpc.AuthenticateResponse(token=token).SerializeToString()
 
@@ -179,12 +201,9 @@ class AuthService:
 
         def read() -> bytes:
             self._access.permit(call, action, check)
-            return self._node.header(self._node.store.revision) + answer().SerializeToString()
+            return self._applier.present_header() + answer().SerializeToString()
 
-        if self._node.can_read:
-            return read()
-        self._node.read_later(call, read)
-        return None
+        return self._reads.read(call, read)
 
     def status(self, call: Call, _payload: bytes) -> bytes | None:
         """Return whether auth is on, and the auth revision; needs no permission."""
@@ -225,15 +244,15 @@ class AuthService:
     def _list(
         self, call: Call, action: str, names: Callable[[], Collection[str]], encode: Encode
     ) -> bytes | None:
-        """Answer root with names in order; many are sorted in turns."""
+        """Return sorted names; root only. Long lists are sorted in slices."""
         if len(names()) <= STEP:
             return self._read(call, action, self._auth.check_admin, lambda: encode(sorted(names())))
         self._access.permit(call, action)
 
         async def work() -> None:
-            await self._node.read_barrier()
+            await self._reads.read_barrier()
             self._access.require_admin(call, action)
-            steps = _listed(self._node.header(self._node.store.revision), list(names()), encode)
+            steps = _listed(self._applier.present_header(), list(names()), encode)
             call.reply(await self._turns.run(steps, lambda _: None, lambda: None))
 
         self._tasks.run(call, work())
@@ -285,9 +304,9 @@ class _Change:
     """Answers a change and writes it to the audit log."""
 
     def __init__(
-        self, node: Node, call: Call, action: str, caller: Caller, request: Message
+        self, audit: Audit, call: Call, action: str, caller: Caller, request: Message
     ) -> None:
-        self._node = node
+        self._audit = audit
         self._call = call
         self._action = action
         self._caller = caller
@@ -302,7 +321,7 @@ class _Change:
     def reply(self, message: bytes) -> None:
         """Log the change and answer the call."""
         fields = _audited(self._request)
-        self._node.audit.changed(self._action, self._caller, self.peer, **fields)
+        self._audit.changed(self._action, self._caller, self.peer, **fields)
         self._call.reply(message)
 
     def fail(self, code: int, message: str) -> None:

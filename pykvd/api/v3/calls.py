@@ -1,8 +1,8 @@
 """A `Call` and a `Stream` of the transport's interface whose client is in the same process.
 
-The client is the program around an embedded server, or a service that is built on others. Both live
-on the server's loop. A callback gets the client's side: each message, then None after the last one,
-or the RpcError that ended the call.
+The client is the program around an embedded server, a service that is built on others, the link to
+a worker, or the JSON gateway. All live on the server's loop. A callback gets the client's side:
+each message, then None after the last one, or the RpcError that ended the call.
 """
 
 from __future__ import annotations
@@ -10,17 +10,17 @@ from __future__ import annotations
 import asyncio
 from collections import deque
 from functools import partial
-from typing import TYPE_CHECKING, TypeAlias
+from typing import TYPE_CHECKING, Any, TypeAlias, cast
 
 from pykvd.common.logs import get_logger
 from pykvd.common.status import Code, RpcError
 from pykvd.net.transport.calls import INTERNAL_TEXT
-from pykvd.net.transport.grpc import PREFIX_BYTES
+from pykvd.net.transport.grpc import unframed
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Mapping
 
-    from pykvd.net.transport import StreamHandler, StreamReceiver, UnaryHandler
+    from pykvd.net.transport import Stream, StreamHandler, StreamReceiver, UnaryHandler
     from pykvd.net.transport.service import Caller, EndListener
 
 ClientEvent: TypeAlias = bytes | RpcError | None
@@ -33,41 +33,81 @@ LOW_WATER = 256 << 10
 _log = get_logger("api")
 
 
-class LocalCall:
-    """A unary call (`pykvd.net.transport.Call`); `answered` is called once at most, on the loop."""
+class BaseCall:
+    """The common part of unary and streaming calls: the caller, and the ways to end."""
 
     __slots__ = (
-        "answered",
+        "_caller",
         "common_name",
         "deadline",
         "done",
-        "metadata",
-        "on_done",
+        "failure",
         "on_end",
         "peer",
         "release",
     )
 
-    def __init__(self, caller: Caller, answered: Callable[[bytes | RpcError], None]) -> None:
-        self.metadata = caller.metadata
+    def __init__(self, caller: Caller) -> None:
+        self._caller = caller
         self.deadline = caller.deadline
         self.peer = caller.peer
         self.common_name = caller.common_name
-        self.answered = answered
         self.done = False
-        self.on_done: Callable[[], None] | None = None
+        self.failure: str | None = None
         self.on_end: EndListener | None = None
-        #: Tells the owner of the call that it no longer needs to keep it.
-        self.release: Callable[[LocalCall], None] | None = None
+        #: Tells the owner of the call that it has ended, and with which status code.
+        self.release: Callable[[Any, int], None] | None = None
+
+    @property
+    def metadata(self) -> Mapping[str, str | bytes]:
+        """As `Caller.metadata`; not copied, because the gateway decodes it on demand."""
+        return self._caller.metadata
+
+    def refuse(self, error: RpcError) -> None:
+        """End the call with an error that the client gets, and notify the service."""
+        raise NotImplementedError
+
+    def _end(self, code: int, size: int = 0) -> None:
+        self.done = True
+        if self.on_end is not None:
+            self.on_end(self, code, size)
+        if self.release is not None:
+            self.release(self, code)
+
+    def _guarded(self, step: Callable[[], None]) -> None:
+        """Run the service's code; an exception ends the call, and the service is notified."""
+        try:
+            step()
+        except RpcError as error:
+            self.failure = error.message
+            self.refuse(error)
+        except Exception:  # noqa: BLE001 - a service's mistake ends one call
+            self._log_exception()
+            self.failure = INTERNAL_TEXT
+            self.refuse(RpcError(Code.UNKNOWN, INTERNAL_TEXT))
+
+    def _log_exception(self) -> None:
+        _log.exception("a handler failed")
+
+
+class LocalCall(BaseCall):
+    """A unary call (`pykvd.net.transport.Call`); `answered` is called once at most, on the loop."""
+
+    __slots__ = ("answered", "on_done")
+
+    def __init__(self, caller: Caller, answered: Callable[[bytes | RpcError], None]) -> None:
+        super().__init__(caller)
+        self.answered = answered
+        self.on_done: Callable[[], None] | None = None
 
     def run(self, handler: UnaryHandler, request: bytes) -> None:
         """Run the service's handler; unexpected errors are handled as on the network."""
         try:
             reply = handler(self, request)
         except RpcError as error:
-            self._answer(error)
+            self._fail(error)
         except Exception:  # noqa: BLE001 - a service's mistake ends one call
-            _log.exception("a handler failed")
+            self._log_exception()
             self.fail(Code.UNKNOWN, INTERNAL_TEXT)
         else:
             if reply is not None:
@@ -75,73 +115,108 @@ class LocalCall:
 
     def reply(self, message: bytes) -> None:
         """As `Call.reply`."""
-        self._answer(message)
+        if not self.done:
+            self._end(Code.OK, len(message))
+            self.answered(message)
 
     def fail(self, code: int, message: str) -> None:
         """As `Call.fail`."""
-        self._answer(RpcError(code, message))
+        self._fail(RpcError(code, message))
 
-    def _answer(self, answer: bytes | RpcError) -> None:
+    def _fail(self, error: RpcError) -> None:
         if not self.done:
-            if isinstance(answer, bytes):
-                self._end(Code.OK, len(answer))
-            else:
-                self._end(answer.code, 0)
-            self.answered(answer)
+            self.failure = error.message
+            self._end(error.code)
+            self.answered(error)
 
-    def abandon(self) -> None:
-        """The client has left: notify the handler."""
+    def abandon(self, code: int = Code.CANCELLED) -> None:
+        """End the call without an answer, and notify the service."""
         if not self.done:
-            self._end(Code.CANCELLED, 0)
+            self._end(code)
             if self.on_done is not None:
-                self.on_done()
+                self._guarded(self.on_done)
 
-    def _end(self, code: int, size: int) -> None:
-        self.done = True
-        if self.on_end is not None:
-            self.on_end(self, code, size)
-        if self.release is not None:
-            self.release(self)
+    def refuse(self, error: RpcError) -> None:
+        """As `BaseCall.refuse`."""
+        if not self.done:
+            self.abandon(error.code)
+            self.answered(error)
 
 
-class LocalStream:
-    """A streaming call (`pykvd.net.transport.Stream`); `deliver` gets everything for the client.
+class BaseStream(BaseCall):
+    """A streaming call (`pykvd.net.transport.Stream`) without flow control, which subclasses add.
 
     The service's methods come first, the client's after them.
     """
 
-    __slots__ = (
-        "_half_closed",
-        "_paused",
-        "_receiver",
-        "_requests",
-        "buffered",
-        "common_name",
-        "congested",
-        "deadline",
-        "deliver",
-        "done",
-        "metadata",
-        "on_end",
-        "peer",
-    )
+    __slots__ = ("_paused", "_receiver", "_requests")
 
-    def __init__(self, caller: Caller, deliver: Callable[[ClientEvent], None]) -> None:
-        self.metadata = caller.metadata
-        self.deadline = caller.deadline
-        self.peer = caller.peer
-        self.common_name = caller.common_name
-        self.deliver = deliver
-        self.on_end: Callable[[LocalStream], None] | None = None
-        self.done = False
-        self.buffered = 0
-        self.congested = False
+    def __init__(self, caller: Caller) -> None:
+        super().__init__(caller)
         self._receiver: StreamReceiver | None = None
         self._requests: deque[bytes] = deque()
-        self._half_closed = self._paused = False
+        self._paused = False
 
     def send_headers(self) -> None:
         """Nothing to do: calls within a process have no headers."""
+
+    def send(self, message: bytes) -> None:
+        """As `Stream.send`."""
+        raise NotImplementedError
+
+    def send_shared(self, framed: bytes, count: int = 1) -> None:
+        """As `Stream.send_shared`."""
+        for message in unframed(framed, count):
+            self.send(message)
+
+    def finish(self, code: int = 0, message: str = "") -> None:
+        """As `Stream.finish`."""
+        if not self.done:
+            self._requests.clear()
+            self.failure = message
+            self._end(code)
+            self._send_end(RpcError(code, message) if code else None)
+
+    def _send_end(self, error: RpcError | None) -> None:
+        raise NotImplementedError
+
+    def pause_reading(self) -> None:
+        """As `Stream.pause_reading`: requests wait here."""
+        self._paused = True
+
+    def start(self, handler: StreamHandler) -> None:
+        """Run the service's handler for this stream."""
+        self._guarded(partial(self._begin, handler))
+
+    def _begin(self, handler: StreamHandler) -> None:
+        self._receiver = handler(cast("Stream", self))
+
+    def cancel(self, code: int = Code.CANCELLED) -> None:
+        """End the call without an answer, and notify the service."""
+        if not self.done:
+            self._requests.clear()
+            self._end(code)
+            receiver, self._receiver = self._receiver, None
+            if receiver is not None:
+                self._guarded(receiver.closed)
+
+    def refuse(self, error: RpcError) -> None:
+        """As `BaseCall.refuse`."""
+        if not self.done:
+            self.cancel(error.code)
+            self._send_end(error)
+
+
+class LocalStream(BaseStream):
+    """A stream whose `deliver` gets everything for the client, which reports what it has read."""
+
+    __slots__ = ("_half_closed", "buffered", "congested", "deliver")
+
+    def __init__(self, caller: Caller, deliver: Callable[[ClientEvent], None]) -> None:
+        super().__init__(caller)
+        self.deliver = deliver
+        self.buffered = 0
+        self.congested = self._half_closed = False
 
     def send(self, message: bytes) -> None:
         """As `Stream.send`."""
@@ -154,19 +229,11 @@ class LocalStream:
         self.buffered += size
         self.congested = self.congested or self.buffered > HIGH_WATER
 
-    def send_shared(self, framed: bytes) -> None:
-        """As `Stream.send_shared`."""
-        self.send(framed[PREFIX_BYTES:])
+    def _send_end(self, error: RpcError | None) -> None:
+        self.deliver(error)
 
-    def finish(self, code: int = 0, message: str = "") -> None:
-        """As `Stream.finish`."""
-        if not self.done:
-            self._end()
-            self.deliver(RpcError(code, message) if code else None)
-
-    def pause_reading(self) -> None:
-        """As `Stream.pause_reading`: requests wait here."""
-        self._paused = True
+    def _log_exception(self) -> None:
+        _log.exception("a stream handler failed")
 
     def resume_reading(self) -> None:
         """As `Stream.resume_reading`."""
@@ -174,13 +241,6 @@ class LocalStream:
             self._paused = False
             # In a later loop iteration: the service may be in the middle of handling a message.
             asyncio.get_running_loop().call_soon(self._hand_over)
-
-    def start(self, handler: StreamHandler) -> None:
-        """Run the service's handler for this stream."""
-        self._guarded(partial(self._begin, handler))
-
-    def _begin(self, handler: StreamHandler) -> None:
-        self._receiver = handler(self)
 
     def request(self, message: bytes, *, last: bool) -> None:
         """Pass on a message from the client; with `last`, half-close after it."""
@@ -213,32 +273,3 @@ class LocalStream:
             self.congested = False
             if not self.done:
                 self._guarded(self._receiver_or_fail().writable)
-
-    def cancel(self) -> None:
-        """End the call because the client has gone."""
-        if not self.done:
-            self._end()
-            if self._receiver is not None:
-                self._receiver.closed()
-
-    def refuse(self, error: RpcError) -> None:
-        """End the call with an error that the client gets, and notify the service."""
-        if not self.done:
-            self.cancel()
-            self.deliver(error)
-
-    def _end(self) -> None:
-        self.done = True
-        self._requests.clear()
-        if self.on_end is not None:
-            self.on_end(self)
-
-    def _guarded(self, step: Callable[[], None]) -> None:
-        """Run the service's code; an exception ends the call, and the service is notified."""
-        try:
-            step()
-        except RpcError as error:
-            self.refuse(error)
-        except Exception:  # noqa: BLE001 - a service's mistake ends one stream
-            _log.exception("a stream handler failed")
-            self.refuse(RpcError(Code.UNKNOWN, INTERNAL_TEXT))

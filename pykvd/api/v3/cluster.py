@@ -7,13 +7,19 @@ from collections.abc import Iterable
 from pykvd.api.v3.access import Access
 from pykvd.api.v3.decode import decode
 from pykvd.api.v3.tasks import CallTasks
-from pykvd.cluster.node.node import Node
+from pykvd.cluster.node.leadership import Leadership
+from pykvd.cluster.node.local_member import LocalMember
+from pykvd.cluster.node.local_reads import LocalReads
+from pykvd.cluster.node.peers import Peers
+from pykvd.cluster.node.reconfigurer import Reconfigurer
 from pykvd.common import methods
 from pykvd.common.errors import Code, Failure, RpcError
 from pykvd.common.oserrors import opening
 from pykvd.config.urls import parse_urls
 from pykvd.net.transport import Call, UnaryHandler
 from pykvd.pb import rpc_pb2 as rpc
+from pykvd.raft import RawNode
+from pykvd.store.apply.applier import Applier
 from pykvd.store.datadir.directory import record_leaving
 from pykvd.store.membership import Action, Member, member_id
 
@@ -28,13 +34,30 @@ PROMOTE = "promote"
 class ClusterService:
     """MemberAdd, MemberRemove, MemberUpdate, MemberPromote, MemberList."""
 
-    def __init__(self, node: Node, access: Access) -> None:
-        self._node = node
+    def __init__(
+        self,
+        local: LocalMember,
+        applier: Applier,
+        reads: LocalReads,
+        peers: Peers,
+        access: Access,
+        *,
+        reconfigurer: Reconfigurer,
+        leadership: Leadership,
+        raft: RawNode,
+    ) -> None:
+        self._local = local
+        self._applier = applier
+        self._reads = reads
+        self._peers = peers
         self._access = access
-        self._membership = node.membership
-        self._strict = node.config.strict_reconfig
+        self._reconfigurer = reconfigurer
+        self._leadership = leadership
+        self._raft = raft
+        self._membership = local.membership
+        self._strict = local.config.strict_reconfig
         self._tasks = CallTasks()
-        node.answers[PROMOTE] = self._answer_promote
+        peers.serve(PROMOTE, self._answer_promote)
 
     def unary(self) -> dict[str, UnaryHandler]:
         """The service's unary methods by path."""
@@ -60,9 +83,9 @@ class ClusterService:
                 raise Failure.UNHEALTHY.error()
 
         async def add() -> None:
-            await self._node.change_member(Action.ADD, member)
+            await self._reconfigurer.change(Action.ADD, member)
             response = rpc.MemberAddResponse(member=message_of(member), members=self._messages())
-            call.reply(self._node.header(0) + response.SerializeToString())
+            call.reply(self._applier.header.at(0) + response.SerializeToString())
 
         self._tasks.run_while_wanted(call, add())
 
@@ -73,14 +96,13 @@ class ClusterService:
         return self._connected(voters) >= (len(voters) + 1) // 2 + 1
 
     def _connected(self, members: Iterable[Member]) -> int:
-        working = (each for each in members if not self._node.leadership.is_stalled(each.id))
+        working = (each for each in members if not self._leadership.is_stalled(each.id))
         return sum(self._is_connected(member.id, CONNECTED_FOR) for member in working)
 
     def _is_connected(self, identity: int, seconds: float) -> bool:
-        if identity == self._node.member_id:
+        if identity == self._local.member_id:
             return True
-        network = self._node.network
-        since = network.connected_since(identity) if network else None
+        since = self._peers.connected_since(identity)
         return since is not None and asyncio.get_running_loop().time() - since >= seconds
 
     def member_remove(self, call: Call, payload: bytes) -> None:
@@ -92,18 +114,18 @@ class ClusterService:
         member = Member(identity, "", ())
 
         async def remove() -> None:
-            if identity == self._node.member_id:
+            if identity == self._local.member_id:
                 await self._record_leaving()
-            await self._node.change_member(Action.REMOVE, member)
+            await self._reconfigurer.change(Action.REMOVE, member)
             response = rpc.MemberRemoveResponse(members=self._messages())
-            call.reply(self._node.header(0) + response.SerializeToString())
+            call.reply(self._applier.header.at(0) + response.SerializeToString())
 
         self._tasks.run_while_wanted(call, remove())
 
     async def _record_leaving(self) -> None:
         """Record the removal on disk so that it outlasts a restart; first, as removal stops us."""
         try:
-            await asyncio.to_thread(record_leaving, self._node.directory)
+            await asyncio.to_thread(record_leaving, self._local.directory)
         except OSError as error:
             text = f"pykvd: {opening(error)}: remove this member through another one"
             raise RpcError(Code.FAILED_PRECONDITION, text) from None
@@ -127,9 +149,9 @@ class ClusterService:
         member = Member(request.ID, "", tuple(sorted(request.peerURLs)))
 
         async def update() -> None:
-            await self._node.change_member(Action.UPDATE, member)
+            await self._reconfigurer.change(Action.UPDATE, member)
             response = rpc.MemberUpdateResponse(members=self._messages())
-            call.reply(self._node.header(0) + response.SerializeToString())
+            call.reply(self._applier.header.at(0) + response.SerializeToString())
 
         self._tasks.run_while_wanted(call, update())
 
@@ -138,20 +160,20 @@ class ClusterService:
         self._access.require_admin(call, "member_promote")
 
         async def promote() -> None:
-            if self._node.is_leader:
+            if self._local.is_leader:
                 await self._answer_promote(payload)
             else:
-                await self._node.leader_calls.ask(PROMOTE, payload)
+                await self._peers.ask_leader(PROMOTE, payload)
                 # The leader has answered; wait until this member has applied the change too.
-                await self._node.read_barrier()
+                await self._reads.read_barrier()
             response = rpc.MemberPromoteResponse(members=self._messages())
-            call.reply(self._node.header(0) + response.SerializeToString())
+            call.reply(self._applier.header.at(0) + response.SerializeToString())
 
         self._tasks.run_while_wanted(call, promote())
 
     async def _answer_promote(self, payload: bytes) -> bytes:
         identity = decode(rpc.MemberPromoteRequest, payload).ID
-        status = self._node.raft.status()
+        status = self._raft.status()
         member = self._membership.members.get(identity)
         if member is not None and member.is_learner:
             progress = status.progress.get(identity)
@@ -159,21 +181,18 @@ class ClusterService:
                 raise Failure.LEARNER_NOT_READY.error()
             if self._strict and not self._membership.can_promote():
                 raise Failure.NOT_ENOUGH_STARTED.error()
-        await self._node.change_member(Action.PROMOTE, Member(identity, "", ()))
+        await self._reconfigurer.change(Action.PROMOTE, Member(identity, "", ()))
         return b""
 
     def member_list(self, call: Call, payload: bytes) -> bytes | None:
         """List the members by id; the header carries no revision, as etcd's."""
         request = decode(rpc.MemberListRequest, payload)
         self._access.require_user(call, "member_list")
-        if request.linearizable and not self._node.can_read:
-            self._node.read_later(call, self._list)
-            return None
-        return self._list()
+        return self._reads.read(call, self._list) if request.linearizable else self._list()
 
     def _list(self) -> bytes:
         response = rpc.MemberListResponse(members=self._messages())
-        return self._node.header(0) + response.SerializeToString()
+        return self._applier.header.at(0) + response.SerializeToString()
 
     def _messages(self) -> list[rpc.Member]:
         return [message_of(member) for member in self._membership.in_order()]

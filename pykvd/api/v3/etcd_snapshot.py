@@ -14,6 +14,7 @@ from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import BinaryIO
 
+from pykvd.store.datadir.directory import SCRATCH_SUFFIX
 from pykvd.store.etcdfiles.conversion import write_database
 from pykvd.store.mvcc.backend import Backend
 
@@ -30,8 +31,7 @@ async def etcd_database(
     """
     with tempfile.TemporaryFile(dir=scratch) as database:
         async with lock:
-            # After a crash, the next start removes `snapshot-*`.
-            with tempfile.TemporaryDirectory(dir=scratch, prefix="snapshot-") as folder:
+            with tempfile.TemporaryDirectory(SCRATCH_SUFFIX, "snapshot-", scratch) as folder:
                 copy = Path(folder) / "data.mdb"
                 with copy.open("wb") as file:
                     await _copy_store(backend, file.write, scratch)
@@ -49,9 +49,5 @@ async def _copy_store(backend: Backend, write: Callable[[bytes], object], scratc
         if shutil.disk_usage(scratch).free < needed:
             raise OSError(errno.ENOSPC, f"etcd's format needs {needed} free bytes in {scratch}")
         source = export.open()
-        copied = 0
         while block := await asyncio.to_thread(source.read, _CHUNK):
             await asyncio.to_thread(write, block)
-            copied += len(block)
-        if copied != export.size:
-            raise OSError("the store ends early")

@@ -1,7 +1,7 @@
 """Checks in front of every call.
 
-A client may require that a leader is known, a learner serves only some methods, and a token may
-come from a login that this member has not applied yet.
+A client may require that a leader is known, a learner serves only some methods, a corrupt member
+serves no keys, and a token may come from a login that this member has not applied yet.
 """
 
 import asyncio
@@ -14,12 +14,16 @@ from pykvd.api.v3.decode import decode
 from pykvd.api.v3.deferred import DeferredStream
 from pykvd.api.v3.observer import Observer
 from pykvd.api.v3.tasks import CallTasks
-from pykvd.cluster.node.loop_steps import NOTED_S
-from pykvd.cluster.node.node import Node
+from pykvd.cluster.node.local_member import LocalMember
+from pykvd.cluster.node.local_reads import LocalReads
+from pykvd.cluster.node.observation.loop_steps import NOTED_S
+from pykvd.cluster.node.observation.request_timings import RequestTimings
 from pykvd.common import methods
-from pykvd.common.errors import Failure
+from pykvd.common.errors import Code, Failure, RpcError
 from pykvd.net.transport import Call, Stream, StreamHandler, StreamReceiver, UnaryHandler
 from pykvd.pb import rpc_pb2 as rpc
+from pykvd.store.apply.applier import Applier
+from pykvd.store.mvcc.errors import CORRUPT_TEXT
 
 #: Metadata by which a client requires that the member knows a leader.
 REQUIRE_LEADER = "hasleader"
@@ -38,6 +42,15 @@ LEARNER_UNARY = frozenset(
     }
 )
 LEARNER_STREAMS = frozenset({methods.SNAPSHOT.path})
+#: The services that give out keys or values.
+KEY_SERVICES = (
+    "/etcdserverpb.KV/",
+    "/etcdserverpb.Watch/",
+    "/pykvdpb.Timeline/",
+    "/pykvdpb.Tree/",
+    "/v3electionpb.Election/",
+    "/v3lockpb.Lock/",
+)
 
 
 class Guard:
@@ -46,10 +59,20 @@ class Guard:
     The usual case: this member votes, knows a leader, and auth is off.
     """
 
-    def __init__(self, node: Node, access: Access) -> None:
-        self._node = node
+    def __init__(
+        self,
+        local: LocalMember,
+        applier: Applier,
+        reads: LocalReads,
+        timings: RequestTimings,
+        access: Access,
+    ) -> None:
+        self._local = local
+        self._applier = applier
+        self._reads = reads
+        self._timings = timings
         self._access = access
-        self._observer = Observer(node, access)
+        self._observer = Observer(timings, access)
         self._tasks = CallTasks()
         self._streams: dict[Stream, StreamReceiver] = {}
         self._missed = 0
@@ -64,15 +87,18 @@ class Guard:
         return {path: self._guard_stream(path, handler) for path, handler in handlers.items()}
 
     def _guard_unary(self, path: str, handler: UnaryHandler) -> UnaryHandler:
-        node, auth, access = self._node, self._node.auth, self._access
-        samples, slow = node.timings.usage.samples, node.timings.slow_log.limit
+        local, auth, access = self._local, self._applier.auth, self._access
+        samples, slow = self._timings.usage.samples, self._timings.slow_log.limit
         sampled, ended, held = self._observer.sampled, self._observer.ended, self._observer.held
+        backend, alarms = self._applier.store.backend, self._applier.alarms
 
         def guarded(call: Call, payload: bytes) -> bytes | None:
             started = perf_counter()
-            if node.is_learner:
+            if local.is_learner:
                 _check_learner(path, payload)
-            if not node.leader and _wants_leader(call):
+            if backend.altered or alarms:
+                self._check_intact(path, path in methods.REPEATABLE)
+            if not local.leader and _wants_leader(call):
                 raise Failure.NO_LEADER.error()
             if auth.enabled and access.must_wait(call):
                 self._tasks.run(call, self._handle_later(handler, call, payload))
@@ -90,23 +116,29 @@ class Guard:
 
         return guarded
 
+    def _check_intact(self, path: str, is_read: bool) -> None:
+        """Refuse keys if this member is corrupt; clients repeat a read at another member."""
+        if self._local.corruption and path.startswith(KEY_SERVICES):
+            raise RpcError(Code.UNAVAILABLE, CORRUPT_TEXT) if is_read else Failure.CORRUPT.error()
+
     async def _handle_later(self, handler: UnaryHandler, call: Call, payload: bytes) -> None:
         """Handle a call after all earlier logins are applied."""
-        await self._node.read_barrier()
+        await self._reads.read_barrier()
         reply = handler(call, payload)
         if reply is not None:
             call.reply(reply)
 
     def _guard_stream(self, path: str, handler: StreamHandler) -> StreamHandler:
         def guarded(stream: Stream) -> StreamReceiver:
-            if self._node.is_learner and path not in LEARNER_STREAMS:
+            if self._local.is_learner and path not in LEARNER_STREAMS:
                 raise Failure.LEARNER.error()
+            self._check_intact(path, True)
             demanding = _wants_leader(stream)
-            if demanding and not self._node.leader:
+            if demanding and not self._local.leader:
                 raise Failure.NO_LEADER.error()
             receiver: StreamReceiver
-            if self._node.auth.enabled and self._access.must_wait(stream):
-                receiver = DeferredStream(stream, handler, self._node.read_barrier)
+            if self._applier.auth.enabled and self._access.must_wait(stream):
+                receiver = DeferredStream(stream, handler, self._reads.read_barrier)
             else:
                 receiver = handler(stream)
             if demanding:
@@ -122,13 +154,13 @@ class Guard:
 
     def _schedule(self) -> None:
         loop = asyncio.get_running_loop()
-        self._timer = loop.call_later(self._node.config.election_timeout, self._check)
+        self._timer = loop.call_later(self._local.config.election_timeout, self._check)
 
     def _check(self) -> None:
         """End streams with `hasleader` once no leader was known for CHECKS checks."""
         self._timer = None
         self._streams = {each: owner for each, owner in self._streams.items() if not each.done}
-        self._missed = 0 if self._node.leader else self._missed + 1
+        self._missed = 0 if self._local.leader else self._missed + 1
         if self._missed >= CHECKS:
             streams, self._streams = self._streams, {}
             for stream, receiver in streams.items():

@@ -1,30 +1,33 @@
 """The hash of a member's records, for gRPC and the peer port."""
 
-from pykvd.cluster.node.node import Node
 from pykvd.common.errors import Failure
 from pykvd.pb import rpc_pb2 as rpc
+from pykvd.store.datadir.committer import Committer
+from pykvd.store.datadir.compaction_hashes import CompactionHashes
+from pykvd.store.mvcc.store import Store
 
 
-async def hash_kv(node: Node, revision: int) -> tuple[int, rpc.HashKVResponse]:
+async def hash_kv(
+    store: Store, committer: Committer, hashes: CompactionHashes, revision: int
+) -> tuple[int, rpc.HashKVResponse]:
     """Hash the key-value records up to a revision, 0 meaning the newest.
 
     Returns the newest revision at that moment, for the header, and the response without one. For
     the revision of the last compactions it is the hash that they took. Raises RpcError for other
     compacted revisions and for future ones.
     """
-    taken = node.compaction_hashes.get(revision)
+    taken = hashes.get(revision)
     if revision and taken:
-        return node.store.revision, rpc.HashKVResponse(
+        return store.revision, rpc.HashKVResponse(
             hash=taken.hash,
             compact_revision=taken.compact_revision,
             hash_revision=taken.revision,
         )
-    store = node.store
     if revision > store.revision:
         raise Failure.FUTURE_REVISION.error()
     while True:
         newest = store.revision
-        await node.committer.flush()
+        await committer.flush()
         # Check only now: a later compaction is committed after this read.
         compacted = store.compact_revision
         if revision or newest >= compacted:

@@ -8,7 +8,8 @@ import asyncio
 from collections.abc import Iterable
 
 from pykvd.api.v3.decode import decode
-from pykvd.cluster.node.node import Node
+from pykvd.cluster.node.disks import DiskWatch
+from pykvd.cluster.node.local_member import LocalMember
 from pykvd.common import methods
 from pykvd.common.errors import Code, RpcError
 from pykvd.net.transport import AsyncStream, Call, StreamHandler, UnaryHandler, async_stream
@@ -27,8 +28,9 @@ PERIOD = 0.5
 class HealthService:
     """Check, List and Watch. `paths` are the paths of all methods that the server has."""
 
-    def __init__(self, node: Node, paths: Iterable[str]) -> None:
-        self._node = node
+    def __init__(self, local: LocalMember, disks: DiskWatch, paths: Iterable[str]) -> None:
+        self._local = local
+        self._disks = disks
         self._names = {path.rpartition("/")[0].removeprefix("/") for path in paths}
         self._names |= {WHOLE, "grpc.health.v1.Health"}
 
@@ -72,6 +74,7 @@ class HealthService:
     def _status(self, name: str) -> _Status:
         if name not in self._names:
             return health.HealthCheckResponse.SERVICE_UNKNOWN
-        if name in LEADERLESS or (self._node.leader and not self._node.leadership.disks.unready()):
+        is_unfit = not self._local.leader or self._disks.unready() or self._local.corruption
+        if name in LEADERLESS or not is_unfit:
             return health.HealthCheckResponse.SERVING
         return health.HealthCheckResponse.NOT_SERVING

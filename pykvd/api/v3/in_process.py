@@ -121,7 +121,7 @@ class InProcessServices:
         else:
             assert handler is not None
             self._streams[stream] = None
-            stream.on_end = self._forget_stream
+            stream.release = self._forget_stream
             stream.start(handler)
         return stream
 
@@ -145,10 +145,10 @@ class InProcessServices:
             return message_too_large(len(request), self._max_message_bytes)
         return None
 
-    def _forget_call(self, call: LocalCall) -> None:
+    def _forget_call(self, call: LocalCall, _code: int) -> None:
         self._calls.pop(call, None)
 
-    def _forget_stream(self, stream: LocalStream) -> None:
+    def _forget_stream(self, stream: LocalStream, _code: int) -> None:
         self._streams.pop(stream, None)
 
     def close(self) -> None:

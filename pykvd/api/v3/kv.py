@@ -1,7 +1,7 @@
 """The KV service."""
 
 import asyncio
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from functools import partial
 from time import perf_counter
 from typing import Final
@@ -13,7 +13,10 @@ from pykvd.api.v3.decode import decode, malformed
 from pykvd.api.v3.long_reads import LongReads
 from pykvd.api.v3.read_scheduler import ReadScheduler, check_still_wanted
 from pykvd.api.v3.tasks import CallTasks
-from pykvd.cluster.node.node import Node
+from pykvd.cluster.node.feature_level import FeatureLevel
+from pykvd.cluster.node.local_reads import LocalReads
+from pykvd.cluster.node.observation.request_timings import RequestTimings
+from pykvd.cluster.node.proposals import Proposals
 from pykvd.cluster.node.space_quota import SpaceQuota
 from pykvd.common import methods
 from pykvd.common.errors import Failure, RpcError
@@ -21,6 +24,7 @@ from pykvd.common.levels import Level
 from pykvd.common.steps import Budget, Work, finish
 from pykvd.net.transport import AsyncStream, Call, StreamHandler, UnaryHandler, async_stream
 from pykvd.pb import rpc_pb2 as rpc
+from pykvd.store.apply.applier import Applier
 from pykvd.store.apply.commands import Command
 from pykvd.store.apply.validate import (
     check_put,
@@ -31,6 +35,7 @@ from pykvd.store.apply.validate import (
     is_serializable,
     puts_of,
 )
+from pykvd.store.datadir.sweeper import Sweeper
 from pykvd.store.mvcc.decoding import decode_brief_txn, decode_delete, decode_put, decode_range
 from pykvd.store.mvcc.operations import Op, RangeOp, TxnOp, range_of
 from pykvd.store.mvcc.reads import check_range, check_revision, encode_range
@@ -52,21 +57,39 @@ COST_FACTOR: Final = 1 + PUT_OVERHEAD // 7 + 1
 class KVService:
     """Range, Put, DeleteRange, Txn, Compact, RangeStream."""
 
-    def __init__(self, node: Node, quota: SpaceQuota, access: Access, *, max_txn_ops: int) -> None:
-        self._node = node
-        self._admission = node.admission
-        self._proposals = node.proposals
-        self._auth = node.auth
-        self._permissions = node.applier.permissions
-        self._cluster = node.applier.cluster
+    def __init__(
+        self,
+        applier: Applier,
+        proposals: Proposals,
+        reads: LocalReads,
+        timings: RequestTimings,
+        quota: SpaceQuota,
+        access: Access,
+        *,
+        long_reads: LongReads,
+        feature_level: FeatureLevel,
+        sweeper: Sweeper,
+        stopwatch: Callable[[], float],
+        max_txn_ops: int,
+    ) -> None:
+        self._applier = applier
+        self._proposals = proposals
+        self._reads = reads
+        self._timings = timings
+        self._admission = proposals.admission
+        self._feature_level = feature_level
+        self._sweeper = sweeper
+        self._auth = applier.auth
+        self._permissions = applier.permissions
+        self._cluster = applier.cluster
         self._quota = quota
         self._access = access
-        self._store = node.store
-        self._header = node.applier.header
+        self._store = applier.store
+        self._header = applier.header
         self._max_txn_ops = max_txn_ops
         self._tasks = CallTasks()
-        self._long_reads = LongReads(node, access)
-        self._turns = ReadScheduler(node.machine.stopwatch)
+        self._long_reads = long_reads
+        self._turns = ReadScheduler(stopwatch)
         #: One long transaction is decoded at a time: that takes many times its size.
         self._decoding = asyncio.Lock()
         self._unchecked_bytes = 0
@@ -92,9 +115,9 @@ class KVService:
         except DecodeError as error:
             raise malformed(error) from None
         check_range(request)
-        if request.serializable or self._node.can_read:
+        if request.serializable or self._reads.can_read:
             return self._read(call, request, 0.0)
-        self._node.read_later(call, partial(self._read, call, request, perf_counter()))
+        self._reads.read_later(call, partial(self._read, call, request, perf_counter()))
         return None
 
     def _read(self, call: Call, request: RangeOp, arrived: float) -> bytes | None:
@@ -108,7 +131,7 @@ class KVService:
             self._tasks.run(call, self._long_reads.range(call, request.message))
             return None
         waited = started - arrived if arrived else 0.0
-        self._node.timings.ranged(call, request, perf_counter() - started, len(response), waited)
+        self._timings.ranged(call, request, perf_counter() - started, len(response), waited)
         return response
 
     def put(self, call: Call, payload: bytes) -> None:
@@ -183,7 +206,7 @@ class KVService:
         return self._run_txn(call, request, payload, caller, valid)
 
     async def _judge_again(self, call: Call, request: TxnOp, payload: bytes, valid: bool) -> None:
-        await self._node.read_barrier()
+        await self._reads.read_barrier()
         caller = self._access.permit(call, "txn", self._permissions.check_txn, request)
         reply = self._run_txn(call, request, payload, caller, valid)
         if reply is not None:
@@ -200,15 +223,15 @@ class KVService:
         if is_read_only(request):
             return self._run_reads(call, request)
         if self._cluster.level < _V0_3 and compares_store_revision(request):
-            self._node.require_level(_V0_3)
+            self._feature_level.require(_V0_3)
         self._admission.check_size(payload, caller)
         self._proposals.propose(_TXN, payload, request, call, caller)
         return None
 
     def _run_reads(self, call: Call, request: TxnOp) -> bytes | None:
-        if is_serializable(request) or self._node.can_read:
+        if is_serializable(request) or self._reads.can_read:
             return self._read_txn(call, request, 0.0)
-        self._node.read_later(call, partial(self._read_txn_later, call, request, perf_counter()))
+        self._reads.read_later(call, partial(self._read_txn_later, call, request, perf_counter()))
         return None
 
     def _read_txn_later(self, call: Call, request: TxnOp, arrived: float) -> bytes | None:
@@ -218,13 +241,13 @@ class KVService:
 
     def _read_txn(self, call: Call, request: TxnOp, arrived: float) -> bytes | None:
         started = perf_counter()
-        response = self._node.applier.read_txn(request)
+        response = self._applier.read_txn(request)
         if response is None:
             self._tasks.run(call, self._long_reads.txn(call, request))
             return None
         waited = started - arrived if arrived else 0.0
         seconds = perf_counter() - started
-        self._node.timings.transaction_read(call, request, seconds, len(response), waited)
+        self._timings.transaction_read(call, request, seconds, len(response), waited)
         return response
 
     def compact(self, call: Call, payload: bytes) -> None:
@@ -232,7 +255,9 @@ class KVService:
         request = decode(rpc.CompactionRequest, payload)
         caller = self._access.require_admin(call, "compact")
         self._admission.check_size(payload, caller)
-        responder = _PhysicalCompaction(self._node, call, self._tasks) if request.physical else call
+        responder = (
+            _PhysicalCompaction(self._sweeper, call, self._tasks) if request.physical else call
+        )
         self._proposals.propose(Command.COMPACT, payload, request, responder, caller)
 
     async def range_stream(self, stream: AsyncStream) -> None:
@@ -249,8 +274,8 @@ def _put_cost(ops: Iterable[Op]) -> int:
 class _PhysicalCompaction:
     """Answers a compaction once its records are removed."""
 
-    def __init__(self, node: Node, call: Call, tasks: CallTasks) -> None:
-        self._node = node
+    def __init__(self, sweeper: Sweeper, call: Call, tasks: CallTasks) -> None:
+        self._sweeper = sweeper
         self._call = call
         self._tasks = tasks
 
@@ -264,7 +289,7 @@ class _PhysicalCompaction:
         self._tasks.run(self._call, self._reply_when_swept(message))
 
     async def _reply_when_swept(self, message: bytes) -> None:
-        await self._node.sweeper.swept()
+        await self._sweeper.swept()
         self._call.reply(message)
 
     def fail(self, code: int, message: str) -> None:

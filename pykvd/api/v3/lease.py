@@ -9,7 +9,10 @@ from pykvd.api.v3.access import Access, Caller
 from pykvd.api.v3.decode import decode
 from pykvd.api.v3.read_scheduler import ReadScheduler, ResponseBuilder, check_still_wanted
 from pykvd.api.v3.tasks import CallTasks
-from pykvd.cluster.node.node import Node
+from pykvd.cluster.node.local_member import LocalMember
+from pykvd.cluster.node.local_reads import LocalReads
+from pykvd.cluster.node.peers import Peers
+from pykvd.cluster.node.proposals import Proposals
 from pykvd.cluster.node.responder import FutureResponder, Responder
 from pykvd.cluster.node.space_quota import SpaceQuota
 from pykvd.common import methods
@@ -26,7 +29,9 @@ from pykvd.common.protowire import (
 from pykvd.common.steps import STEP, Budget, Work, in_order, joined
 from pykvd.net.transport import Call, Stream, StreamHandler, StreamReceiver, UnaryHandler
 from pykvd.pb import rpc_pb2 as rpc
+from pykvd.store.apply.applier import Applier
 from pykvd.store.apply.commands import Command
+from pykvd.store.lessor import Lessor
 
 #: The peer calls that members make to the leader.
 TIME_TO_LIVE = "lease-time-to-live"
@@ -53,18 +58,31 @@ class LeaseIds:
 class LeaseService:
     """LeaseGrant, LeaseRevoke, LeaseKeepAlive, LeaseTimeToLive, LeaseLeases."""
 
-    def __init__(self, node: Node, quota: SpaceQuota, access: Access) -> None:
-        self._node = node
+    def __init__(
+        self,
+        local: LocalMember,
+        applier: Applier,
+        proposals: Proposals,
+        reads: LocalReads,
+        peers: Peers,
+        quota: SpaceQuota,
+        access: Access,
+    ) -> None:
+        self._local = local
+        self._applier = applier
+        self._proposals = proposals
+        self._reads = reads
+        self._peers = peers
         self._access = access
-        self._permissions = node.applier.permissions
+        self._permissions = applier.permissions
         self._quota = quota
-        self._lessor = node.lessor
-        self._new_id = LeaseIds(node.member_id, node.machine.time_ns())
+        self._lessor = applier.lessor
+        self._new_id = LeaseIds(local.member_id, local.machine.time_ns())
         self._now = asyncio.get_running_loop().time
         self._tasks = CallTasks()
-        self._read_scheduler = ReadScheduler(node.machine.stopwatch)
-        node.answers[TIME_TO_LIVE] = self._answer_time_to_live
-        node.answers[KEEP_ALIVE] = self._answer_keep_alive
+        self._read_scheduler = ReadScheduler(local.machine.stopwatch)
+        peers.serve(TIME_TO_LIVE, self._answer_time_to_live)
+        peers.serve(KEEP_ALIVE, self._answer_keep_alive)
 
     def unary(self) -> dict[str, UnaryHandler]:
         """The service's unary methods by path."""
@@ -87,31 +105,31 @@ class LeaseService:
         while request.ID == 0 or (not payload and request.ID in self._lessor.leases):
             request.ID, payload = self._new_id(), b""
         payload = payload or request.SerializeToString()
-        self._node.admission.check_size(payload, caller)
-        self._node.propose(Command.LEASE_GRANT, payload, request, call, caller=caller)
+        self._proposals.admission.check_size(payload, caller)
+        self._proposals.propose(Command.LEASE_GRANT, payload, request, call, caller=caller)
 
     def revoke(self, call: Call, payload: bytes) -> None:
         """Propose the revocation of a lease."""
         request = decode(rpc.LeaseRevokeRequest, payload)
         caller = self._access.require_user(call, "lease_revoke")
-        self._node.admission.check_size(payload, caller)
-        self._node.propose(Command.LEASE_REVOKE, payload, request, call, caller=caller)
+        self._proposals.admission.check_size(payload, caller)
+        self._proposals.propose(Command.LEASE_REVOKE, payload, request, call, caller=caller)
 
     def time_to_live(self, call: Call, payload: bytes) -> bytes | None:
         """Return the remaining seconds of a lease, from the leader, and its keys if requested."""
         request = decode(rpc.LeaseTimeToLiveRequest, payload)
         self._access.require_user(call, "lease_time_to_live")
-        if self._node.is_leader and request.ID in self._lessor.leases and not request.keys:
-            return self._header() + self._time_to_live(request.ID)
+        if self._local.is_leader and request.ID in self._lessor.leases and not request.keys:
+            return self._applier.present_header() + self._time_to_live(request.ID)
         self._tasks.run(call, self._ask_time_to_live(call, payload))
         return None
 
     async def _ask_time_to_live(self, call: Call, payload: bytes) -> None:
-        if self._node.is_leader:
+        if self._local.is_leader:
             answer = await self._answer_time_to_live(payload)
         else:
-            answer = await self._node.leader_calls.ask(TIME_TO_LIVE, payload, repeatable=True)
-        if self._node.auth.enabled:
+            answer = await self._peers.ask_leader(TIME_TO_LIVE, payload, repeatable=True)
+        if self._applier.auth.enabled:
             # The keys of the answer are checked: this member's lease may have others.
             keys = rpc.LeaseTimeToLiveResponse.FromString(answer).keys
             caller = self._access.require_user(call, "lease_time_to_live")
@@ -121,7 +139,7 @@ class LeaseService:
                 lambda: check_still_wanted(self._access, call, caller),
             )
         reply = ResponseBuilder(call)
-        reply.add([self._header(), answer])
+        reply.add([self._applier.present_header(), answer])
         reply.reply()
 
     async def _answer_time_to_live(self, payload: bytes) -> bytes:
@@ -138,7 +156,7 @@ class LeaseService:
             return self._time_to_live(request.ID)
 
         later = FutureResponder()
-        fields = self._node.between_writes(later, read)
+        fields = self._reads.between_writes(later, read)
         steps = _with_keys(await later.future if fields is None else fields, keys)
         return await self._read_scheduler.run(steps, lambda _: None, lambda: None)
 
@@ -148,8 +166,8 @@ class LeaseService:
         A leader with a slow disk may apply a grant later than the follower that answered it, and a
         new leader may still have to apply a revoke of the previous one.
         """
-        if lease_id not in self._lessor.leases or not self._node.keeps_leases:
-            await self._node.read_barrier()
+        if lease_id not in self._lessor.leases or not self._local.keeps_leases:
+            await self._reads.read_barrier()
 
     async def _answer_keep_alive(self, payload: bytes) -> bytes:
         """Renew for another member: a LeaseKeepAliveRequest in, the new TTL in decimal out."""
@@ -158,11 +176,32 @@ class LeaseService:
         await self.look_again(lease_id)
         self._check_leads()  # only the leader's clocks count
         responder = FutureResponder()
-        renew(self._node, lease_id, responder)
+        self.renew(lease_id, responder)
         return await responder.future
 
+    def renew(self, lease_id: int, responder: Responder) -> None:
+        """Renew a lease on the leader; the responder gets the new TTL in decimal, 0 if it is gone.
+
+        If a remaining time was recorded, or is being recorded, the log first has to drop it: after
+        a crash the shorter time must not come back. Renewing a frozen lease ends a migration, so it
+        goes through the log too.
+        """
+        ttl = self._lessor.renew(lease_id, self._now())
+        lease = self._lessor.leases.get(lease_id)
+        if not ttl or lease is None or not (lease.recorded or self._lessor.frozen):
+            responder.reply(b"%d" % ttl)
+            return
+        checkpoint = rpc.LeaseCheckpoint(ID=lease_id, remaining_TTL=0)
+        command = rpc.LeaseCheckpointRequest(checkpoints=[checkpoint])
+        recorded = _Recorded(self._lessor, lease_id, ttl, responder)
+        payload = command.SerializeToString()
+        # As leader only: after a change of leader our remaining time is stale.
+        self._proposals.propose(
+            Command.LEASE_CHECKPOINT, payload, command, recorded, as_leader=True
+        )
+
     def _check_leads(self) -> None:
-        if not self._node.is_leader:
+        if not self._local.is_leader:
             raise Failure.NO_LEADER.error()
 
     def _time_to_live(self, lease_id: int) -> bytes:
@@ -177,8 +216,8 @@ class LeaseService:
         """List all leases, the soonest to expire first."""
         caller = self._access.require_user(call, "lease_leases")
         steps = self._list(call, list(self._lessor.leases), self._lessor.by_expiry(STEP))
-        if len(self._lessor.leases) <= STEP and not self._node.auth.enabled:
-            return self._header() + b"".join(chain.from_iterable(steps))
+        if len(self._lessor.leases) <= STEP and not self._applier.auth.enabled:
+            return self._applier.present_header() + b"".join(chain.from_iterable(steps))
         self._tasks.run(call, self._answer_in_slices(call, caller, steps))
         return None
 
@@ -214,7 +253,7 @@ class LeaseService:
         self, call: Call, caller: Caller, steps: Generator[list[bytes], None, None]
     ) -> None:
         answer = ResponseBuilder(call)
-        answer.add([self._header()])
+        answer.add([self._applier.present_header()])
         await self._read_scheduler.run(
             steps, answer.add, lambda: check_still_wanted(self._access, call, caller)
         )
@@ -222,10 +261,7 @@ class LeaseService:
 
     def keep_alive(self, stream: Stream) -> StreamReceiver:
         """Renew leases on a stream; each request gets one answer."""
-        return _KeepAlive(self._node, self, self._access, stream)
-
-    def _header(self) -> bytes:
-        return self._node.header(self._node.store.revision)
+        return _KeepAlive(self._local, self._applier, self._peers, self, self._access, stream)
 
 
 def _with_keys(fields: bytes, keys: list[bytes]) -> Work[bytes]:
@@ -242,31 +278,11 @@ def _status(lease_id: int) -> bytes:
     return delimited(LEASES_LEASE, LEASE_STATUS_ID + varint(lease_id))
 
 
-def renew(node: Node, lease_id: int, responder: Responder) -> None:
-    """Renew a lease on the leader; the responder gets the new TTL in decimal, 0 if it is gone.
-
-    If a remaining time was recorded, or is being recorded, the log first has to drop it: after a
-    crash the shorter time must not come back. Renewing a frozen lease ends a migration, so it goes
-    through the log too.
-    """
-    ttl = node.lessor.renew(lease_id, asyncio.get_running_loop().time())
-    lease = node.lessor.leases.get(lease_id)
-    if not ttl or lease is None or not (lease.recorded or node.lessor.frozen):
-        responder.reply(b"%d" % ttl)
-        return
-    checkpoint = rpc.LeaseCheckpoint(ID=lease_id, remaining_TTL=0)
-    command = rpc.LeaseCheckpointRequest(checkpoints=[checkpoint])
-    recorded = _Recorded(node, lease_id, ttl, responder)
-    payload = command.SerializeToString()
-    # As leader only: after a change of leader our remaining time is stale.
-    node.propose(Command.LEASE_CHECKPOINT, payload, command, recorded, as_leader=True)
-
-
 class _Recorded:
     """Answers a renewal once the log has dropped the lease's remaining time."""
 
-    def __init__(self, node: Node, lease_id: int, ttl: int, responder: Responder) -> None:
-        self._lessor = node.lessor
+    def __init__(self, lessor: Lessor, lease_id: int, ttl: int, responder: Responder) -> None:
+        self._lessor = lessor
         self._lease_id = lease_id
         self._ttl = ttl
         self._responder = responder
@@ -287,8 +303,18 @@ class _Recorded:
 class _KeepAlive:
     """One keep-alive stream. Answers leave in the order of the requests."""
 
-    def __init__(self, node: Node, service: LeaseService, access: Access, stream: Stream) -> None:
-        self._node = node
+    def __init__(
+        self,
+        local: LocalMember,
+        applier: Applier,
+        peers: Peers,
+        service: LeaseService,
+        access: Access,
+        stream: Stream,
+    ) -> None:
+        self._local = local
+        self._applier = applier
+        self._peers = peers
         self._service = service
         self._access = access
         self._stream = stream
@@ -307,18 +333,18 @@ class _KeepAlive:
             self._lease_id = lease_id = decode(rpc.LeaseKeepAliveRequest, message).ID
             self._identity = LEASE_ID_FIELD + varint(lease_id) if lease_id else b""
             self._request = message
-        node, lease_id = self._node, self._lease_id
-        start = node.header(node.store.revision) + self._identity
-        if node.auth.enabled:
+        lessor, lease_id = self._applier.lessor, self._lease_id
+        start = self._applier.present_header() + self._identity
+        if self._applier.auth.enabled:
             self._permit(lease_id)
-        lease = node.lessor.leases.get(lease_id) if node.keeps_leases else None
-        if lease is not None and not (lease.recorded or self._renewals or node.lessor.frozen):
-            self._stream.send(start + _lasting(node.lessor.renew(lease_id, self._now())))
+        lease = lessor.leases.get(lease_id) if self._local.keeps_leases else None
+        if lease is not None and not (lease.recorded or self._renewals or lessor.frozen):
+            self._stream.send(start + _lasting(lessor.renew(lease_id, self._now())))
             return
         renewal = _Renewal(self, start)
         self._renewals.append(renewal)
         if lease is not None:
-            renew(node, lease_id, renewal)
+            self._service.renew(lease_id, renewal)
             return
         work = self._ask_leader(lease_id, message, renewal)
         task = asyncio.get_running_loop().create_task(work)
@@ -328,15 +354,15 @@ class _KeepAlive:
     def _permit(self, lease_id: int) -> None:
         """Check that the caller may write the lease's keys, which a renewal keeps alive."""
         self._access.require_user(self._stream, "lease_keep_alive")
-        check = self._node.applier.permissions.check_lease_writes
+        check = self._applier.permissions.check_lease_writes
         self._access.permit(self._stream, "lease_keep_alive", check, lease_id)
 
     async def _ask_leader(self, lease_id: int, message: bytes, renewal: "_Renewal") -> None:
         try:
-            if self._node.is_leader:
+            if self._local.is_leader:
                 await self._service.look_again(lease_id)
                 self._permit(lease_id)
-            renewal.reply(await self._node.leader_calls.ask(KEEP_ALIVE, message, repeatable=True))
+            renewal.reply(await self._peers.ask_leader(KEEP_ALIVE, message, repeatable=True))
         except RpcError as error:
             renewal.fail(error.code, error.message)
         except Exception:  # noqa: BLE001 - the client must not wait for an answer for ever

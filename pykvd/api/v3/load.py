@@ -12,13 +12,15 @@ from pykvd.api.v3.decode import decode
 from pykvd.api.v3.overview import PATIENCE_S
 from pykvd.api.v3.tasks import CallTasks
 from pykvd.api.v3.watch import WatchService
-from pykvd.cluster.node.backlog import SECOND_COST
-from pykvd.cluster.node.node import Node
-from pykvd.cluster.node.usage import Grouping, Sample, by_client, by_prefix, by_user
+from pykvd.cluster.node.observation.request_timings import RequestTimings
+from pykvd.cluster.node.observation.usage import Grouping, Sample, by_client, by_prefix, by_user
+from pykvd.cluster.node.peers import Peers
 from pykvd.common import methods
 from pykvd.common.errors import Code, Failure, RpcError
+from pykvd.common.fairqueue import SECOND_COST
 from pykvd.net.transport import Call, UnaryHandler
 from pykvd.pb import pykvd_pb2 as pb
+from pykvd.store.apply.applier import Applier
 
 R = TypeVar("R", bound=Message)
 
@@ -38,13 +40,24 @@ COUNTED_TOGETHER: Final = 1000
 class LoadService:
     """Top and Slow; the member that is called asks the others."""
 
-    def __init__(self, node: Node, access: Access, watches: WatchService) -> None:
-        self._node = node
+    def __init__(
+        self,
+        member_id: int,
+        applier: Applier,
+        peers: Peers,
+        timings: RequestTimings,
+        access: Access,
+        watches: WatchService,
+    ) -> None:
+        self._member_id = member_id
+        self._applier = applier
+        self._peers = peers
+        self._timings = timings
         self._access = access
         self._watches = watches
         self._tasks = CallTasks()
-        node.answers[TOP] = self._sample
-        node.answers[SLOW] = self._last_slow
+        peers.serve(TOP, self._sample)
+        peers.serve(SLOW, self._last_slow)
 
     def unary(self) -> dict[str, UnaryHandler]:
         """The service's methods by path."""
@@ -75,7 +88,7 @@ class LoadService:
         self._tasks.run_while_wanted(call, work())
 
     async def _sample(self, payload: bytes) -> bytes:
-        request, usage = decode(pb.TopRequest, payload), self._node.timings.usage
+        request, usage = decode(pb.TopRequest, payload), self._timings.usage
         if len(usage.samples) >= MAX_SAMPLES:
             raise Failure.TOO_MANY_REQUESTS.error()
         try:
@@ -122,7 +135,7 @@ class LoadService:
         self._tasks.run_while_wanted(call, work())
 
     async def _last_slow(self, _payload: bytes) -> bytes:
-        last = self._node.timings.slow_log.last
+        last = self._timings.slow_log.last
         found = (pb.SlowRequest(time_ns=time_ns, **slow._asdict()) for time_ns, slow in last)
         return pb.SlowRequestsResponse(requests=found).SerializeToString()
 
@@ -135,25 +148,23 @@ class LoadService:
         silent: MutableSequence[str],
     ) -> list[tuple[str, R]]:
         """Return the members' names and answers, which take `seconds`; failures go to `silent`."""
-        node = self._node
 
         async def ask(member_id: int) -> bytes | None:
-            if member_id == node.member_id:
-                return await node.answers[kind](payload)
-            assert node.network
             try:
-                return await node.network.call(member_id, kind, payload, seconds + PATIENCE_S)
+                return await self._peers.call(member_id, kind, payload, seconds + PATIENCE_S)
             except RpcError:  # perhaps an older member, which does not know this call
+                if member_id == self._member_id:
+                    raise
                 return None
 
-        members = [member.id for member in node.membership.in_order()]
+        members = [member.id for member in self._applier.membership.in_order()]
         answers = await asyncio.gather(*map(ask, members))
-        named = list(zip(map(node.name_of, members), answers, strict=True))
+        named = list(zip(map(self._peers.name_of, members), answers, strict=True))
         silent.extend(name for name, answer in named if answer is None)
         return [(name, reply.FromString(answer)) for name, answer in named if answer is not None]
 
     def _reply(self, call: Call, response: Message) -> None:
-        call.reply(self._node.header(self._node.store.revision) + response.SerializeToString())
+        call.reply(self._applier.present_header() + response.SerializeToString())
 
 
 def _weight(row: pb.Usage) -> tuple[float, int, int]:

@@ -10,11 +10,14 @@ from time import perf_counter
 
 from pykvd.api.v3.access import Access
 from pykvd.api.v3.read_scheduler import ReadScheduler, ResponseBuilder, check_still_wanted
-from pykvd.cluster.node.node import Node
+from pykvd.cluster.node.local_member import LocalMember
+from pykvd.cluster.node.local_reads import LocalReads
+from pykvd.cluster.node.observation.request_timings import RequestTimings
 from pykvd.common.errors import Code, RpcError
 from pykvd.common.protowire import RANGE_STREAM_RESPONSE, delimited
 from pykvd.net.transport import AsyncStream, Call
 from pykvd.pb import rpc_pb2 as rpc
+from pykvd.store.apply.applier import Applier
 from pykvd.store.mvcc.operations import TxnOp
 from pykvd.store.mvcc.ranges import Totals, has_filters
 from pykvd.store.mvcc.reads import (
@@ -32,12 +35,22 @@ STREAM_HOLD_S = 5.0
 class LongReads:
     """Answers long reads in time slices, alternating between them."""
 
-    def __init__(self, node: Node, access: Access) -> None:
-        self._node = node
+    def __init__(
+        self,
+        local: LocalMember,
+        applier: Applier,
+        reads: LocalReads,
+        timings: RequestTimings,
+        access: Access,
+    ) -> None:
+        self._local = local
+        self._applier = applier
+        self._reads = reads
+        self._timings = timings
         self._access = access
-        self._permissions = node.applier.permissions
-        self._store = node.store
-        self._turns = ReadScheduler(node.machine.stopwatch)
+        self._permissions = applier.permissions
+        self._store = applier.store
+        self._turns = ReadScheduler(local.machine.stopwatch)
 
     async def range(self, call: Call, request: rpc.RangeRequest) -> None:
         """Answer a Range from local state, which must be recent enough."""
@@ -45,16 +58,16 @@ class LongReads:
         started = perf_counter()
         revision = self._pin(request)
         answer = ResponseBuilder(call)
-        answer.add([self._node.header(self._store.revision)])
+        answer.add([self._applier.present_header()])
         with self._store.holding(revision):
             totals = await self._turns.run(
-                self._node.timings.counted(call, request, self._store.steps(request, revision)),
+                self._timings.counted(call, request, self._store.steps(request, revision)),
                 answer.add,
                 lambda: check_still_wanted(self._access, call, caller),
             )
         answer.add([encode_totals(*totals)])
         seconds = perf_counter() - started
-        self._node.timings.ranged(call, request, seconds, answer.reply())
+        self._timings.ranged(call, request, seconds, answer.reply())
 
     def _pin(self, request: rpc.RangeRequest) -> int:
         """The revision that a Range is answered at."""
@@ -69,25 +82,25 @@ class LongReads:
         caller = self._access.permit(call, "txn", self._permissions.check_txn, request)
         started = perf_counter()
         answer = ResponseBuilder(call)
-        answer.add([self._node.header(self._store.revision)])
+        answer.add([self._applier.present_header()])
         with self._store.holding(oldest_revision(self._store, request)):
             await self._turns.run(
-                self._node.timings.counted(call, request, read_in_steps(self._store, request)),
+                self._timings.counted(call, request, read_in_steps(self._store, request)),
                 answer.add,
                 lambda: check_still_wanted(self._access, call, caller),
             )
         seconds = perf_counter() - started
-        self._node.timings.transaction_read(call, request, seconds, answer.reply())
+        self._timings.transaction_read(call, request, seconds, answer.reply())
 
     async def stream(self, stream: AsyncStream, request: rpc.RangeRequest) -> None:
         """Answer a Range in several messages, which together equal the unary answer."""
         _check_streamable(request)
         if not request.serializable:
-            await self._node.read_barrier()
+            await self._reads.read_barrier()
         caller = self._access.permit(stream, "range", self._permissions.check_range, request)
         revision = self._pin(request)
-        header = self._node.header(self._store.revision)
-        messages = _Messages(stream, self._node.config.max_request_bytes)
+        header = self._applier.present_header()
+        messages = _Messages(stream, self._local.config.max_request_bytes)
         with self._store.holding(revision) as release:
             timer = asyncio.get_running_loop().call_later(STREAM_HOLD_S, release)
             try:

@@ -15,16 +15,25 @@ from pykvd.api.v3.decode import decode
 from pykvd.api.v3.hashing import hash_kv
 from pykvd.api.v3.migration import FILLING_NOTICE
 from pykvd.api.v3.tasks import CallTasks
-from pykvd.cluster.node.node import Node
+from pykvd.cluster.node.hand_over import HandOver
+from pykvd.cluster.node.local_member import LocalMember
+from pykvd.cluster.node.proposals import Proposals
 from pykvd.cluster.node.space_quota import SpaceQuota
 from pykvd.common import methods
 from pykvd.common.errors import Code, Failure, RpcError
 from pykvd.common.logs import get_logger
+from pykvd.common.protowire import varint
 from pykvd.common.version import API_VERSION, STORAGE_VERSION
 from pykvd.net.transport import AsyncStream, Call, StreamHandler, UnaryHandler, async_stream
 from pykvd.pb import rpc_pb2 as rpc
+from pykvd.raft import RawNode
+from pykvd.store.apply.applier import Applier
 from pykvd.store.apply.commands import Command
+from pykvd.store.datadir.committer import Committer
+from pykvd.store.datadir.compaction_hashes import CompactionHashes
 from pykvd.store.datadir.disk_errors import explained
+from pykvd.store.datadir.sweeper import Sweeper
+from pykvd.store.mvcc.errors import CORRUPT_TEXT
 
 #: etcd's size of a snapshot message, in bytes.
 SNAPSHOT_CHUNK = 32 * 1024
@@ -32,6 +41,7 @@ SNAPSHOT_CHUNK = 32 * 1024
 SNAPSHOT_READ = 1 << 20
 #: Timeout in seconds for a snapshot client that reads nothing: meanwhile the store keeps its pages.
 SNAPSHOT_PATIENCE_S = 60.0
+_SNAPSHOT_VERSION = rpc.SnapshotResponse(version=STORAGE_VERSION).SerializeToString()
 #: Seconds that a defragmentation waits for a running compaction; tools allow five seconds for both
 #: together.
 SWEEP_PATIENCE_S = 3.0
@@ -46,17 +56,31 @@ class MaintenanceService:
 
     def __init__(
         self,
-        node: Node,
+        local: LocalMember,
+        applier: Applier,
+        proposals: Proposals,
         quota: SpaceQuota,
         access: Access,
         *,
+        raft: RawNode,
+        committer: Committer,
+        sweeper: Sweeper,
+        compaction_hashes: CompactionHashes,
+        hand_over: HandOver,
         scratch: Path,
         snapshot_format: str = "pykvd",
     ) -> None:
-        self._node = node
+        self._local = local
+        self._applier = applier
+        self._proposals = proposals
         self._access = access
-        self._backend = node.store.backend
+        self._backend = applier.store.backend
         self._quota = quota
+        self._raft = raft
+        self._committer = committer
+        self._sweeper = sweeper
+        self._compaction_hashes = compaction_hashes
+        self._hand_over = hand_over
         self._scratch = scratch
         self._snapshot_format = snapshot_format
         self._converting = asyncio.Lock()
@@ -85,8 +109,8 @@ class MaintenanceService:
             caller = self._access.require_user(call, "alarm")
         else:
             caller = self._access.require_admin(call, "alarm")
-        self._node.admission.check_size(payload, caller)
-        self._node.propose(Command.ALARM, payload, request, call, caller=caller)
+        self._proposals.admission.check_size(payload, caller)
+        self._proposals.propose(Command.ALARM, payload, request, call, caller=caller)
 
     def status(self, call: Call, _payload: bytes) -> bytes:
         """Return this member's status."""
@@ -95,33 +119,34 @@ class MaintenanceService:
 
     def describe(self) -> bytes:
         """Make the StatusResponse of this member."""
-        node = self._node
-        raft = node.raft.status()
+        raft = self._raft.status()
         response = rpc.StatusResponse(
             version=API_VERSION,
             dbSize=self._backend.size,
-            leader=node.leader,
+            leader=self._local.leader,
             raftIndex=raft.commit,
             raftTerm=raft.term,
-            raftAppliedIndex=node.committer.index,
+            raftAppliedIndex=self._committer.index,
             errors=self._errors(),
             dbSizeInUse=self._backend.size_in_use,
-            isLearner=node.is_learner,
+            isLearner=self._local.is_learner,
             storageVersion=STORAGE_VERSION,
             dbSizeQuota=max(0, self._quota.limit),
             downgradeInfo=self._downgrade_info(),
         )
-        return self._header() + response.SerializeToString()
+        return self._applier.present_header() + response.SerializeToString()
 
     def _downgrade_info(self) -> rpc.DowngradeInfo:
-        target = self._node.applier.downgrade_target
+        target = self._applier.downgrade_target
         return rpc.DowngradeInfo(enabled=bool(target), targetVersion=target)
 
     def _errors(self) -> list[str]:
-        errors = [] if self._node.leader else [Failure.NO_LEADER.text]
-        for member, kind in sorted(self._node.applier.alarms):
+        errors = [] if self._local.leader else [Failure.NO_LEADER.text]
+        for member, kind in sorted(self._applier.alarms):
             errors.append(f"memberID:{member} alarm:{_ALARM_NAMES.get(kind, kind)} ")
-        if self._node.applier.filling.active:
+        if self._backend.altered:
+            errors.append(CORRUPT_TEXT)
+        if self._applier.filling.active:
             errors.append(FILLING_NOTICE)
         return errors
 
@@ -134,8 +159,8 @@ class MaintenanceService:
             # Let a running compaction finish first: its dead records would be copied too.
             with suppress(TimeoutError):
                 async with asyncio.timeout(SWEEP_PATIENCE_S):
-                    await self._node.sweeper.swept()
-            await self._node.committer.flush()
+                    await self._sweeper.swept()
+            await self._committer.flush()
             with self._telling("defragment"):
                 await self._backend.defragment()
             _log.info("finished defragmenting", before=size, after=self._backend.size)
@@ -148,10 +173,10 @@ class MaintenanceService:
         self._access.require_admin(call, "hash")
 
         async def work() -> None:
-            await self._node.committer.flush()
+            await self._committer.flush()
             number = await self._backend.hash()
             response = rpc.HashResponse(hash=number)
-            call.reply(self._header() + response.SerializeToString())
+            call.reply(self._applier.present_header() + response.SerializeToString())
 
         self._tasks.run(call, work())
 
@@ -161,8 +186,10 @@ class MaintenanceService:
         self._access.require_admin(call, "hash_kv")
 
         async def work() -> None:
-            newest, response = await hash_kv(self._node, request.revision)
-            call.reply(self._node.header(newest) + response.SerializeToString())
+            newest, response = await hash_kv(
+                self._applier.store, self._committer, self._compaction_hashes, request.revision
+            )
+            call.reply(self._applier.header.at(newest) + response.SerializeToString())
 
         self._tasks.run(call, work())
 
@@ -170,13 +197,13 @@ class MaintenanceService:
         """Stream the committed state as a data file, then its SHA-256."""
         await stream.recv()
         self._access.require_admin(stream, "snapshot")
-        await self._node.committer.flush()
+        await self._committer.flush()
         with self._telling("snapshot"):
             if self._snapshot_format == "etcd":
                 from pykvd.api.v3.etcd_snapshot import etcd_database  # noqa: PLC0415  # seldom used
                 from pykvd.store.etcdfiles.conversion import QUOTAS_LEFT_OUT  # noqa: PLC0415
 
-                if self._node.applier.quotas.by_prefix:
+                if self._applier.quotas.by_prefix:
                     _log.warn(QUOTAS_LEFT_OUT)
                 async with etcd_database(self._backend, self._scratch, self._converting) as made:
                     await _send_file(stream, *made)
@@ -200,7 +227,7 @@ class MaintenanceService:
         self._access.require_admin(call, "move_leader")
 
         async def work() -> None:
-            await self._node.move_leader(request.targetID)
+            await self._hand_over.move_leader(request.targetID)
             call.reply(b"")
 
         self._tasks.run(call, work())
@@ -215,11 +242,11 @@ class MaintenanceService:
         version = self._downgrade_version(request)
         body = rpc.DowngradeResponse(version=version).SerializeToString()
         if request.action == rpc.DowngradeRequest.VALIDATE:
-            return self._header() + body
+            return self._applier.present_header() + body
 
         async def work() -> None:
             command = rpc.DowngradeRequest(action=request.action, version=f"{version}.0")
-            header = await self._node.execute(Command.DOWNGRADE, command, caller, call)
+            header = await self._proposals.execute(Command.DOWNGRADE, command, caller, call)
             call.reply(header + body)
 
         self._tasks.run(call, work())
@@ -237,39 +264,52 @@ class MaintenanceService:
             raise Failure.BAD_DOWNGRADE_VERSION_FORMAT.error()
         if (int(found[1]), int(found[2])) != (major, minor - 1):
             raise Failure.INVALID_DOWNGRADE_VERSION.error()
-        if self._node.applier.downgrade_target:
+        if self._applier.downgrade_target:
             raise Failure.DOWNGRADE_IN_PROGRESS.error()
         return f"{major}.{minor - 1}"
 
-    def _header(self) -> bytes:
-        return self._node.header(self._node.store.revision)
-
 
 async def _send_file(stream: AsyncStream, file: BinaryIO, size: int) -> None:
-    """Send the file. Raises OSError if it ends early or the client reads nothing for too long."""
+    """Send the file. Raises OSError if that fails, or the client reads nothing for too long."""
     loop = asyncio.get_running_loop()
     digest = sha256()
     remaining = size
-    while remaining:
-        block = await loop.run_in_executor(None, file.read, min(SNAPSHOT_READ, remaining))
-        if not block:
-            raise OSError("the store ends early")
+
+    def read(left: int) -> bytes:
+        block = file.read(min(SNAPSHOT_READ, left))
         digest.update(block)
-        for start in range(0, len(block), SNAPSHOT_CHUNK):
-            blob = block[start : start + SNAPSHOT_CHUNK]
-            remaining -= len(blob)
-            await _send_patiently(stream, _snapshot_message(remaining, blob))
-    await stream.send(_snapshot_message(0, digest.digest()))
+        return block
 
-
-async def _send_patiently(stream: AsyncStream, message: bytes) -> None:
+    # The next block is read while this one is sent.
+    reading = loop.run_in_executor(None, read, size)
     try:
-        async with asyncio.timeout(SNAPSHOT_PATIENCE_S):
-            await stream.send(message)
+        while remaining:
+            block = await reading
+            if remaining > len(block):
+                reading = loop.run_in_executor(None, read, remaining - len(block))
+            await _send_patiently(stream, memoryview(block), remaining)
+            remaining -= len(block)
+    finally:
+        reading.cancel()
+    await stream.send(_snapshot_message(0, memoryview(digest.digest())))
+
+
+async def _send_patiently(stream: AsyncStream, block: memoryview, remaining: int) -> None:
+    now, deadline = asyncio.get_running_loop().time, 0.0
+    try:
+        async with asyncio.timeout(None) as patience:
+            for start in range(0, len(block), SNAPSHOT_CHUNK):
+                # A timer for each message would cost as much as sending it.
+                if now() + SNAPSHOT_PATIENCE_S > deadline:
+                    patience.reschedule(deadline := now() + 1.01 * SNAPSHOT_PATIENCE_S)
+                blob = block[start : start + SNAPSHOT_CHUNK]
+                remaining -= len(blob)
+                await stream.send(_snapshot_message(remaining, blob))
     except TimeoutError:
         raise OSError(f"the client has read nothing for {SNAPSHOT_PATIENCE_S:g} s") from None
 
 
-def _snapshot_message(remaining: int, blob: bytes) -> bytes:
-    response = rpc.SnapshotResponse(remaining_bytes=remaining, blob=blob, version=STORAGE_VERSION)
-    return response.SerializeToString()
+def _snapshot_message(remaining: int, blob: memoryview) -> bytes:
+    """A SnapshotResponse, for which protobuf would copy the blob three times."""
+    head = b"\x10" + varint(remaining) if remaining else b""
+    return b"".join((head, b"\x1a", varint(len(blob)), blob, _SNAPSHOT_VERSION))

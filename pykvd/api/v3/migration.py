@@ -3,13 +3,15 @@
 from pykvd.api.v3.access import Access
 from pykvd.api.v3.decode import decode
 from pykvd.api.v3.tasks import CallTasks
-from pykvd.cluster.node.node import Node
+from pykvd.cluster.node.feature_level import FeatureLevel
+from pykvd.cluster.node.proposals import Proposals
 from pykvd.cluster.node.space_quota import SpaceQuota
 from pykvd.common import methods
 from pykvd.common.levels import Level
 from pykvd.common.logs import get_logger
 from pykvd.net.transport import Call, UnaryHandler
 from pykvd.pb.migration_pb2 import FillRequest, FillResponse
+from pykvd.store.apply.applier import Applier
 from pykvd.store.apply.commands import Command
 
 #: What the log and the status say while the cluster is being filled.
@@ -26,12 +28,21 @@ _log = get_logger("migration")
 class MigrationService:
     """The Fill method, which writes migrated data."""
 
-    def __init__(self, node: Node, quota: SpaceQuota, access: Access) -> None:
-        self._node = node
+    def __init__(
+        self,
+        applier: Applier,
+        proposals: Proposals,
+        feature_level: FeatureLevel,
+        quota: SpaceQuota,
+        access: Access,
+    ) -> None:
+        self._applier = applier
+        self._proposals = proposals
+        self._feature_level = feature_level
         self._quota = quota
         self._access = access
         self._tasks = CallTasks()
-        self._filling = node.applier.filling
+        self._filling = applier.filling
         self._filling.changed = self._log_state
         if self._filling.active:
             self._log_state()
@@ -42,23 +53,22 @@ class MigrationService:
 
     def fill(self, call: Call, payload: bytes) -> None:
         """Propose a FILL."""
-        node = self._node
         request = decode(FillRequest, payload)
         caller = self._access.require_admin(call, "fill")
-        node.require_level(Level.V0_3)
+        self._feature_level.require(Level.V0_3)
         self._quota.check(len(request.data))
-        node.admission.check_size(payload, caller)
-        most = node.config.max_request_bytes
+        self._proposals.admission.check_size(payload, caller)
+        most = self._proposals.admission.largest
         response = FillResponse(max_data_bytes=max(most // 2, most - _ENVELOPE_BYTES))
 
         async def work() -> None:
-            header = await node.execute(Command.FILL, request, caller, call)
+            header = await self._proposals.execute(Command.FILL, request, caller, call)
             call.reply(header + response.SerializeToString())
 
         self._tasks.run(call, work())
 
     def _log_state(self) -> None:
-        revision = self._node.store.revision
+        revision = self._applier.store.revision
         if self._filling.active:
             _log.warn(FILLING_NOTICE, revision=revision)
         else:

@@ -7,10 +7,10 @@ from typing import Final
 from google.protobuf.message import DecodeError, Message
 
 from pykvd.api.v3.access import Access
-from pykvd.cluster.node.describe import describe, first_key
-from pykvd.cluster.node.loop_steps import LONG_S
-from pykvd.cluster.node.node import Node
-from pykvd.cluster.node.slow import SlowRequest
+from pykvd.cluster.node.observation.describe import describe, first_key
+from pykvd.cluster.node.observation.loop_steps import LONG_S
+from pykvd.cluster.node.observation.request_timings import RequestTimings
+from pykvd.cluster.node.observation.slow import SlowRequest
 from pykvd.common import methods
 from pykvd.common.logs import get_logger
 from pykvd.common.status import Code
@@ -43,11 +43,11 @@ _log = get_logger("api")
 class Observer:
     """Receives the calls of every transport from the `Guard`."""
 
-    def __init__(self, node: Node, access: Access) -> None:
+    def __init__(self, timings: RequestTimings, access: Access) -> None:
         self._user = access.user
-        self._timings = node.timings
-        self._slow = node.timings.slow_log
-        self._usage = node.timings.usage
+        self._timings = timings
+        self._slow = timings.slow_log
+        self._usage = timings.usage
         self._limit = self._slow.limit
 
     def sampled(self, path: str, handler: UnaryHandler, call: Call, payload: bytes) -> bytes | None:

@@ -8,8 +8,11 @@ from pykvd.api.v3.access import Access
 from pykvd.api.v3.cluster import message_of
 from pykvd.api.v3.decode import decode
 from pykvd.api.v3.tasks import CallTasks
-from pykvd.cluster.node.node import Node
-from pykvd.cluster.node.statistics_history import STEP_S, Load
+from pykvd.cluster.node.event_log import EventLog
+from pykvd.cluster.node.hand_over import HandOver
+from pykvd.cluster.node.local_member import LocalMember
+from pykvd.cluster.node.observation.statistics_history import STEP_S, Load, StatisticsHistory
+from pykvd.cluster.node.peers import Peers
 from pykvd.common import methods
 from pykvd.common.errors import Code, RpcError
 from pykvd.common.levels import HIGHEST, Level
@@ -17,6 +20,7 @@ from pykvd.common.version import VERSION, build
 from pykvd.net.transport import Call, UnaryHandler
 from pykvd.pb import pykvd_pb2 as pb
 from pykvd.pb import rpc_pb2 as rpc
+from pykvd.store.apply.applier import Applier
 from pykvd.store.membership import Member
 
 #: The peer call that asks a member for its status.
@@ -39,14 +43,30 @@ class OverviewService:
     `status` describes this member as Maintenance.Status does.
     """
 
-    def __init__(self, node: Node, access: Access, status: Callable[[], bytes]) -> None:
-        self._node = node
+    def __init__(
+        self,
+        local: LocalMember,
+        applier: Applier,
+        peers: Peers,
+        access: Access,
+        *,
+        event_log: EventLog,
+        statistics_history: StatisticsHistory,
+        hand_over: HandOver,
+        status: Callable[[], bytes],
+    ) -> None:
+        self._local = local
+        self._applier = applier
+        self._peers = peers
         self._access = access
+        self._event_log = event_log
+        self._statistics_history = statistics_history
+        self._hand_over = hand_over
         self._status = status
         self._tasks = CallTasks()
-        node.answers[STATUS] = self._answer
-        node.answers[EVENT_LOG] = self._tell
-        node.answers[LEAD] = self._hand_over
+        peers.serve(STATUS, self._answer)
+        peers.serve(EVENT_LOG, self._tell)
+        peers.serve(LEAD, self._lead)
 
     def unary(self) -> dict[str, UnaryHandler]:
         """The service's methods by path."""
@@ -62,9 +82,9 @@ class OverviewService:
             status=rpc.StatusResponse.FromString(self._status()),
             version=VERSION,
             build=build(),
-            level=self._node.level,
+            level=self._local.level,
             highest_level=HIGHEST,
-            holds_level=self._node.config.hold_level,
+            holds_level=self._local.config.hold_level,
         ).SerializeToString()
 
     def members(self, call: Call, _payload: bytes) -> None:
@@ -72,19 +92,18 @@ class OverviewService:
         self._access.require_user(call, "members")
 
         async def work() -> None:
-            found = await asyncio.gather(*map(self._ask, self._node.membership.in_order()))
+            found = await asyncio.gather(*map(self._ask, self._local.membership.in_order()))
             response = pb.MembersResponse(members=found)
-            call.reply(self._node.header(self._node.store.revision) + response.SerializeToString())
+            call.reply(self._applier.present_header() + response.SerializeToString())
 
         self._tasks.run_while_wanted(call, work())
 
     async def _ask(self, member: Member) -> pb.MemberStatus:
         found = pb.MemberStatus()
         try:
-            found.ParseFromString(await ask_member(self._node, member, STATUS))
+            found.ParseFromString(await self._peers.call(member.id, STATUS, b"", PATIENCE_S))
         except RpcError as error:
-            network = self._node.network
-            found.error = (network.failure(member.id) if network else "") or error.message
+            found.error = self._peers.failure(member.id) or error.message
             if error.code == Code.UNIMPLEMENTED:
                 found.version, found.error = "0.1.0", "pykvd 0.1.0 does not report its status"
         if found.version and not found.level:
@@ -93,7 +112,7 @@ class OverviewService:
         return found
 
     async def _tell(self, _payload: bytes) -> bytes:
-        lines = self._node.event_log.lines
+        lines = self._event_log.lines
         found = (pb.LogLine(time_ns=line.time_ns, text=line.text) for line in lines)
         return pb.LogResponse(lines=found).SerializeToString()
 
@@ -104,20 +123,22 @@ class OverviewService:
 
         async def work() -> None:
             response = pb.LogResponse()
-            members = self._node.membership.in_order()
+            members = self._local.membership.in_order()
             await asyncio.gather(*(self._listen(member, response) for member in members))
             response.lines.sort(key=lambda line: line.time_ns)
             if limit > 0:
                 del response.lines[:-limit]
-            call.reply(self._node.header(self._node.store.revision) + response.SerializeToString())
+            call.reply(self._applier.present_header() + response.SerializeToString())
 
         self._tasks.run_while_wanted(call, work())
 
     async def _listen(self, member: Member, response: pb.LogResponse) -> None:
         """Add a member's lines to the response."""
-        name = self._node.event_log.name_of(member.id)
+        name = self._peers.name_of(member.id)
         try:
-            said = pb.LogResponse.FromString(await ask_member(self._node, member, EVENT_LOG))
+            said = pb.LogResponse.FromString(
+                await self._peers.call(member.id, EVENT_LOG, b"", PATIENCE_S)
+            )
         except RpcError:  # perhaps an older member, which does not know this call
             response.silent.append(name)
             return
@@ -128,25 +149,22 @@ class OverviewService:
         """Transfer leadership, through the leader if that is another member."""
         decode(rpc.MoveLeaderRequest, payload)
         self._access.require_admin(call, "move_leader")
-        node = self._node
 
         async def work() -> None:
-            if node.is_leader or not node.leader or not node.network:
-                await self._hand_over(payload)
-            else:
-                await node.network.call(node.leader, LEAD, payload, LEAD_PATIENCE_S)
+            leader = self._local.leader or self._local.member_id
+            await self._peers.call(leader, LEAD, payload, LEAD_PATIENCE_S)
             call.reply(b"")
 
         self._tasks.run(call, work())
 
-    async def _hand_over(self, payload: bytes) -> bytes:
-        await self._node.move_leader(rpc.MoveLeaderRequest.FromString(payload).targetID)
+    async def _lead(self, payload: bytes) -> bytes:
+        await self._hand_over.move_leader(rpc.MoveLeaderRequest.FromString(payload).targetID)
         return b""
 
     def recent(self, call: Call, _payload: bytes) -> bytes:
         """Return this member's statistics of the last hour, and the changes of leader."""
         self._access.require_user(call, "recent")
-        recent = self._node.recent
+        recent = self._statistics_history
         response = pb.RecentResponse(step_seconds=int(STEP_S))
         for sample in recent.samples:
             response.samples.add(
@@ -159,18 +177,10 @@ class OverviewService:
             response.elections.add(
                 time_ns=election.time_ns,
                 leader=election.leader,
-                name=self._node.event_log.name_of(election.leader),
+                name=self._peers.name_of(election.leader),
                 term=election.term,
             )
-        return self._node.header(self._node.store.revision) + response.SerializeToString()
-
-
-async def ask_member(node: Node, member: Member, name: str) -> bytes:
-    """Call a member, which may be this one. Raises RpcError."""
-    if member.id == node.member_id:
-        return await node.answers[name](b"")
-    assert node.network
-    return await node.network.call(member.id, name, b"", PATIENCE_S)
+        return self._applier.present_header() + response.SerializeToString()
 
 
 def _message(load: Load) -> pb.Load:

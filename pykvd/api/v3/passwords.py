@@ -16,7 +16,7 @@ from hashlib import blake2b
 from hmac import compare_digest
 from typing import NamedTuple, TypeVar
 
-from pykvd.cluster.node.audit import GAVE_UP
+from pykvd.cluster.node.observation.audit import GAVE_UP
 from pykvd.common.errors import Code, Failure, RpcError
 from pykvd.common.logs import get_logger
 
@@ -26,8 +26,8 @@ MIN_COST, MAX_COST, DEFAULT_COST = 4, 31, 10
 #: Most bytes of a password that bcrypt uses; the text is that of Go's library for longer ones.
 MAX_PASSWORD_BYTES = 72
 TOO_LONG = Code.UNKNOWN, "bcrypt: password length exceeds 72 bytes"
-#: Most requests that wait for a thread or run in one.
-QUEUE_MAX = 256
+#: The memory of all requests that wait for a thread or run in one, and the least that one takes.
+QUEUE_BYTES, REQUEST_BYTES = 64 << 20, 4 << 10
 #: How many passwords are remembered, and for how many seconds.
 REMEMBERED, REMEMBERED_FOR = 1024, 60.0
 #: A valid hash that no password matches; checked for users that do not exist.
@@ -97,7 +97,7 @@ class Passwords:
         """
         if self._remembers(name, password, revision):
             return True
-        async with self._thread_slot():
+        async with self._thread_slot(max(len(name) + len(password), REQUEST_BYTES)):
             # Another call with the same password may have been checked in the meantime.
             if gone():
                 raise RpcError(Code.CANCELLED, GAVE_UP)
@@ -110,19 +110,19 @@ class Passwords:
 
     async def run(self, work: Callable[[], T]) -> T:
         """Run slow work in these threads. Raises RpcError if too many requests wait."""
-        async with self._thread_slot():
+        async with self._thread_slot(REQUEST_BYTES):
             return await self._work(work)
 
     @asynccontextmanager
-    async def _thread_slot(self) -> AsyncIterator[None]:
-        if self._admitted >= QUEUE_MAX:
+    async def _thread_slot(self, size: int) -> AsyncIterator[None]:
+        if self._admitted + size > QUEUE_BYTES:
             raise Failure.TOO_MANY_REQUESTS.error()
-        self._admitted += 1
+        self._admitted += size
         try:
             async with self._free:
                 yield
         finally:
-            self._admitted -= 1
+            self._admitted -= size
 
     async def _work(self, work: Callable[[], T]) -> T:
         if self._stopped:

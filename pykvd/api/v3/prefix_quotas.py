@@ -5,13 +5,16 @@ from collections.abc import Iterator
 from pykvd.api.v3.access import Access, Caller
 from pykvd.api.v3.decode import decode
 from pykvd.api.v3.tasks import CallTasks
-from pykvd.cluster.node.node import Node
+from pykvd.cluster.node.feature_level import FeatureLevel
+from pykvd.cluster.node.local_reads import LocalReads
+from pykvd.cluster.node.proposals import Proposals
 from pykvd.common.keyrange import prefix_end
 from pykvd.common.levels import Level
 from pykvd.common.logs import get_logger
 from pykvd.common.methods import QUOTA_DELETE, QUOTA_LIST, QUOTA_SET
 from pykvd.net.transport import Call, UnaryHandler
 from pykvd.pb import quota_pb2 as pb
+from pykvd.store.apply.applier import Applier
 from pykvd.store.apply.commands import Command
 from pykvd.store.apply.quotas import validate
 
@@ -21,8 +24,18 @@ _log = get_logger("quota")
 class QuotaService:
     """Set, Delete, List."""
 
-    def __init__(self, node: Node, access: Access) -> None:
-        self._node = node
+    def __init__(
+        self,
+        applier: Applier,
+        proposals: Proposals,
+        reads: LocalReads,
+        feature_level: FeatureLevel,
+        access: Access,
+    ) -> None:
+        self._applier = applier
+        self._proposals = proposals
+        self._reads = reads
+        self._feature_level = feature_level
         self._access = access
         self._tasks = CallTasks()
 
@@ -56,12 +69,11 @@ class QuotaService:
         request: pb.QuotaSetRequest | pb.QuotaDeleteRequest,
         **logged: object,
     ) -> None:
-        node = self._node
-        node.require_level(Level.V0_3)
-        node.admission.check_size(request.SerializeToString(), caller)
+        self._feature_level.require(Level.V0_3)
+        self._proposals.admission.check_size(request.SerializeToString(), caller)
 
         async def work() -> None:
-            response = await node.execute(command, request, caller, call)
+            response = await self._proposals.execute(command, request, caller, call)
             _log.info(
                 "quota changed",
                 action=command.name.lower(),
@@ -77,23 +89,20 @@ class QuotaService:
     def list(self, call: Call, payload: bytes) -> bytes | None:
         """List the quotas with their use, linearizably."""
         decode(pb.QuotaListRequest, payload)
-        node = self._node
 
         def read() -> bytes:
             caller = self._access.require_user(call, "quota_list")
             response = pb.QuotaListResponse(quotas=self._visible(caller))
-            return node.header(node.store.revision) + response.SerializeToString()
+            return self._applier.present_header() + response.SerializeToString()
 
-        if node.can_read:
-            return read()
-        node.read_later(call, read)
-        return None
+        return self._reads.read(call, read)
 
     def _visible(self, caller: Caller) -> Iterator[pb.Quota]:
         """List the quotas that cover a key the caller may access; usage only if it may read all."""
-        grants = self._node.auth.grants_of(caller) if caller else None
-        for quota in self._node.applier.quotas.by_prefix.values():
-            shown, keys = quota.message(), (quota.prefix or b"\0", prefix_end(quota.prefix))
+        grants = self._applier.auth.grants_of(caller) if caller else None
+        for quota in self._applier.quotas.by_prefix.values():
+            shown = quota.message(self._applier.store.revision)
+            keys = quota.prefix or b"\0", prefix_end(quota.prefix)
             if grants is None or grants.read.covers(*keys):
                 yield shown
             elif grants.read.overlaps(*keys) or grants.write.overlaps(*keys):

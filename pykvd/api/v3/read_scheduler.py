@@ -8,6 +8,7 @@ from typing import TypeVar
 
 from pykvd.api.v3.access import Access, Caller
 from pykvd.common.errors import Code, Failure, RpcError
+from pykvd.common.steps import READ_SLICE_S
 from pykvd.net.transport import Call
 from pykvd.net.transport.calls import UnaryCall
 from pykvd.store.mvcc.errors import CompactedError
@@ -15,8 +16,6 @@ from pykvd.store.mvcc.errors import CompactedError
 T = TypeVar("T")
 R = TypeVar("R")
 
-#: Length of a time slice in seconds; a step that has begun is finished.
-SLICE_S = 0.005
 #: Pieces are joined at once up to this many bytes, which takes less than a millisecond.
 JOINED_BYTES = 1 << 20
 #: Pieces that are smaller on average are joined as they come: a copy is cheaper than passing each
@@ -63,7 +62,7 @@ class ReadScheduler:
                 try:
                     if not first:
                         check()
-                    end = self._stopwatch() + SLICE_S
+                    end = self._stopwatch() + READ_SLICE_S
                     while self._stopwatch() < end:
                         take(next(steps))
                 except StopIteration as stopped:

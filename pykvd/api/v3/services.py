@@ -16,6 +16,7 @@ from pykvd.api.v3.kv import KVService
 from pykvd.api.v3.lazy import HEALTH, HEALTH_WATCH, REFLECTION, lazy_handlers
 from pykvd.api.v3.lease import LeaseService
 from pykvd.api.v3.load import LoadService
+from pykvd.api.v3.long_reads import LongReads
 from pykvd.api.v3.maintenance import MaintenanceService
 from pykvd.api.v3.migration import MigrationService
 from pykvd.api.v3.overview import OverviewService
@@ -62,24 +63,46 @@ class Services:
 
 def make_services(node: Node, config: Config, scratch: Path, quota: SpaceQuota) -> Services:
     """The services of `node`; `scratch` is a directory for temporary files."""
-    access = Access(node, client_cert_auth=config.client_cert_auth)
-    node.timings.user_of = access.user
+    local, applier, peers, timings = node.local, node.applier, node.peers, node.timings
+    proposals, reads = node.proposals, node.reads
+    access = Access(applier, node.committer, node.audit, client_cert_auth=config.client_cert_auth)
+    timings.user_of = access.user
     node.scheduler.identify = access.client
     passwords = Passwords(config.bcrypt_cost, clock=asyncio.get_running_loop().time)
-    kv = KVService(node, quota, access, max_txn_ops=config.max_txn_ops)
-    lease = LeaseService(node, quota, access)
-    watch = WatchService(node, access, progress_interval=config.watch_progress_notify_interval)
-    maintenance = MaintenanceService(
-        node, quota, access, scratch=scratch, snapshot_format=config.snapshot_format
+    kv = make_kv(node, quota, access, config.max_txn_ops)
+    lease = LeaseService(local, applier, proposals, reads, peers, quota, access)
+    interval = config.watch_progress_notify_interval
+    watch = WatchService(local, applier, node.hub, timings, access, progress_interval=interval)
+    maintenance = make_maintenance(node, quota, access, scratch, config.snapshot_format)
+    auth = AuthService(
+        applier, proposals, reads, access, passwords, audit=node.audit, machine=local.machine
     )
-    auth = AuthService(node, access, passwords)
-    unary: dict[str, UnaryHandler] = {}
-    cluster, timeline = ClusterService(node, access), TimelineService(node, access)
-    overview = OverviewService(node, access, maintenance.describe)
-    tree = TreeService(node, access)
-    unary |= LoadService(node, access, watch).unary()
-    unary |= MigrationService(node, quota, access).unary()
-    unary |= QuotaService(node, access).unary()
+    cluster = ClusterService(
+        local,
+        applier,
+        reads,
+        peers,
+        access,
+        reconfigurer=node.reconfigurer,
+        leadership=node.leadership,
+        raft=node.raft,
+    )
+    overview = OverviewService(
+        local,
+        applier,
+        peers,
+        access,
+        event_log=node.event_log,
+        statistics_history=node.statistics_history,
+        hand_over=node.hand_over,
+        status=maintenance.describe,
+    )
+    timeline = TimelineService(applier, reads, local.machine, access)
+    tree = TreeService(applier, reads, access)
+    load = LoadService(local.member_id, applier, peers, timings, access, watch)
+    migration = MigrationService(applier, proposals, node.feature_level, quota, access)
+    quotas = QuotaService(applier, proposals, reads, node.feature_level, access)
+    unary = load.unary() | migration.unary() | quotas.unary()
     for service in (kv, lease, cluster, maintenance, auth, timeline, overview, tree):
         unary |= service.unary()
     streams: dict[str, StreamHandler] = {}
@@ -88,12 +111,49 @@ def make_services(node: Node, config: Config, scratch: Path, quota: SpaceQuota) 
     add_concurrency_services(unary, streams)
     if config.discovery_only:
         unary, streams = {}, {}
-    guard = Guard(node, access)
+    guard = Guard(local, applier, reads, timings, access)
     _add_health(node, unary, streams)
     # Outside the guard: reflection needs neither a leader nor permissions.
     reflection = _reflection((*unary, *streams))
     return Services(
         guard.unary(unary), guard.streams(streams) | reflection, guard, passwords, quota
+    )
+
+
+def make_kv(node: Node, quota: SpaceQuota, access: Access, max_txn_ops: int) -> KVService:
+    """The KV service of `node`."""
+    return KVService(
+        node.applier,
+        node.proposals,
+        node.reads,
+        node.timings,
+        quota,
+        access,
+        long_reads=LongReads(node.local, node.applier, node.reads, node.timings, access),
+        feature_level=node.feature_level,
+        sweeper=node.sweeper,
+        stopwatch=node.local.machine.stopwatch,
+        max_txn_ops=max_txn_ops,
+    )
+
+
+def make_maintenance(
+    node: Node, quota: SpaceQuota, access: Access, scratch: Path, snapshot_format: str
+) -> MaintenanceService:
+    """The Maintenance service of `node`."""
+    return MaintenanceService(
+        node.local,
+        node.applier,
+        node.proposals,
+        quota,
+        access,
+        raft=node.raft,
+        committer=node.committer,
+        sweeper=node.sweeper,
+        compaction_hashes=node.compaction_hashes,
+        hand_over=node.hand_over,
+        scratch=scratch,
+        snapshot_format=snapshot_format,
     )
 
 
@@ -104,7 +164,7 @@ def _add_health(
     def health() -> HealthService:
         from pykvd.api.v3.health import HealthService  # noqa: PLC0415
 
-        return HealthService(node, (*unary, *streams))
+        return HealthService(node.local, node.leadership.disks, (*unary, *streams))
 
     unary |= lazy_handlers(lambda: health().unary(), *HEALTH)
     streams |= lazy_handlers(lambda: health().streams(), HEALTH_WATCH)

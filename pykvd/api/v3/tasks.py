@@ -2,6 +2,7 @@
 
 import asyncio
 from collections.abc import Coroutine
+from functools import partial
 
 from pykvd.cluster.node.responder import refuse
 from pykvd.common.errors import Code, RpcError
@@ -31,19 +32,19 @@ class CallTasks:
         call.on_done = give_up
 
     def _start(self, call: Call, work: Coroutine[None, None, None]) -> asyncio.Task[None]:
-        task = asyncio.get_running_loop().create_task(_guard(call, work))
+        task = asyncio.get_running_loop().create_task(work)
         self._tasks.add(task)
-        task.add_done_callback(self._tasks.discard)
-        # A task that is cancelled before its first step never runs its coroutine.
-        task.add_done_callback(lambda _: work.close())
+        task.add_done_callback(partial(self._ended, call))
         return task
 
-
-async def _guard(call: Call, work: Coroutine[None, None, None]) -> None:
-    try:
-        await work
-    except RpcError as error:
-        refuse(call, error.code, error.message)
-    except Exception:  # noqa: BLE001  # the caller needs an answer in any case
-        _log.exception("background work of a call failed")
-        refuse(call, Code.UNKNOWN, "pykvd: internal error")
+    def _ended(self, call: Call, task: asyncio.Task[None]) -> None:
+        self._tasks.discard(task)
+        if task.cancelled():
+            return
+        try:
+            task.result()
+        except RpcError as error:
+            refuse(call, error.code, error.message)
+        except Exception:  # noqa: BLE001  # the caller needs an answer in any case
+            _log.exception("background work of a call failed")
+            refuse(call, Code.UNKNOWN, "pykvd: internal error")

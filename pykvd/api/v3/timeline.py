@@ -3,7 +3,7 @@
 When revisions were written, when a key was changed, and which deleted keys are not yet compacted.
 """
 
-from collections.abc import Callable, Generator
+from collections.abc import Generator
 from functools import partial
 from itertools import islice
 from typing import Final
@@ -12,13 +12,15 @@ from pykvd.api.v3.access import Access, Caller
 from pykvd.api.v3.decode import decode
 from pykvd.api.v3.read_scheduler import ReadScheduler, check_still_wanted
 from pykvd.api.v3.tasks import CallTasks
-from pykvd.cluster.node.node import Node
+from pykvd.cluster.node.local_reads import LocalReads
+from pykvd.cluster.node.machine import Machine
 from pykvd.common import methods
 from pykvd.common.errors import Code, Failure, RpcError
 from pykvd.common.steps import STEP, fitting
 from pykvd.net.transport import Call, UnaryHandler
 from pykvd.pb import pykvd_pb2 as pb
 from pykvd.pb import rpc_pb2 as rpc
+from pykvd.store.apply.applier import Applier
 from pykvd.store.mvcc.errors import UncertainTimeError
 from pykvd.store.mvcc.index import PAGE_BYTES
 from pykvd.store.mvcc.record import MAIN_SHIFT, TOMBSTONE
@@ -34,14 +36,17 @@ UNCERTAIN = "pykvd: the members' clocks disagreed about that time; name a revisi
 class TimelineService:
     """RevisionAt, Times, History, Deleted."""
 
-    def __init__(self, node: Node, access: Access) -> None:
-        self._node = node
+    def __init__(
+        self, applier: Applier, reads: LocalReads, machine: Machine, access: Access
+    ) -> None:
+        self._applier = applier
+        self._reads = reads
         self._access = access
-        self._store = node.store
-        self._timeline = node.applier.timeline
-        self._time_ns = node.machine.time_ns
+        self._store = applier.store
+        self._timeline = applier.timeline
+        self._time_ns = machine.time_ns
         self._tasks = CallTasks()
-        self._read_scheduler = ReadScheduler(node.machine.stopwatch)
+        self._read_scheduler = ReadScheduler(machine.stopwatch)
 
     def unary(self) -> dict[str, UnaryHandler]:
         """The service's methods by path."""
@@ -56,14 +61,7 @@ class TimelineService:
         """Return the newest revision at a given time."""
         request = decode(pb.RevisionAtRequest, payload)
         self._access.require_user(call, "revision_at")
-        return self._read(call, lambda: self._revision_at(request))
-
-    def _read(self, call: Call, answer: Callable[[], bytes | None]) -> bytes | None:
-        """Answer from a state that is not older than the request."""
-        if self._node.can_read:
-            return answer()
-        self._node.read_later(call, answer)
-        return None
+        return self._reads.read(call, lambda: self._revision_at(request))
 
     def _revision_at(self, request: pb.RevisionAtRequest) -> bytes:
         asked, now = max(0, request.time_ns), self._time_ns()
@@ -78,7 +76,7 @@ class TimelineService:
             time_ns=self._timeline.time_of(revision, now) or 0,
             compact_revision=self._store.compact_revision,
         )
-        return self._node.header(self._store.revision) + response.SerializeToString()
+        return self._applier.present_header() + response.SerializeToString()
 
     def times(self, call: Call, payload: bytes) -> None:
         """Return when revisions were written, to a caller who may read some key."""
@@ -89,7 +87,7 @@ class TimelineService:
         self._tasks.run(call, self._answer_times(call, caller, list(request.revisions)))
 
     async def _answer_times(self, call: Call, caller: Caller, revisions: list[int]) -> None:
-        await self._node.read_barrier()
+        await self._reads.read_barrier()
         # An empty request only asks whether the server has this service.
         if revisions:
             caller = self._access.permit(call, "times", self._access.permissions.check_any_read)
@@ -99,7 +97,7 @@ class TimelineService:
             times.times_ns.extend,
             lambda: check_still_wanted(self._access, call, caller),
         )
-        call.reply(self._node.header(newest) + times.SerializeToString())
+        call.reply(self._applier.header.at(newest) + times.SerializeToString())
 
     def _times(self, revisions: list[int], newest: int) -> Generator[list[int], None, None]:
         now, time_of = self._time_ns(), self._timeline.time_of
@@ -112,7 +110,7 @@ class TimelineService:
         request = decode(pb.HistoryRequest, payload)
         if not request.key:
             raise Failure.EMPTY_KEY.error()
-        return self._read(call, lambda: self._history(call, request))
+        return self._reads.read(call, lambda: self._history(call, request))
 
     def _history(self, call: Call, request: pb.HistoryRequest) -> bytes:
         self._permit(call, "history", request.key, b"")
@@ -132,7 +130,7 @@ class TimelineService:
             more=len(ids) > limit,
             compact_revision=self._store.compact_revision,
         )
-        return self._node.header(self._store.revision) + response.SerializeToString()
+        return self._applier.present_header() + response.SerializeToString()
 
     def deleted(self, call: Call, payload: bytes) -> bytes | None:
         """List deleted keys whose last value is not compacted."""
@@ -140,7 +138,7 @@ class TimelineService:
         if not request.key:
             raise Failure.EMPTY_KEY.error()
         read = partial(self._deleted, call, request)
-        return self._read(call, lambda: self._node.between_writes(call, read))
+        return self._reads.read(call, lambda: self._reads.between_writes(call, read))
 
     def _deleted(self, call: Call, request: pb.DeletedRequest) -> bytes:
         self._permit(call, "deleted", request.key, request.range_end)
@@ -152,7 +150,7 @@ class TimelineService:
         for key, revision in found[:limit]:
             if revision:
                 response.keys.add(key=key, revision=revision, time_ns=time_of(revision, now) or 0)
-        return self._node.header(self._store.revision) + response.SerializeToString()
+        return self._applier.present_header() + response.SerializeToString()
 
     def _permit(self, call: Call, action: str, key: bytes, end: bytes) -> None:
         """Check that the caller may read the keys."""

@@ -7,13 +7,14 @@ from typing import Final
 
 from pykvd.api.v3.access import Access
 from pykvd.api.v3.decode import decode
-from pykvd.cluster.node.node import Node
+from pykvd.cluster.node.local_reads import LocalReads
 from pykvd.common import methods
 from pykvd.common.errors import Failure
 from pykvd.common.keyrange import prefix_end
 from pykvd.net.transport import Call, UnaryHandler
 from pykvd.pb import pykvd_pb2 as pb
 from pykvd.pb import rpc_pb2 as rpc
+from pykvd.store.apply.applier import Applier
 from pykvd.store.mvcc.index import PAGE_BYTES
 from pykvd.store.mvcc.record import LEASED, MAIN_SHIFT
 
@@ -26,8 +27,9 @@ LOOKS: Final = 2000
 class TreeService:
     """The Names method, which lists one level below a prefix."""
 
-    def __init__(self, node: Node, access: Access) -> None:
-        self._node = node
+    def __init__(self, applier: Applier, reads: LocalReads, access: Access) -> None:
+        self._applier = applier
+        self._reads = reads
         self._access = access
 
     def unary(self) -> dict[str, UnaryHandler]:
@@ -37,17 +39,14 @@ class TreeService:
     def names(self, call: Call, payload: bytes) -> bytes | None:
         """List keys and folders below a prefix."""
         request = decode(pb.NamesRequest, payload)
-        read = partial(self._node.between_writes, call, lambda: self._names(call, request))
-        if self._node.can_read:
-            return read()
-        self._node.read_later(call, read)
-        return None
+        read = partial(self._reads.between_writes, call, lambda: self._names(call, request))
+        return self._reads.read(call, read)
 
     def _names(self, call: Call, request: pb.NamesRequest) -> bytes:
         prefix, end = request.prefix, prefix_end(request.prefix)
         asked = rpc.RangeRequest(key=prefix or b"\0", range_end=end)
         self._access.permit(call, "names", self._access.permissions.check_range, asked)
-        store, revision = self._node.store, request.revision
+        store, revision = self._applier.store, request.revision
         if revision > store.revision:
             raise Failure.FUTURE_REVISION.error()
         if 0 < revision < store.compact_revision:
@@ -77,11 +76,11 @@ class TreeService:
                 response.names.add(path=path, keys=0 if revision else index.count(path, start))
                 if start == b"\0":  # no key can follow
                     break
-        return self._node.header(self._node.store.revision) + response.SerializeToString()
+        return self._applier.present_header() + response.SerializeToString()
 
     def _keys(self, start: bytes, end: bytes, revision: int) -> Iterator[bytes]:
         """Keys of a range in order; for a revision of the past also those that are deleted."""
-        index = self._node.store.index
+        index = self._applier.store.index
         live = index.keys(start, end)
         return merge(live, index.deleted(start, end)) if revision else live
 

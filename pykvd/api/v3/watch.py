@@ -5,13 +5,17 @@ from collections.abc import Iterator
 
 from pykvd.api.v3.access import Access
 from pykvd.api.v3.decode import decode
-from pykvd.cluster.node.node import Node
+from pykvd.cluster.node.local_member import LocalMember
+from pykvd.cluster.node.observation.request_timings import RequestTimings
 from pykvd.common import methods
 from pykvd.common.errors import Code, Failure, RpcError
 from pykvd.common.histogram import timing
 from pykvd.common.keyrange import FROM_KEY
 from pykvd.net.transport import Stream, StreamHandler, StreamReceiver
 from pykvd.pb import rpc_pb2 as rpc
+from pykvd.store.apply.applier import Applier
+from pykvd.store.mvcc.errors import CORRUPT_TEXT
+from pykvd.store.watch.hub import Hub
 from pykvd.store.watch.watcher import Watcher
 
 #: Unsent bytes of a stream above which its watchers pause.
@@ -30,17 +34,24 @@ class WatchService:
 
     def __init__(
         self,
-        node: Node,
+        local: LocalMember,
+        applier: Applier,
+        hub: Hub,
+        timings: RequestTimings,
         access: Access,
         *,
         progress_interval: float,
         congested_bytes: int = CONGESTED_BYTES,
     ) -> None:
-        self._node = node
+        self._local = local
+        self._applier = applier
+        self._hub = hub
+        self._timings = timings
         self._access = access
         self._progress_interval = progress_interval
         self._congested_bytes = congested_bytes
         self._open: dict[_WatchStream, None] = {}
+        local.while_corrupt.append(self._end_all)
 
     def streams(self) -> dict[str, StreamHandler]:
         """The service's streaming methods by path."""
@@ -49,10 +60,22 @@ class WatchService:
     def watch(self, stream: Stream) -> StreamReceiver:
         """Start a watch stream."""
         stream.send_headers()
-        interval = self._progress_interval * (1 + self._node.machine.rng.random() / 10)
+        interval = self._progress_interval * (1 + self._local.machine.rng.random() / 10)
         return _WatchStream(
-            self._node, self._access, stream, interval, self._congested_bytes, self._open
+            self._applier,
+            self._hub,
+            self._timings,
+            self._access,
+            stream,
+            interval,
+            self._congested_bytes,
+            self._open,
         )
+
+    def _end_all(self) -> None:
+        """Send the clients to another member."""
+        for each in list(self._open):
+            each.end(Code.UNAVAILABLE, CORRUPT_TEXT)
 
     def follow_sampling(self) -> None:
         """Start or stop counting the bytes of events, depending on whether load is sampled."""
@@ -70,16 +93,19 @@ class _WatchStream:
 
     def __init__(
         self,
-        node: Node,
+        applier: Applier,
+        hub: Hub,
+        timings: RequestTimings,
         access: Access,
         stream: Stream,
         progress_interval: float,
         congested_bytes: int,
         open_streams: dict["_WatchStream", None],
     ) -> None:
-        self._node = node
+        self._applier = applier
+        self._hub = hub
+        self._timings = timings
         self._access = access
-        self._hub = node.hub
         self._stream = stream
         self._watchers: dict[int, Watcher] = {}
         self._next_id = 0
@@ -88,6 +114,7 @@ class _WatchStream:
         self._progress_timer: asyncio.TimerHandle | None = None
         self.send_shared = stream.send_shared
         self._peer, self._user = stream.peer, access.user(stream)
+        self._login = access.login(stream)
         self._open_streams = open_streams
         self.follow_sampling()
         open_streams[self] = None
@@ -96,15 +123,15 @@ class _WatchStream:
 
     def follow_sampling(self) -> None:
         """As `WatchService.follow_sampling`."""
-        sampling = self._node.timings.usage.samples
+        sampling = self._timings.usage.samples
         self.send_shared = self._send_counted if sampling else self._stream.send_shared
 
-    def _send_counted(self, framed: bytes) -> None:
+    def _send_counted(self, framed: bytes, count: int = 1) -> None:
         """Send events, and count them under the key of the stream's oldest watch."""
         oldest = next(iter(self._watchers.values()), None)
         key = oldest.selector[0] if oldest else b""
-        self._node.timings.usage.add(self._peer, self._user, key, size=len(framed))
-        self._stream.send_shared(framed)
+        self._timings.usage.add(self._peer, self._user, key, size=len(framed))
+        self._stream.send_shared(framed, count)
 
     def watched(self) -> list[tuple[str, str, bytes]]:
         """As `WatchService.watched`."""
@@ -129,8 +156,9 @@ class _WatchStream:
         if request.start_revision < 0:
             self._refuse(Failure.COMPACTED.text)
             return
+        self._login = self._access.login(self._stream) or self._login
         try:
-            self._access.permit(self._stream, "watch", self._node.auth.check_read, key, end)
+            self._access.permit_watch(self._stream, self._login, key, end)
         except RpcError as error:
             self._refuse(_go_text(error))
             return
@@ -183,8 +211,8 @@ class _WatchStream:
     def _send(self, response: rpc.WatchResponse, *, with_revision: bool = True) -> None:
         control = response.created or response.canceled
         with timing(self._hub.control_seconds if control else self._hub.progress_seconds):
-            revision = self._node.store.revision if with_revision else 0
-            self._stream.send(self._node.header(revision) + response.SerializeToString())
+            revision = self._applier.store.revision if with_revision else 0
+            self._stream.send(self._applier.header.at(revision) + response.SerializeToString())
 
     # Progress
 
@@ -194,7 +222,7 @@ class _WatchStream:
 
     def _is_current(self, watcher: Watcher) -> bool:
         """Whether the watcher has got all events, and its start revision is reached."""
-        return watcher.synced and watcher.start <= self._node.store.revision
+        return watcher.synced and watcher.start <= self._applier.store.revision
 
     def _schedule_progress(self) -> None:
         loop = asyncio.get_running_loop()
@@ -240,6 +268,11 @@ class _WatchStream:
     def writable(self) -> None:
         """Resume the watchers: the client has caught up."""
         self._hub.wake()
+
+    def end(self, code: int, text: str) -> None:
+        """End the stream with an error."""
+        self._stream.finish(code, text)
+        self.closed()
 
     def closed(self) -> None:
         """The client is gone: forget its watchers."""

@@ -9,7 +9,7 @@ from pykvd.store.mvcc.backend import Backend
 #: Most bytes of changes that are only in the log yet; beyond it requests are refused.
 UNCOMMITTED_BYTES_MAX: Final = 256 << 20
 #: Above this, proposals are slowed down, so that it seldom comes to that.
-UNCOMMITTED_BYTES_SLOW: Final = UNCOMMITTED_BYTES_MAX // 2
+UNCOMMITTED_BYTES_SLOW = UNCOMMITTED_BYTES_MAX // 2
 #: Bytes beside the request that etcd counts against --max-request-bytes.
 ENVELOPE_BYTES: Final = 18
 #: Bytes that etcd counts for the caller's identity, beside the name.
@@ -20,8 +20,14 @@ class Admission:
     """Limits the size of a request (`max_request_bytes`) and the bytes not yet in the store."""
 
     def __init__(self, max_request_bytes: int, backend: Backend) -> None:
+        self.largest = max_request_bytes
         self._most = max_request_bytes - ENVELOPE_BYTES
         self._backend = backend
+
+    @property
+    def store_lags(self) -> bool:
+        """Whether so much is not in the store yet that proposals should slow down."""
+        return self._backend.uncommitted_bytes > UNCOMMITTED_BYTES_SLOW
 
     def check_size(self, payload: bytes, caller: Identity | None = None) -> None:
         """Raise if a request is too large for the log, or too much is not in the store yet."""

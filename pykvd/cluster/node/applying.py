@@ -8,46 +8,38 @@ whole, so after a crash the log replays all of it.
 import asyncio
 from collections import deque
 from collections.abc import Callable, Sequence
-from typing import Protocol
 
-from pykvd.cluster.node.batches import SLICE_S, Batches
-from pykvd.common.steps import Work
+from pykvd.cluster.node.batches import Batches
+from pykvd.cluster.node.entries import Entries
+from pykvd.common.steps import APPLY_SLICE_S, Work
 from pykvd.raft import Entry
 from pykvd.store.datadir.committer import Committer
 from pykvd.store.watch.hub import Hub
 
 
-class EntryOwner(Protocol):
-    """The node, as its queue of entries calls it."""
-
-    def apply_entry(self, entry: Entry) -> Work[None]:
-        """Apply an entry; yields when the slice is used up."""
-
-    def applied(self, entry: Entry) -> None:
-        """Called when an entry is fully applied, before any part of the next."""
-
-    def not_applied(self, entry: Entry, error: Exception) -> None:
-        """Applying has failed; the member must stop."""
-
-
 class ApplyQueue:
-    """Committed entries that are not applied yet; calls `process` after it has resumed applying."""
+    """Committed entries that are not applied yet.
+
+    It calls `process` after it has resumed applying, and `not_applied` when applying has failed.
+    """
 
     def __init__(
         self,
-        owner: EntryOwner,
+        entries: Entries,
         batches: Batches,
         committer: Committer,
         hub: Hub,
         process: Callable[[], None],
+        not_applied: Callable[[Entry, Exception], None],
     ) -> None:
-        self._owner = owner
+        self._entries = entries
         self._batches = batches
         self._committer = committer
         self._hub = hub
         self._process = process
+        self._not_applied = not_applied
         self._loop = asyncio.get_running_loop()
-        self._entries: deque[Entry] = deque()
+        self._waiting: deque[Entry] = deque()
         #: The rest of the first entry, if that has begun.
         self._work: Work[None] | None = None
         self._after_entry: list[Callable[[], None]] = []
@@ -55,13 +47,13 @@ class ApplyQueue:
 
     def add(self, entries: Sequence[Entry]) -> None:
         """Apply entries, now as far as the slice allows."""
-        self._entries += entries
+        self._waiting += entries
         self._run()
 
     @property
     def term(self) -> int:
         """The term of the entry that has paused."""
-        return self._entries[0].term
+        return self._waiting[0].term
 
     def block(self) -> None:
         """Pause after the present step, until `unblock`."""
@@ -79,8 +71,8 @@ class ApplyQueue:
 
     async def drained(self) -> None:
         """Wait until all entries are applied and their events sent, or the member stops."""
-        while (self._entries or self._hub.busy) and not self._stopped:  # noqa: ASYNC110 - rare and short
-            await asyncio.sleep(SLICE_S)
+        while (self._waiting or self._hub.busy) and not self._stopped:  # noqa: ASYNC110 - rare and short
+            await asyncio.sleep(APPLY_SLICE_S)
 
     def _resume(self) -> None:
         self._resuming = False
@@ -91,30 +83,30 @@ class ApplyQueue:
         # Waiting for the watchers bounds the memory of their events.
         if not (self._hub.busy or self._blocked or self._stopped):
             self._batches.begin_slice()
-            while self._entries and not self._stopped and self._continue_first():
-                if self._entries and self._batches.overdue():
+            while self._waiting and not self._stopped and self._continue_first():
+                if self._waiting and self._batches.overdue():
                     break
         self._resume_soon()
 
     def _resume_soon(self) -> None:
-        if self._entries and not (self._resuming or self._blocked or self._stopped):
+        if self._waiting and not (self._resuming or self._blocked or self._stopped):
             self._resuming = True
             self._loop.call_soon(self._resume)
 
     def _continue_first(self) -> bool:
         """Work on the first entry; returns whether it is whole."""
-        entry = self._entries[0]
-        work, self._work = self._work or self._owner.apply_entry(entry), None
+        entry = self._waiting[0]
+        work, self._work = self._work or self._entries.apply(entry), None
         try:
             for _ in work:
                 self._work = work
                 self._committer.paused = True
                 return False
         except Exception as error:  # noqa: BLE001 - no state is left to continue from
-            self._owner.not_applied(entry, error)
+            self._not_applied(entry, error)
             return False
-        self._entries.popleft()
-        self._owner.applied(entry)
+        self._waiting.popleft()
+        self._entries.applied(entry)
         if self._after_entry:
             self._call_back()
         return True

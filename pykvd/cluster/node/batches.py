@@ -9,30 +9,41 @@ Both yield when the time slice of this loop iteration is used up (`cluster/node/
 
 from collections.abc import Callable, Iterator
 from time import perf_counter
-from typing import Final
+from typing import Final, Protocol
 
-from pykvd.cluster.node.audit import Audit
-from pykvd.cluster.node.loop_steps import NOTED_S
-from pykvd.cluster.node.proposals import InFlightBatch, Proposal, Proposals
-from pykvd.cluster.node.request_timings import RequestTimings, operation
+from pykvd.cluster.node.observation.audit import Audit
+from pykvd.cluster.node.observation.loop_steps import NOTED_S
+from pykvd.cluster.node.observation.request_timings import RequestTimings, operation
+from pykvd.cluster.node.observation.write_audit import Cause, WriteAudit
+from pykvd.cluster.node.proposal import InFlightBatch, Proposal
+from pykvd.cluster.node.proposals import Proposals
 from pykvd.cluster.node.responder import refuse
-from pykvd.cluster.node.write_audit import WriteAudit
 from pykvd.common.errors import Code, Failure, RpcError
 from pykvd.common.logs import get_logger
-from pykvd.common.steps import Budget, T, Work
+from pykvd.common.steps import APPLY_SLICE_S, Budget, T, Work
 from pykvd.pb.rpc_pb2 import TxnRequest
 from pykvd.store.apply.applier import Applier
 from pykvd.store.apply.commands import Command, Request, decode_batch_head, decode_commands
+from pykvd.store.auth.identity import name_of
+from pykvd.store.mvcc.errors import CorruptStoreError
 from pykvd.store.mvcc.operations import txn_in_steps
 
-#: Seconds of applying in one loop iteration; a step that has begun is finished.
-SLICE_S: Final = 0.005
 #: Calls that are answered between two clock reads.
 ANSWERED_TOGETHER: Final = 16
 #: Error for a call whose reply could not be delivered although its command took effect.
 UNDELIVERED: Final = "pykvd: the request was carried out, but its answer could not be delivered"
 
 _log = get_logger("node")
+
+
+class BatchListener(Protocol):
+    """Is told where the changes of each batch begin and end; the archiver's journal is one."""
+
+    def batch_begins(self, index: int) -> None:
+        """The entry at `index` is about to be applied."""
+
+    def batch_applied(self, index: int, time_ns: int) -> None:
+        """It is applied whole; `time_ns` is its proposer's time."""
 
 
 class Batches:
@@ -61,11 +72,12 @@ class Batches:
         #: Starts one command; the simulation puts its checks around it.
         self.run = applier.start
         self._write_audit = write_audit
+        self.listeners: list[BatchListener] = []
 
     def begin_slice(self) -> None:
         """Start the time slice, unless this loop iteration has applied something already."""
         if not self._until:
-            self._until = self._stopwatch() + SLICE_S
+            self._until = self._stopwatch() + APPLY_SLICE_S
 
     def end_slice(self) -> None:
         """End the time slice. If it took long, attribute that to its last command."""
@@ -75,12 +87,12 @@ class Batches:
             return
         if not self._store.suspended:
             self._running = None
-        seconds = self._stopwatch() - until + SLICE_S
+        seconds = self._stopwatch() - until + APPLY_SLICE_S
         if seconds <= NOTED_S:
             return
         note = self._timings.loop_steps.note
         if isinstance(running, Proposal):
-            user = running.caller.user if running.caller else ""
+            user = name_of(running.caller)
             note(
                 seconds, f"apply {operation(running.command)}", running.request, running.peer, user
             )
@@ -97,10 +109,12 @@ class Batches:
 
     def apply(self, index: int, data: bytes) -> Work[None]:
         """Apply the batch of the entry at `index`."""
+        for listener in self.listeners:
+            listener.batch_begins(index)
         applier, before = self._applier, self._store.revision
         applier.auth_commands.index = index
         batch, time_ns = decode_batch_head(data)
-        flight = self._proposals.take(batch)
+        flight = self._proposals.take(batch, len(data))
         started = perf_counter()
         if flight is None:
             count, failed = yield from self._apply_others(data)
@@ -108,7 +122,8 @@ class Batches:
             if self._store.revision != before:
                 applier.changed(time_ns, before)
             if self._write_audit:
-                yield from self._in_slices(self._write_audit.applied(batch.origin, (), ()))
+                yield from self._in_slices(self._write_audit.applied(batch.origin))
+            self._tell_applied(index, time_ns)
             return
         outcomes: list[bytes | RpcError] = []
         answered = 0
@@ -118,8 +133,7 @@ class Batches:
             if self._store.revision != before:
                 applier.changed(time_ns, before)
             if self._write_audit:
-                lines = self._write_audit.applied(batch.origin, flight.proposals, outcomes)
-                yield from self._in_slices(lines)
+                yield from self._in_slices(self._write_audit.applied(batch.origin))
             while answered < len(outcomes):
                 stop = answered + ANSWERED_TOGETHER
                 self._answer(flight.proposals[answered:stop], outcomes[answered:stop])
@@ -130,6 +144,11 @@ class Batches:
             # Applying has failed, or the member stops during a pause.
             for proposal in flight.proposals[answered:]:
                 refuse(proposal.responder, Failure.STOPPED.code, Failure.STOPPED.text)
+        self._tell_applied(index, time_ns)
+
+    def _tell_applied(self, index: int, time_ns: int) -> None:
+        for listener in self.listeners:
+            listener.batch_applied(index, time_ns)
 
     def _in_slices(self, steps: Iterator[None]) -> Work[None]:
         for _ in steps:
@@ -156,10 +175,14 @@ class Batches:
             if type(parsed) is TxnRequest:
                 request = yield from self._finish(txn_in_steps(parsed, Budget(self._store.step)))
             self._running = command, request
+            if self._write_audit:
+                self._write_audit.cause = Cause(command, caller, None)
             try:
                 outcome = self.run(command, request, caller)
                 if not isinstance(outcome, bytes):
                     yield from self._finish(outcome)
+            except CorruptStoreError:
+                raise  # not a refusal: the other members carry the command out
             except RpcError as error:
                 failed += command is Command.PUT
                 _log.debug("refused while applying", error=str(error))
@@ -172,11 +195,15 @@ class Batches:
             if outcomes and stopwatch() > self._until:
                 yield
             self._running = each
+            if self._write_audit:
+                self._write_audit.cause = Cause(each.command, each.caller, each)
             try:
                 outcome = run(each.command, each.request, each.caller)
                 if not isinstance(outcome, bytes):
                     outcome = yield from self._finish(outcome)
                 outcomes.append(outcome)
+            except CorruptStoreError:
+                raise  # not a refusal: the other members carry the command out
             except RpcError as error:
                 failed += each.command is Command.PUT
                 outcomes.append(error)

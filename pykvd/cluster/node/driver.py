@@ -14,6 +14,8 @@ from pykvd.common.errors import Failure
 from pykvd.common.histogram import Histogram
 from pykvd.raft import (
     Entry,
+    EntryKind,
+    HardState,
     Message,
     MessageKind,
     RawNode,
@@ -50,7 +52,7 @@ class LogWriter(Protocol):
 
 
 class Owner(Protocol):
-    """The node, as the driver calls it with Raft's decisions, always on the loop."""
+    """Acts on Raft's decisions, always on the loop."""
 
     def role_changed(self, state: SoftState) -> None:
         """Follow a change of this member's role, or of the leader that it knows."""
@@ -76,24 +78,30 @@ class Owner(Protocol):
     async def install(self, snapshot: Snapshot) -> None:
         """Replace the state by the received one."""
 
-    def failed(self, error: BaseException) -> None:
-        """Stop the member, which has failed."""
-
 
 class RaftDriver:
-    """One member's Raft core with its log."""
+    """One member's Raft core with its log; `failed` stops the member."""
 
-    def __init__(self, raft: RawNode, log: LogWriter, owner: Owner) -> None:
+    #: Set before the first `process`; it is built on the driver.
+    owner: Owner
+
+    def __init__(
+        self, raft: RawNode, log: LogWriter, failed: Callable[[BaseException], None]
+    ) -> None:
         self.raft = raft
         self._log = log
-        self._owner = owner
+        self._failed = failed
         self._loop = asyncio.get_running_loop()
-        self._term = raft.status().term
+        status = raft.status()
+        self._term = status.term
+        #: What the log was given last, and a commit index that is known to be on its disk.
+        self._state = HardState(status.term, status.vote, status.commit)
+        self._synced_commit = status.commit
+        #: A Ready that commits a change of the membership, while its commit index is synced.
+        self.changing: Ready | None = None
         self._unsaved: list[records.Record] = []
         #: Readys that have not been reported to Raft as durable yet.
         self._unconfirmed: deque[Ready] = deque()
-        #: A small write that is synced in the next loop iteration, with its number.
-        self._held: tuple[list[records.Record], int] | None = None
         self._installing: asyncio.Task[None] | None = None
         self._stopped = False
 
@@ -104,7 +112,8 @@ class RaftDriver:
 
     def writing(self) -> int:
         """The number of the oldest Ready that waits for the log's disk; 0 if there is none."""
-        return self._unconfirmed[0].number if self._unconfirmed else 0
+        oldest = self._unconfirmed[0] if self._unconfirmed else self.changing
+        return oldest.number if oldest else 0
 
     async def settled(self) -> None:
         """Wait until no snapshot is being installed. Raises RpcError when the member stops."""
@@ -115,10 +124,40 @@ class RaftDriver:
 
     def process(self) -> None:
         """Process everything that Raft has ready."""
-        while self._installing is None and not self._stopped and self.raft.has_ready():
-            self._take(self.raft.ready())
+        while not (self._installing or self.changing or self._stopped) and self.raft.has_ready():
+            ready = self.raft.ready()
+            if not self._syncs_commit_first(ready):
+                self._take(ready)
         if not self._stopped:
-            self._owner.iteration_done()
+            self.owner.iteration_done()
+
+    def _syncs_commit_first(self, ready: Ready) -> bool:
+        """Hold back a Ready that commits a change of the membership until the disk knows that.
+
+        A removed member ends when it hears of the commit. One that stays and has forgotten it in a
+        crash would wait for that member's vote for ever.
+        """
+        index = 0
+        for entry in ready.committed_entries:
+            if entry.kind is EntryKind.CONF_CHANGE:
+                index = entry.index
+        if index <= self._synced_commit:
+            return False
+        self.changing, self._synced_commit, state = ready, index, self._state
+        batch, self._unsaved = self._unsaved, []
+        batch.append(records.HardState(state.term, state.vote, max(state.commit, index)))
+
+        def durable() -> None:
+            self._loop.call_soon_threadsafe(self._take_change, ready)
+
+        self._log.submit(batch, durable)
+        return True
+
+    def _take_change(self, ready: Ready) -> None:
+        self.changing = None
+        if not self._stopped:
+            self._take(ready)
+            self.process()
 
     def _take(self, ready: Ready) -> None:
         quick = self._is_quick(ready)
@@ -126,17 +165,17 @@ class RaftDriver:
             self._send(ready.messages, at_once=quick)
         if ready.hard_state and ready.hard_state.term != self._term:
             self._term = ready.hard_state.term
-            self._owner.term_changed(self._term)
+            self.owner.term_changed(self._term)
         if ready.soft_state:
-            self._owner.role_changed(ready.soft_state)
+            self.owner.role_changed(ready.soft_state)
         if ready.snapshot is None:
             self._save(ready, quick=quick)
         else:
             self._installing = self._loop.create_task(self._install(ready))
         if ready.committed_entries:
-            self._owner.apply(ready.committed_entries)
+            self.owner.apply(ready.committed_entries)
         if ready.read_states and not self._stopped:
-            self._owner.reads_confirmed(ready.read_states)
+            self.owner.reads_confirmed(ready.read_states)
 
     def _is_quick(self, ready: Ready) -> bool:
         """Whether this comes from few callers: it is small, and no earlier write is in progress."""
@@ -154,10 +193,10 @@ class RaftDriver:
         if plain:
             # A commit index alone waits for the next append.
             at_once = at_once and any(each.kind is not MessageKind.COMMIT for each in plain)
-            self._owner.send(plain, at_once=at_once)
+            self.owner.send(plain, at_once=at_once)
         for message in messages:
             if message.kind is MessageKind.SNAPSHOT:
-                self._owner.send_snapshot(message)
+                self.owner.send_snapshot(message)
 
     # Durability
 
@@ -165,10 +204,10 @@ class RaftDriver:
         """Install the state first: the log must not be marked before the store has it."""
         assert ready.snapshot
         try:
-            await self._owner.install(ready.snapshot)
+            await self.owner.install(ready.snapshot)
         except Exception as error:  # noqa: BLE001 - no state is left to continue from
             self._installing = None
-            self._owner.failed(error)
+            self._failed(error)
             return
         self._unsaved.append(records.Snapshot(ready.snapshot.index, ready.snapshot.term))
         self._installing = None
@@ -183,24 +222,17 @@ class RaftDriver:
                 records.EntryRecord(entry.term, entry.index, entry.kind, entry.data)
             )
         if ready.hard_state:
-            state = ready.hard_state
+            state = self._state = ready.hard_state
             self._unsaved.append(records.HardState(state.term, state.vote, state.commit))
         if not ready.must_sync:
-            # Losing a commit index is harmless: it is written again with the next entries.
+            # Losing this commit index is harmless: it is written again with the next entries.
             self._confirm(0)
             return
         batch, self._unsaved = self._unsaved, []
-        number = ready.number
-        self._submit_held()
-        if not quick:
-            self._submit(batch, number)
-        elif ready.messages:  # which leave at the end of this loop iteration
-            self._held = batch, number
-            self._loop.call_soon(self._write_held)
-        elif self._log.commit_now(batch):
-            self._confirm(number, at_once=True)
+        if quick and self._log.commit_now(batch):
+            self._confirm(ready.number)
         else:
-            self._submit(batch, number)
+            self._submit(batch, ready.number)
 
     def _submit(self, batch: list[records.Record], number: int) -> None:
         def durable() -> None:
@@ -208,28 +240,13 @@ class RaftDriver:
 
         self._log.submit(batch, durable)
 
-    def _write_held(self) -> None:
-        """Sync the write that waited until its messages had left, if nothing came after it."""
-        if self._held and not self._stopped:
-            (batch, number), self._held = self._held, None
-            if self._log.commit_now(batch):
-                self._persisted(number)
-            else:
-                self._submit(batch, number)
-
-    def _submit_held(self) -> None:
-        """Pass the write that still waits to the log's thread, before any later one."""
-        if self._held:
-            (batch, number), self._held = self._held, None
-            self._submit(batch, number)
-
     def _persisted(self, number: int) -> None:
         if self._stopped:
             return
         self._confirm(number)
         self.process()
 
-    def _confirm(self, durable: int, *, at_once: bool = False) -> None:
+    def _confirm(self, durable: int) -> None:
         """Report to Raft as durable all Readys up to `durable`, and following ones without a sync.
 
         A Ready that needs no sync still has to wait for earlier ones that do.
@@ -246,7 +263,8 @@ class RaftDriver:
         if number:
             self.raft.persisted(number)
         if promises:
-            self._owner.send(promises, at_once=at_once)
+            # While more is being synced, they wait for other messages of this loop iteration.
+            self.owner.send(promises, at_once=not self._unconfirmed)
 
     def release(self, index: int, term: int, keep: int, spare_bytes: int) -> None:
         """Release the log up to `index`, which the store has; Raft keeps `keep` more entries.
@@ -264,6 +282,5 @@ class RaftDriver:
     def stop(self) -> None:
         """Stop processing what Raft has ready."""
         self._stopped = True
-        self._submit_held()
         if self._installing:
             self._installing.cancel()

@@ -6,7 +6,7 @@ import time
 from collections import deque
 from typing import TYPE_CHECKING, NamedTuple
 
-from pykvd.common.corruption import NO_DATA
+from pykvd.common.corruption import NO_DATA, TWO_CLUSTERS
 from pykvd.common.logs import get_logger
 from pykvd.store.membership import Action
 
@@ -76,6 +76,11 @@ class EventLog:
         self.lines: deque[EventLine] = deque(maxlen=LINES)
         #: The highest commit index received from another member.
         self.heard = 0
+        #: Why this member starts no election; empty if it may.
+        self.abstaining = ""
+        #: The addresses of --join at which another cluster answers.
+        self.other_clusters: list[str] = []
+        self._split = _Lasting()
 
     def _kept(self, text: str) -> str:
         self.lines.append(EventLine(self._time_ns(), text))
@@ -128,7 +133,14 @@ class EventLog:
             texts.append(f"no answer from {where} ({', '.join(member.peer_urls)}): {reason}")
         if network and self._is_majority_lost(network):
             texts.append(MAJORITY_LOST)
+        if self.abstaining:
+            texts.append(f"this member starts no election: {self.abstaining}")
         return "; ".join(texts)
+
+    def warning(self) -> str:
+        """Describe other clusters behind --join; usually empty."""
+        urls = ", ".join(self.other_clusters)
+        return urls and f"--join reaches another cluster at {urls}; way out: {TWO_CLUSTERS}"
 
     def unreachable_seconds(self) -> dict[int, float]:
         """For how long each unreachable member has been so, at most since this member's start."""
@@ -156,6 +168,10 @@ class EventLog:
             self.name(member.id)  # Remember the name: a removed member has none any more.
         if network:
             self._look_for_members(now, leader, network)
+        if not self.other_clusters:
+            self._split = _Lasting()
+        elif self._split.is_due(now):
+            _log.warn(self._kept(self.warning()))
         self._look_behind(now, applied, max(last, self.heard))
 
     def _look_for_members(self, now: float, leader: int, network: Network) -> None:

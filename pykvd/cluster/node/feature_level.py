@@ -2,21 +2,19 @@
 
 import asyncio
 from random import Random
-from typing import TYPE_CHECKING
 
 from pykvd.cluster.node.driver import RaftDriver
-from pykvd.cluster.node.event_log import EventLog
+from pykvd.cluster.node.local_member import LocalMember
+from pykvd.cluster.node.peers import Peers
+from pykvd.common.errors import Code, RpcError
 from pykvd.common.levels import HIGHEST, Level
 from pykvd.common.logs import get_logger
 from pykvd.pb import pykvd_pb2 as pb
 from pykvd.raft import ProposalDropped, Role
 from pykvd.store.announcement import Announcement, holds_back
-from pykvd.store.apply.applier import Applier
+from pykvd.store.apply.cluster_state import ClusterState
 from pykvd.store.apply.commands import BatchId, Command, encode_batch
 from pykvd.store.wal import Wal
-
-if TYPE_CHECKING:
-    from pykvd.cluster.node.network import Network
 
 _log = get_logger("level")
 
@@ -27,37 +25,26 @@ def random_identity(rng: Random) -> str:
 
 
 class FeatureLevel:
-    """The feature level of one member. With `holds` it keeps the cluster's level from rising."""
+    """The feature level of one member. With --hold-level it keeps the cluster's from rising."""
 
     def __init__(
-        self,
-        member_id: int,
-        applier: Applier,
-        driver: RaftDriver,
-        wal: Wal,
-        event_log: EventLog,
-        *,
-        holds: bool,
-        rng: Random,
+        self, local: LocalMember, peers: Peers, state: ClusterState, driver: RaftDriver, wal: Wal
     ) -> None:
-        self._member_id = member_id
-        self._state = applier.cluster
-        self._members = applier.membership.members
+        self._member_id = local.member_id
+        self._members = local.membership.members
+        self._holds = local.config.hold_level
+        self._rng = local.machine.rng
+        self._peers = peers
+        self._state = state
         self._driver = driver
         self._wal = wal
-        self._event_log = event_log
-        self._holds = holds
-        self._rng = rng
         self._loop = asyncio.get_running_loop()
-        #: The links to the other members, once there are any.
-        self.network: Network | None = None
         #: Whether the store on disk has this member's name.
-        self.started = self._has_started(member_id)
+        self.started = self._has_started(local.member_id)
         #: The term and the level of the last proposal.
         self._proposed = (0, 0)
         self._known = self._state.level, self._state.identity
         wal.require_format(self._state.level)
-        self._state.changed = self._changed
 
     def _has_started(self, member_id: int) -> bool:
         member = self._members.get(member_id)
@@ -79,10 +66,11 @@ class FeatureLevel:
     def published(self) -> None:
         """Note that the store has this member's name; peers care only if it has no identity."""
         before, self.started = self.started, True
-        if self.network and not before and not self._state.identity:
-            self.network.announce()
+        if self._peers.network and not before and not self._state.identity:
+            self._peers.network.announce()
 
-    def _changed(self) -> None:
+    def changed(self) -> None:
+        """Follow a change of the cluster's level or identity."""
         state = self._state
         if self._known == (state.level, state.identity):
             return
@@ -90,25 +78,26 @@ class FeatureLevel:
             _log.info("the feature level has risen", feature_level=int(state.level))
         self._known = state.level, state.identity
         self._wal.require_format(state.level)
-        if self.network:
-            self.network.announce()
+        if self._peers.network:
+            self._peers.network.announce()
 
     def announced(self, member_id: int) -> Announcement | None:
         """What a member announces now; None if it is not connected."""
         if member_id == self._member_id:
             return self.announcement(member_id)
-        return self.network.announced(member_id) if self.network else None
+        return self._peers.network.announced(member_id) if self._peers.network else None
 
-    def refusal(self, level: Level) -> str | None:
-        """Why a request that needs `level` is refused; None if the cluster has that level."""
+    def require(self, level: Level) -> None:
+        """Raise RpcError, with the members that hold it back, unless the cluster has `level`."""
         if self._state.level >= level:
-            return None
+            return
         reasons = {each: holds_back(self.announced(each), level) for each in sorted(self._members)}
-        names = [f"{self._event_log.name_of(each)} ({why})" for each, why in reasons.items() if why]
+        names = [f"{self._peers.name_of(each)} ({why})" for each, why in reasons.items() if why]
         cause = f"held back by {', '.join(names)}" if names else "it is about to rise: try again"
-        return (
+        raise RpcError(
+            Code.FAILED_PRECONDITION,
             f"pykvd: this request needs feature level {level}, and the cluster is at level "
-            f"{self._state.level}: {cause}"
+            f"{self._state.level}: {cause}",
         )
 
     def check(self) -> None:

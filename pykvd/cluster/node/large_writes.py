@@ -9,17 +9,16 @@ A committed membership change behind the write ends this, on the leader first: n
 campaign before it has applied the change, so none must wait for a leader then.
 """
 
-from __future__ import annotations
-
 import asyncio
 from struct import Struct
-from typing import TYPE_CHECKING
 
+from pykvd.cluster.node.applying import ApplyQueue
+from pykvd.cluster.node.local_member import LocalMember
+from pykvd.cluster.node.peers import Peers
+from pykvd.cluster.node.reads import ReadQueue
 from pykvd.common.errors import RpcError
-from pykvd.raft import Role
-
-if TYPE_CHECKING:
-    from pykvd.cluster.node.node import Node
+from pykvd.raft import RawNode, Role
+from pykvd.store.apply.applier import Applier
 
 #: The peer call to the leader; it answers with its `_first_in_term` and its revision.
 REVISION = "revision"
@@ -31,21 +30,31 @@ POLL_S = 0.01
 class LargeWrites:
     """Holds back a large write until the leader has shown it, and serves reads meanwhile."""
 
-    def __init__(self, node: Node) -> None:
-        self._node = node
-        self._store = node.store
-        self._reads = node.reads
-        self._applying = node.applying
+    def __init__(
+        self,
+        local: LocalMember,
+        raft: RawNode,
+        peers: Peers,
+        applier: Applier,
+        reads: ReadQueue,
+        applying: ApplyQueue,
+    ) -> None:
+        self._local = local
+        self._raft = raft
+        self._peers = peers
+        self._applier = applier
+        self._store = applier.store
+        self._reads = reads
+        self._applying = applying
         #: The highest revision that another member is known to have shown.
         self._shown = 0
         self._following: asyncio.Task[None] | None = None
-        node.answers[REVISION] = self._answer
-        node.applier.may_show = self._may_show
+        peers.serve(REVISION, self._answer)
 
     @property
     def _first_in_term(self) -> int:
         """The term whose large writes no member shows before this one; 0 for none."""
-        raft = self._node.raft
+        raft = self._raft
         leads = raft.role is Role.LEADER and not raft.has_unapplied_conf_change()
         return raft.term if leads else 0
 
@@ -54,13 +63,13 @@ class LargeWrites:
 
     @property
     def _is_free(self) -> bool:
-        raft = self._node.raft
+        raft = self._raft
         # After an election the earlier leader cannot confirm reads any more.
         if raft.role is Role.LEADER or self._shown > self._store.revision:
             return True
         return raft.has_unapplied_conf_change()
 
-    def _may_show(self) -> bool:
+    def may_show(self) -> bool:
         """Whether the write in progress may get its revision; if not, applying is blocked."""
         if not self._is_free:
             self._applying.block()
@@ -68,7 +77,7 @@ class LargeWrites:
 
     def attend(self) -> None:
         """Answer reads or ask the leader; call it after each loop iteration that paused a write."""
-        if not self._node.applier.in_large_write:
+        if not self._applier.in_large_write:
             return
         if self._first_in_term == self._applying.term:
             self._reads.answer_early(self._reads.confirmed)
@@ -79,7 +88,7 @@ class LargeWrites:
 
     async def _follow(self) -> None:
         try:
-            while self._node.applier.in_large_write and not self._is_free:
+            while self._applier.in_large_write and not self._is_free:
                 await self._ask_leader()
                 if not self._is_free:
                     await asyncio.sleep(POLL_S)
@@ -88,20 +97,20 @@ class LargeWrites:
         self.attend()
 
     async def _ask_leader(self) -> None:
-        node = self._node
-        if not (node.network and node.leader) or node.is_leader:
+        local = self._local
+        if not local.leader or local.is_leader:
             return
         # Only reads that began before the leader answers may rely on the answer.
         reads, before, term = self._reads.confirmed, self._store.revision, self._applying.term
         try:
-            answer = await node.network.call(
-                node.leader, REVISION, b"", node.config.election_timeout
+            answer = await self._peers.call(
+                local.leader, REVISION, b"", local.config.election_timeout
             )
         except RpcError:
             return
         first_in_term, revision = _ANSWER.unpack(answer)
         self._shown = max(self._shown, revision)
-        if revision <= before and first_in_term == term == node.raft.term:
+        if revision <= before and first_in_term == term == self._raft.term:
             self._reads.answer_early(reads)
 
     def stop(self) -> None:

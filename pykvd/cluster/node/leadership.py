@@ -13,7 +13,11 @@ from pykvd.common.logs import get_logger
 from pykvd.raft import Role
 
 if TYPE_CHECKING:
-    from pykvd.cluster.node.node import Node
+    from collections.abc import Callable
+
+    from pykvd.cluster.node.driver import LogWriter, RaftDriver
+    from pykvd.cluster.node.local_member import LocalMember
+    from pykvd.cluster.node.peers import Peers
     from pykvd.store.datadir.storage import Storage
 
 #: The peer call that a member answers with its `Report`, as a JSON object.
@@ -29,16 +33,29 @@ _log = get_logger("node")
 class Leadership:
     """Keeps leadership with a member that is fit for it."""
 
-    def __init__(self, node: Node, storage: Storage) -> None:
-        self._node = node
-        self._timeout = timeout = node.config.election_timeout
-        driver, backend = node.driver, storage.backend
+    def __init__(
+        self,
+        local: LocalMember,
+        driver: RaftDriver,
+        peers: Peers,
+        storage: Storage,
+        log: LogWriter,
+        name: Callable[[int], str],
+    ) -> None:
+        """`name` gives the name of a member in log lines."""
+        self._local = local
+        self._driver = driver
+        self._raft = driver.raft
+        self._peers = peers
+        self._name = name
+        self._backend = backend = storage.backend
+        self._timeout = timeout = local.config.election_timeout
         self.disks = DiskWatch(
             WatchedFile(
                 "log", lambda: storage.wal.directory, lambda: (driver.writing(), 0), timeout
             ),
             WatchedFile("store", lambda: backend.environment.path, backend.writing, timeout),
-            node.log.sync_seconds,
+            log.sync_seconds,
             timeout,
         )
         #: Set when this member is about to stop or leave: it must not be made leader.
@@ -49,25 +66,25 @@ class Leadership:
         self._looking: asyncio.Task[None] | None = None
         self._voters: dict[int, Voter] = {}
         self._commit = 0
-        node.answers[REPORT] = self._answer
+        peers.serve(REPORT, self._answer)
 
     @property
     def reluctant(self) -> bool:
         """Whether this member should lead only if no other can."""
-        return self.disks.stalled or not self._node.config.leader_priority
+        return self.disks.stalled or not self._local.config.leader_priority
 
     def tick(self, now: float) -> None:
         """Time the disks; as leader, ask for reports when it is time."""
-        node, heartbeat = self._node, self._node.config.heartbeat_interval
+        heartbeat = self._local.config.heartbeat_interval
         # While the process stood still, finished writes could not be reported.
         self.disks.tick(min(now - self._ticked, 2 * heartbeat))
         self._ticked = now
-        node.raft.delay_campaigns(RELUCTANCE if self.reluctant else 0)
-        if not node.is_leader:
+        self._raft.delay_campaigns(RELUCTANCE if self.reluctant else 0)
+        if not self._local.is_leader:
             self._succession, self._voters = None, {}
         elif self.disks.stalled or now - self._looked >= self._timeout:
             idle = self._looking is None or self._looking.done()
-            if idle and len(node.membership.members) > 1:
+            if idle and len(self._local.membership.members) > 1:
                 self._looked, self._looking = now, self._loop.create_task(self._look())
 
     def stop(self) -> None:
@@ -82,7 +99,7 @@ class Leadership:
 
     def best_successor(self) -> int:
         """The active other voter that is best fit to lead; 0 if there is none."""
-        status = self._node.raft.status()
+        status = self._raft.status()
         voters = [
             (self._fitness(member), progress.match, member)
             for member, progress in status.progress.items()
@@ -95,12 +112,11 @@ class Leadership:
         return voter.is_fit and voter.report.slowest < self._timeout, voter.report.priority
 
     async def _look(self) -> None:
-        node = self._node
-        before = node.raft.status()
+        before = self._raft.status()
         voters = before.conf_state.voters
-        others = [each for each in voters if each != node.member_id]
+        others = [each for each in voters if each != self._local.member_id]
         reports = await asyncio.gather(*map(self._ask, others))
-        status = node.raft.status()
+        status = self._raft.status()
         if status.role is not Role.LEADER or status.conf_state.voters != voters:
             return
         # Under load a healthy follower is always a little behind the present commit index.
@@ -112,23 +128,20 @@ class Leadership:
         }
         if status.transferee:
             return
-        self._succession = self._succession or Succession(node.member_id, self._timeout)
+        self._succession = self._succession or Succession(self._local.member_id, self._timeout)
         answered, now = list(self._voters.values()), self._loop.time()
         if move := self._succession.next_move(self._report(), answered, len(voters), now):
             self._hand_over(move)
 
     def _hand_over(self, move: Move) -> None:
-        node = self._node
         log = _log.info if move.reason is Reason.PRIORITY else _log.warn
-        log(f"handing leadership to {node.event_log.name(move.to)}", reason=move.reason.value)
-        node.raft.transfer_leader(move.to)
-        node.driver.process()
+        log(f"handing leadership to {self._name(move.to)}", reason=move.reason.value)
+        self._raft.transfer_leader(move.to)
+        self._driver.process()
 
     async def _ask(self, member_id: int) -> Report | None:
-        network = self._node.network
-        assert network
         try:
-            answer = await network.call(member_id, REPORT, b"", ANSWER_SHARE * self._timeout)
+            answer = await self._peers.call(member_id, REPORT, b"", ANSWER_SHARE * self._timeout)
         except RpcError as error:
             return Report() if error.code == Code.UNIMPLEMENTED else None
         fields = json.loads(answer)
@@ -138,16 +151,14 @@ class Leadership:
         return json.dumps(self._report()._asdict()).encode()
 
     def _report(self) -> Report:
-        node, disks, network = self._node, self.disks, self._node.network
-        assert network
-        members = node.membership.members
+        disks, members = self.disks, self._local.membership.members
         return Report(
-            priority=node.config.leader_priority,
+            priority=self._local.config.leader_priority,
             log_wait=disks.log.wait,
             store_wait=disks.store.wait,
             slowest=disks.slowest,
             sync=disks.sync,
-            reaches=[each for each in members if network.connected_since(each) is not None],
+            reaches=[each for each in members if self._peers.connected_since(each) is not None],
             stopping=self.stopping,
-            corrupt=bool(node.store.backend.altered),
+            corrupt=bool(self._backend.altered),
         )

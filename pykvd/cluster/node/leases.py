@@ -23,7 +23,7 @@ CHECKPOINT_BATCH = 1000
 
 
 class Propose(Protocol):
-    """`Node.propose`."""
+    """`Proposals.propose`."""
 
     def __call__(
         self,

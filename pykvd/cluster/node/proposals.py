@@ -6,12 +6,16 @@ through the `Backlog`, where clients take turns.
 
 import asyncio
 from collections.abc import Callable, Sequence
-from typing import Final, NamedTuple
+from math import inf
+from typing import Final
 
 from google.protobuf.message import Message
 
-from pykvd.cluster.node.backlog import COMMAND_COST, ENTRY_COST_MIN, Backlog, EntryLimit, cost_of
+from pykvd.cluster.node.admission import Admission
+from pykvd.cluster.node.backlog import Backlog
 from pykvd.cluster.node.driver import RaftDriver
+from pykvd.cluster.node.entry_limit import ENTRY_COST_MIN, SMALL_COST, EntryLimit
+from pykvd.cluster.node.proposal import COMMAND_COST, InFlightBatch, Proposal
 from pykvd.cluster.node.responder import FutureResponder, Responder, Waiting, refuse
 from pykvd.common.errors import Code, Failure
 from pykvd.raft import NONE, ProposalDropped
@@ -20,67 +24,20 @@ from pykvd.store.auth.identity import Identity
 
 #: Batches in flight at a time; a second one keeps the disks busy while the first is applied.
 MAX_IN_FLIGHT: Final = 2
+#: The same for small batches that wait for a slow disk or link (`EntryLimit.pace`).
+MAX_PACED: Final = 20
+#: uvloop rounds a shorter delay to none, so the loop would spin until the pause is over.
+PAUSE_MIN_S: Final = 0.0006
 #: A long backlog is searched for late commands at every nth tick only.
 SWEEP_TICKS: Final = 5
 SHORT_BACKLOG: Final = 1000
-#: Looking up a member of an enumeration is slow in Python 3.11.
-_PUT: Final = Command.PUT
-
-
-class Proposal:
-    """A command to replicate; `since` is a time at most a tick before it arrived."""
-
-    __slots__ = (
-        "as_leader",
-        "caller",
-        "command",
-        "cost",
-        "payload",
-        "peer",
-        "request",
-        "responder",
-        "since",
-    )
-
-    def __init__(
-        self,
-        command: Command,
-        payload: bytes,
-        request: Request,
-        responder: Responder,
-        as_leader: bool,
-        caller: Identity | None,
-        since: float,
-    ) -> None:
-        self.command = command
-        self.payload = payload
-        self.request = request
-        self.responder = responder
-        self.as_leader = as_leader
-        self.caller = caller
-        self.since = since
-        #: The address of the client that waits for it; empty if the server itself does.
-        self.peer: str = getattr(responder, "peer", "")
-        self.cost = len(payload) + (COMMAND_COST if command is _PUT else cost_of(request))
-
-
-class InFlightBatch(NamedTuple):
-    """A batch in flight; the times are on the loop's clock."""
-
-    begun: float
-    """When its first command was proposed."""
-    sent: float
-    """When Raft was given the batch."""
-    term: int
-    """The term of the leader that Raft gave it to."""
-    proposals: list[Proposal]
 
 
 class Proposals:
-    """Proposals that are not applied yet. Each is answered within `timeout` seconds.
+    """Proposals that are not applied yet.
 
-    `hold` stops or resumes reading a connection (`Backlog`). While `store_lags()`, one small entry
-    is proposed at each tick.
+    Each waits for its turn while entries are committed, and else for `timeout` seconds; so does its
+    entry. While the store lags, one small entry is proposed at each tick.
     """
 
     def __init__(
@@ -90,8 +47,8 @@ class Proposals:
         timeout: float,
         time_ns: Callable[[], int],
         *,
-        hold: Callable[[str, bool], None],
-        store_lags: Callable[[], bool],
+        backlog: Backlog,
+        admission: Admission,
     ) -> None:
         self._driver = driver
         self._raft = driver.raft
@@ -107,16 +64,22 @@ class Proposals:
         self._batch_cost = 0
         self._batch_begun = 0.0
         self._ticked = self._now()
-        self.backlog = Backlog(hold)
+        self.backlog = backlog
+        #: Requests of clients must pass it first.
+        self.admission = admission
         #: Batches that did not get into the log; they come before all others.
         self._again: list[list[Proposal]] = []
-        self._limit = EntryLimit()
-        self._store_lags = store_lags
+        self._limit = EntryLimit(admission.largest)
         self._throttled = False
         self._ticks = 0
         #: When a batch of this member was last committed.
-        self._committed_at = 0.0
+        self._committed_at = -inf
+        #: Bytes of the entries of other members.
+        self._others = 0
+        self._sent_at = 0.0
         self._flush_armed = False
+        #: Whether a timer ends the pause after the last entry.
+        self._pausing = False
         #: Batches up to this one no longer count as in flight.
         self._settled = self._sequence
         self._waiting: dict[int, InFlightBatch] = {}
@@ -136,10 +99,6 @@ class Proposals:
     def queued(self) -> bool:
         """Whether commands wait to be proposed."""
         return bool(self._batch or self._again or self.backlog.cost)
-
-    def deadline(self) -> float:
-        """The deadline, on the loop's clock, of a request that begins now."""
-        return self._loop.time() + self._timeout
 
     def propose(
         self,
@@ -193,7 +152,7 @@ class Proposals:
         if (
             backlog.cost
             # Splitting a batch that is only a little too large costs more than it saves.
-            or self._batch_cost > 2 * self._limit.cost
+            or self._batch_cost > self._limit.cost + ENTRY_COST_MIN
             or backlog.estimates
             or self._throttled
         ):
@@ -217,13 +176,53 @@ class Proposals:
         return batch
 
     def _propose_entry(self, limit: int) -> None:
-        if self._raft.leader == NONE or self._sequence - self._settled >= MAX_IN_FLIGHT:
+        in_flight = self._sequence - self._settled
+        if self._raft.leader == NONE:
             return
-        waited = bool(self.backlog.cost or self._again)
+        if in_flight >= MAX_IN_FLIGHT:
+            if self._limit.paced_cost and in_flight < MAX_PACED:
+                self._propose_paced()
+            return
+        probing = self.backlog.cost > limit and self._now() >= self._limit.probe_at
+        if probing and not self._throttled:
+            if not in_flight:
+                self._send([], self._now(), 0)
+                return
+            # The empty batch travels alone. But the one in flight may be lost.
+            if self._now() < self._sent_at + self._timeout / 4:
+                return
+        self._send_next(limit)
+
+    def _send_next(self, limit: int) -> None:
+        waited, cost = bool(self.backlog.cost or self._again), self._batch_cost
         batch = _drop_abandoned(self._next_batch(limit))
         if not batch:
             self.arm()
+        elif waited:
+            self._send(batch, min(each.since for each in batch), sum(each.cost for each in batch))
+        else:
+            self._send(batch, self._batch_begun, cost)
+
+    def _propose_paced(self) -> None:
+        """Propose a further small entry after a pause, unless commands wait for their turn."""
+        if self._pausing or not self._batch or self.backlog.cost or self._again:
             return
+        cost = self._batch_cost + sum(each.cost for each in self._waiting.values())
+        if cost > self._limit.paced_cost:
+            return
+        pause = self._sent_at + self._limit.pace - self._now()
+        if pause > PAUSE_MIN_S:
+            self._pausing = True
+            self._loop.call_later(pause, self._end_pause)
+        else:
+            self._send_next(cost)
+
+    def _end_pause(self) -> None:
+        self._pausing = False
+        self.arm()
+
+    def _send(self, batch: list[Proposal], begun: float, cost: int) -> None:
+        others = self._others if self._sequence == self._settled else -1
         self._sequence += 1
         commands = [
             sign(each.command, each.payload, each.caller)
@@ -236,22 +235,29 @@ class Proposals:
             self._raft.propose(data)
         except ProposalDropped:
             self._sequence -= 1
-            self._again.insert(0, batch)
+            if batch:
+                self._again.insert(0, batch)
             return
-        begun = min(each.since for each in batch) if waited else self._batch_begun
-        self._waiting[self._sequence] = InFlightBatch(begun, self._now(), self._raft.term, batch)
+        self._sent_at = now = self._now()
+        term = self._raft.term
+        self._waiting[self._sequence] = InFlightBatch(begun, now, term, batch, others, cost)
         self._driver.process()
 
-    def take(self, batch: BatchId) -> InFlightBatch | None:
-        """Take the proposals of a batch that is being applied, if they are ours and still wait."""
+    def take(self, batch: BatchId, size: int) -> InFlightBatch | None:
+        """Take the proposals of the batch of `size` bytes that is applied, if they wait here."""
         if batch.origin != self._member_id:
+            self._others += size
             return None
         # Earlier batches are applied too, or were lost on the way to the leader.
         self._settled = max(self._settled, batch.sequence)
         in_flight = self._waiting.pop(batch.sequence, None)
         if in_flight is not None:
             self._committed_at = now = self._now()
-            self._limit.observe(now - in_flight.sent, full=self.backlog.cost > 0)
+            seconds, cost = now - in_flight.sent, size + COMMAND_COST * len(in_flight.proposals)
+            if in_flight.others >= 0 and cost <= SMALL_COST:
+                self._limit.sample(now, seconds, self._others - in_flight.others)
+            else:
+                self._limit.observe(seconds, cost, full=self.backlog.cost > 0)
         return in_flight
 
     def tick(self, now: float) -> None:
@@ -266,7 +272,7 @@ class Proposals:
         if len(self.backlog) <= SHORT_BACKLOG or self._ticks % SWEEP_TICKS == 0:
             self._give_up(sent_before)
         self.backlog.age()
-        self._throttled = self._store_lags()
+        self._throttled = self.admission.store_lags
         self._flush()
         if self._throttled:
             self._propose_entry(ENTRY_COST_MIN)
@@ -282,22 +288,19 @@ class Proposals:
         self._batch_cost = sum(each.cost for each in self._batch)
         return removed
 
-    def _give_up(self, since_before: float) -> None:
-        """Fail commands that have waited too long to be proposed; they never take effect.
+    def _give_up(self, before: float) -> None:
+        """Fail commands if nothing was committed for them in time; they never take effect.
 
-        If other commands were committed meanwhile, the cause is overload, and clients should not
-        repeat them at once. Otherwise they may: etcd answers DEADLINE_EXCEEDED too.
+        While entries are committed every client's turn comes, so only its own deadline counts.
         """
         if not self.queued:
             return
+        stalled = self._committed_at < before
         late = _drop_abandoned(
-            self._remove(lambda each: each.since < since_before or each.responder.done)
+            self._remove(lambda each: (stalled and each.since < before) or each.responder.done)
         )
-        if self._committed_at > since_before + self._timeout / 2:
-            self._refuse(late)
-        else:
-            self.failed += len(late)
-            _fail(late, Code.DEADLINE_EXCEEDED, "context deadline exceeded")
+        self.failed += len(late)
+        _fail(late, Code.DEADLINE_EXCEEDED, "context deadline exceeded")
 
     def _refuse(self, proposals: list[Proposal]) -> None:
         self.refused += len(proposals)
@@ -306,7 +309,7 @@ class Proposals:
     def leader_changed(self) -> None:
         """Stop counting batches in flight against MAX_IN_FLIGHT: the old leader may lose them."""
         self._settled = self._sequence
-        self._limit = EntryLimit()
+        self._limit = EntryLimit(self.admission.largest)
         self.arm()
 
     def term_begun(self, term: int) -> None:
@@ -317,6 +320,8 @@ class Proposals:
         """
         numbers = [number for number, each in self._waiting.items() if each.term < term]
         lost = [self._waiting.pop(number).proposals for number in numbers]
+        # The same member may lead again, and then `leader_changed` was not called.
+        self._settled = max([self._settled, *numbers])
         self._again[:0] = [[each for each in batch if not each.as_leader] for batch in lost]
         leader_proposals = [each for batch in lost for each in batch if each.as_leader]
         self._fail(leader_proposals, Failure.NOT_LEADER)

@@ -29,7 +29,6 @@ class QuotaKeeper:
         self._in_flight = False
         self._now = asyncio.get_running_loop().time
         self._logged: dict[bytes, float] = {}
-        quotas.on_exceeded = self._log_exceeded
 
     def count(self) -> None:
         """Propose to count the next keys, if that is needed and this member leads."""
@@ -47,7 +46,8 @@ class QuotaKeeper:
         """Leave it to the next tick to continue."""
         self._in_flight = False
 
-    def _log_exceeded(self, quota: PrefixQuota) -> None:
+    def log_exceeded(self, quota: PrefixQuota) -> None:
+        """Log a write beyond a quota, unless that was done just now."""
         now = self._now()
         if now < self._logged.get(quota.prefix, now):
             return

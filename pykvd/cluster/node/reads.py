@@ -8,7 +8,8 @@ from typing import NamedTuple, cast
 from pykvd.cluster.node.responder import Responder, refuse
 from pykvd.common.errors import Code, Failure, RpcError
 from pykvd.common.logs import get_logger
-from pykvd.net.transport.scheduler import SLICE_S, Scheduler, Sender
+from pykvd.common.steps import REQUESTS_SLICE_S
+from pykvd.net.transport.scheduler import Scheduler, Sender
 from pykvd.raft import ProposalDropped, RawNode, ReadState
 
 #: Seconds after which a ReadIndex request counts as slow (etcd then repeats it).
@@ -55,7 +56,7 @@ class ReadQueue:
         #: Until when new reads wait for the answer to the last request; 0 once it has come.
         self._patient_until = 0.0
         self._timer: asyncio.Handle | None = None
-        self._join_loop: list[_Read] = []
+        self._gathering: list[_Read] = []
         self._waiting: dict[int, _Round] = {}
         self._confirmed: list[ReadState] = []
         #: ReadIndex requests that took longer than SLOW_S, and reads that timed out.
@@ -64,9 +65,9 @@ class ReadQueue:
 
     def add(self, deadline: float, responder: Responder, read: Callable[[], bytes | None]) -> None:
         """Answer `responder` with `read()` once it is linearizable, or fail it at the deadline."""
-        if not self._join_loop:
+        if not self._gathering:
             self._ask_later()
-        self._join_loop.append(_Read(deadline, responder, read))
+        self._gathering.append(_Read(deadline, responder, read))
 
     def _ask_later(self) -> None:
         if self._timer is not None:
@@ -78,15 +79,15 @@ class ReadQueue:
 
     def _ask(self) -> None:
         """Send a ReadIndex request; without a leader the reads keep waiting."""
-        if not self._join_loop:
+        if not self._gathering:
             return
         try:
             self._raft.read_index((self._context + 1).to_bytes(8, "big"))
         except ProposalDropped:
             return
         self._context += 1
-        self._waiting[self._context] = _Round(self._loop.time(), self._join_loop)
-        self._join_loop = []
+        self._waiting[self._context] = _Round(self._loop.time(), self._gathering)
+        self._gathering = []
         self._patient_until = self._loop.time() + PATIENCE_S
         self._process()
 
@@ -95,7 +96,7 @@ class ReadQueue:
         self._confirmed += states
         if states and int.from_bytes(states[-1].context, "big") == self._context:
             self._patient_until = 0.0
-            if self._join_loop:
+            if self._gathering:
                 self._ask_later()
 
     def answer(self, applied: int) -> None:
@@ -113,7 +114,7 @@ class ReadQueue:
                 self._note_time(answered)
                 ready += answered.reads
         clock = self._scheduler.clock
-        end = clock() + SLICE_S if len(ready) > 1 else 0.0
+        end = clock() + REQUESTS_SLICE_S if len(ready) > 1 else 0.0
         for read in ready:
             if not (end and clock() > end and self._defer(read)):
                 run_read(read.responder, read.read)
@@ -157,7 +158,7 @@ class ReadQueue:
 
     def tick(self, now: float) -> None:
         """Fail reads whose time is over; repeat the request for those that had no leader."""
-        self._join_loop = self._expire(self._join_loop, now)
+        self._gathering = self._expire(self._gathering, now)
         for context, waiting in list(self._waiting.items()):
             left = self._expire(waiting.reads, now)
             if left:
@@ -170,8 +171,8 @@ class ReadQueue:
         """Fail all reads."""
         self._failure = failure
         reads = [read for waiting in self._waiting.values() for read in waiting.reads]
-        reads += self._join_loop
-        self._waiting, self._join_loop = {}, []
+        reads += self._gathering
+        self._waiting, self._gathering = {}, []
         for read in reads:
             refuse(read.responder, failure.code, failure.text)
 

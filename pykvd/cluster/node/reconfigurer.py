@@ -6,7 +6,8 @@ from collections.abc import Callable
 
 from pykvd.cluster.node.driver import RaftDriver
 from pykvd.cluster.node.event_log import EventLog
-from pykvd.cluster.node.network import Network
+from pykvd.cluster.node.local_member import LocalMember
+from pykvd.cluster.node.peers import Peers
 from pykvd.cluster.node.responder import FutureResponder
 from pykvd.common.errors import Failure
 from pykvd.raft import (
@@ -19,7 +20,7 @@ from pykvd.raft import (
     Role,
 )
 from pykvd.store.apply.applier import Applier
-from pykvd.store.membership import Action, Member, MemberChange, Membership
+from pykvd.store.membership import Action, Member, MemberChange
 
 _KINDS = {
     Action.REMOVE: ConfChangeKind.REMOVE,
@@ -49,18 +50,19 @@ class Reconfigurer:
 
     def __init__(
         self,
+        local: LocalMember,
         driver: RaftDriver,
         applier: Applier,
-        member_id: int,
         *,
         sequence: int,
         timeout: float,
         retry: float,
     ) -> None:
+        self._local = local
         self._driver = driver
         self._raft = driver.raft
         self._applier = applier
-        self._member_id = member_id
+        self._member_id = local.member_id
         self._timeout = timeout
         self._retry = retry
         self._sequence = sequence
@@ -74,6 +76,8 @@ class Reconfigurer:
         While an earlier change is not applied yet, this one waits for it. Before each attempt
         `check` may raise RpcError: what was right at first may be wrong after a wait.
         """
+        if self._local.stopping:
+            raise Failure.STOPPED.error()
         self._sequence += 1
         change = MemberChange(action, member, self._member_id, self._sequence)
         try:
@@ -155,42 +159,40 @@ class MembershipFollower:
 
     def __init__(
         self,
-        member_id: int,
-        membership: Membership,
+        local: LocalMember,
+        peers: Peers,
         event_log: EventLog,
-        network: Network | None,
         *,
         leave: Callable[[], None],
     ) -> None:
-        self._member_id = member_id
-        self._membership = membership
+        self._local = local
+        self._member_id = local.member_id
+        self._membership = local.membership
         self._event_log = event_log
-        self._network = network
+        self._peers = peers
         self._leave = leave
-        #: Whether this member was removed from the cluster.
-        self.removed = member_id in membership.removed
         #: Learners that became voters while this member led.
         self.promotions = 0
 
     def reach_members(self) -> None:
         """Connect to the other members; those that are connected stay so."""
-        if self._network:
-            self._network.removed.update(self._membership.removed)
+        if network := self._peers.network:
+            network.removed.update(self._membership.removed)
         for member in self._membership.in_order():
             self._reach(member)
 
     def _reach(self, member: Member) -> None:
-        if self._network:
-            self._network.set_peer(member.id, member.peer_urls)
+        if network := self._peers.network:
+            network.set_peer(member.id, member.peer_urls)
 
     def _disconnect(self, member_id: int) -> None:
-        if self._network:
-            self._network.removed.add(member_id)
-            self._network.remove_peer(member_id)
+        if network := self._peers.network:
+            network.removed.add(member_id)
+            network.remove_peer(member_id)
 
-    def membership_changed(self, change: MemberChange, leader: int) -> None:
-        """Follow a change that was applied while `leader` led."""
-        member_id = change.member.id
+    def membership_changed(self, change: MemberChange) -> None:
+        """Follow a change that was applied."""
+        member_id, leader = change.member.id, self._local.leader
         member = self._membership.members.get(member_id)
         self.promotions += change.action is Action.PROMOTE and leader == self._member_id
         self._event_log.membership_changed(change)
@@ -198,7 +200,7 @@ class MembershipFollower:
             self._reach(member)
         elif member_id == self._member_id:
             # A removed leader stays until a majority of the others knows (thesis 4.2.2).
-            self.removed = True
+            self._local.removed = True
             if leader != self._member_id:
                 self._leave()
         elif member_id != leader:
@@ -208,7 +210,7 @@ class MembershipFollower:
         """Disconnect a removed leader, which led until a majority knew of its removal."""
         if leader_before in self._membership.removed and leader_before != self._member_id:
             self._disconnect(leader_before)
-        if self.removed and role is not Role.LEADER:
+        if self._local.removed and role is not Role.LEADER:
             self._leave()
 
 

@@ -7,11 +7,14 @@ from pathlib import Path
 
 import lmdb
 
+from pykvd.cluster.node.driver import RaftDriver
 from pykvd.cluster.node.network import Network
 from pykvd.common.logs import get_logger
 from pykvd.raft import Message, Snapshot
 from pykvd.store.datadir.committer import Committer
 from pykvd.store.datadir.storage import Storage, received_marks, state_of
+from pykvd.store.mvcc.arriving import Arriving
+from pykvd.store.mvcc.errors import CorruptStoreError
 from pykvd.store.mvcc.tables import META_TABLE
 
 #: Pause after a failed snapshot, in seconds; doubled after each further failure.
@@ -28,18 +31,16 @@ class SnapshotTransfer:
         self,
         storage: Storage,
         committer: Committer,
-        report: Callable[[int, bool], None],
+        driver: RaftDriver,
         name: Callable[[int], str],
     ) -> None:
-        """`report(member, ok)` tells Raft the outcome; after a failure Raft soon tries again.
-
-        `name` gives the name of a member in log lines.
-        """
+        """`name` gives the name of a member in log lines."""
         self._name = name
-        self._report = report
+        self._driver = driver
         self._storage = storage
         self._committer = committer
         self._received: tuple[int, Path] | None = None
+        self._arriving: Arriving | None = None
         #: By member. Invariant: one snapshot at a time is being sent to a member.
         self._sending: dict[int, asyncio.Task[None]] = {}
         #: Members in `_sending` for which the end is already reported.
@@ -79,7 +80,7 @@ class SnapshotTransfer:
                 _log.info("sending a snapshot", to=self._name(message.to), index=applied[0])
                 handed_on = True
                 await network.send_snapshot(message, export)
-        except (OSError, lmdb.Error) as error:
+        except (OSError, lmdb.Error, CorruptStoreError) as error:
             _log.warn("cannot send a snapshot", to=self._name(message.to), error=str(error))
             if not handed_on:
                 self.ended(message.to, ok=False)
@@ -105,6 +106,16 @@ class SnapshotTransfer:
         timer = asyncio.get_running_loop().call_later(pause, report)
         self._retries.add(timer)
 
+    def _report(self, member: int, ok: bool) -> None:
+        """Tell Raft the outcome; after a failure it soon tries again."""
+        self._driver.raft.report_snapshot(member, ok)
+        self._driver.process()
+
+    def arriving(self, path: Path, size: int) -> Arriving:
+        """Check a file and build its index while it is received; the caller closes the result."""
+        self._arriving = Arriving(path, size)
+        return self._arriving
+
     def received(self, message: Message, path: Path) -> None:
         """Remember the file that belongs to a SNAPSHOT message."""
         assert message.snapshot
@@ -117,7 +128,8 @@ class SnapshotTransfer:
         assert index == snapshot.index
         self._received = None
         marks = received_marks(index, snapshot.term, self._storage.identity.cluster_id)
-        await self._storage.store.install(path, marks, reload)
+        arriving, self._arriving = self._arriving, None
+        await self._storage.store.install(path, marks, reload, arriving)
         self._committer.installed(snapshot.index, snapshot.term)
         _log.info("installed a snapshot", index=snapshot.index, term=snapshot.term)
 

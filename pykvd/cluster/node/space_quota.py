@@ -1,10 +1,11 @@
 """The space quota: refuses requests that would exceed it, and raises the NOSPACE alarm."""
 
-from pykvd.cluster.node.node import Node
+from pykvd.cluster.node.proposals import Proposals
 from pykvd.cluster.node.responder import IGNORED
 from pykvd.common.errors import Failure
 from pykvd.common.logs import get_logger
 from pykvd.pb import rpc_pb2 as rpc
+from pykvd.store.apply.applier import Applier
 from pykvd.store.apply.commands import Command
 
 _log = get_logger("quota")
@@ -33,9 +34,11 @@ def _report(limit: int) -> None:
 class SpaceQuota:
     """Limits the store's file to `limit` bytes; 0 or less means no limit."""
 
-    def __init__(self, node: Node, limit: int) -> None:
-        self._node = node
-        self._backend = node.store.backend
+    def __init__(self, member_id: int, applier: Applier, proposals: Proposals, limit: int) -> None:
+        self._member_id = member_id
+        self._applier = applier
+        self._backend = applier.store.backend
+        self._proposals = proposals
         self.limit = limit
         #: Size of the file when this member last raised the alarm; 0 if it never did.
         self.alarmed_at = 0.0
@@ -53,8 +56,8 @@ class SpaceQuota:
         raise Failure.NO_SPACE.error()
 
     def _raise_alarm(self) -> None:
-        member = self._node.member_id
-        if (member, rpc.NOSPACE) in self._node.applier.alarms:
+        member = self._member_id
+        if (member, rpc.NOSPACE) in self._applier.alarms:
             return
         request = rpc.AlarmRequest(
             memberID=member, action=rpc.AlarmRequest.ACTIVATE, alarm=rpc.NOSPACE
@@ -65,4 +68,4 @@ class SpaceQuota:
             size=self._backend.size,
             quota=self.limit,
         )
-        self._node.propose(Command.ALARM, request.SerializeToString(), request, IGNORED)
+        self._proposals.propose(Command.ALARM, request.SerializeToString(), request, IGNORED)

@@ -1,22 +1,23 @@
-"""asyncio around `ClientConnection`: one socket to one peer."""
+"""One socket to one peer: how it is dialled, used and closed."""
 
 from __future__ import annotations
 
 import asyncio
-import socket
-from typing import TYPE_CHECKING, Self, cast
+from typing import TYPE_CHECKING, Self
 
+from pykvd.common.dialling import open_socket
 from pykvd.common.errors import Code, RpcError
 from pykvd.common.logs import get_logger
 from pykvd.config.urls import URL
 from pykvd.net.tls import Dialler
 from pykvd.net.transport.client_call import timeout_text
 from pykvd.net.transport.client_connection import ClientConnection
+from pykvd.net.transport.client_driver import ClientDriver
 from pykvd.net.transport.frames import ErrorCode
-from pykvd.net.transport.keepalive import Action, KeepAlive
+from pykvd.net.transport.keepalive import KeepAlive
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable
+    from collections.abc import Iterable
 
     from pykvd.cluster.peer.limits import PeerLimits
     from pykvd.net.tls import TlsClient
@@ -28,26 +29,21 @@ CLOSED = "connection closed"
 _log = get_logger("peer")
 
 
-class Channel(asyncio.Protocol):
+class Channel(ClientDriver):
     """A connection to a peer. Made by `connect`; belongs to the running loop."""
 
     def __init__(self, limits: PeerLimits, address: URL) -> None:
-        self._loop = asyncio.get_running_loop()
-        self._transport: asyncio.Transport
-        self._connection = ClientConnection(
-            "localhost" if address.is_unix else address.authority,
-            secure=address.is_secure,
-            limits=limits.client(),
+        authority = "localhost" if address.is_unix else address.authority
+        super().__init__(
+            ClientConnection(authority, secure=address.is_secure, limits=limits.client()),
+            KeepAlive(limits.listener()),
+            pause=min(limits.keepalive_interval, limits.keepalive_timeout) / 4,
+            clock=asyncio.get_running_loop().time,
+            silent="peer does not answer",
+            explain_loss=_explain_loss,
         )
-        self._keepalive = KeepAlive(limits.listener())
         self._close_timeout = limits.close_timeout
-        self._pause = min(limits.keepalive_interval, limits.keepalive_timeout) / 4
-        self._timer: asyncio.TimerHandle | None = None
         self._cut: asyncio.TimerHandle | None = None
-        self._last_received = self._loop.time()
-        self._flush_armed = False
-        self.lost: asyncio.Future[None] = self._loop.create_future()
-        """Done when the socket is gone."""
 
     @classmethod
     async def connect(
@@ -61,56 +57,33 @@ class Channel(asyncio.Protocol):
 
         """
         address = URL.parse(url)
+        place = address.socket_path if address.is_unix else (address.host, address.port or 0)
         channel = cls(limits, address)
         async with asyncio.timeout(limits.connect_timeout):
             if not address.is_secure:
-                await _dial(address, lambda: channel)
+                await open_socket(channel, place)
             elif tls is None:
                 raise ValueError(f"peer URL {url} needs TLS, which is not configured")
             else:
                 name = server_name or ("localhost" if address.is_unix else address.host)
                 dialler = Dialler(tls, name)
-                await _dial(address, lambda: dialler.layer)
+                await open_socket(dialler.layer, place)
                 await dialler.handshake(channel)
         return channel
-
-    @property
-    def usable(self) -> bool:
-        """Whether streams can be opened."""
-        return not self._connection.lost
 
     def open(self, path: str, metadata: Iterable[tuple[str, str]], timeout: str = "") -> Call:
         """Start a call; the caller must set its `changed` at once.
 
         Raises RpcError UNAVAILABLE on a lost connection.
         """
-        if self._connection.lost:
+        if self.lost:
             raise RpcError(Code.UNAVAILABLE, LOST)
-        call = self._connection.start(path, tuple(metadata), timeout)
-        self._wake()
-        return call
-
-    def send(self, call: Call, message: bytes, *, last: bool = False) -> None:
-        """Queue one message of a call."""
-        self._connection.send(call, message, last=last)
-        self._wake()
+        return self.start(path, tuple(metadata), timeout)
 
     def send_now(self, call: Call, message: bytes) -> None:
         """Send one message of a call without waiting for the end of the loop iteration."""
         self._connection.send(call, message)
         self.flush()
-
-    def take(self, call: Call) -> bytes:
-        """Remove and return the oldest received message of a call; there must be one."""
-        message = self._connection.take(call)
-        self._wake()
-        return message
-
-    def cancel(self, call: Call, text: str = CLOSED, code: int = Code.CANCELLED) -> None:
-        """End a call with this status, unless it has ended."""
-        if call.code is None:
-            self._connection.cancel(call, text, code)
-            self._wake()
 
     async def unary(
         self, path: str, metadata: Iterable[tuple[str, str]], message: bytes, limit: float
@@ -118,7 +91,7 @@ class Channel(asyncio.Protocol):
         """Make a unary call that may take `limit` seconds. Raises RpcError."""
         call = self.open(path, metadata, timeout_text(limit))
         self.send(call, message, last=True)
-        over = self._loop.create_future()
+        over = self.loop.create_future()
 
         def changed() -> None:
             if call.code is not None and not over.done():
@@ -136,60 +109,34 @@ class Channel(asyncio.Protocol):
             raise RpcError(call.code or Code.INTERNAL, call.text or "no reply")
         return call.messages[0]
 
-    def flush(self) -> None:
-        """Write pending output now instead of at the end of the loop iteration."""
-        out = self._connection.take_output()
-        # uvloop raises for a write to a closed transport, and reports the loss an iteration later.
-        if out and not (self.lost.done() or self._transport.is_closing()):
-            self._transport.write(b"".join(out))
-        if self._connection.closed:
-            self._transport.close()
-
     def close(self) -> None:
-        """End all streams and close once everything is written; `lost` follows."""
+        """End all streams and close once everything is written; `gone` follows."""
         self._connection.terminate(ErrorCode.NO_ERROR, CLOSED, CLOSED)
         self.flush()
-        if self._cut is None and not self.lost.done():
+        if self._cut is None and not self.gone.done():
             # Do not wait for ever for a peer that reads nothing.
-            self._cut = self._loop.call_later(self._close_timeout, self._transport.abort)
+            self._cut = self.loop.call_later(self._close_timeout, self._transport.abort)
 
     async def wait_closed(self) -> None:
         """Close and wait for the socket to be gone."""
         self.close()
-        await asyncio.wait([self.lost])
+        await asyncio.wait([self.gone])
 
-    def _wake(self) -> None:
-        if not self._flush_armed:
-            self._flush_armed = True
-            self._loop.call_soon(self._flush_later)
-
-    def _flush_later(self) -> None:
-        self._flush_armed = False
-        self.flush()
-
-    # asyncio.Protocol.
-
-    def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """Set socket options and send the HTTP/2 preface."""
-        self._transport = cast(asyncio.Transport, transport)
-        sock: socket.socket | None = transport.get_extra_info("socket")
-        if sock is not None and sock.family != socket.AF_UNIX:
-            sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-        self.flush()
-        self._tick()
-
-    def data_received(self, data: bytes) -> None:
-        """Feed the connection."""
-        self._last_received = self._loop.time()
+    def _receive(self, data: bytes) -> None:
         try:
-            self._connection.receive(data)
+            super()._receive(data)
         except Exception as error:  # noqa: BLE001 - a fault of ours must not pass for silence
             _log.error("internal error on a peer connection", error=repr(error))
             self._connection.terminate(ErrorCode.INTERNAL_ERROR, "internal error", "internal error")
         if self._connection.lost:
             # The peer is closing the connection: end our streams now rather than wait for the cut.
             self._connection.close(self._connection.lost)
-        self.flush()
+
+    def _may_ping(self) -> bool:
+        """Also without calls: the peer listener allows that."""
+        return True
+
+    # asyncio.Protocol.
 
     def pause_writing(self) -> None:
         """Stop writing: the socket's buffer is full."""
@@ -198,31 +145,14 @@ class Channel(asyncio.Protocol):
     def resume_writing(self) -> None:
         """Resume writing: the socket's buffer has room."""
         self._connection.set_writable(True)
-        self._wake()
+        self._flush_soon()
 
     def connection_lost(self, exc: Exception | None) -> None:
         """End all streams."""
-        for timer in (self._timer, self._cut):
-            if timer is not None:
-                timer.cancel()
-        if not self.lost.done():
-            self.lost.set_result(None)
-        self._connection.close(f"{LOST}: {exc}" if exc else LOST)
-
-    def _tick(self) -> None:
-        self._timer = self._loop.call_later(self._pause, self._tick)
-        action = self._keepalive.tick(self._loop.time(), self._last_received)
-        if action is Action.SEND_PING:
-            self._connection.ping()
-            self._wake()
-        elif action is Action.CUT:
-            self._connection.close("peer does not answer")
-            self._transport.abort()
+        if self._cut is not None:
+            self._cut.cancel()
+        super().connection_lost(exc)
 
 
-async def _dial(address: URL, factory: Callable[[], asyncio.Protocol]) -> None:
-    loop = asyncio.get_running_loop()
-    if address.is_unix:
-        await loop.create_unix_connection(factory, address.socket_path)
-    else:
-        await loop.create_connection(factory, address.host, address.port or 0)
+def _explain_loss(error: Exception | None) -> str:
+    return f"{LOST}: {error}" if error else LOST

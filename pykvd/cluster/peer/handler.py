@@ -17,6 +17,16 @@ def peer_fields(name_of: Callable[[int], str], member_id: int) -> dict[str, str]
     return {"remote_peer_name": name_of(member_id), "remote_peer_id": f"{member_id:x}"}
 
 
+class Arrival(Protocol):
+    """Reads the file of a snapshot while it is received."""
+
+    def grown(self, size: int) -> None:
+        """The first `size` bytes are written."""
+
+    def close(self) -> None:
+        """The transfer has failed, or `snapshot_received` has ended."""
+
+
 class PeerHandler(Protocol):
     """The member behind a `PeerNetwork`.
 
@@ -34,6 +44,10 @@ class PeerHandler(Protocol):
 
     def snapshot_sent(self, peer_id: int, ok: bool) -> None:
         """A snapshot was installed by the member `peer_id`, or was given up."""
+
+    def snapshot_arriving(self, path: Path, size: int) -> Arrival:
+        """An attempt to receive a file of `size` bytes begins; nothing in it is verified yet."""
+        ...
 
     async def snapshot_received(self, message: Message, path: Path) -> None:
         """Install a snapshot: the SNAPSHOT message and its complete, synced and verified file.

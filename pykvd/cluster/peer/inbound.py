@@ -21,8 +21,9 @@ if TYPE_CHECKING:
     from pykvd.net.transport import Call, Stream
     from pykvd.store.announcement import Announcement
 
-#: The kind with which `Join` calls are passed to the member.
+#: The kinds with which `Join` and `Meet` calls are passed to the member.
 JOIN = "join"
+MEET = "meet"
 REMOVED_TEXT = "etcdserver: the member has been permanently removed from the cluster"
 
 _log = get_logger("peer")
@@ -58,17 +59,19 @@ class PeerValidator:
     def _check(self, handshake: wire.Handshake) -> None:
         if handshake.cluster_id != self._cluster_id:
             raise RpcError(Code.FAILED_PRECONDITION, "etcdserver: cluster ID mismatch")
-        if handshake.to != self._member_id:
+        own, theirs = self._handler.announcement(handshake.sender), handshake.announcement
+        is_ours = handshake.to == self._member_id
+        # In another cluster the same id is another member, which was not removed. One that went on
+        # without this member, after --force-new-cluster here, is not told to end either.
+        if not is_foreign(own, theirs) and (is_ours or theirs.identity not in own.former):
+            self.check_member(handshake.sender)
+        self.check_announcement(handshake.sender, theirs)
+        if not is_ours:
             raise RpcError(
                 Code.FAILED_PRECONDITION,
                 "etcdserver: member ID mismatch: "
                 f"this is {self._member_id:x}, not {handshake.to:x}",
             )
-        own = self._handler.announcement(handshake.sender)
-        # In another cluster the same id is another member, which was not removed.
-        if not is_foreign(own, handshake.announcement):
-            self.check_member(handshake.sender)
-        self.check_announcement(handshake.sender, handshake.announcement)
 
     def check_announcement(self, sender: int, announcement: Announcement) -> None:
         """Refuse a member that is too old, too new, or of another cluster with the same id."""
@@ -226,6 +229,10 @@ class CallServer:
         """A `UnaryHandler` for `Join`, whose callers are not members yet."""
         self._validator.check_announcement(0, wire.parse_announcement(call.metadata))
         self._start(call, JOIN, request)
+
+    def serve_anybody(self, call: Call, request: bytes) -> None:
+        """A `UnaryHandler` for `Meet`, whose callers may be of any cluster or none."""
+        self._start(call, MEET, request)
 
     def _start(self, call: Call, kind: str, payload: bytes) -> None:
         if len(self._tasks) >= self._limits.max_calls:

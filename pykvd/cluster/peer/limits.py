@@ -79,6 +79,7 @@ class PeerLimits:
             max_buffered_request_bytes=self.max_message_bytes + self.connection_window_bytes,
             stream_window_bytes=self.stream_window_bytes,
             connection_window_bytes=self.connection_window_bytes,
+            paced=False,
             keepalive_min_time=self.keepalive_interval / 4,
             keepalive_min_time_idle=self.keepalive_interval / 4,
             keepalive_interval=self.keepalive_interval,

@@ -113,6 +113,7 @@ class PeerNetwork:
             wire.CALL: self._call_server.serve,
             wire.MEMBERS: self._list_members,
             wire.JOIN: self._call_server.serve_newcomer,
+            wire.MEET: self._call_server.serve_anybody,
         }
 
     def streams(self) -> dict[str, StreamHandler]:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from dataclasses import replace
 from functools import partial
+from math import inf
 from typing import TYPE_CHECKING
 
 from pykvd.cluster.peer import wire
@@ -32,6 +33,8 @@ REMOVED = Code.PERMISSION_DENIED
 """The code that only a removed member gets."""
 PATIENCE = 0.001
 """Seconds that a COMMIT waits for an append, which includes the commit index."""
+BUSY_PATIENCE = 0.003
+"""The same after two appends that were no further apart than this: the next is probably as near."""
 
 _log = get_logger("peer")
 
@@ -58,6 +61,8 @@ class Peer:
         self._dialling = True
         self._flush_armed = False
         self._patience: asyncio.TimerHandle | None = None
+        self._appended_at = -inf
+        self._is_busy = False
         self._dropped = 0
         self._repeats = Repeats()
         self._settled = asyncio.Event()
@@ -76,14 +81,18 @@ class Peer:
     # Sending.
 
     def enqueue(self, message: Message, *, at_once: bool = False) -> None:
-        """Send a message now, or at the end of this loop iteration; a COMMIT within `PATIENCE`."""
+        """Send a message now, or at the end of this loop iteration; a COMMIT a little later."""
         self._dropped += self._queue.push(message)
+        if message.kind is MessageKind.APPEND:
+            now = self._loop.time()
+            self._is_busy, self._appended_at = now - self._appended_at <= BUSY_PATIENCE, now
         if at_once:
             self.flush()
         elif message.kind is not MessageKind.COMMIT:
             self._flush_soon()
         elif self._patience is None and not self._flush_armed:
-            self._patience = self._loop.call_later(PATIENCE, self.flush)
+            patience = BUSY_PATIENCE if self._is_busy else PATIENCE
+            self._patience = self._loop.call_later(patience, self.flush)
 
     def _flush_soon(self) -> None:
         """Send what is queued at the end of this loop iteration."""
@@ -197,7 +206,7 @@ class Peer:
             if accepted:
                 pause = limits.backoff_min
                 assert self._channel is not None
-                await asyncio.wait([self._channel.lost])
+                await asyncio.wait([self._channel.gone])
             self._hang_up()
             if self.totals.rejected:
                 pause = limits.backoff_max

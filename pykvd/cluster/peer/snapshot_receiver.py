@@ -8,15 +8,17 @@ one.
 from __future__ import annotations
 
 import asyncio
-import hashlib
 import os
 import shutil
 from collections import Counter
+from contextlib import ExitStack
+from time import perf_counter
 from typing import TYPE_CHECKING
 
 from pykvd.cluster.peer import wire
 from pykvd.cluster.peer.blocking import off_loop
 from pykvd.cluster.peer.handler import peer_fields
+from pykvd.cluster.peer.snapshot_packing import WAITING_SHARE, unpack
 from pykvd.common.errors import Code, RpcError
 from pykvd.common.histogram import DISK_BOUNDS, Histogram, exponential, timing
 from pykvd.common.logs import get_logger
@@ -27,15 +29,18 @@ from pykvd.raft import MessageKind
 if TYPE_CHECKING:
     from pathlib import Path
 
-    from pykvd.cluster.peer.handler import PeerHandler
+    from pykvd.cluster.peer.handler import Arrival, PeerHandler
     from pykvd.cluster.peer.inbound import PeerValidator
     from pykvd.cluster.peer.limits import PeerLimits
     from pykvd.net.transport import AsyncStream
     from pykvd.raft import Message
 
 SUFFIX = ".snapshot.part"
+_PARTS = "[0-9a-f]" * (2 * wire.SNAPSHOT_ID_BYTES) + SUFFIX
 READ_AT_ONCE = 1 << 20
 """Bytes read at a time to hash what an earlier attempt left."""
+WRITTEN_TOGETHER = 8
+"""The most chunks that a thread gets at once."""
 SYNC_BYTES = 16 << 20
 """Bytes after which the file is synced: one sync of gigabytes delays every other on the disk."""
 
@@ -80,8 +85,8 @@ class SnapshotReceiver:
         self._current, self._current_id = task, offer.id
         try:
             with timing(self.save_seconds):
-                path = await self._receive(stream, offer)
-            await self._install(offer, path)
+                path, arrival = await self._receive(stream, offer)
+            await self._install(offer, path, arrival)
             self.received[handshake.sender] += 1
         finally:
             if self._current is task:
@@ -112,52 +117,69 @@ class SnapshotReceiver:
             current.cancel()
             await asyncio.wait([current])
 
-    async def _receive(self, stream: AsyncStream, offer: wire.Offer) -> Path:
-        """The complete, verified and synced file."""
+    async def _receive(self, stream: AsyncStream, offer: wire.Offer) -> tuple[Path, Arrival]:
+        """The complete, verified and synced file, and its reader."""
         path = self._scratch / f"{offer.id.hex()}{SUFFIX}"
-        partial = _Partial(path)
+        is_version_2 = wire.SNAPSHOT_VERSION in stream.metadata
+        partial = _Partial(path, is_version_2=is_version_2)
         try:
             await off_loop(partial.open, offer.size, self._limits.max_snapshot_bytes)
-            await stream.send(wire.encode_resume(partial.size))
-            await self._receive_chunks(stream, partial, offer.size)
-            with timing(self.fsync_seconds):
-                await off_loop(sync_file, partial.descriptor)
+            await stream.send(wire.encode_resume(partial.size, is_version_2=is_version_2))
+            with ExitStack() as undo:
+                arrival = self._handler.snapshot_arriving(path, offer.size)
+                undo.callback(arrival.close)
+                await self._receive_chunks(stream, partial, offer.size, arrival)
+                with timing(self.fsync_seconds):
+                    await off_loop(sync_file, partial.descriptor)
+                undo.pop_all()
         except RpcError as error:
             if error.code == Code.ABORTED:  # the digest is wrong, so every part is suspect
                 await off_loop(_remove, path)
             raise
         finally:
             partial.close()
-        return path
+        return path, arrival
 
-    async def _receive_chunks(self, stream: AsyncStream, partial: _Partial, size: int) -> None:
-        told = partial.size
+    async def _receive_chunks(
+        self, stream: AsyncStream, partial: _Partial, size: int, arrival: Arrival
+    ) -> None:
+        told, since, busy = partial.size, perf_counter(), 0.0
+        arrival.grown(partial.size)
+        chunks: list[wire.Chunk] = []
         async for message in stream:
             try:
                 part = wire.decode_transfer(message)
             except wire.WireError as error:
                 raise RpcError(Code.INVALID_ARGUMENT, f"peer: {error}") from error
-            if isinstance(part, wire.Chunk):
-                if part.offset != partial.size or part.offset + len(part.data) > size:
-                    raise RpcError(Code.DATA_LOSS, f"peer: chunk at {part.offset} is misplaced")
-                await off_loop(partial.append, part.data)
-                if partial.size - told >= self._limits.progress_bytes:
-                    told = partial.size
-                    await stream.send(wire.encode_progress(told))
-            elif isinstance(part, wire.Digest):
-                partial.verify(part.sha256, size)
-                return
-            else:
+            if isinstance(part, wire.Offer):
                 raise RpcError(Code.INVALID_ARGUMENT, "peer: a snapshot has one offer")
+            if isinstance(part, wire.Chunk):
+                chunks.append(part)
+                if stream.waiting and len(chunks) < WRITTEN_TOGETHER:
+                    continue
+            begin = perf_counter()
+            await off_loop(partial.add, chunks, size, self._limits.max_message_bytes)
+            chunks = []
+            arrival.grown(partial.size)
+            if isinstance(part, wire.Digest):
+                partial.verify(part.value, size)
+                return
+            now = perf_counter()
+            busy += now - begin
+            if partial.size - told >= self._limits.progress_bytes:
+                waits = partial.is_version_2 and busy < (1 - WAITING_SHARE) * (now - since)
+                told, since, busy = partial.size, now, 0.0
+                await stream.send(wire.encode_progress(told, is_waiting=waits))
         raise RpcError(Code.DATA_LOSS, "peer: snapshot ended early")
 
-    async def _install(self, offer: wire.Offer, path: Path) -> None:
+    async def _install(self, offer: wire.Offer, path: Path, arrival: Arrival) -> None:
         """Have the member install the file; continues if the connection is lost."""
         fields = peer_fields(self._handler.name_of, offer.message.sender)
         _log.info("received a snapshot", size=offer.size, **fields)
         self._installing = asyncio.get_running_loop().create_task(
             self._run_install(offer, path), name="peer-install-snapshot"
         )
+        self._installing.add_done_callback(lambda _: arrival.close())
         await shield(self._installing)
 
     async def _run_install(self, offer: wire.Offer, path: Path) -> None:
@@ -189,17 +211,18 @@ def _is_snapshot(message: Message, sender: int) -> bool:
 class _Partial:
     """A file being received: its length and the digest so far."""
 
-    def __init__(self, path: Path) -> None:
+    def __init__(self, path: Path, *, is_version_2: bool) -> None:
         self._path = path
+        self.is_version_2 = is_version_2
         self.descriptor = -1
         self.size = 0
-        self._digest = hashlib.sha256()
+        self._digest = wire.FileDigest(is_version_2=is_version_2)
 
     def open(self, whole: int, max_bytes: int) -> None:
         """Resume the partial file, and delete other files. Raises RpcError without space."""
         path, directory = self._path, self._path.parent
         directory.mkdir(parents=True, exist_ok=True)
-        for other in directory.glob(f"*{SUFFIX}"):
+        for other in directory.glob(_PARTS):
             if other != path:
                 other.unlink(missing_ok=True)
         size = path.stat().st_size if path.exists() else 0
@@ -218,8 +241,18 @@ class _Partial:
         if self.descriptor >= 0:
             os.close(self.descriptor)
 
-    def append(self, data: bytes) -> None:
-        """Add a verified chunk. Raises RpcError when the disk is full."""
+    def add(self, chunks: list[wire.Chunk], whole: int, max_bytes: int) -> None:
+        """Add verified chunks. Raises RpcError if one does not fit, or the disk is full."""
+        for chunk in chunks:
+            try:
+                data = unpack(chunk.data, max_bytes) if chunk.is_packed else chunk.data
+            except ValueError as error:
+                raise RpcError(Code.DATA_LOSS, f"peer: chunk at {chunk.offset}: {error}") from error
+            if chunk.offset != self.size or self.size + len(data) > whole:
+                raise RpcError(Code.DATA_LOSS, f"peer: chunk at {chunk.offset} is misplaced")
+            self._append(data)
+
+    def _append(self, data: bytes) -> None:
         written = 0
         try:
             while written < len(data):
@@ -233,16 +266,16 @@ class _Partial:
         self.size += written
         self._digest.update(data)
 
-    def verify(self, sha256: bytes, size: int) -> None:
+    def verify(self, digest: bytes, size: int) -> None:
         """Check that the file is whole. Raises RpcError."""
         if self.size != size:
             raise RpcError(Code.DATA_LOSS, f"peer: snapshot has {self.size} of {size} bytes")
-        if self._digest.digest() != sha256:
+        if self._digest.digest() != digest:
             raise RpcError(Code.ABORTED, "peer: snapshot does not match its digest")
 
 
 def _remove_all(directory: Path) -> None:
-    for path in directory.glob(f"*{SUFFIX}"):
+    for path in directory.glob(_PARTS):
         _remove(path)
 
 

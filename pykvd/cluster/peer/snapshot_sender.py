@@ -5,18 +5,20 @@ from __future__ import annotations
 import asyncio
 import hashlib
 from contextlib import closing
+from itertools import islice
+from time import perf_counter
 from typing import TYPE_CHECKING, BinaryIO
 
 from pykvd.cluster.peer import wire
 from pykvd.cluster.peer.blocking import off_loop
 from pykvd.cluster.peer.channel import Channel
 from pykvd.cluster.peer.outbound import REFUSALS
+from pykvd.cluster.peer.snapshot_packing import Packer
 from pykvd.common.errors import Code, RpcError
 from pykvd.common.logs import get_logger
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
-    from hashlib import _Hash as Hash
+    from collections.abc import Callable, Iterator
 
     from pykvd.cluster.peer.content import Content
     from pykvd.cluster.peer.outbound import Peer
@@ -26,6 +28,8 @@ if TYPE_CHECKING:
 
 FINAL = REFUSALS | {Code.RESOURCE_EXHAUSTED, Code.UNIMPLEMENTED}
 """Errors after which a retry is useless."""
+READ_TOGETHER = 8
+"""Chunks that a thread prepares while those before them are sent."""
 HASHED_AT_ONCE = 1 << 20
 """Bytes read at a time when hashing the part that the receiver has."""
 
@@ -101,6 +105,7 @@ class SnapshotSender:
         channel = await Channel.connect(url, self._limits, self._context.tls)
         try:
             metadata = self._context.handshake(self._peer.member_id).metadata()
+            metadata.append((wire.SNAPSHOT_VERSION, "2"))
             transfer = _Transfer(channel, channel.open(wire.SNAPSHOT, metadata), self._confirm)
             transfer.send(wire.encode_offer(offer))
             patience = self._limits.snapshot_stall_timeout
@@ -114,18 +119,34 @@ class SnapshotSender:
             await channel.wait_closed()
 
     async def _send_file(self, file: BinaryIO, size: int, offset: int, transfer: _Transfer) -> None:
-        patience = self._limits.snapshot_stall_timeout
-        digest = hashlib.sha256()
+        digest = wire.FileDigest(is_version_2=transfer.is_version_2)
         await off_loop(_hash_prefix, digest, file, offset)
-        while offset < size:
-            if self._peer.closed:
-                raise RpcError(Code.CANCELLED, "peer was removed")
-            want = min(self._limits.chunk_bytes, size - offset)
-            data = await off_loop(_read_chunk, digest, file, want)
-            transfer.send(wire.encode_chunk(offset, data))
-            offset += want
-            await transfer.until(lambda: not transfer.congested, patience)
+        chunks = _chunks(
+            digest, file, range(offset, size, self._limits.chunk_bytes), transfer.packer
+        )
+
+        def read_ahead() -> asyncio.Task[list[bytes]]:
+            return asyncio.create_task(off_loop(lambda: list(islice(chunks, READ_TOGETHER))))
+
+        reading = read_ahead()
+        try:
+            while messages := await reading:
+                reading = read_ahead()
+                for message in messages:
+                    await self._send_chunk(message, transfer)
+        finally:
+            reading.cancel()
+            await asyncio.gather(reading, return_exceptions=True)
         transfer.send(wire.encode_digest(digest.digest()), last=True)
+
+    async def _send_chunk(self, message: bytes, transfer: _Transfer) -> None:
+        if self._peer.closed:
+            raise RpcError(Code.CANCELLED, "peer was removed")
+        transfer.send(message)
+        begin, must_wait = perf_counter(), transfer.congested
+        await transfer.until(lambda: not transfer.congested, self._limits.snapshot_stall_timeout)
+        if must_wait:
+            transfer.packer.waited(perf_counter() - begin)
 
     def _confirm(self, offset: int) -> None:
         self._confirmed = self._peer.totals.snapshot_sent = offset
@@ -141,6 +162,8 @@ class _Transfer:
         self._changed = asyncio.Event()
         self.resume: int | None = None
         """The offset to send from; None before the answer, or if the receiver has everything."""
+        self.is_version_2 = False
+        self.packer = Packer()
         call.changed = self._on_change
 
     @property
@@ -171,25 +194,36 @@ class _Transfer:
         while self._call.messages:
             message = self._channel.take(self._call)
             try:
-                self._progress(wire.decode_offset(message))
+                self._progress(wire.decode_answer(message))
             except wire.WireError as error:
                 self._channel.cancel(self._call, str(error), Code.INTERNAL)
                 return
 
-    def _progress(self, offset: int) -> None:
+    def _progress(self, answer: wire.Answer) -> None:
         """Handle the offset to resume from, or a report of progress."""
         if self.resume is None:
-            self.resume = offset
-        self._confirm(offset)
+            self.resume, self.is_version_2 = answer.offset, answer.is_version_2
+        self.packer.receiver_waits = answer.is_waiting
+        self._confirm(answer.offset)
 
 
-def _hash_prefix(digest: Hash, file: BinaryIO, size: int) -> None:
+def _hash_prefix(digest: wire.FileDigest, file: BinaryIO, size: int) -> None:
     """Hash the part that the receiver has."""
     for offset in range(0, size, HASHED_AT_ONCE):
         _read_chunk(digest, file, min(HASHED_AT_ONCE, size - offset))
 
 
-def _read_chunk(digest: Hash, file: BinaryIO, size: int) -> bytes:
+def _chunks(
+    digest: wire.FileDigest, file: BinaryIO, offsets: range, packer: Packer
+) -> Iterator[bytes]:
+    """The messages for the rest of the file."""
+    for offset in offsets:
+        data = _read_chunk(digest, file, min(offsets.step, offsets.stop - offset))
+        packed = packer.pack(data)
+        yield wire.encode_chunk(offset, packed or data, is_packed=bool(packed))
+
+
+def _read_chunk(digest: wire.FileDigest, file: BinaryIO, size: int) -> bytes:
     data = file.read(size)
     if len(data) != size:
         raise OSError("the snapshot ends before its size")

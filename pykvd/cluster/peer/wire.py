@@ -15,14 +15,21 @@ the receiver answers with the size that it has from an earlier attempt (`RESUME`
 continues from that offset with `CHUNK`s, each with its CRC32C, and ends with the `DIGEST` of the
 whole file. Now and then the receiver reports how much is on disk (`PROGRESS`). Status OK means
 installed.
+
+Version 2 of that is used if the sender has the header `SNAPSHOT_VERSION`, which 0.3 and older
+ignore, and the receiver answers with `RESUME_2`. The digest is then a CRC32C instead of a SHA-256,
+a chunk may be `PACKED` with zstd, and the receiver says `WAITING` instead of `PROGRESS` if it could
+take more.
 """
 
 from __future__ import annotations
 
+import hashlib
 import struct
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
+from google_crc32c import extend
 from google_crc32c import value as crc32c
 
 from pykvd.common.errors import Code, RpcError
@@ -39,12 +46,13 @@ MEMBERS: Final = "/pykvd.peer.Peer/Members"
 PRESENT_URLS: Final = b"present"
 """A request of `Members` for the URLs at which they are now; releases up to 0.2 ignore it."""
 MEET: Final = "/pykvd.peer.Peer/Meet"
-"""Served by members without data that are looking for others."""
+"""Served by members without data, and its hello (`discovery.survey`) by running ones too."""
 JOIN: Final = "/pykvd.peer.Peer/Join"
 """Served by running members: adds the caller, which has no data, as a learner."""
 
 SNAPSHOT_ID_BYTES: Final = 16
-DIGEST_BYTES: Final = 32
+SNAPSHOT_VERSION: Final = "pykvd-snapshot-version"
+_DIGEST_SIZES: Final = (32, 4)
 
 _LENGTH = struct.Struct(">I")
 _UINT64 = struct.Struct(">Q")
@@ -59,6 +67,10 @@ _CHUNK_TAG: Final = b"C"
 _DIGEST_TAG: Final = b"D"
 _RESUME_TAG: Final = b"R"
 _PROGRESS_TAG: Final = b"P"
+_PACKED_TAG: Final = b"Z"
+_RESUME_2_TAG: Final = b"S"
+_WAITING_TAG: Final = b"W"
+_ANSWER_TAGS: Final = (_RESUME_TAG, _PROGRESS_TAG, _RESUME_2_TAG, _WAITING_TAG)
 
 
 class WireError(ValueError):
@@ -230,13 +242,45 @@ class Chunk:
 
     offset: int
     data: bytes
+    is_packed: bool = False
 
 
 @dataclass(frozen=True, slots=True)
 class Digest:
-    """The end of the file: its SHA-256."""
+    """The end of the file, with the result of `FileDigest`."""
 
-    sha256: bytes
+    value: bytes
+
+
+@dataclass(frozen=True, slots=True)
+class Answer:
+    """The receiver has everything before `offset`."""
+
+    offset: int
+    is_version_2: bool
+    is_waiting: bool
+
+
+class FileDigest:
+    """The digest of a whole file, which finds a corrupt remnant of an earlier attempt.
+
+    SHA-256 takes five times as long as CRC32C, and the content has checksums of its own.
+    """
+
+    def __init__(self, *, is_version_2: bool) -> None:
+        self._sha256 = None if is_version_2 else hashlib.sha256()
+        self._crc = 0
+
+    def update(self, data: bytes) -> None:
+        """Add the next bytes."""
+        if self._sha256 is None:
+            self._crc = extend(self._crc, data)
+        else:
+            self._sha256.update(data)
+
+    def digest(self) -> bytes:
+        """The digest of all bytes so far."""
+        return self._crc.to_bytes(4) if self._sha256 is None else self._sha256.digest()
 
 
 def encode_offer(offer: Offer) -> bytes:
@@ -244,14 +288,14 @@ def encode_offer(offer: Offer) -> bytes:
     return _OFFER.pack(_OFFER_TAG, offer.id, offer.size) + encode_message(offer.message)
 
 
-def encode_chunk(offset: int, data: bytes) -> bytes:
+def encode_chunk(offset: int, data: bytes, *, is_packed: bool = False) -> bytes:
     """Encode a piece of the file at `offset`."""
-    return _CHUNK.pack(_CHUNK_TAG, offset, crc32c(data)) + data
+    return _CHUNK.pack(_PACKED_TAG if is_packed else _CHUNK_TAG, offset, crc32c(data)) + data
 
 
-def encode_digest(sha256: bytes) -> bytes:
+def encode_digest(value: bytes) -> bytes:
     """Encode the last message of a transfer."""
-    return _DIGEST_TAG + sha256
+    return _DIGEST_TAG + value
 
 
 def decode_transfer(data: bytes) -> Offer | Chunk | Digest:
@@ -260,13 +304,13 @@ def decode_transfer(data: bytes) -> Offer | Chunk | Digest:
     Raises `WireError`, and RpcError DATA_LOSS for a chunk whose checksum is wrong.
     """
     tag = data[:1]
-    if tag == _CHUNK_TAG and len(data) > _CHUNK.size:
+    if tag in (_CHUNK_TAG, _PACKED_TAG) and len(data) > _CHUNK.size:
         _, offset, checksum = _CHUNK.unpack_from(data)
         piece = data[_CHUNK.size :]
         if crc32c(piece) != checksum:
             raise RpcError(Code.DATA_LOSS, f"peer: snapshot chunk at {offset} is corrupt")
-        return Chunk(offset, piece)
-    if tag == _DIGEST_TAG and len(data) == 1 + DIGEST_BYTES:
+        return Chunk(offset, piece, tag == _PACKED_TAG)
+    if tag == _DIGEST_TAG and len(data) - 1 in _DIGEST_SIZES:
         return Digest(data[1:])
     if tag == _OFFER_TAG and len(data) > _OFFER.size:
         _, snapshot_id, size = _OFFER.unpack_from(data)
@@ -277,19 +321,20 @@ def decode_transfer(data: bytes) -> Offer | Chunk | Digest:
     raise WireError("malformed part of a snapshot")
 
 
-def encode_resume(offset: int) -> bytes:
+def encode_resume(offset: int, *, is_version_2: bool = False) -> bytes:
     """Encode: the receiver has everything before `offset`, so send from there."""
-    return _OFFSET.pack(_RESUME_TAG, offset)
+    return _OFFSET.pack(_RESUME_2_TAG if is_version_2 else _RESUME_TAG, offset)
 
 
-def encode_progress(offset: int) -> bytes:
+def encode_progress(offset: int, *, is_waiting: bool = False) -> bytes:
     """Encode: everything before `offset` is on the receiver's disk."""
-    return _OFFSET.pack(_PROGRESS_TAG, offset)
+    return _OFFSET.pack(_WAITING_TAG if is_waiting else _PROGRESS_TAG, offset)
 
 
-def decode_offset(data: bytes) -> int:
-    """Decode the offset from the receiver, in either form; raises `WireError`."""
-    if len(data) != _OFFSET.size or data[:1] not in (_RESUME_TAG, _PROGRESS_TAG):
+def decode_answer(data: bytes) -> Answer:
+    """Decode a message from the receiver; raises `WireError`."""
+    tag = data[:1]
+    if len(data) != _OFFSET.size or tag not in _ANSWER_TAGS:
         raise WireError("malformed answer to a snapshot")
-    offset: int = _OFFSET.unpack(data)[1]
-    return offset
+    is_waiting = tag == _WAITING_TAG
+    return Answer(_OFFSET.unpack(data)[1], is_waiting or tag == _RESUME_2_TAG, is_waiting)

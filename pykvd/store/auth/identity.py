@@ -28,3 +28,19 @@ class Identity(NamedTuple):
 
 #: The identity of the server itself, which passes all checks.
 ITSELF = Identity("root", (1 << 64) - 1)
+#: The same for a transaction that frees more than it stores: from level 3 on no quota refuses it.
+UNMETERED = Identity("root", (1 << 64) - 2)
+#: What logs and samples call both. In the log of Raft they stay root, for older releases.
+SERVER = "(server)"
+
+
+def shown(user: str) -> str:
+    """A user's name for logs and samples; quoted if a certificate or an old store has `SERVER`."""
+    return f'"{user}"' if user == SERVER else user
+
+
+def name_of(caller: Identity | None) -> str:
+    """The name of a caller for logs and samples; empty without one."""
+    if caller is None:
+        return ""
+    return SERVER if caller.revision >= UNMETERED.revision else shown(caller.user)

@@ -8,7 +8,7 @@ value)` keeps entries in the store's small tables.
 from base64 import b64decode
 from binascii import Error as Base64Error
 from bisect import bisect_right
-from collections.abc import Callable, Iterable
+from collections.abc import Callable
 from hashlib import sha256
 
 from pykvd.common.errors import Code, Failure, RpcError
@@ -33,11 +33,16 @@ Save = Callable[[str, bytes, bytes | None], None]
 class Grants:
     """What one user may do with keys, merged from all its roles."""
 
-    __slots__ = ("is_root", "read", "write")
+    __slots__ = ("fingerprint", "is_root", "read", "write")
 
-    def __init__(self, roles: Iterable[Role], *, is_root: bool) -> None:
-        self.is_root = is_root
-        if is_root:
+    def __init__(self, user: User, roles: list[Role]) -> None:
+        digest = sha256(user.SerializeToString(deterministic=True))
+        for role in roles:
+            digest.update(sha256(role.SerializeToString(deterministic=True)).digest())
+        #: Changes with the user's password, roles and permissions.
+        self.fingerprint = digest.digest()
+        self.is_root = ROOT in user.roles
+        if self.is_root:
             self.read = self.write = EVERYTHING
             return
         permissions = [each for role in roles for each in role.keyPermission]
@@ -107,7 +112,7 @@ class AuthStore:
             raise Failure.PERMISSION_DENIED.error()
         # A granted role may have been deleted, or may not exist at all (root).
         roles = [self.roles[role] for role in user.roles if role in self.roles]
-        grants = self._grants[name] = Grants(roles, is_root=ROOT in user.roles)
+        grants = self._grants[name] = Grants(user, roles)
         return grants
 
     def check_admin(self, caller: Identity | None) -> None:

@@ -61,7 +61,8 @@ class Table:
 
     def __init__(self, way_in: Entrance, client: Client, member: Client) -> None:
         self.way_in, self.client, self.member = way_in, client, member
-        self.rows = [row for row in ROWS if way_in.way is not Way.JSON or row.path in PATHS]
+        as_json = way_in.way in {Way.JSON, Way.WEBSOCKET}
+        self.rows = [row for row in ROWS if not as_json or row.path in PATHS]
 
     def check(self, who, column: str, client: Client | None = None) -> None:
         """Each row must have the outcome of a column."""

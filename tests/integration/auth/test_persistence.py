@@ -9,9 +9,9 @@ from pathlib import Path
 import bcrypt
 import pytest
 
+from pykvd.offline.restore import Target, restore
+from pykvd.offline.store_check import examine
 from pykvd.pb import rpc_pb2 as rpc
-from pykvd.server.offline.restore import Target, restore
-from pykvd.server.offline.store_check import examine
 from tests.harness import PYKVD, Client, Failure, Server, methods, running
 from tests.integration.auth.accounts import (
     ANN,

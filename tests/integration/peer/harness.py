@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import random
 from typing import TYPE_CHECKING, Protocol
+from unittest.mock import Mock
 
 from pykvd.cluster.peer import PeerLimits, PeerNetwork
 from pykvd.net.transport import RpcError, Server
@@ -37,6 +38,7 @@ class Recorder:
         self.lost: list[int] = []
         self.removed = 0
         self.sent: list[tuple[int, bool]] = []
+        self.arrivals: list[Mock] = []
         self.snapshots: list[tuple[Message, bytes]] = []
         self.cancelled: list[str] = []
         self.on_receive: Callable[[Sequence[Message]], None] | None = None
@@ -60,6 +62,10 @@ class Recorder:
 
     def snapshot_sent(self, peer_id: int, ok: bool) -> None:
         self.sent.append((peer_id, ok))
+
+    def snapshot_arriving(self, path: Path, size: int) -> Mock:
+        self.arrivals.append(Mock(spec=["grown", "close"]))
+        return self.arrivals[-1]
 
     async def snapshot_received(self, message: Message, path: Path) -> None:
         if self.install_gate is not None:

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING
 
 import pytest
 
+from pykvd.cluster.peer import outbound
 from pykvd.raft import Message, MessageKind
 from tests.harness import free_port
 from tests.integration.peer.harness import (
@@ -73,6 +74,24 @@ async def test_a_commit_index_travels_with_the_next_append(stations: list[Statio
     assert one.network.statistics().peers[2].batches_sent == 4
     await until(lambda: len(two.handler.batches) == 4, "all")
     assert two.handler.batches == [[append(2, 1, 1)], [commit], [commit], [commit]]
+
+
+async def test_a_commit_index_waits_longer_only_between_close_appends(
+    stations: list[Station], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    one, two, _ = stations
+    await connected(*stations)
+    monkeypatch.setattr(outbound, "BUSY_PATIENCE", 600.0)
+    entries = [append(2, 1, index) for index in (1, 2, 3)]
+    commit = replace(entries[0], kind=MessageKind.COMMIT, entries=())
+    for sent in (entries[0], commit, entries[1]):
+        one.network.send([sent])
+        await until(lambda sent=sent: two.handler.messages[-1:] == [sent], "the message")
+    one.network.send([commit])
+    await asyncio.sleep(20 * outbound.PATIENCE)
+    one.network.send([entries[2]])
+    await until(lambda: entries[2] in two.handler.messages, "the append")
+    assert two.handler.messages == [entries[0], commit, *entries[1:]]
 
 
 async def test_first_messages_wait_for_the_dial_under_way(build: Builder) -> None:
@@ -217,6 +236,13 @@ async def test_a_removed_member_learns_it_at_once_and_on_return(stations: list[S
     await one.start()
     one.network.set_peer(2, [two.url])
     await until(lambda: one.handler.removed == 2, "the refusal on return")
+
+
+async def test_a_removed_member_learns_it_from_the_successor_of_its_peer(build: Builder) -> None:
+    removed, successor = await build(1), await build(5)
+    successor.network.removed.update((1, 2))
+    removed.network.set_peer(2, [successor.url])
+    await until(lambda: removed.handler.removed == 1, "the news")
 
 
 async def test_an_unknown_member_of_the_cluster_is_answered(build: Builder) -> None:

@@ -3,16 +3,18 @@
 from __future__ import annotations
 
 import asyncio
+import hashlib
 import os
 import random
 import shutil
 import threading
 from dataclasses import replace
+from types import SimpleNamespace
 from typing import TYPE_CHECKING
 
 import pytest
 
-from pykvd.cluster.peer import snapshot_receiver, wire
+from pykvd.cluster.peer import snapshot_packing, snapshot_receiver, snapshot_sender, wire
 from pykvd.cluster.peer.channel import Channel
 from tests.integration.peer.harness import (
     QUICK,
@@ -264,6 +266,58 @@ async def test_too_large_and_unreadable_ones_fail(build: Builder, tmp_path: Path
     assert one.handler.sent == [(2, False), (2, False), (9, False)]
     assert two.handler.snapshots == []
     assert two.scratch_files == []
+
+
+@pytest.mark.parametrize("receiver", ["new", "old"])
+async def test_a_slow_link_carries_zstd_if_the_receiver_knows_it(
+    pair: tuple[Station, Station], tmp_path: Path, monkeypatch: pytest.MonkeyPatch, receiver: str
+) -> None:
+    one, two = pair
+    path, data = tmp_path / "state.db", b"a pod..." * (3 * MIB)
+    path.write_bytes(data)
+    monkeypatch.setattr(snapshot_receiver, "WAITING_SHARE", -1.0)
+    packer = snapshot_packing.Packer()
+    packer._spare = float("inf")
+    packer.waited = lambda _: None
+    monkeypatch.setattr(snapshot_sender, "Packer", lambda: packer)
+    if receiver == "old":  # which does not look at the header
+        monkeypatch.setattr(snapshot_receiver, "wire", SimpleNamespace(**vars(wire)))
+        snapshot_receiver.wire.SNAPSHOT_VERSION = "unknown"
+    async with Proxy(two.port) as proxy:
+        one.network.remove_peer(2)  # an open connection would stay
+        one.network.set_peer(2, [proxy.url])
+        await one.network.send_snapshot(snapshot_message(2, 1), path)
+        # The receiver first reports after 4 MiB, and 8 more may be under way or prepared.
+        assert proxy.passed < 18 * MIB if receiver == "new" else proxy.passed > len(data)
+    assert [received == data for _, received in two.handler.snapshots] == [True]
+
+
+async def test_an_older_sender_gets_the_answers_that_it_knows(build: Builder) -> None:
+    one, two = await build(1), await build(2, limits=replace(QUICK, progress_bytes=1))
+    introduce(one, two)
+    channel = await Channel.connect(two.url, QUICK)
+    call = channel.open(wire.SNAPSHOT, wire.Handshake(0xC0FFEE, 1, 2).metadata())
+    channel.send(call, _offer(5))
+    await until(lambda: call.messages, "the answer")
+    channel.send(call, wire.encode_chunk(0, b"12345"))
+    await until(lambda: len(call.messages) == 2, "the progress")
+    channel.send(call, wire.encode_digest(hashlib.sha256(b"12345").digest()), last=True)
+    await until(lambda: call.code is not None, "the status")
+    assert (call.code, [each[:1] for each in call.messages]) == (0, [b"R", b"P"])
+    await channel.wait_closed()
+
+
+async def test_each_attempt_is_read_as_it_arrives(
+    pair: tuple[Station, Station], tmp_path: Path
+) -> None:
+    one, two = pair
+    path, _ = make_file(tmp_path, 2 * MIB)
+    await _leave_partial(one, two, path)
+    await one.network.send_snapshot(snapshot_message(2, 1), path)
+    cut, whole = two.handler.arrivals
+    sizes = [each.args[0] for each in whole.grown.call_args_list]
+    assert (sorted(sizes), sizes[-1]) == (sizes, 2 * MIB)
+    assert (cut.close.call_count, whole.close.call_count) == (1, 1)
 
 
 def _offer(size: int) -> bytes:

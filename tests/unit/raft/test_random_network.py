@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import contextlib
 import random
-import secrets
 from typing import TYPE_CHECKING
 
 import pytest
@@ -30,6 +29,7 @@ from pykvd.raft import (
     decode_message,
     encode_message,
 )
+from tests.harness.models import new_seed
 from tests.unit.raft.checker import Checker, SafetyViolation
 from tests.unit.raft.member import Disk, Member, chain
 
@@ -325,4 +325,4 @@ def test_every_promise_is_kept(block: int) -> None:
 @pytest.mark.long
 @pytest.mark.parametrize("block", range(20))
 def test_every_promise_is_kept_in_new_runs(block: int) -> None:
-    check_seeds([secrets.randbits(32) for _ in range(500)])
+    check_seeds([new_seed() for _ in range(500)])

@@ -6,13 +6,13 @@ import asyncio
 from typing import TYPE_CHECKING, Any
 
 from pykvd.api.v3.services import make_services
-from pykvd.cluster.node.space_quota import SpaceQuota
 from pykvd.common.errors import Code
 from pykvd.config import Config
 from pykvd.pb import auth_pb2, health_pb2, quota_pb2, reflection_pb2, v3election_pb2, v3lock_pb2
 from pykvd.pb import pykvd_pb2 as pb
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.pb.migration_pb2 import FillRequest
+from pykvd.server.wiring import make_quota
 from pykvd.store.apply.commands import Command
 from tests.harness.steps import counting
 from tests.simulation.simulator.call import ClientCall
@@ -67,17 +67,17 @@ class Member:
     def __init__(self, node: Node, directory: Path, size: int) -> None:
         self.node, self.size, self.token = node, size, ""
         config = Config(max_txn_ops=10_000, bcrypt_cost=4)
-        self.services = make_services(node, config, directory, SpaceQuota(node, 0))
+        self.services = make_services(node, config, directory, make_quota(node, 0))
         apply = node.applier.apply
         for number in range(size):
             lease, name = number + 1, f"{number:06}"
             apply(Command.LEASE_GRANT, rpc.LeaseGrantRequest(ID=lease, TTL=600))
             apply(Command.USER_ADD, rpc.AuthUserAddRequest(name=name, hashedPassword="eA=="))
             apply(Command.ROLE_ADD, rpc.AuthRoleAddRequest(name=name))
-            node.auth.grant_permission(
+            node.applier.auth.grant_permission(
                 "000000", auth_pb2.Permission(permType="READ", key=name.encode())
             )
-            node.auth.grant_role("000000", name)
+            node.applier.auth.grant_role("000000", name)
         apply(Command.LEASE_GRANT, rpc.LeaseGrantRequest(ID=HELD, TTL=600))
         for folder in (b"a/", b"changed", b"deleted/", b"candidates/", b"held/"):
             for number in range(size):
@@ -167,14 +167,14 @@ UNARY: dict[str, Callable[[Member], Message]] = {
     MAINTENANCE + "Hash": lambda _: rpc.HashRequest(),
     MAINTENANCE + "HashKV": lambda _: rpc.HashKVRequest(),
     MAINTENANCE + "Defragment": lambda _: rpc.DefragmentRequest(),
-    MAINTENANCE + "MoveLeader": lambda on: rpc.MoveLeaderRequest(targetID=on.node.member_id),
+    MAINTENANCE + "MoveLeader": lambda on: rpc.MoveLeaderRequest(targetID=on.node.local.member_id),
     MAINTENANCE + "Downgrade": lambda _: rpc.DowngradeRequest(action="VALIDATE", version="3.5.0"),
     OVERVIEW + "Members": lambda _: pb.MembersRequest(),
     OVERVIEW + "Top": lambda _: pb.TopRequest(milliseconds=1),
     OVERVIEW + "Slow": lambda _: pb.SlowRequestsRequest(),
     OVERVIEW + "Recent": lambda _: pb.RecentRequest(),
     OVERVIEW + "Log": lambda _: pb.LogRequest(),
-    OVERVIEW + "MoveLeader": lambda on: rpc.MoveLeaderRequest(targetID=on.node.member_id),
+    OVERVIEW + "MoveLeader": lambda on: rpc.MoveLeaderRequest(targetID=on.node.local.member_id),
     HEALTH + "Check": lambda _: health_pb2.HealthCheckRequest(),
     HEALTH + "List": lambda _: health_pb2.HealthListRequest(),
     AUTH + "UserList": lambda _: rpc.AuthUserListRequest(),
@@ -202,7 +202,7 @@ UNARY: dict[str, Callable[[Member], Message]] = {
     AUTH + "AuthDisable": lambda _: rpc.AuthDisableRequest(),
     CLUSTER + "MemberList": lambda _: rpc.MemberListRequest(),
     CLUSTER + "MemberUpdate": lambda on: rpc.MemberUpdateRequest(
-        ID=on.node.member_id, peerURLs=urls(on.size)
+        ID=on.node.local.member_id, peerURLs=urls(on.size)
     ),
     CLUSTER + "MemberAdd": lambda on: rpc.MemberAddRequest(peerURLs=urls(on.size)),
     CLUSTER + "MemberPromote": lambda _: rpc.MemberPromoteRequest(ID=2),

@@ -9,14 +9,15 @@ from types import SimpleNamespace
 
 import pytest
 
+from pykvd.api.pages import make_v2_store
 from pykvd.api.v2.changes import KeyRequest
 from pykvd.api.v2.keys import Keys
 from pykvd.api.v2.records import node_key
-from pykvd.api.v2.store import V2Store
-from pykvd.cluster.node.loop_steps import LoopSteps
 from pykvd.cluster.node.machine import THIS_MACHINE
+from pykvd.cluster.node.observation.loop_steps import LoopSteps
 from pykvd.common.errors import Failure, RpcError
 from pykvd.common.version import build
+from pykvd.net.transport.grpc import unframed
 from pykvd.pb import auth_pb2
 from pykvd.pb import pykvd_pb2 as pb
 from pykvd.pb import rpc_pb2 as rpc
@@ -108,7 +109,7 @@ async def ask(member, path, request):
 async def watch(member, count, then=None, **options):
     """Watch ALL, make a request, and wait for so many events."""
     call = Asked("", 0)
-    call.send_shared = lambda framed: call.send(framed[5:])
+    call.send_shared = lambda framed, count=1: [*map(call.send, unframed(framed, count))]
     receiver = member.services.streams[WATCH](call)
     create = rpc.WatchRequest(create_request={**ALL, "prev_kv": True, **options})
     receiver.message_received(create.SerializeToString())
@@ -200,7 +201,7 @@ async def test_too_many_operations_are_refused_before_they_are_decoded(member, n
 async def test_progress_is_reported_after_the_events_that_are_still_being_sent(member):
     fill(member, 500, 1)
     call = Asked("", 3)
-    call.send_shared = lambda framed: call.send(framed[5:])
+    call.send_shared = lambda framed, count=1: [*map(call.send, unframed(framed, count))]
     receiver = member.services.streams[WATCH](call)
     receiver.message_received(rpc.WatchRequest(create_request=ALL).SerializeToString())
     member.node.applier.apply(Command.DELETE_RANGE, rpc.DeleteRangeRequest(**ALL))
@@ -246,7 +247,7 @@ async def test_nested_operations_of_another_member_are_decoded_in_steps(member, 
 
 
 async def test_many_users_are_listed_and_lose_a_role_in_steps(member, work):
-    auth, names = member.node.auth, [f"é{number}" for number in range(1200)]
+    auth, names = member.node.applier.auth, [f"é{number}" for number in range(1200)]
     auth.add_role("shared")
     for name in names:
         auth.add_user(name, "", no_password=True)
@@ -277,7 +278,7 @@ async def test_a_v2_directory_is_deleted_in_steps_and_never_seen_in_part(member,
     node.applier.apply(Command.PUT, folder)
     for number in range(600):
         node.applier.apply(Command.PUT, rpc.PutRequest(key=node_key(f"/d/{number}"), value=value))
-    store = V2Store(node, SimpleNamespace(check=lambda _: None))
+    store = make_v2_store(node, SimpleNamespace(check=lambda _: None))
     store.start()
     keys, directory = Keys(store, None), store.state.tree.find("/d")
 
@@ -328,14 +329,14 @@ async def test_a_short_lease_does_not_wait_for_a_crowd_that_ends(member):
     for lease_id, end in ends.items():
         ttl = 3 if lease_id == together else 60
         node.applier.apply(Command.LEASE_GRANT, rpc.LeaseGrantRequest(ID=lease_id, TTL=ttl))
-        node.lessor._run_until(node.lessor.leases[lease_id], end)
+        node.applier.lessor._run_until(node.applier.lessor.leases[lease_id], end)
     for lease_id in (*crowd[::2], later, together):
         node.applier.apply(Command.PUT, rpc.PutRequest(key=b"%d" % lease_id, lease=lease_id))
-    order, revoke = [], node.keeper._revoke
-    node.keeper._revoke = lambda lease_id: (order.append(lease_id), revoke(lease_id))
-    node.keeper.expire()
+    order, revoke = [], node.lease_keeper._revoke
+    node.lease_keeper._revoke = lambda lease_id: (order.append(lease_id), revoke(lease_id))
+    node.lease_keeper.expire()
     for _ in range(10**6):
-        if len(node.lessor.leases) == 1:
+        if len(node.applier.lessor.leases) == 1:
             break
         assert node.proposals.pending <= 500
         await asyncio.sleep(0)
@@ -365,7 +366,9 @@ async def test_times_has_a_limit_and_needs_permission_to_read(member):
     member.token = rpc.AuthenticateResponse.FromString(login).token
     assert await times(1) == Failure.PERMISSION_DENIED.text
     assert await times(0) == ""
-    member.node.auth.grant_permission("user", auth_pb2.Permission(permType="READ", key=b"k"))
+    member.node.applier.auth.grant_permission(
+        "user", auth_pb2.Permission(permType="READ", key=b"k")
+    )
     assert await times(1) == ""
 
 

@@ -57,10 +57,10 @@ async def test_a_read_that_breaks_hurts_no_read_beside_it(node: Node) -> None:
 
     first, last = FutureResponder(), FutureResponder()
     lost = FutureResponder()
-    node.read_later(first, lambda: b"first")
-    node.read_later(lost, broken)
-    node.read_later(Unanswerable(), lambda: b"unanswered")
-    node.read_later(last, lambda: b"last")
+    node.reads.read_later(first, lambda: b"first")
+    node.reads.read_later(lost, broken)
+    node.reads.read_later(Unanswerable(), lambda: b"unanswered")
+    node.reads.read_later(last, lambda: b"last")
     assert await first.future == b"first"
     assert await last.future == b"last"
     with pytest.raises(RpcError, match="internal error"):

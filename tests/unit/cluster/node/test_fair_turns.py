@@ -3,18 +3,16 @@
 import asyncio
 from functools import partial
 from itertools import chain, repeat
+from math import inf
+from types import SimpleNamespace
 
 import pytest
 
-from pykvd.cluster.node import parts, request_timings
-from pykvd.cluster.node.backlog import (
-    ENTRY_COST_MAX,
-    ENTRY_COST_MIN,
-    HOLD_ABOVE,
-    REFUSE_ABOVE,
-    EntryLimit,
-)
+from pykvd.cluster.node import admission, backlog
+from pykvd.cluster.node.backlog import DEBT_MAX, HOLD_ABOVE
+from pykvd.cluster.node.entry_limit import ENTRY_COST_MAX, ENTRY_COST_MIN, EntryLimit
 from pykvd.cluster.node.machine import THIS_MACHINE
+from pykvd.cluster.node.observation import request_timings
 from pykvd.common.errors import Failure
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.store.apply.commands import Command
@@ -41,7 +39,13 @@ async def held_node(directory, config=CONFIG):
     machine = THIS_MACHINE._replace(apply_stopwatch=lambda: 0.0)
     node, _ = await start_node(directory, HeldLog, machine=machine, config=config)
     node.timings.charge = lambda *_: None
-    node.proposals._limit.observe(-1.0, full=False)  # all entries seem slow, and stay small
+    node.proposals._limit = SimpleNamespace(
+        cost=ENTRY_COST_MIN,
+        paced_cost=0,
+        probe_at=inf,
+        observe=lambda *_, **__: None,
+        sample=lambda *_: None,
+    )
     node.log.held = []
     return node
 
@@ -56,7 +60,7 @@ async def node(tmp_path):
 def send(node, peer, command, request, user=""):
     waiter = Waiter(peer)
     caller = Identity(user, 1) if user else None
-    node.propose(command, request.SerializeToString(), request, waiter, caller=caller)
+    node.proposals.propose(command, request.SerializeToString(), request, waiter, caller=caller)
     return waiter
 
 
@@ -108,7 +112,7 @@ async def test_revocations_go_first_but_starve_no_one(node):
     assert not puts[-1].done
 
 
-async def test_only_the_client_that_is_ahead_is_not_read_and_only_for_a_while(node):
+async def test_only_the_client_that_is_ahead_is_held_back_and_only_for_a_while(node):
     greedy = [put(node, GREEDY, 1 << 19) for _ in range(2 * HOLD_ABOVE >> 19)]
     put(node, QUIET)
     await turn()
@@ -117,41 +121,69 @@ async def test_only_the_client_that_is_ahead_is_not_read_and_only_for_a_while(no
     assert not node.scheduler.held
 
 
-async def test_above_the_limit_only_the_client_that_is_ahead_is_refused(node):
-    request = rpc.PutRequest(key=b"k", value=bytes(1 << 20))
-    payload, fitting = request.SerializeToString(), (REFUSE_ABOVE >> 20) - 1
-    greedy = [Waiter(f"10.0.0.1:{port}") for port in range(fitting + 10)]
-    for each in greedy:
-        node.propose(Command.PUT, payload, request, each)
-    others = [put(node, QUIET, 1 << 20), put(node, "10.0.0.1:9999")]
-    await sync_until(node, others[0])
-    refused = [Failure.TOO_MANY_REQUESTS.text] * 10
+async def test_a_share_is_never_below_the_largest_request(node):
+    for port in range(100):
+        put(node, f"10.0.0.1:{port}", LARGE)
+    put(node, QUIET, CONFIG.max_request_bytes - 100)
+    await turn()
+    assert not node.scheduler.held
+
+
+async def test_above_the_limit_only_the_client_that_is_ahead_is_refused(node, monkeypatch):
+    monkeypatch.setattr(backlog, "REFUSE_ABOVE", 4 << 20)
+    greedy = [put(node, GREEDY, 1 << 19) for _ in range(30)]
+    others = [put(node, f"10.0.0.1:{port}", 1 << 19) for port in range(2, 30)]
+    await sync_until(node, others[-1])
+    fitting = ((HOLD_ABOVE + (4 << 20)) >> 19) - 1
+    refused = [Failure.TOO_MANY_REQUESTS.text] * (30 - fitting)
     assert [each.error for each in greedy] == [None] * fitting + refused
-    assert [each.error for each in others] == [None, None]
+    assert not any(each.error for each in others)
 
 
-async def test_a_command_that_overload_keeps_out_of_the_log_is_not_to_be_repeated(node):
-    proposals = node.proposals
+async def test_commands_wait_while_entries_are_committed_and_no_longer(node):
+    proposals, now = node.proposals, asyncio.get_running_loop().time
     greedy = [put(node, GREEDY, LARGE) for _ in range(30)]
     await sync_until(node, greedy[0])
     proposals.backlog.remove(lambda each: bool(setattr(each, "since", -1e9)))  # only ages them
-    proposals.tick(asyncio.get_running_loop().time())
-    assert greedy[-1].error == Failure.TOO_MANY_REQUESTS.text
+    proposals.tick(now())
+    assert not greedy[-1].done
+    proposals.tick(now() + node.local.config.request_timeout + 1)
+    assert greedy[-1].error == "context deadline exceeded"
     assert not proposals.backlog
+
+
+@pytest.mark.parametrize("quiet", [QUIET, "10.0.0.1:99"])
+async def test_one_long_command_is_soon_forgiven(node, quiet):
+    busy = [put(node, f"10.0.0.1:{port}", LARGE) for _ in range(8) for port in range(20)]
+    request = rpc.DeleteRangeRequest(key=b"a", range_end=b"b")
+    delete = send(node, quiet, Command.DELETE_RANGE, request)
+    proposal = node.proposals._batch[-1]
+    await sync_until(node, delete)
+    node.proposals.backlog.charge(proposal, 5.0, 1)
+    passed = []
+    for _ in range(3):
+        before = sum(each.done for each in busy)
+        await sync_until(node, send(node, quiet, Command.TXN, rpc.TxnRequest()))
+        passed.append(sum(each.done for each in busy) - before)
+    # A turn of each other connection, and the entries in flight.
+    usual = 20 + 3 * (ENTRY_COST_MIN // LARGE + 1)
+    assert passed[0] <= usual + DEBT_MAX // LARGE
+    assert max(passed[1:]) <= usual
+    assert not all(each.done for each in busy)
 
 
 async def test_commands_that_take_long_to_apply_count_by_their_time(node):
     request = rpc.DeleteRangeRequest(key=b"a", range_end=b"b")
     deletes = [send(node, GREEDY, Command.DELETE_RANGE, request) for _ in range(100)]
     proposals = node.proposals
-    proposals.backlog.charge(proposals._batch[0], 1000.0)
+    proposals.backlog.charge(proposals._batch[0], 1000.0, 1)
     await turn()
     assert await sync_until(node, put(node, QUIET)) <= 3
     assert sum(each.done for each in deletes) <= 3
 
 
 async def test_writes_slow_down_while_the_store_lags(node, monkeypatch):
-    monkeypatch.setattr(parts, "UNCOMMITTED_BYTES_SLOW", -1)
+    monkeypatch.setattr(admission, "UNCOMMITTED_BYTES_SLOW", -1)
     proposals, now = node.proposals, asyncio.get_running_loop().time
     node.log.held = None
     proposals.tick(now())
@@ -164,14 +196,43 @@ async def test_writes_slow_down_while_the_store_lags(node, monkeypatch):
     assert sum(each.done for each in greedy) <= 3 * (proposals._ticks - ticks)
 
 
-def test_entries_grow_on_a_long_round_trip_and_shrink_when_they_queue():
-    limit = EntryLimit()
-    for _ in range(20):
-        limit.observe(0.05 + limit.cost / 1e9, full=True)
+@pytest.mark.parametrize("in_turn", [1, 2], ids=["round trip", "sync"])
+def test_entries_grow_with_the_base_latency_and_shrink_when_they_queue(in_turn):
+    limit = EntryLimit(1 << 20)
+    limit.sample(0.0, 0.001, 0)
+    for now in (1.0, 1.2, 1.4):
+        assert limit.probe_at <= now
+        limit.sample(now, 0.2, 0)
+    for _ in range(5):
+        limit.observe(in_turn * (0.2 + limit.cost / 1e9), limit.cost, full=True)
     assert limit.cost == ENTRY_COST_MAX
     for _ in range(5):
-        limit.observe(0.5, full=True)
+        limit.observe(1.0, limit.cost, full=True)
     assert limit.cost == ENTRY_COST_MIN
+
+
+@pytest.mark.parametrize("samples", [[0.2, 0.2], [0.014] * 9], ids=["hiccup", "busy CPU"])
+def test_noise_does_not_make_entries_grow(samples):
+    limit = EntryLimit(1 << 20)
+    limit.sample(0.0, 0.001, 0)
+    for seconds in samples:
+        limit.sample(1.0, seconds, 0)
+    limit.observe(0.02, limit.cost, full=True)
+    assert limit.cost == ENTRY_COST_MIN
+
+
+def test_entries_are_paced_only_while_they_wait_for_a_disk_or_link():
+    limit = EntryLimit(1 << 20)
+    assert not limit.paced_cost
+    limit.sample(0.0, 0.04, 0)
+    assert limit.pace == 0.005
+    assert 100_000 < limit.paced_cost < 200_000
+    limit.observe(0.11, 1000, full=False)
+    assert not limit.paced_cost
+    limit.observe(0.08, 1000, full=False)
+    assert limit.paced_cost
+    limit.observe(0.004, 1000, full=False)
+    assert not limit.paced_cost
 
 
 async def test_each_change_of_a_batch_is_audited_with_its_own_client(tmp_path, caplog):
@@ -198,7 +259,7 @@ async def test_confirmed_reads_take_turns_when_they_exceed_a_slice(node):
     waiters = [Waiter(peer) for peer in [GREEDY] * 50 + [QUIET]]
     for waiter in waiters:
         waiter.metadata = {}
-        node.read_later(waiter, partial(read, waiter))
+        node.reads.read_later(waiter, partial(read, waiter))
     while not all(each.done for each in waiters):
         await turn()
     assert order.index(QUIET) <= 5
@@ -207,7 +268,7 @@ async def test_confirmed_reads_take_turns_when_they_exceed_a_slice(node):
 async def test_a_stop_finishes_the_backlog(node):
     node.log.held = None
     greedy = [put(node, GREEDY, LARGE) for _ in range(30)]
-    await node.hand_over()
+    await node.hand_over.resign()
     assert all(each.done and not each.error for each in greedy)
 
 
@@ -215,8 +276,8 @@ async def test_one_long_command_among_many_hardly_raises_their_cost(node, monkey
     times = chain([0.0], repeat(0.1))  # the first command takes 0.1 s
     monkeypatch.setattr(request_timings, "perf_counter", lambda: next(times))
     charged = []
-    node.timings.charge = lambda proposal, seconds: charged.append((proposal.peer, seconds))
+    node.timings.charge = lambda proposal, *cost: charged.append((proposal.peer, *cost))
     grants = [rpc.LeaseGrantRequest(ID=number, TTL=100) for number in range(1, 101)]
     waiters = [send(node, GREEDY, Command.LEASE_GRANT, each) for each in grants]
     await sync_until(node, waiters[-1])
-    assert charged == [(GREEDY, 0.001)]
+    assert charged == [(GREEDY, 0.1, 100)]

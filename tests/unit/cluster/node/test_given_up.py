@@ -1,5 +1,6 @@
 """A command whose caller has stopped waiting is not proposed any more."""
 
+import asyncio
 from collections.abc import AsyncIterator
 from pathlib import Path
 
@@ -57,14 +58,14 @@ async def test_what_is_never_proposed_is_given_up_each_in_its_own_time(node: Nod
     await turn()
     put(node, b"second")
     await turn()
-    now = node.proposals.deadline() - node.config.request_timeout
+    now = asyncio.get_running_loop().time()
     old = put(node, b"old")
     await turn()
-    node.proposals.tick(now + node.config.request_timeout - 1)
+    node.proposals.tick(now + node.local.config.request_timeout - 1)
     young = put(node, b"young")
     await turn()
     assert not old.done()
-    node.proposals.tick(now + node.config.request_timeout + 1)
+    node.proposals.tick(now + node.local.config.request_timeout + 1)
     with pytest.raises(RpcError, match="context deadline exceeded"):
         await old
     assert not young.done()

@@ -4,9 +4,10 @@ from pathlib import Path
 
 import pytest
 
-from pykvd.cluster.node.backlog import ENTRY_COST_MIN
+from pykvd.cluster.node.entry_limit import ENTRY_COST_MIN
 from pykvd.cluster.node.node import Node
 from pykvd.cluster.node.responder import FutureResponder
+from pykvd.common.formats import LOG
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.raft import Entry as RaftEntry
 from pykvd.raft import EntryKind
@@ -48,7 +49,7 @@ async def test_an_entry_is_bounded_however_much_is_proposed_at_once(node: Node) 
     value = bytes(1 << 19)
     for number in range(40):
         request = rpc.PutRequest(key=b"%d" % number, value=value)
-        node.propose(Command.PUT, request.SerializeToString(), request, FutureResponder())
+        node.proposals.propose(Command.PUT, request.SerializeToString(), request, FutureResponder())
     await turn()
     assert log.held
     [entry] = [record for record in log.last if isinstance(record, EntryRecord)]
@@ -64,6 +65,6 @@ async def test_an_entry_of_a_newer_version_stops_the_member(tmp_path: Path) -> N
     node, failures = await start_node(tmp_path, HeldLog)
     before = node.committer.index
     data = encode_batch(BatchId(1, 1), 0, [(99, b"")])
-    node.apply([RaftEntry(2, before + 1, EntryKind.NORMAL, data)])
-    assert "written by a newer pykvd, version 3" in str(failures[0])
+    node.applying.add([RaftEntry(2, before + 1, EntryKind.NORMAL, data)])
+    assert f"written by a newer pykvd, version {LOG + 1}" in str(failures[0])
     assert node.committer.index == before

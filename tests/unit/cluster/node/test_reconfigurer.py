@@ -16,7 +16,8 @@ def make() -> tuple[Reconfigurer, asyncio.Queue[object]]:
     given: asyncio.Queue[object] = asyncio.Queue()
     raft = SimpleNamespace(term=1, propose_conf_change=given.put_nowait)
     driver = SimpleNamespace(raft=raft, process=lambda: None)
-    made = Reconfigurer(driver, None, OWN.id, sequence=0, timeout=60.0, retry=60.0)  # type: ignore[arg-type]
+    local = SimpleNamespace(member_id=OWN.id, stopping=False)
+    made = Reconfigurer(local, driver, None, sequence=0, timeout=60.0, retry=60.0)
     return made, given
 
 

@@ -40,10 +40,10 @@ async def node(tmp_path: Path) -> AsyncIterator[Node]:
     node = server._node
     assert node
     for name in ("root", "u"):
-        await node.execute(Command.USER_ADD, rpc.AuthUserAddRequest(name=name))
+        await node.proposals.execute(Command.USER_ADD, rpc.AuthUserAddRequest(name=name))
     grant = rpc.AuthUserGrantRoleRequest(user="root", role="root")
-    await node.execute(Command.USER_GRANT_ROLE, grant)
-    await node.execute(Command.AUTH_ENABLE, rpc.AuthEnableRequest())
+    await node.proposals.execute(Command.USER_GRANT_ROLE, grant)
+    await node.proposals.execute(Command.AUTH_ENABLE, rpc.AuthEnableRequest())
     yield node
     await server.stop()
 
@@ -56,23 +56,28 @@ def refusal(access: Access, call: Call) -> str:
 
 async def test_certificates_count_where_they_are_required(node: Node) -> None:
     call = Call(common_name="u")
-    assert Access(node, client_cert_auth=True).require_user(call, "test") == Identity("u", 4)
-    assert refusal(Access(node), call) == "etcdserver: user name is empty"
+    assert Access(node.applier, node.committer, node.audit, client_cert_auth=True).require_user(
+        call, "test"
+    ) == Identity("u", 4)
+    assert (
+        refusal(Access(node.applier, node.committer, node.audit), call)
+        == "etcdserver: user name is empty"
+    )
 
 
 async def test_a_certificate_without_a_name_is_nobodys(node: Node) -> None:
-    access = Access(node, client_cert_auth=True)
+    access = Access(node.applier, node.committer, node.audit, client_cert_auth=True)
     assert refusal(access, Call()) == "etcdserver: user name is empty"
 
 
 async def test_the_gateways_certificate_is_not_the_callers(node: Node) -> None:
-    access = Access(node, client_cert_auth=True)
+    access = Access(node.applier, node.committer, node.audit, client_cert_auth=True)
     call = Call(metadata={"grpcgateway-accept": "*/*"}, common_name="root")
     assert refusal(access, call) == "etcdserver: user name is empty"
 
 
 async def test_a_token_wins_even_a_bad_one(node: Node) -> None:
-    access = Access(node, client_cert_auth=True)
+    access = Access(node.applier, node.committer, node.audit, client_cert_auth=True)
     token = node.applier.tokens.assign("u", "prefix", 1)
     call = Call(metadata={"token": token}, common_name="root")
     assert access.require_user(call, "test") == Identity("u", 4)
@@ -81,27 +86,29 @@ async def test_a_token_wins_even_a_bad_one(node: Node) -> None:
 
 
 async def test_a_name_without_a_user(node: Node) -> None:
-    access = Access(node, client_cert_auth=True)
+    access = Access(node.applier, node.committer, node.audit, client_cert_auth=True)
     call = Call(common_name="stranger")
     assert access.require_user(call, "test") == Identity("stranger", 4)
     with pytest.raises(RpcError, match="user name not found"):
         access.require_admin(call, "test")
     with pytest.raises(RpcError, match="permission denied"):
-        access.permit(call, "test", node.auth.check_read, b"k")
+        access.permit(call, "test", node.applier.auth.check_read, b"k")
 
 
 async def test_nothing_is_looked_at_while_auth_is_off(node: Node) -> None:
-    access = Access(node, client_cert_auth=True)
-    await node.execute(Command.AUTH_DISABLE, rpc.AuthDisableRequest(), Identity("root", 4))
+    access = Access(node.applier, node.committer, node.audit, client_cert_auth=True)
+    await node.proposals.execute(
+        Command.AUTH_DISABLE, rpc.AuthDisableRequest(), Identity("root", 4)
+    )
     assert access.require_admin(Call(metadata={"token": "bad"}), "test") is None
 
 
 async def test_a_change_during_a_long_read_is_noticed(node: Node) -> None:
-    access = Access(node, client_cert_auth=True)
+    access = Access(node.applier, node.committer, node.audit, client_cert_auth=True)
     caller = access.require_user(Call(common_name="u"), "test")
     access.recheck(caller)
     request = rpc.AuthRoleAddRequest(name="r")
-    await node.execute(Command.ROLE_ADD, request, Identity("root", 4))
+    await node.proposals.execute(Command.ROLE_ADD, request, Identity("root", 4))
     with pytest.raises(RpcError, match="revision of auth store is old"):
         access.recheck(caller)
     access.recheck(None)

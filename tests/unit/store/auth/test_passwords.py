@@ -10,13 +10,12 @@ import bcrypt
 import pytest
 
 from pykvd.api.v3.passwords import (
-    QUEUE_MAX,
     REMEMBERED,
     REMEMBERED_FOR,
     Passwords,
     unknown_user_hash,
 )
-from pykvd.cluster.node.audit import GAVE_UP
+from pykvd.cluster.node.observation.audit import GAVE_UP
 from pykvd.common.errors import RpcError
 
 COST = 4
@@ -151,13 +150,14 @@ async def test_too_long_a_password(passwords: Passwords) -> None:
     assert not await passwords.check("u", "x" * 73, hashed, 1), "a cut password is not the same"
 
 
-async def test_the_queue_is_bounded(passwords: Passwords) -> None:
-    hashed = await stored(passwords, "secret")
-    checks = [passwords.check(f"u{n}", "wrong", hashed, 1) for n in range(QUEUE_MAX + 5)]
+@pytest.mark.parametrize(("length", "admitted"), [(1, 16_384), (1_000_000, 67)])
+async def test_the_queue_is_bounded(passwords: Passwords, length: int, admitted: int) -> None:
+    name, hashed = "u" * length, await stored(passwords, "secret")
+    checks = [passwords.check(name, "secret", hashed, 1) for _ in range(admitted + 5)]
     results = await asyncio.gather(*checks, return_exceptions=True)
-    refused = [each for each in results if isinstance(each, RpcError)]
-    assert len(refused) == 5
-    assert {each.message for each in refused} == {"etcdserver: too many requests"}
+    assert results[:admitted] == [True] * admitted
+    assert {each.message for each in results[admitted:]} == {"etcdserver: too many requests"}
+    assert passwords.computed == 2, "one to make the hash, one for all who log in"
 
 
 async def test_nothing_is_computed_for_those_who_left(passwords: Passwords) -> None:

@@ -6,12 +6,13 @@ from collections import deque
 from itertools import accumulate
 from typing import TYPE_CHECKING, Final, NamedTuple
 
+from pykvd.common.beat import BEAT_S
 from pykvd.common.histogram import DISK_BOUNDS
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
-    from pykvd.cluster.node.request_timings import RequestTimings
+    from pykvd.cluster.node.observation.request_timings import RequestTimings
 
 #: Seconds between two samples, and how many are kept: an hour.
 STEP_S: Final = 10.0
@@ -68,7 +69,7 @@ class StatisticsHistory:
         """Take a sample if one is due; `now` is the loop's time in seconds."""
         if now < self._next:
             return
-        self._next = now + STEP_S
+        self._next = now + STEP_S - BEAT_S  # looks come a little early
         reads, self._reads = self._reads, self._counts(reads=True)
         writes, self._writes = self._writes, self._counts(reads=False)
         loads = _load(reads, self._reads), _load(writes, self._writes)

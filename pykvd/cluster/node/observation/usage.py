@@ -5,7 +5,8 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from typing import Final
 
-from pykvd.cluster.node.describe import key_text
+from pykvd.cluster.node.observation.describe import key_text
+from pykvd.store.auth.identity import SERVER
 
 #: Most rows of a sample; further names share the row OTHERS.
 MAX_ROWS: Final = 2000
@@ -17,7 +18,7 @@ Grouping = Callable[[str, str, bytes], str]
 
 def by_client(peer: str, _user: str, _key: bytes) -> str:
     """Group by connection."""
-    return peer or "(server)"
+    return peer or SERVER
 
 
 def by_user(_peer: str, user: str, _key: bytes) -> str:

@@ -5,8 +5,8 @@ from collections.abc import Callable
 from time import thread_time
 from typing import Final
 
-from pykvd.cluster.node.describe import describe
-from pykvd.cluster.node.slow import LineBudget
+from pykvd.cluster.node.observation.describe import describe
+from pykvd.cluster.node.observation.slow import LineBudget
 from pykvd.common.logs import get_logger
 from pykvd.store.apply.commands import Request
 

@@ -8,17 +8,18 @@ from collections.abc import Callable, Generator
 from time import perf_counter
 from typing import Final, TypeVar
 
-from pykvd.cluster.node.describe import describe, first_key
-from pykvd.cluster.node.loop_steps import NOTED_S, LoopSteps
-from pykvd.cluster.node.proposals import InFlightBatch, Proposal
-from pykvd.cluster.node.slow import LineBudget, SlowLog
-from pykvd.cluster.node.usage import Usage
+from pykvd.cluster.node.observation.describe import describe, first_key
+from pykvd.cluster.node.observation.loop_steps import NOTED_S, LoopSteps
+from pykvd.cluster.node.observation.slow import LineBudget, SlowLog
+from pykvd.cluster.node.observation.usage import Usage
+from pykvd.cluster.node.proposal import InFlightBatch, Proposal
 from pykvd.common.histogram import DISK_BOUNDS, REQUEST_BOUNDS, Histogram
 from pykvd.common.logs import get_logger
 from pykvd.common.steps import Work
 from pykvd.net.transport.scheduler import Sender
 from pykvd.store.apply.applier import Handler, Outcome
 from pykvd.store.apply.commands import Command, Request
+from pykvd.store.auth.identity import name_of
 from pykvd.store.mvcc.operations import TxnOp
 
 T = TypeVar("T")
@@ -45,7 +46,12 @@ class RequestTimings:
     """
 
     def __init__(
-        self, *, apply_limit: float, request_limit: float, clock: Callable[[], float]
+        self,
+        *,
+        apply_limit: float,
+        request_limit: float,
+        clock: Callable[[], float],
+        charge: Callable[[Proposal, float, int], None],
     ) -> None:
         self._apply_limit = apply_limit
         self._request_limit = request_limit
@@ -56,9 +62,9 @@ class RequestTimings:
         self.loop_steps = LoopSteps(apply_limit)
         #: Gives the user of a call; the services replace it.
         self.user_of: Callable[[Sender], str] = _no_user
-        #: Called for each client with long commands in a batch: one of them, and their mean
-        #: seconds.
-        self.charge: Callable[[Proposal, float], None] = _ignore
+        #: Called for each client with long commands in a batch: one of them, their seconds, and
+        #: the number of its commands.
+        self.charge = charge
         #: The long commands of the batch that is being applied: seconds, and size of the response.
         self._long: list[tuple[Command, Request, float, int]] = []
         #: The last batch that was slow, with its seconds of replicating and of applying.
@@ -202,7 +208,7 @@ class RequestTimings:
         counts = Counter(each.peer for each in proposals)
         for peer, (example, total) in by_peer.items():
             if peer:
-                self.charge(example, total / counts[peer])
+                self.charge(example, total, counts[peer])
         if self.usage.samples:
             cost = sum(each.cost for each in proposals)
             for each in proposals:
@@ -306,12 +312,8 @@ def _no_user(_call: Sender) -> str:
     return ""
 
 
-def _ignore(_proposal: Proposal, _seconds: float) -> None:
-    pass
-
-
 def _user(proposal: Proposal) -> str:
-    return proposal.caller.user if proposal.caller else ""
+    return name_of(proposal.caller)
 
 
 def _largest_sender(proposals: list[Proposal]) -> tuple[str, str]:

@@ -2,14 +2,14 @@
 
 Lines of the logger `audit`, on the member that the client talked to. They show names, permissions
 and kinds of requests, never passwords, hashes, tokens or values. With `--audit-log writes`
-changes of keys are among them (`cluster/node/write_audit.py`).
+every member also logs the changes of keys (`cluster/node/observation/write_audit.py`).
 """
 
 from collections.abc import Callable
 
 from pykvd.common.errors import Failure, RpcError
 from pykvd.common.logs import get_logger
-from pykvd.store.auth.identity import Identity
+from pykvd.store.auth.identity import Identity, name_of
 
 #: Characters of a name, or bytes of a key, that are shown.
 MAX_SHOWN = 128
@@ -46,18 +46,22 @@ class Audit:
         """Log a change of users, roles or auth."""
         _log.info("auth changed", action=action, user=_name(caller), peer=peer, **_cut(fields))
 
-    def wrote(
-        self, action: str, method: str, user: str, peer: str, key: bytes, revision: int
-    ) -> None:
-        """Log that a request of this `method` put or deleted a key."""
+    def wrote(self, action: str, key: bytes, revision: int, **cause: object) -> None:
+        """Log that a key was put or deleted; `cause` has method, user, peer and member."""
         _log.info(
-            "key changed",
-            action=action,
-            method=method,
-            user=user[:MAX_SHOWN],
-            peer=peer,
-            key=key[:MAX_KEY_SHOWN],
-            revision=revision,
+            "key changed", action=action, **_cut(cause), key=key[:MAX_KEY_SHOWN], revision=revision
+        )
+
+    def writes_many(self, revision: int, **cause: object) -> None:
+        """Log a long write at once: a crash may lose the lines of its keys, which follow."""
+        _log.info("many keys changed", **_cut(cause), revision=revision)
+
+    def gap(self, first: int, last: int) -> None:
+        """Log that this member has no lines for some revisions."""
+        _log.warn(
+            "changes of keys came in a snapshot: only other members have logged them",
+            first_revision=first,
+            last_revision=last,
         )
 
     def refused(
@@ -92,7 +96,7 @@ class Audit:
 
 
 def _name(caller: Identity | None) -> str:
-    return caller.user[:MAX_SHOWN] if caller else ""
+    return name_of(caller)[:MAX_SHOWN]
 
 
 def _cut(fields: dict[str, object]) -> dict[str, object]:

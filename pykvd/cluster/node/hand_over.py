@@ -1,0 +1,82 @@
+"""Hands leadership over: on request, and before this member stops or leaves."""
+
+import asyncio
+from contextlib import suppress
+
+from pykvd.cluster.node.driver import RaftDriver
+from pykvd.cluster.node.leadership import Leadership
+from pykvd.cluster.node.leases import LeaseKeeper
+from pykvd.cluster.node.local_member import LocalMember
+from pykvd.cluster.node.proposals import Proposals
+from pykvd.common.errors import Failure, RpcError
+from pykvd.common.logs import get_logger
+from pykvd.store.apply.commands import Command
+
+#: Seconds that a stopping leader waits for another member to take over.
+HAND_OVER_S = 0.5
+
+_log = get_logger("node")
+
+
+class HandOver:
+    """Transfers of leadership that a caller waits for; `Leadership` makes the others."""
+
+    def __init__(
+        self,
+        local: LocalMember,
+        driver: RaftDriver,
+        proposals: Proposals,
+        leadership: Leadership,
+        lease_keeper: LeaseKeeper,
+    ) -> None:
+        self._local = local
+        self._driver = driver
+        self._proposals = proposals
+        self._leadership = leadership
+        self._lease_keeper = lease_keeper
+        self._pause = local.config.heartbeat_interval / 10
+        #: Whether `resign` has failed; it is not tried twice in one stop.
+        self._deserted = False
+
+    async def move_leader(self, target: int) -> None:
+        """Hand leadership to another voter and wait until it leads. Raises RpcError."""
+        local, raft, now = self._local, self._driver.raft, asyncio.get_running_loop().time
+        if not local.is_leader:
+            raise Failure.NOT_LEADER.error()
+        if target not in raft.status().conf_state.voters:
+            raise Failure.BAD_TRANSFEREE.error()
+        if target == local.member_id:
+            return
+        raft.transfer_leader(target)
+        self._driver.process()
+        deadline = now() + local.config.request_timeout
+        while local.leader != target:
+            if now() > deadline:
+                raise Failure.TRANSFER_TIMEOUT.error()
+            await asyncio.sleep(self._pause)
+
+    async def resign(self) -> None:
+        """If this member leads, record the leases and transfer leadership to another voter."""
+        local = self._local
+        self._leadership.stopping = True
+        if local.stopping or local.removed or self._deserted or not local.is_leader:
+            return
+        try:
+            async with asyncio.timeout(None if local.alone else HAND_OVER_S):
+                # The checkpoint overtakes the backlog, which no other member could take over.
+                while local.alone and self._proposals.queued:  # noqa: ASYNC110 - seldom, and short
+                    await asyncio.sleep(self._pause)
+                # Once this is applied, so is everything that was proposed before it.
+                with suppress(RpcError):  # the alarm CORRUPT refuses it
+                    checkpoint = self._lease_keeper.last_checkpoint()
+                    await self._proposals.execute(Command.LEASE_CHECKPOINT, checkpoint)
+                if target := self._leadership.best_successor():
+                    await self.move_leader(target)
+        except (RpcError, TimeoutError) as error:
+            self._deserted = True
+            reason = error.message if isinstance(error, RpcError) else "no majority answers"
+            _log.warn("stopping without a clean hand-over", error=reason)
+
+    def stay(self) -> None:
+        """Continue after `resign`: this member may lead, and resign, again."""
+        self._leadership.stopping = self._deserted = False

@@ -1,0 +1,93 @@
+"""Who this member is, and its role at present."""
+
+import math
+from typing import TYPE_CHECKING
+
+from pykvd.cluster.node.config import NodeConfig
+from pykvd.cluster.node.machine import Machine
+from pykvd.common.levels import Level
+from pykvd.pb import rpc_pb2 as rpc
+from pykvd.raft import ConfState
+from pykvd.store.apply.applier import Applier
+from pykvd.store.datadir.committer import Committer
+from pykvd.store.datadir.storage import Storage
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+
+class LocalMember:
+    """State that many parts read. Only the node and its parts change it."""
+
+    def __init__(
+        self,
+        config: NodeConfig,
+        machine: Machine,
+        storage: Storage,
+        applier: Applier,
+        committer: Committer,
+    ) -> None:
+        self.config = config
+        self.machine = machine
+        self.member_id = storage.identity.member_id
+        self.cluster_id = storage.identity.cluster_id
+        #: The member's own directory in --data-dir.
+        self.directory = storage.scratch
+        self.membership = applier.membership
+        self._applier = applier
+        self._committer = committer
+        #: The leader that this member knows; 0 for none.
+        self.leader = 0
+        #: How often a new leader was elected, as seen by this member.
+        self.leader_changes = 0
+        #: When the current leader was first seen, nanoseconds since the epoch.
+        self.leader_since = 0
+        #: The last index of the log when this member became leader.
+        self.leads_from = 0
+        #: When the term changed last, on the loop's clock.
+        self.term_began = -math.inf
+        self.started = self.stopping = False
+        #: Whether this member has applied its removal from the cluster.
+        self.removed = self.member_id in self.membership.removed
+        #: Called about once a second while there is `corruption`.
+        self.while_corrupt: list[Callable[[], None]] = []
+        self.configured(storage.conf_state)
+
+    def configured(self, state: ConfState) -> None:
+        """Follow Raft's configuration."""
+        #: Whether this member is the whole cluster.
+        self.alone = state.members() == (self.member_id,)
+        #: Whether this member is a learner, which does not vote.
+        self.is_learner = self.member_id in state.learners
+
+    @property
+    def is_leader(self) -> bool:
+        """Whether this member leads."""
+        return self.leader == self.member_id
+
+    @property
+    def keeps_leases(self) -> bool:
+        """Whether this member leads and has applied what earlier leaders did to leases."""
+        return self.leader == self.member_id and self._committer.index >= self.leads_from
+
+    @property
+    def level(self) -> Level:
+        """The feature level that the members have agreed on."""
+        return self._applier.cluster.level
+
+    @property
+    def identity(self) -> str:
+        """The cluster's random identity; a cluster of 0.2.0 has none until its level rises."""
+        return self._applier.cluster.identity
+
+    @property
+    def former(self) -> tuple[str, ...]:
+        """The identities of the clusters that this one has replaced."""
+        return self._applier.cluster.former
+
+    @property
+    def corruption(self) -> str:
+        """Describe known corruption of this member's data; else empty. It then serves no keys."""
+        accused = (self.member_id, rpc.CORRUPT) in self._applier.alarms
+        altered = self._applier.store.backend.altered
+        return altered or ("the alarm CORRUPT names this member" * accused)

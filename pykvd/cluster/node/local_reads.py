@@ -1,0 +1,71 @@
+"""When a request may read this member's state."""
+
+import asyncio
+from collections.abc import Callable
+
+from pykvd.cluster.node.applying import ApplyQueue
+from pykvd.cluster.node.local_member import LocalMember
+from pykvd.cluster.node.reads import ReadQueue, run_read
+from pykvd.cluster.node.responder import FutureResponder, Responder
+from pykvd.common.errors import Failure
+from pykvd.store.mvcc.store import Store
+
+Read = Callable[[], bytes | None]
+"""Returns the response, or None if it answers later itself."""
+
+
+class LocalReads:
+    """Runs reads once local state is recent enough (thesis 6.4)."""
+
+    def __init__(
+        self, local: LocalMember, queue: ReadQueue, applying: ApplyQueue, store: Store
+    ) -> None:
+        self._local = local
+        self._queue = queue
+        self._applying = applying
+        self._store = store
+        self._timeout = local.config.request_timeout
+        self._now = asyncio.get_running_loop().time
+
+    @property
+    def can_read(self) -> bool:
+        """Whether reads of local state are linearizable: this member is the only voter.
+
+        A cluster of several needs a ReadIndex round instead.
+        """
+        local = self._local
+        return local.alone and local.leader == local.member_id and not local.stopping
+
+    def read(self, responder: Responder, read: Read) -> bytes | None:
+        """Run a linearizable read; if it has to wait, returns None and answers the responder."""
+        if self.can_read:
+            return read()
+        self.read_later(responder, read)
+        return None
+
+    def read_later(self, responder: Responder, read: Read) -> None:
+        """Answer a linearizable read after a ReadIndex round."""
+        if self._local.stopping:
+            raise Failure.STOPPED.error()
+        self._queue.add(self._now() + self._timeout, responder, read)
+
+    async def read_barrier(self) -> None:
+        """Wait until local state is linearizable. Raises RpcError."""
+        if not self.can_read:
+            responder = FutureResponder()
+            self.read_later(responder, lambda: b"")
+            await responder.future
+
+    def between_writes(self, responder: Responder, read: Read) -> bytes | None:
+        """Run a read that looks at the index or at the keys of leases, which have no past.
+
+        During a long write it returns None, and the responder is answered after that.
+        """
+        if not self._store.suspended:
+            return read()
+        if self._local.stopping:
+            raise Failure.STOPPED.error()
+        self._applying.after_entry(
+            lambda: run_read(responder, lambda: self.between_writes(responder, read))
+        )
+        return None

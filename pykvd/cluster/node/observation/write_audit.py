@@ -1,0 +1,147 @@
+"""`--audit-log writes`: a line for each change of a key, on every member that applies it.
+
+The member that was asked may die before it applies its own entry, so all write the lines. Only that
+one knows the client's address, which the log of Raft does not have.
+"""
+
+import asyncio
+from collections import deque
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack
+from itertools import islice
+from typing import NamedTuple
+
+from pykvd.cluster.node.observation.audit import Audit
+from pykvd.cluster.node.proposal import Proposal
+from pykvd.cluster.node.responder import IGNORED, Responder, refuse
+from pykvd.common.errors import Failure
+from pykvd.store.apply.commands import Command
+from pykvd.store.auth.identity import Identity, name_of
+from pykvd.store.mvcc.record import TOMBSTONE
+from pykvd.store.mvcc.store import Events, Store
+
+#: Lines of long writes in one iteration of the loop.
+LINES_AT_ONCE = 100
+#: Long writes whose lines may be outstanding; beyond it applying waits for them.
+OUTSTANDING_MAX = 8
+
+
+class Cause(NamedTuple):
+    """The command that is being applied, and its proposal if a client waits for it here."""
+
+    command: Command
+    caller: Identity | None
+    proposal: Proposal | None
+
+
+class _LongWrite:
+    """The outstanding lines of a long write, as a responder that keeps its answer until `end`."""
+
+    done = False
+
+    def __init__(self, lines: Iterator[None], responder: Responder) -> None:
+        self.lines = lines
+        self.resources = ExitStack()
+        self._responder = responder
+        self._answer: bytes | None = None
+
+    def reply(self, message: bytes) -> None:
+        """Keep the answer, or pass it on after the last line."""
+        self._answer = message
+        if self.done:
+            self._responder.reply(message)
+
+    def fail(self, code: int, message: str) -> None:
+        """Pass an error on."""
+        refuse(self._responder, code, message)
+
+    def end(self) -> None:
+        """Release the answer."""
+        self.done = True
+        self.resources.close()
+        if self._answer is not None:
+            self.reply(self._answer)
+
+
+class WriteAudit:
+    """Collects the changes of a batch, and writes their lines before its callers are answered.
+
+    The lines of a long write are written beside later entries, so that only its own client waits.
+    """
+
+    def __init__(self, audit: Audit, store: Store, member_name: Callable[[int], str]) -> None:
+        self._audit = audit
+        self._store = store
+        self._member_name = member_name
+        self._loop = asyncio.get_running_loop()
+        #: Set before each command.
+        self.cause = Cause(Command.PUT, None, None)
+        self._changes: list[tuple[Cause, int, Events]] = []
+        self._long: deque[_LongWrite] = deque()
+        self._continuing = False
+
+    def changed(self, revision: int, events: Events) -> None:
+        """Collect the changes of a revision (`Applier.listeners`)."""
+        self._changes.append((self.cause, revision, events))
+
+    def applied(self, origin: int) -> Iterator[None]:
+        """Write or begin the lines of a batch of the member `origin`; yields now and then."""
+        changes, self._changes = self._changes, []
+        for (command, caller, proposal), revision, events in changes:
+            fields = {
+                "method": command.name.lower(),
+                "user": name_of(caller),
+                "peer": proposal.peer if proposal else "",
+                "member": self._member_name(origin),
+            }
+            lines = self._lines(fields, revision, events)
+            if isinstance(events, list):
+                yield from lines
+                continue
+            self._audit.writes_many(revision, **fields)
+            write = _LongWrite(lines, proposal.responder if proposal else IGNORED)
+            write.resources.enter_context(self._store.holding(revision - 1))
+            if proposal:
+                proposal.responder = write
+            self._long.append(write)
+            self._continue_soon()
+            while len(self._long) > OUTSTANDING_MAX:
+                self._write_some()
+                yield
+
+    def _lines(self, fields: dict[str, str], revision: int, events: Events) -> Iterator[None]:
+        for event in events:
+            action = "delete" if event.record_id & TOMBSTONE else "put"
+            self._audit.wrote(action, event.key, revision, **fields)
+            yield
+
+    def _continue_soon(self) -> None:
+        if self._long and not self._continuing:
+            self._continuing = True
+            self._loop.call_soon(self._continue)
+
+    def _continue(self) -> None:
+        self._continuing = False
+        # First, so that a record that cannot be read does not keep the client waiting.
+        self._continue_soon()
+        if self._long:
+            self._write_some()
+
+    def _write_some(self) -> None:
+        if len(list(islice(self._long[0].lines, LINES_AT_ONCE))) < LINES_AT_ONCE:
+            self._long.popleft().end()
+
+    def finish(self) -> None:
+        """Write all outstanding lines now: the store is about to be closed or replaced."""
+        while self._long:
+            self._write_some()
+
+    def stop(self) -> None:
+        """Give up the outstanding lines; their callers learn that the outcome is unknown."""
+        while self._long:
+            self._long.popleft().fail(Failure.STOPPED.code, Failure.STOPPED.text)
+
+    def skipped(self, seen: int) -> None:
+        """Log the gap after the revision `seen`: a snapshot has replaced the store."""
+        if self._store.revision > seen:
+            self._audit.gap(seen + 1, self._store.revision)

@@ -1,0 +1,89 @@
+"""Passes on what the other members send (`pykvd.cluster.peer.PeerHandler`)."""
+
+import asyncio
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
+from pathlib import Path
+
+from pykvd.cluster.node.applying import ApplyQueue
+from pykvd.cluster.node.driver import RaftDriver
+from pykvd.cluster.node.event_log import EventLog
+from pykvd.cluster.node.feature_level import FeatureLevel
+from pykvd.cluster.node.local_member import LocalMember
+from pykvd.cluster.node.peers import Peers
+from pykvd.cluster.node.snapshot_transfer import SnapshotTransfer
+from pykvd.raft import InvariantError, Message
+from pykvd.store.announcement import Announcement
+from pykvd.store.mvcc.arriving import Arriving
+
+
+@dataclass(kw_only=True, slots=True)
+class PeerEvents:
+    """`failed` stops the member with an error, `leave` because it was removed."""
+
+    local: LocalMember
+    driver: RaftDriver
+    peers: Peers
+    applying: ApplyQueue
+    snapshot_transfer: SnapshotTransfer
+    feature_level: FeatureLevel
+    event_log: EventLog
+    failed: Callable[[BaseException], None]
+    leave: Callable[[], None]
+
+    def receive(self, messages: Sequence[Message]) -> None:
+        """Pass another member's messages to Raft; not before the start, when it must not vote."""
+        if self.local.stopping or not self.local.started:
+            return
+        try:
+            for message in messages:
+                self.driver.raft.step(message)
+        except InvariantError as error:
+            self.failed(error)
+            return
+        if messages and messages[-1].commit > self.event_log.heard:
+            self.event_log.heard = messages[-1].commit
+        self.driver.process()
+
+    def unreachable(self, peer_id: int) -> None:
+        """Tell Raft that messages to a member were probably lost."""
+        self.driver.raft.report_unreachable(peer_id)
+
+    def snapshot_sent(self, peer_id: int, ok: bool) -> None:
+        """Handle the outcome of sending a snapshot."""
+        self.snapshot_transfer.ended(peer_id, ok=ok)
+
+    def snapshot_arriving(self, path: Path, size: int) -> Arriving:
+        """Begin to read the file of a snapshot."""
+        return self.snapshot_transfer.arriving(path, size)
+
+    async def snapshot_received(self, message: Message, path: Path) -> None:
+        """Install a snapshot whose file has arrived; returns once it is installed or ignored."""
+        # Raft takes the snapshot's configuration at once: no older entry may be applied after it.
+        await self.applying.drained()
+        while self.driver.changing and not self.local.stopping:
+            await asyncio.sleep(self.local.config.heartbeat_interval / 10)
+            await self.applying.drained()
+        self.snapshot_transfer.received(message, path)
+        self.receive([message])
+        await self.driver.settled()
+
+    async def forwarded(self, kind: str, payload: bytes) -> bytes:
+        """Answer a call. Raises RpcError."""
+        return await self.peers.answer(kind, payload)
+
+    def announcement(self, to: int) -> Announcement:
+        """Return this member's feature level and identity for a peer."""
+        return self.feature_level.announcement(to)
+
+    def name_of(self, member_id: int) -> str:
+        """The name of a member in log lines."""
+        return self.event_log.name_of(member_id)
+
+    def members(self) -> list[bytes]:
+        """Return the encoded members, for a member that wants to join."""
+        return self.local.membership.encoded()
+
+    def removed_from_cluster(self) -> None:
+        """Leave: another member reported that this one was removed."""
+        self.leave()

@@ -1,0 +1,87 @@
+"""The first commands of a member that starts: the cluster's identity, and its own name."""
+
+import asyncio
+
+from pykvd.cluster.node.feature_level import FeatureLevel, random_identity
+from pykvd.cluster.node.local_member import LocalMember
+from pykvd.cluster.node.proposals import Proposals
+from pykvd.common.errors import RpcError
+from pykvd.common.levels import HIGHEST
+from pykvd.common.logs import get_logger
+from pykvd.common.logs.repeats import Repeats
+from pykvd.pb import rpc_pb2 as rpc
+from pykvd.store.apply.cluster_state import identity_request
+from pykvd.store.apply.commands import Command
+from pykvd.store.datadir.committer import Committer
+
+_log = get_logger("node")
+
+
+class Publisher:
+    """Each method returns when its command is applied, and raises RpcError if the member stops."""
+
+    def __init__(
+        self,
+        local: LocalMember,
+        proposals: Proposals,
+        committer: Committer,
+        feature_level: FeatureLevel,
+    ) -> None:
+        self._local = local
+        self._proposals = proposals
+        self._committer = committer
+        self._feature_level = feature_level
+
+    async def offer_identity(self) -> None:
+        """Give a new cluster its identity. Meanwhile a leader raises the level if it can."""
+        if self._local.identity and self._local.level >= HIGHEST:
+            return
+        await self._publish(identity_request(random_identity(self._local.machine.rng)))
+        if not self._feature_level.started:
+            # Peers refuse a member that has published its name and lacks the identity.
+            await self._committer.flush()
+
+    async def publish_name(self) -> None:
+        """Publish our name and client URLs."""
+        local, config = self._local, self._local.config
+        self._warn_of_new_name()
+        await self._publish(
+            rpc.Member(ID=local.member_id, name=config.name, clientURLs=config.client_urls)
+        )
+        if not local.identity:
+            await self._committer.flush()
+        self._feature_level.published()
+        _log.info(
+            "published local member to cluster through raft",
+            local_member_id=f"{local.member_id:x}",
+            cluster_id=f"{local.cluster_id:x}",
+            cluster_identity=local.identity,
+            feature_level=int(local.level),
+            publish_timeout=f"{config.request_timeout:g}s",
+        )
+
+    async def _publish(self, member: rpc.Member) -> None:
+        repeats, now = Repeats(), asyncio.get_running_loop().time
+        while True:
+            deadline = now() + self._local.config.request_timeout
+            try:
+                await self._proposals.execute(Command.PUBLISH, member)
+                return
+            except RpcError as error:
+                if self._local.stopping:
+                    raise
+                # An earlier failure only means that a snapshot or a new leader dropped it: retry.
+                if now() >= deadline and repeats.wants(error.message):
+                    _log.warn("failed to publish local member to cluster", error=error.message)
+
+    def _warn_of_new_name(self) -> None:
+        """Warn if the cluster knows this member by another name, which will be replaced."""
+        local = self._local
+        known = local.membership.members.get(local.member_id)
+        if known and known.name not in ("", local.config.name):
+            _log.warn(
+                "the data directory is that of a member with another name; renaming the member",
+                local_member_id=f"{local.member_id:x}",
+                known_as=known.name,
+                name=local.config.name,
+            )

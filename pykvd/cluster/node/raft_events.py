@@ -1,0 +1,143 @@
+"""Passes Raft's decisions on to the parts that act on them (`driver.Owner`)."""
+
+import asyncio
+from collections.abc import Sequence
+from dataclasses import dataclass
+from typing import Protocol
+
+from pykvd.cluster.node.applying import ApplyQueue
+from pykvd.cluster.node.batches import Batches
+from pykvd.cluster.node.event_log import EventLog
+from pykvd.cluster.node.feature_level import FeatureLevel
+from pykvd.cluster.node.large_writes import LargeWrites
+from pykvd.cluster.node.local_member import LocalMember
+from pykvd.cluster.node.observation.statistics_history import StatisticsHistory
+from pykvd.cluster.node.observation.write_audit import WriteAudit
+from pykvd.cluster.node.peers import Peers
+from pykvd.cluster.node.proposals import Proposals
+from pykvd.cluster.node.reads import ReadQueue
+from pykvd.cluster.node.reconfigurer import MembershipFollower
+from pykvd.cluster.node.snapshot_transfer import SnapshotTransfer
+from pykvd.raft import Entry, Message, RawNode, ReadState, Role, Snapshot, SoftState
+from pykvd.store.apply.applier import Applier
+from pykvd.store.datadir.committer import Committer
+from pykvd.store.datadir.sweeper import Sweeper
+from pykvd.store.watch.hub import Hub
+
+
+class Inspector(Protocol):
+    """Is told what a node has just done; a simulation checks its invariants then."""
+
+    def applied(self, entry: Entry) -> None:
+        """The entry is applied whole."""
+
+    def installed(self, snapshot: Snapshot) -> None:
+        """The state is that of the snapshot."""
+
+    def role_changed(self, state: SoftState) -> None:
+        """The member has another role, or knows another leader."""
+
+
+@dataclass(kw_only=True, slots=True)
+class RaftEvents:
+    """The order of the calls in each method matters."""
+
+    local: LocalMember
+    raft: RawNode
+    peers: Peers
+    applier: Applier
+    committer: Committer
+    sweeper: Sweeper
+    hub: Hub
+    proposals: Proposals
+    batches: Batches
+    applying: ApplyQueue
+    read_queue: ReadQueue
+    large_writes: LargeWrites
+    feature_level: FeatureLevel
+    membership_follower: MembershipFollower
+    snapshot_transfer: SnapshotTransfer
+    event_log: EventLog
+    statistics_history: StatisticsHistory
+    write_audit: WriteAudit | None
+    inspector: Inspector | None
+
+    def term_changed(self, term: int) -> None:
+        """Handle the start of a new term."""
+        self.local.term_began = asyncio.get_running_loop().time()
+        self.applier.header.set_term(term)
+
+    def role_changed(self, state: SoftState) -> None:
+        """Follow a change of leader or role; only the leader runs the clocks of leases."""
+        local, lessor = self.local, self.applier.lessor
+        before, local.leader = local.leader, state.leader
+        if before != local.leader:
+            self._leader_changed(before)
+        self.membership_follower.role_changed(before, state.role)
+        if state.role is Role.LEADER and not lessor.primary:
+            local.leads_from = self.raft.status().last_index
+            lessor.promote(asyncio.get_running_loop().time(), local.config.election_timeout)
+        elif state.role is not Role.LEADER and lessor.primary:
+            lessor.demote()
+            self.proposals.drop_leader_proposals()
+        if self.inspector:
+            self.inspector.role_changed(state)
+
+    def _leader_changed(self, before: int) -> None:
+        local, term = self.local, self.raft.term
+        local.leader_changes += bool(local.leader)
+        local.leader_since = local.machine.time_ns()
+        self.event_log.leader_changed(before, local.leader, term)
+        self.statistics_history.leader_changed(local.leader, term)
+        self.proposals.leader_changed()
+        self.peers.leader_changed()
+
+    def apply(self, entries: Sequence[Entry]) -> None:
+        """Apply committed entries, now or in the next loop iterations."""
+        self.applying.add(entries)
+
+    def reads_confirmed(self, states: Sequence[ReadState]) -> None:
+        """Run these reads once their index is applied."""
+        self.read_queue.confirm(states)
+
+    def iteration_done(self) -> None:
+        """After applying: send watch events, run reads that waited, propose the next batch."""
+        self.batches.end_slice()
+        self.hub.flush()
+        self.read_queue.answer(self.committer.index)
+        if self.applier.store.suspended:
+            self.large_writes.attend()
+        self.proposals.arm()
+        if self.local.leader == self.local.member_id:
+            self.feature_level.check()
+
+    def send(self, messages: Sequence[Message], *, at_once: bool = False) -> None:
+        """Send messages without files."""
+        if network := self.peers.network:
+            network.send(messages, at_once=at_once)
+
+    def send_snapshot(self, message: Message) -> None:
+        """Send the present state."""
+        if network := self.peers.network:
+            self.snapshot_transfer.send(message, network)
+
+    async def install(self, snapshot: Snapshot) -> None:
+        """Replace the state with the received one."""
+        if self.write_audit:
+            self.write_audit.finish()
+        await self.snapshot_transfer.install(snapshot, self._reload)
+        self.local.configured(snapshot.conf_state)
+        self.membership_follower.reach_members()
+        if self.inspector:
+            self.inspector.installed(snapshot)
+
+    def _reload(self, seen: int) -> None:
+        """Reload everything from the store, which now is a copy of another member's."""
+        self.sweeper.resume()
+        self.applier.load()
+        self.hub.resync(seen)
+        if self.write_audit:
+            self.write_audit.skipped(seen)
+        if self.applier.lessor.primary:
+            self.applier.lessor.demote()
+        self.proposals.snapshot_installed()

@@ -1,0 +1,21 @@
+"""Lets the periodic timers of a process fire together.
+
+On an idle machine a wake-up costs more than the work of most timers, because the caches are cold.
+"""
+
+#: Seconds between two beats. Just under a quarter, so that the beats do not keep one phase of a
+#: CPU limit's period, of which the measurement of the loop's lag would then see only a part.
+BEAT_S = 0.249
+#: The shortest delay, as a part of the one that is asked for.
+LEAST = 0.9
+
+
+def on_beat(now: float, seconds: float) -> float:
+    """The delay for a timer that repeats every `seconds`: never longer, and up to a tenth shorter.
+
+    `now` is the loop's time. A timer of whole quarters of a second reaches a beat within ten
+    rounds, and stays on the beats.
+    """
+    if seconds < BEAT_S:
+        return seconds
+    return max(seconds - (now + seconds) % BEAT_S, LEAST * seconds)

@@ -1,0 +1,15 @@
+"""The samples of a member's last hour."""
+
+from types import SimpleNamespace
+
+from pykvd.cluster.node.observation.statistics_history import STEP_S, StatisticsHistory
+from pykvd.common.beat import on_beat
+
+
+def test_looks_on_the_beat_keep_the_length_of_a_step() -> None:
+    history = StatisticsHistory(SimpleNamespace(request_seconds={}), int, int)
+    now = 0.0
+    while now < 100 * STEP_S:
+        history.look(now)
+        now += on_beat(now, 1.0)
+    assert len(history.samples) in {100, 101}

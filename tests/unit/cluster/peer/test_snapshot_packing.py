@@ -1,0 +1,40 @@
+"""Chunks are compressed only while both ends wait, and unpacked within a limit."""
+
+import os
+from itertools import count
+
+import pytest
+
+from pykvd.cluster.peer import snapshot_packing
+from pykvd.cluster.peer.snapshot_packing import Packer, unpack
+
+DATA = b"a pod " * 1000
+
+
+def packer(*, receiver_waits: bool, seconds: float) -> Packer:
+    made = Packer()
+    made.receiver_waits = receiver_waits
+    made.waited(seconds)
+    return made
+
+
+@pytest.mark.parametrize(
+    ("receiver_waits", "seconds", "packed"),
+    [(False, 1.0, 0), (True, 0.0, 0), (True, 0.05, 2), (True, 60.0, 4)],
+)
+def test_only_spare_time_is_spent(monkeypatch, receiver_waits, seconds, packed) -> None:
+    monkeypatch.setattr(snapshot_packing, "perf_counter", count(0, 0.03).__next__)
+    sender = packer(receiver_waits=receiver_waits, seconds=seconds)
+    assert sum(sender.pack(DATA) is not None for _ in range(10)) == packed
+
+
+def test_what_would_grow_is_sent_as_it_is() -> None:
+    assert packer(receiver_waits=True, seconds=1).pack(os.urandom(1000)) is None
+
+
+def test_only_one_whole_frame_within_the_limit_is_unpacked() -> None:
+    frame, size = packer(receiver_waits=True, seconds=1).pack(DATA), len(DATA)
+    assert unpack(frame, size) == DATA
+    for bad, limit in [(frame, size - 1), (frame[:-1], size), (frame * 2, size), (b"junk", size)]:
+        with pytest.raises(ValueError, match="frame"):
+            unpack(bad, limit)
