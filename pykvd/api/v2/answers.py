@@ -11,8 +11,7 @@ from pykvd.net.http import Response
 from pykvd.net.http.message import JSON, text_response
 
 if TYPE_CHECKING:
-    from pykvd.api.v2 import nodes
-    from pykvd.cluster.node.node import Node
+    from pykvd.api.v2.nodes import Node
     from pykvd.net.http.message import Headers
 
 #: Go escapes characters that could end a script in a page, and replaces bytes that are not UTF-8.
@@ -40,12 +39,12 @@ def _escape(text: str) -> bytes:
     return text.translate(_ESCAPES).encode(errors="replace")
 
 
-def encode_listing(top: nodes.Node, now: float, *, recursive: bool, ordered: bool) -> Work[bytes]:
+def encode_listing(top: Node, now: float, *, recursive: bool, ordered: bool) -> Work[bytes]:
     """The answer to a get: JSON of a node with its visible children, and theirs if `recursive`.
 
     It is encoded in steps, from the tree as it is at this call.
     """
-    directories: dict[nodes.Node, dict[str, nodes.Node]] = {}
+    directories: dict[Node, dict[str, Node]] = {}
     waiting = [top]
     while waiting:
         node = waiting.pop()
@@ -57,15 +56,15 @@ def encode_listing(top: nodes.Node, now: float, *, recursive: bool, ordered: boo
 
 
 def _encode_listing(
-    top: nodes.Node,
-    directories: dict[nodes.Node, dict[str, nodes.Node]],
+    top: Node,
+    directories: dict[Node, dict[str, Node]],
     now: float,
     *,
     ordered: bool,
 ) -> Work[bytes]:
     """Directories are opened and closed here because the `json` module recurses into values."""
     budget, pieces, parts = Budget(STEP), [b'{"action":"get","node":'], []
-    waiting: list[nodes.Node | str] = [top]
+    waiting: list[Node | str] = [top]
     while waiting:
         node = waiting.pop()
         if isinstance(node, str):
@@ -91,9 +90,7 @@ def _encode_listing(
     return (yield from joined(pieces, budget))
 
 
-def _visible(
-    children: dict[str, nodes.Node], budget: Budget, *, ordered: bool
-) -> Work[list[nodes.Node | str]]:
+def _visible(children: dict[str, Node], budget: Budget, *, ordered: bool) -> Work[list[Node | str]]:
     """The children that are not hidden, with commas between them."""
     names: list[bytes] = []
     for name in children:
@@ -101,7 +98,7 @@ def _visible(
             names.append(to_bytes(name))
         if budget.spend(1):
             yield
-    listed: list[nodes.Node | str] = []
+    listed: list[Node | str] = []
     for some in in_order(names, STEP) if ordered else portions(names, STEP):
         for encoded in some:
             listed += children[to_text(encoded)], ","
@@ -110,9 +107,9 @@ def _visible(
     return listed[:-1]
 
 
-def cluster_header(node: Node) -> Headers:
+def cluster_header(cluster_id: int) -> Headers:
     """Return the header that every answer has."""
-    return (("X-Etcd-Cluster-Id", f"{node.cluster_id:x}"),)
+    return (("X-Etcd-Cluster-Id", f"{cluster_id:x}"),)
 
 
 def json_response(

@@ -16,7 +16,7 @@ from pykvd.api.v2.errors import (
     ROOT_READ_ONLY,
     V2Error,
 )
-from pykvd.api.v2.nodes import ROOT, Fields, Node, Tree, clean, describe, describe_indexes
+from pykvd.api.v2.nodes import ROOT, Fields, Node, Tree, clean, describe, describe_indexes, to_bytes
 
 if TYPE_CHECKING:
     from pykvd.api.v2.nodes import Expiry
@@ -77,6 +77,16 @@ class Change:
     removed: str = ""
     #: Leases that no node uses afterwards.
     released: list[int] = field(default_factory=list)
+
+    @property
+    def grows(self) -> bool:
+        """Whether it adds a node or lengthens a value."""
+        if self.removed:
+            return False
+        previous = self.event.previous
+        if previous is None:
+            return True
+        return len(to_bytes(self.puts[-1].value)) > len(to_bytes(str(previous.get("value", ""))))
 
 
 class Planner:

@@ -7,18 +7,19 @@ from typing import TYPE_CHECKING, Final
 
 from pykvd.api.v2.answers import cluster_header, encode, encode_listing, json_response, wrong_method
 from pykvd.api.v2.changes import ENDINGS
-from pykvd.api.v2.errors import V2Error
+from pykvd.api.v2.errors import RAFT_INTERNAL, V2Error
 from pykvd.api.v2.forms import KEYS, path_of, read_query
 from pykvd.api.v2.nodes import to_bytes
 from pykvd.api.v2.watches import Watcher
 from pykvd.api.v3.read_scheduler import ReadScheduler
-from pykvd.cluster.node.describe import describe
-from pykvd.cluster.node.slow import SlowRequest
+from pykvd.cluster.node.observation.describe import describe
+from pykvd.cluster.node.observation.slow import SlowRequest
 from pykvd.common.steps import finish
 from pykvd.net.http import Response
 from pykvd.net.http.message import JSON
 from pykvd.net.http.tasks import async_handler
 from pykvd.pb.rpc_pb2 import RangeRequest
+from pykvd.store.mvcc.errors import CORRUPT_TEXT
 
 if TYPE_CHECKING:
     from pykvd.api.v2.changes import Event
@@ -39,8 +40,8 @@ class Keys:
         self._store = store
         self._users = users
         self._directory = directory
-        self._cluster = cluster_header(store.node)
-        self._read_scheduler = ReadScheduler(store.node.machine.stopwatch)
+        self._cluster = cluster_header(store.local.cluster_id)
+        self._read_scheduler = ReadScheduler(store.local.machine.stopwatch)
         self._answer: Handler = async_handler(self._respond)
 
     def __call__(self, exchange: Exchange) -> None:
@@ -58,6 +59,7 @@ class Keys:
             request = query.request
             if self._users:
                 user = await self._users.permit(exchange, request.path, recursive=request.recursive)
+            self._check_intact()
             if request.action != "get":
                 response = await self._change(query, exchange.peer, user)
             elif query.wait and not query.quorum:
@@ -71,9 +73,13 @@ class Keys:
             self._observe(exchange, user, response, perf_counter() - started)
         return response
 
+    def _check_intact(self) -> None:
+        if self._store.local.corruption:
+            raise V2Error(RAFT_INTERNAL, CORRUPT_TEXT)
+
     def _observe(self, exchange: Exchange, user: str, response: Response, seconds: float) -> None:
         """Count a request in samples of the load, and log it if it was slow."""
-        timings, peer = self._store.node.timings, exchange.peer
+        timings, peer = self._store.timings, exchange.peer
         is_slow = seconds > timings.slow_log.limit and timings.slow_log.budget.take(peer)
         if not (is_slow or timings.usage.samples):
             return
@@ -120,8 +126,7 @@ class Keys:
         return Response(200, headers, finish(work))
 
     def _headers(self, index: int = 0) -> Headers:
-        node = self._store.node
-        status = node.raft.status()
+        status = self._store.raft.status()
         return (
             *self._cluster,
             ("X-Etcd-Index", str(index or self._store.state.tree.index)),

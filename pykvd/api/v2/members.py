@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from collections.abc import Mapping
 
     from pykvd.api.v2.users import Users
-    from pykvd.cluster.node.node import Node
+    from pykvd.cluster.node.local_member import LocalMember
     from pykvd.net.http import Exchange, Handler
     from pykvd.net.transport import UnaryHandler
     from pykvd.store.membership import Member
@@ -36,8 +36,8 @@ _CLUSTER: Final = "/etcdserverpb.Cluster/Member"
 class Members:
     """Answers requests for members; changes go through the v3 service and its checks."""
 
-    def __init__(self, node: Node, unary: Mapping[str, UnaryHandler], users: Users) -> None:
-        self._node = node
+    def __init__(self, local: LocalMember, unary: Mapping[str, UnaryHandler], users: Users) -> None:
+        self._local = local
         self._unary = unary
         self._users = users
 
@@ -50,7 +50,7 @@ class Members:
         if exchange.head.method not in {"GET", "HEAD"}:
             exchange.respond(wrong_method("GET", "HEAD"))
             return
-        urls = sorted(url for each in self._node.membership.in_order() for url in each.client_urls)
+        urls = sorted(url for each in self._local.membership.in_order() for url in each.client_urls)
         exchange.respond(Response(200, (("Content-Type", TEXT),), ", ".join(urls).encode()))
 
     async def _answer(self, exchange: Exchange) -> Response:
@@ -62,7 +62,7 @@ class Members:
         name = exchange.head.path.removeprefix(PATH).removeprefix("/")
         if method in {"PUT", "DELETE"} and not name:
             return text_response(405, "Method Not Allowed\n")
-        cluster = cluster_header(self._node)
+        cluster = cluster_header(self._local.cluster_id)
         try:
             if method == "GET":
                 return json_response(self._read(name), 200, cluster)
@@ -77,12 +77,12 @@ class Members:
         return Response(204, cluster)
 
     def _read(self, name: str) -> object:
-        members = self._node.membership
+        members = self._local.membership
         if not name:
             return {"members": [_describe(member) for member in members.in_order()]}
         if name != "leader":
             raise PageError(404, "Not found")
-        leader = members.members.get(self._node.leader)
+        leader = members.members.get(self._local.leader)
         if leader is None:
             raise PageError(503, "During election")
         return _describe(leader)
@@ -104,7 +104,7 @@ class Members:
 
     async def _remove(self, exchange: Exchange, name: str) -> None:
         number = self._number(name)
-        if number in self._node.membership.removed:
+        if number in self._local.membership.removed:
             raise PageError(410, f"Member permanently removed: {name}")
         request = rpc.MemberRemoveRequest(ID=number)
         await self._call(exchange, "Remove", request, rpc.MemberRemoveResponse, name)

@@ -30,7 +30,7 @@ def v2_routes(store: V2Store, services: Services) -> dict[str, Handler]:
     return {
         KEYS: keys,
         KEYS + "/": keys,
-        **Members(store.node, services.unary, users).routes(),
+        **Members(store.local, services.unary, users).routes(),
         **Statistics(store).routes(),
         **users.routes(),
     }

@@ -94,24 +94,24 @@ class Statistics:
         return handle
 
     def _self(self) -> object:
-        node = self._store.node
-        role = _ROLES.get(node.raft.status().role.name, "StateCandidate")
-        network = node.network.statistics() if isinstance(node.network, PeerNetwork) else None
+        local, links = self._store.local, self._store.peers.network
+        role = _ROLES.get(self._store.raft.status().role.name, "StateCandidate")
+        network = links.statistics() if isinstance(links, PeerNetwork) else None
         sent = sum(each.messages_sent for each in network.peers.values()) if network else 0
         received = network.messages_received if network else 0
-        since = max(0, node.machine.time_ns() - node.leader_since)
+        since = max(0, local.machine.time_ns() - local.leader_since)
         return {
-            "name": node.config.name,
-            "id": f"{node.member_id:x}",
+            "name": local.config.name,
+            "id": f"{local.member_id:x}",
             "state": role,
             "startTime": self._store.started,
             "leaderInfo": {
-                "leader": f"{node.leader:x}",
+                "leader": f"{local.leader:x}",
                 "uptime": go_duration(since),
-                "startTime": self._store.stamp_of(node.leader_since),
+                "startTime": self._store.stamp_of(local.leader_since),
             },
-            "recvAppendRequestCnt": 0 if node.is_leader else received,
-            "sendAppendRequestCnt": sent if node.is_leader else 0,
+            "recvAppendRequestCnt": 0 if local.is_leader else received,
+            "sendAppendRequestCnt": sent if local.is_leader else 0,
         }
 
     def _counts(self) -> object:
@@ -125,21 +125,19 @@ class Statistics:
     async def _leader(self, exchange: Exchange) -> Response:
         if exchange.head.method != "GET":
             return wrong_method("GET")
-        node = self._store.node
-        if not node.is_leader:
+        local = self._store.local
+        if not local.is_leader:
             return refusal(PageError(403, "not current leader"))
-        others = [each for each in node.membership.members if each != node.member_id]
+        others = [each for each in local.membership.members if each != local.member_id]
         await asyncio.gather(*map(self._probe, others))
         followers = {f"{each:x}": self._latencies[each].describe() for each in others}
-        return json_response({"leader": f"{node.member_id:x}", "followers": followers}, end="")
+        return json_response({"leader": f"{local.member_id:x}", "followers": followers}, end="")
 
     async def _probe(self, member: int) -> None:
         latency = self._latencies.setdefault(member, Latency())
-        network = self._store.node.network
-        assert network
         started = time.perf_counter()
         try:
-            await network.call(member, PING, b"", PATIENCE)
+            await self._store.peers.call(member, PING, b"", PATIENCE)
         except RpcError:
             latency.fail += 1
         else:

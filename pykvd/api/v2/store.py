@@ -20,19 +20,27 @@ from pykvd.common.fairqueue import client_of
 from pykvd.common.keyrange import prefix_end
 from pykvd.common.logs import get_logger
 from pykvd.common.steps import Budget, Work
-from pykvd.net.transport.grpc import PREFIX_BYTES
+from pykvd.net.transport.grpc import unframed
 from pykvd.pb import kv_pb2 as kvpb
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.store.apply.commands import Command
-from pykvd.store.auth.identity import ITSELF
+from pykvd.store.auth.identity import ITSELF, Identity, shown
 from pykvd.store.watch.watcher import Watcher
 
 if TYPE_CHECKING:
-    from collections.abc import Coroutine
+    from collections.abc import Coroutine, Iterable
 
     from pykvd.api.v2.changes import Event
-    from pykvd.cluster.node.node import Node
+    from pykvd.cluster.node.local_member import LocalMember
+    from pykvd.cluster.node.local_reads import LocalReads
+    from pykvd.cluster.node.observation.audit import Audit
+    from pykvd.cluster.node.observation.request_timings import RequestTimings
+    from pykvd.cluster.node.peers import Peers
+    from pykvd.cluster.node.proposals import Proposals
     from pykvd.cluster.node.space_quota import SpaceQuota
+    from pykvd.raft import RawNode
+    from pykvd.store.apply.applier import Applier
+    from pykvd.store.watch.hub import Hub
 
 #: Seconds that followers wait for the leader to write that a node has expired, and that all members
 #: wait after a failure.
@@ -49,13 +57,31 @@ _log = get_logger("v2")
 class V2Store:
     """The v2 data of one member. Reads are answered from `state`; it runs from `start` to `stop`.
 
-    It is the session of a watcher on all its v3 keys (`pykvd.store.watch.watcher.Session`).
+    It follows its v3 keys with a watcher.
     """
 
-    congested = False
-
-    def __init__(self, node: Node, quota: SpaceQuota) -> None:
-        self.node = node
+    def __init__(
+        self,
+        local: LocalMember,
+        applier: Applier,
+        proposals: Proposals,
+        reads: LocalReads,
+        peers: Peers,
+        raft: RawNode,
+        hub: Hub,
+        audit: Audit,
+        timings: RequestTimings,
+        quota: SpaceQuota,
+    ) -> None:
+        self.local = local
+        self._applier = applier
+        self._proposals = proposals
+        self._reads = reads
+        self.peers = peers
+        self.raft = raft
+        self._hub = hub
+        self._audit = audit
+        self.timings = timings
         self._quota = quota
         self._loop = asyncio.get_running_loop()
         self.state = State(self._loop.time, self.stamp)
@@ -68,13 +94,13 @@ class V2Store:
         self._applying: Work[None] | None = None
         self._watcher: Watcher | None = None
         self._tasks: set[asyncio.Task[None]] = set()
-        self._writer = Writer(self)
+        self._writer = Writer(self, local, applier, proposals)
         self._warned = False
 
     @property
     def is_open(self) -> bool:
         """Whether v2 requests need no login although v3 requests do."""
-        return self.node.auth.enabled and not self.state.auth_enabled
+        return self._applier.auth.enabled and not self.state.auth_enabled
 
     def warning(self) -> str:
         """What an operator should know about the v2 API's permissions; usually empty."""
@@ -88,7 +114,7 @@ class V2Store:
 
     def stamp(self, seconds: float = 0.0) -> str:
         """Return the wall-clock time `seconds` from now, in Go's format."""
-        return self.stamp_of(self.node.machine.time_ns() + int(seconds * 1e9))
+        return self.stamp_of(self.local.machine.time_ns() + int(seconds * 1e9))
 
     def stamp_of(self, nanoseconds: int) -> str:
         """Return a time since the epoch in Go's format."""
@@ -104,15 +130,15 @@ class V2Store:
     def start(self) -> None:
         """Read all v2 keys and follow their changes."""
         selector = (records.PREFIX, prefix_end(records.PREFIX), False, False, False)
-        store = self.node.store
+        store = self._applier.store
         request = rpc.RangeRequest(key=selector[0], range_end=selector[1])
         response = rpc.RangeResponse.FromString(b"".join(store.range(request).kvs))
         found = [Record(kv.key, kv.value, kv.mod_revision) for kv in response.kvs]
         self._drop_received()
         ended = self.state.load(found)
         self._reached(store.revision)
-        self._watcher = Watcher(self, 0, selector, start=store.revision + 1)
-        self.node.hub.add(self._watcher)
+        self._watcher = Watcher(_Session(self), 0, selector, start=store.revision + 1)
+        self._hub.add(self._watcher)
         self._end(ended)
         if self.state.tree.leased:
             self.run(self._learn_times())
@@ -120,7 +146,7 @@ class V2Store:
     def stop(self) -> None:
         """Stop following changes."""
         if self._watcher:
-            self.node.hub.remove(self._watcher)
+            self._hub.remove(self._watcher)
             self._watcher = None
         for task in self._tasks:
             task.cancel()
@@ -136,11 +162,11 @@ class V2Store:
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
 
-    # The watcher's session
+    # Following the v3 keys
 
-    def send_shared(self, framed: bytes) -> None:
-        """Apply the events of one or more revisions; many take several loop iterations."""
-        self._received.append(framed)
+    def apply_events(self, responses: Iterable[bytes]) -> None:
+        """Apply the events of serialized WatchResponses; many take several loop iterations."""
+        self._received += responses
         if self._applying is None:
             self._applying = self._apply_received()
             self._continue(self._applying)
@@ -155,12 +181,12 @@ class V2Store:
             return
 
     def _apply_received(self) -> Work[None]:
-        budget = Budget(self.node.store.step)
+        budget = Budget(self._applier.store.step)
         while self._received:
             yield from self._apply(self._received.popleft(), budget)
 
-    def _apply(self, framed: bytes, budget: Budget) -> Work[None]:
-        response = rpc.WatchResponse.FromString(framed[PREFIX_BYTES:])
+    def _apply(self, message: bytes, budget: Budget) -> Work[None]:
+        response = rpc.WatchResponse.FromString(message)
         changed = (
             Record(
                 event.kv.key,
@@ -178,7 +204,7 @@ class V2Store:
         _log.warn("reading the v2 keys again after a compaction", revision=compact_revision)
 
         def restart() -> None:
-            self.node.hub.remove(watcher)
+            self._hub.remove(watcher)
             if self._watcher is watcher:  # not stopped in the meantime
                 self.start()
 
@@ -208,12 +234,12 @@ class V2Store:
     async def settle(self) -> None:
         """Wait until `state` has caught up with the cluster. Raises V2Error."""
         try:
-            await self.node.read_barrier()
+            await self._reads.read_barrier()
         except RpcError as error:
             raise V2Error(RAFT_INTERNAL, error.message) from None
-        if self.node.hub.busy:
+        if self._hub.busy:
             served = asyncio.Event()
-            self.node.hub.when_served(served.set)
+            self._hub.when_served(served.set)
             await served.wait()
         await self.whole()
 
@@ -224,12 +250,13 @@ class V2Store:
         except RpcError as error:
             raise V2Error(RAFT_INTERNAL, error.message) from None
         event = await self._writer.change(request, client_of(peer, user))
-        if peer and self.node.config.audit_writes:
+        if peer and self.local.config.audit_writes:
             key = to_bytes(event.key)
-            self.node.audit.wrote(event.action, "v2", user, peer, key, event.index)
+            cause = {"method": "v2", "user": shown(user), "peer": peer}
+            self._audit.wrote(event.action, key, event.index, **cause)
         return event
 
-    async def commit(self, guard: bytes, success: list[rpc.RequestOp]) -> bool:
+    async def commit(self, guard: bytes, success: list[rpc.RequestOp], caller: Identity) -> bool:
         """Run the operations if `guard` has the revision in `state`; returns whether they ran."""
         request = rpc.TxnRequest(
             compare=[
@@ -242,7 +269,7 @@ class V2Store:
             success=success,
             failure=[rpc.RequestOp(request_range=rpc.RangeRequest(key=guard))],
         )
-        answer = await self.node.execute(Command.TXN, request, ITSELF)
+        answer = await self._proposals.execute(Command.TXN, request, caller)
         response = rpc.TxnResponse.FromString(answer)
         if response.succeeded:
             await self._follow(response.header.revision)
@@ -256,7 +283,7 @@ class V2Store:
         key = records.AUTH + name.encode()
         operation = delete(key) if value is None else put(key, records.encode(value))
         async with self._writing:
-            return await self.commit(key, [operation])
+            return await self.commit(key, [operation], ITSELF)
 
     # Expiry
 
@@ -266,10 +293,10 @@ class V2Store:
 
     async def _expire(self, lease: int) -> None:
         """Write that the node of an ended lease has expired, unless another member does."""
-        if not self.node.is_leader:
+        if not self.local.is_leader:
             await asyncio.sleep(EXPIRY_WAIT)
         while lease in self.state.tree.leased:
-            if self.node.applier.filling.active:  # the source writes the expiry
+            if self._applier.filling.active:  # the source writes the expiry
                 await asyncio.sleep(EXPIRY_WAIT)
                 continue
             try:
@@ -285,13 +312,27 @@ class V2Store:
                 node.expiry = self.state.expiry_in(left)
 
     async def _time_left(self, lease: int) -> int | None:
-        node = self.node
-        if node.is_leader:
-            known = lease in node.lessor.leases
-            return node.lessor.remaining(lease, self._loop.time()) if known else None
+        if self.local.is_leader:
+            known = lease in self._applier.lessor.leases
+            return self._applier.lessor.remaining(lease, self._loop.time()) if known else None
         request = rpc.LeaseTimeToLiveRequest(ID=lease)
         try:
-            answer = await node.leader_calls.ask(TIME_TO_LIVE, request.SerializeToString())
+            answer = await self.peers.ask_leader(TIME_TO_LIVE, request.SerializeToString())
         except RpcError:
             return None
         return max(0, rpc.LeaseTimeToLiveResponse.FromString(answer).TTL)
+
+
+class _Session:
+    """Adapts the store to `pykvd.store.watch.watcher.Session`."""
+
+    congested = False
+
+    def __init__(self, store: V2Store) -> None:
+        self._store = store
+
+    def send_shared(self, framed: bytes, count: int = 1) -> None:
+        self._store.apply_events(unframed(framed, count))
+
+    def compacted(self, watcher: Watcher, compact_revision: int) -> None:
+        self._store.compacted(watcher, compact_revision)

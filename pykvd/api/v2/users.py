@@ -137,7 +137,7 @@ class Users:
 
     def _handler(self, page: Page) -> Handler:
         async def answer(exchange: Exchange) -> Response:
-            cluster = cluster_header(self._store.node)
+            cluster = cluster_header(self._store.local.cluster_id)
             head = exchange.head
             name = head.path.removeprefix("/v2/auth/").rstrip("/").partition("/")[2]
             allowed = ("GET", "PUT", "DELETE") if name or page == self._enable else ("GET",)

@@ -1,4 +1,8 @@
-"""Writes changes of v2 keys: those that wait at the same time share a transaction."""
+"""Writes changes of v2 keys: those that wait at the same time share a transaction.
+
+A quota judges a transaction as a whole, so only changes under the same quotas share one. Events are
+history, which does not count against a change that does not grow.
+"""
 
 from __future__ import annotations
 
@@ -10,7 +14,7 @@ from pykvd.api.v2 import records
 from pykvd.api.v2.changes import Change, Event, KeyRequest, Planner
 from pykvd.api.v2.errors import RAFT_INTERNAL, V2Error
 from pykvd.api.v2.nodes import to_bytes
-from pykvd.cluster.node.backlog import COMMAND_COST
+from pykvd.cluster.node.proposal import COMMAND_COST
 from pykvd.cluster.node.responder import IGNORED
 from pykvd.common.errors import Failure, RpcError
 from pykvd.common.fairqueue import Client, FairQueue
@@ -18,14 +22,16 @@ from pykvd.common.keyrange import prefix_end
 from pykvd.common.levels import Level
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.store.apply.commands import Command
-from pykvd.store.auth.identity import ITSELF
+from pykvd.store.auth.identity import ITSELF, UNMETERED, Identity
 from pykvd.store.lessor import MAX_TTL
 
 if TYPE_CHECKING:
     from collections.abc import Coroutine, Iterator
 
     from pykvd.api.v2.state import State
-    from pykvd.cluster.node.node import Node
+    from pykvd.cluster.node.local_member import LocalMember
+    from pykvd.cluster.node.proposals import Proposals
+    from pykvd.store.apply.applier import Applier
 
 #: Most changes in one transaction; a single larger change is written alone.
 CHANGES_AT_ONCE: Final = 64
@@ -37,7 +43,6 @@ LOOKED_AT: Final = 2 * CHANGES_AT_ONCE
 class Store(Protocol):
     """The part of `V2Store` that a writer uses."""
 
-    node: Node
     state: State
 
     def run(self, work: Coroutine[object, object, None]) -> None:
@@ -49,7 +54,7 @@ class Store(Protocol):
     async def settle(self) -> None:
         """Wait until `state` has caught up with the cluster. Raises V2Error."""
 
-    async def commit(self, guard: bytes, success: list[rpc.RequestOp]) -> bool:
+    async def commit(self, guard: bytes, success: list[rpc.RequestOp], caller: Identity) -> bool:
         """Run the operations if `guard` has the revision in `state`; returns whether they ran."""
 
 
@@ -63,14 +68,20 @@ class _Asked:
     granted: bool = False
     #: Whether `state` has everything that was committed when the change was requested.
     settled: bool = False
+    #: Whether a quota has refused it together with others, so that it needs its own verdict.
+    alone: bool = False
 
 
 class Writer:
     """Makes the changes of one member, in their order for each client; clients take turns."""
 
-    def __init__(self, store: Store) -> None:
+    def __init__(
+        self, store: Store, local: LocalMember, applier: Applier, proposals: Proposals
+    ) -> None:
         self._store = store
-        self._node = store.node
+        self._local = local
+        self._applier = applier
+        self._proposals = proposals
         self._state = store.state
         self._loop = asyncio.get_running_loop()
         self._waiting: FairQueue[_Asked] = FairQueue()
@@ -80,7 +91,7 @@ class Writer:
 
     async def change(self, request: KeyRequest, client: Client) -> Event:
         """Make a change and return its event. Raises V2Error."""
-        lease = 0 if request.ttl is None else self._node.machine.rng.getrandbits(62) + 1
+        lease = 0 if request.ttl is None else self._local.machine.rng.getrandbits(62) + 1
         asked = _Asked(request, lease, self._loop.create_future())
         self._waiting.push(client, asked)
         if not self._is_writing:
@@ -94,11 +105,15 @@ class Writer:
                 await self._store.whole()
                 self._admit()
                 chosen, refused = self._plan()
+                was_alone = any(asked.alone for asked, _ in chosen)
                 if chosen:
                     await self._write(chosen)
                 if refused:
                     await self._settle()
                 self._queue = [each for each in self._queue if not each.answer.done()]
+                if was_alone:
+                    # Others do not wait for all the single transactions of a full prefix.
+                    self._queue.sort(key=lambda each: each.alone)
         finally:
             self._is_writing = False
             self._queue += [asked for _, asked in self._waiting.remove(lambda _: True)]
@@ -140,12 +155,32 @@ class Writer:
                     self._refuse(asked, refusal)
                 has_doubts |= not asked.settled
                 continue
+            if chosen and not self._may_share(*chosen[0], asked, change):
+                continue
             size += len(asked.request.value) + sum(len(node.path) for node in change.puts)
             if chosen and (size > BYTES_AT_ONCE or len(chosen) == CHANGES_AT_ONCE):
                 break
             chosen.append((asked, change))
             touched.append(path)
         return chosen, has_doubts
+
+    def _may_share(self, first: _Asked, its: Change, asked: _Asked, change: Change) -> bool:
+        """Whether quotas and the alarm NOSPACE would judge two changes alike."""
+        applier = self._applier
+        if not (applier.quotas.by_prefix or applier.alarms):
+            return True
+        return not (first.alone or asked.alone) and self._account(its) == self._account(change)
+
+    def _account(self, change: Change) -> tuple[bool, object]:
+        """Whether a change is unmetered, and else the innermost quota over its node."""
+        if self._is_unmetered(change):
+            return True, None
+        covering = self._applier.quotas.covering(records.node_key(change.event.key))
+        return False, next(covering, None)
+
+    def _is_unmetered(self, change: Change) -> bool:
+        # Under NOSPACE even a write of the same size is too much: the store keeps the old one.
+        return bool(change.removed) if self._applier.alarms else not change.grows
 
     def _planner(self, asked: _Asked, ahead: int) -> Planner:
         ttl = asked.request.ttl
@@ -172,11 +207,14 @@ class Writer:
                     self._grant(asked)
                 operations += self._operations(change, asked.lease)
             guard = records.event_key(chosen[0][1].event.index)
-            if not await self._store.commit(guard, operations):
+            unmetered = all(self._is_unmetered(change) for _, change in chosen)
+            if not await self._store.commit(guard, operations, UNMETERED if unmetered else ITSELF):
                 return
         except RpcError as error:
             for asked, _ in chosen:
-                self._refuse(asked, V2Error(RAFT_INTERNAL, error.message))
+                asked.alone = len(chosen) > 1 and error.message == Failure.NO_SPACE.text
+                if not asked.alone:
+                    self._refuse(asked, V2Error(RAFT_INTERNAL, error.message))
             return
         for asked, change in chosen:
             self._finish(asked, change)
@@ -185,7 +223,7 @@ class Writer:
         """Propose a lease; it precedes the change that needs it in the log."""
         request = rpc.LeaseGrantRequest(ID=asked.lease, TTL=min(asked.request.ttl or 0, MAX_TTL))
         payload = request.SerializeToString()
-        self._node.propose(Command.LEASE_GRANT, payload, request, IGNORED, caller=ITSELF)
+        self._proposals.propose(Command.LEASE_GRANT, payload, request, IGNORED, caller=ITSELF)
         asked.granted = True
 
     def _operations(self, change: Change, lease: int) -> list[rpc.RequestOp]:
@@ -198,7 +236,7 @@ class Writer:
             found.append(put(records.lease_key(lease), to_bytes(change.event.key), lease))
         if change.removed:
             key = records.node_key(change.removed)
-            if self._node.level < Level.V0_3:
+            if self._local.level < Level.V0_3:
                 found += self._delete_leased(change)
             found += [delete(key), delete(key + b"/", prefix_end(key + b"/"))]
         event = records.encode_event(change.event)
@@ -220,7 +258,7 @@ class Writer:
     def _finish(self, asked: _Asked, change: Change) -> None:
         """Answer with the event as this member has received it."""
         ttl, index = asked.request.ttl, change.event.index
-        if ttl is not None and ttl < self._node.config.min_lease_ttl:
+        if ttl is not None and ttl < self._local.config.min_lease_ttl:
             # A lease lasts at least an election timeout; v2 clients may want less.
             self._loop.call_later(ttl, self._release, [asked.lease])
         self._release(change.released)
@@ -244,7 +282,9 @@ class Writer:
             request = rpc.LeaseRevokeRequest(ID=lease)
             payload = request.SerializeToString()
             try:
-                self._node.propose(Command.LEASE_REVOKE, payload, request, IGNORED, caller=ITSELF)
+                self._proposals.propose(
+                    Command.LEASE_REVOKE, payload, request, IGNORED, caller=ITSELF
+                )
             except RpcError:
                 return  # the member stops, and the leases end by themselves
 

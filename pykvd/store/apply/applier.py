@@ -28,7 +28,7 @@ from pykvd.store.apply.quota_check import QuotaCheck
 from pykvd.store.apply.quotas import Quotas
 from pykvd.store.apply.validate import puts_of
 from pykvd.store.apply.writes import Writer
-from pykvd.store.auth.identity import Identity
+from pykvd.store.auth.identity import UNMETERED, Identity
 from pykvd.store.auth.store import AuthStore
 from pykvd.store.auth.tokens import DEFAULT_TTL, SimpleTokens, Tokens
 from pykvd.store.lessor import MAX_TTL, Lessor
@@ -93,10 +93,11 @@ class Applier:
         self.may_show: Callable[[], bool] = lambda: True
         #: The number of changes that the write in progress will make, if known in advance.
         self._expected = 0
+        self._keys_before = 0
         self._clock = clock
         self._min_lease_ttl = min_lease_ttl
         self._writer = Writer(store, self.lessor)
-        self.quotas = Quotas(store, header)
+        self.quotas = Quotas(store, header, self.cluster)
         self._quota_check = QuotaCheck(store, self.quotas)
         self.filling = Filling(
             store,
@@ -142,6 +143,10 @@ class Applier:
             Command.QUOTA_DELETE: self._check_admin,
         }
 
+    def present_header(self) -> bytes:
+        """The framed response header with the store's revision."""
+        return self.header.at(self.store.revision)
+
     def load(self) -> None:
         """Fill leases, alarms and members from the tables of a store that is loaded."""
         backend = self.store.backend
@@ -173,6 +178,11 @@ class Applier:
         self.filling.load(meta)
         self.quotas.load(meta)
 
+    @property
+    def key_count(self) -> int:
+        """The number of live keys, without a write in progress."""
+        return self._keys_before if self.store.suspended else len(self.store.index.live)
+
     def wrap(self, wrapper: Callable[[Command, Handler], Handler]) -> None:
         """Replace the handler of every command with what `wrapper` returns for it."""
         self._handlers = {each: wrapper(each, run) for each, run in self._handlers.items()}
@@ -197,7 +207,9 @@ class Applier:
                 return self._begin(self._with_header(body))
             return self.header.at(self.store.revision) + body
         if self._alarmed:
-            self._check_alarms(command, request)
+            self._check_alarms(command, request, caller)
+        if self.quotas.by_prefix:
+            self._quota_check.unmetered = self._is_unmetered(caller)
         if self.auth.enabled and command in self._checks:
             self._checks[command](caller, request)
         if self.filling.active and command is not Command.FILL:
@@ -210,6 +222,7 @@ class Applier:
 
     def _begin(self, work: Work[bytes]) -> Outcome:
         """Run the first step of a command."""
+        self._keys_before = len(self.store.index.live)
         try:
             next(work)
         except StopIteration as end:
@@ -232,11 +245,14 @@ class Applier:
     def _check_admin(self, caller: Identity | None, _request: Request) -> None:
         self.auth.check_admin(caller)
 
-    def _check_alarms(self, command: Command, request: Request) -> None:
+    def _is_unmetered(self, caller: Identity | None) -> bool:
+        return caller == UNMETERED and self.quotas.has_headroom
+
+    def _check_alarms(self, command: Command, request: Request, caller: Identity | None) -> None:
         """Raise if an alarm forbids the command; this is checked before permissions."""
         if self._corrupt and command not in (Command.ALARM, Command.PUBLISH, Command.LEVEL):
             raise Failure.CORRUPT.error()
-        if not self._space_exceeded:
+        if not self._space_exceeded or self._is_unmetered(caller):
             return
         grows = command in (Command.PUT, Command.LEASE_GRANT)
         if isinstance(request, TxnOp):

@@ -2,6 +2,9 @@
 
 A write counts as a whole, by its net effect. It exceeds a limit if it increases the use and leaves
 it above the limit, so a write that shrinks a prefix passes however full that is.
+
+Programs such as Kubernetes begin to delete an object with an update that grows it. So a write that
+adds no key may take a little of the prefix's headroom (`PrefixQuota.headroom`).
 """
 
 from collections.abc import Iterable, Iterator
@@ -26,6 +29,8 @@ class QuotaCheck:
     def __init__(self, store: Store, quotas: Quotas) -> None:
         self._store = store
         self._quotas = quotas
+        #: Whether the command in progress passes all quotas.
+        self.unmetered = False
 
     def put(self, request: PutOp) -> None:
         """Check a Put."""
@@ -33,10 +38,12 @@ class QuotaCheck:
         if not request.ignore_value and (covering := list(self._quotas.covering(key))):
             old = self._store.size_of(key)
             growth = len(key) + len(request.value) - old, int(not old)
-            self._conclude([each for each in covering if max(_excess(each, *growth)) > 0])
+            self._conclude([each for each in covering if self._exceeds(each, *growth)])
 
     def operations(self, ops: Iterable[Op], budget: Budget) -> Work[None]:
         """Check the operations that a transaction will run, in their order."""
+        if self.unmetered:
+            return
         sizes: SortedDict[bytes, int] = SortedDict()
         deleted: list[_Range] = []
         for op in ops:
@@ -77,18 +84,27 @@ class QuotaCheck:
                 yield
         exceeded = []
         for quota, growth in growths.items():
-            size, keys = _excess(quota, *growth)
+            size, keys = growth
             # A deleted range may be huge: read only as much of it as makes up for the excess.
             for key in self._keys_in(deleted, quota.prefix):
-                if max(size, keys) <= 0:
+                if not self._exceeds(quota, size, keys):
                     break
                 freed = 0 if key in sizes else self._store.size_of(key)
                 size, keys = size - freed, keys - bool(freed)
                 if budget.spend(LOOKUP_ITEMS, freed):
                     yield
-            if max(size, keys) > 0:
+            if self._exceeds(quota, size, keys):
                 exceeded.append(quota)
         self._conclude(exceeded)
+
+    def _exceeds(self, quota: PrefixQuota, size: int, keys: int) -> bool:
+        """Whether a growth by so many bytes and keys is beyond the quota."""
+        if quota.uncounted:
+            return False
+        if keys > 0 and 0 < quota.max_keys < quota.used_keys + keys:
+            return True
+        excess = min(size, quota.used_bytes + size - quota.max_bytes) if quota.max_bytes else 0
+        return excess > 0 and (keys > 0 or excess > quota.headroom or not self._quotas.has_headroom)
 
     def _keys_in(self, ranges: list[_Range], prefix: bytes) -> Iterator[bytes]:
         """The live keys with a prefix in sorted ranges, which may overlap; each key once."""
@@ -107,16 +123,6 @@ class QuotaCheck:
             self._quotas.on_exceeded(quota)
         if refusing:
             raise Failure.NO_SPACE.error()
-
-
-def _excess(quota: PrefixQuota, size: int, keys: int) -> tuple[int, int]:
-    """The bytes and keys by which a growth exceeds the quota; 0 or less if it fits."""
-    if quota.uncounted:
-        return 0, 0
-    return (
-        min(size, quota.used_bytes + size - quota.max_bytes) if quota.max_bytes else 0,
-        min(keys, quota.used_keys + keys - quota.max_keys) if quota.max_keys else 0,
-    )
 
 
 def _bound(end: bytes) -> bytes | None:

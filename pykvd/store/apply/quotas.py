@@ -14,11 +14,20 @@ from typing import Final
 from pykvd.common.errors import Code, RpcError
 from pykvd.common.gotext.quoting import quote
 from pykvd.common.keyrange import prefix_end
+from pykvd.common.levels import Level
 from pykvd.common.steps import Budget, Work
 from pykvd.pb import quota_pb2 as pb
+from pykvd.store.apply.cluster_state import ClusterState
 from pykvd.store.apply.header import HeaderEncoder
 from pykvd.store.mvcc.store import Store
-from pykvd.store.mvcc.tables import META_TABLE, QUOTA_KEY, QUOTA_LIMITS, QUOTA_USE, QUOTA_USE_KEY
+from pykvd.store.mvcc.tables import (
+    META_TABLE,
+    QUOTA_BORROWED_KEY,
+    QUOTA_KEY,
+    QUOTA_LIMITS,
+    QUOTA_USE,
+    QUOTA_USE_KEY,
+)
 
 MAX_QUOTAS: Final = 1000
 MAX_PREFIX_BYTES: Final = 256
@@ -27,6 +36,11 @@ COUNT_KEYS: Final = 1000
 COUNT_BYTES: Final = 4 << 20
 #: Looking up the size of a key costs about as much as this many items of a step.
 LOOKUP_ITEMS: Final = 3
+#: The headroom of a full prefix is this part of its limit, and at least so many bytes. One write
+#: may take HEADROOM_STEP bytes of it. All members must agree on these: they are part of level 3.
+HEADROOM_PART: Final = 10
+HEADROOM_MIN: Final = 64 << 10
+HEADROOM_STEP: Final = 8 << 10
 
 
 @dataclass(slots=True, eq=False)
@@ -45,16 +59,29 @@ class PrefixQuota:
     """The quota of the longest prefix that contains this one."""
     exceeded: int = 0
     """Writes beyond the limits since this member loaded the quota."""
+    borrowed: int = 0
+    """Bytes of the headroom in use: growth above the limit since it was set, less shrinking."""
+    earlier: tuple[int, int, int] = (0, 0, 0)
+    """The store's revision when the use last began to change, and the bytes and keys at it."""
 
-    def message(self) -> pb.Quota:
-        """The quota as the API shows it."""
+    @property
+    def headroom(self) -> int:
+        """Bytes by which the next write may still grow existing keys of a full prefix."""
+        whole = max(HEADROOM_MIN, self.max_bytes // HEADROOM_PART)
+        return min(HEADROOM_STEP, whole - self.borrowed)
+
+    def message(self, revision: int) -> pb.Quota:
+        """The quota as the API shows it, at the store's revision: without a write in progress."""
+        began, size, keys = self.earlier
+        if began != revision:
+            size, keys = self.used_bytes, self.used_keys
         return pb.Quota(
             prefix=self.prefix,
             max_bytes=self.max_bytes,
             max_keys=self.max_keys,
             warn=self.warn,
-            used_bytes=self.used_bytes,
-            used_keys=self.used_keys,
+            used_bytes=size,
+            used_keys=keys,
             counting=bool(self.uncounted),
         )
 
@@ -75,7 +102,8 @@ def validate(request: pb.QuotaSetRequest) -> None:
 class Quotas:
     """All quotas. `on_exceeded` is called for each write beyond one, refused or not."""
 
-    def __init__(self, store: Store, header: HeaderEncoder) -> None:
+    def __init__(self, store: Store, header: HeaderEncoder, cluster: ClusterState) -> None:
+        self._cluster = cluster
         self._store = store
         self._header = header
         #: In the order of the prefixes.
@@ -89,6 +117,11 @@ class Quotas:
         self.count_keys = COUNT_KEYS
         self.on_exceeded: Callable[[PrefixQuota], None] = lambda _: None
 
+    @property
+    def has_headroom(self) -> bool:
+        """Whether the feature level allows headroom, and writes that no quota refuses."""
+        return self._cluster.level >= Level.V0_4
+
     def load(self, meta: Mapping[bytes, bytes]) -> None:
         """Read the table `meta` of a store that is loaded."""
         self.by_prefix = {}
@@ -96,6 +129,7 @@ class Quotas:
             if name.startswith(QUOTA_KEY):
                 prefix = name.removeprefix(QUOTA_KEY)
                 quota = self.by_prefix[prefix] = PrefixQuota(prefix, *QUOTA_LIMITS.unpack(value))
+                quota.borrowed = int(meta.get(QUOTA_BORROWED_KEY + prefix, 0))
                 self._load_use(quota, meta.get(QUOTA_USE_KEY + prefix))
         self._arrange()
 
@@ -136,18 +170,30 @@ class Quotas:
 
     def change(self, keys: Sequence[bytes], value: bytes | None) -> None:
         """`Accounts.change`: update the use before the keys get a value (None: are deleted)."""
-        changed: dict[PrefixQuota, None] = {}
+        changed: dict[PrefixQuota, int] = {}
+        revision = self._store.revision
         for key in keys:
             old = self._sizes.pop(key, -1)
             new = 0 if value is None else len(key) + len(value)
             for quota in self.covering(key):
                 if not quota.uncounted or key < quota.uncounted:
                     old = self._store.size_of(key) if old < 0 else old
+                    if quota.earlier[0] != revision:
+                        quota.earlier = revision, quota.used_bytes, quota.used_keys
                     quota.used_bytes += new - old
                     quota.used_keys += bool(new) - bool(old)
-                    changed[quota] = None
-        for quota in changed:
+                    changed[quota] = changed.get(quota, 0) + new - old
+        for quota, growth in changed.items():
             self._save_use(quota)
+            if quota.max_bytes and not quota.uncounted and self.has_headroom:
+                above = quota.used_bytes - quota.max_bytes
+                self._set_borrowed(quota, max(0, min(quota.borrowed + growth, above)))
+
+    def _set_borrowed(self, quota: PrefixQuota, borrowed: int) -> None:
+        if borrowed != quota.borrowed:
+            quota.borrowed = borrowed
+            value = b"%d" % borrowed if borrowed else None
+            self._store.backend.set(META_TABLE, QUOTA_BORROWED_KEY + quota.prefix, value)
 
     def _save_use(self, quota: PrefixQuota) -> None:
         value = QUOTA_USE.pack(quota.used_bytes, quota.used_keys) + quota.uncounted
@@ -162,7 +208,8 @@ class Quotas:
         limits = request.max_bytes, request.max_keys, request.warn
         quota.max_bytes, quota.max_keys, quota.warn = limits
         self._store.backend.set(META_TABLE, QUOTA_KEY + prefix, QUOTA_LIMITS.pack(*limits))
-        body = pb.QuotaSetResponse(quota=quota.message()).SerializeToString()
+        self._set_borrowed(quota, 0)
+        body = pb.QuotaSetResponse(quota=quota.message(self._store.revision)).SerializeToString()
         return self._header.at(self._store.revision) + body
 
     def _create(self, prefix: bytes) -> PrefixQuota:
@@ -177,9 +224,11 @@ class Quotas:
     def delete(self, request: pb.QuotaDeleteRequest) -> bytes:
         """Apply a QUOTA_DELETE. Raises RpcError."""
         prefix = request.prefix
-        if self.by_prefix.pop(prefix, None) is None:
+        quota = self.by_prefix.pop(prefix, None)
+        if quota is None:
             shown = quote(prefix[:MAX_PREFIX_BYTES])
             raise RpcError(Code.NOT_FOUND, f"pykvd: the prefix {shown} has no quota")
+        self._set_borrowed(quota, 0)
         for name in (QUOTA_KEY, QUOTA_USE_KEY):
             self._store.backend.set(META_TABLE, name + prefix, None)
         self._arrange()

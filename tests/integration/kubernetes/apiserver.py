@@ -36,6 +36,18 @@ class ApiServer:
         self._context.verify_flags &= ~ssl.VERIFY_X509_STRICT
         self._port, self._token = free_port(), secrets.token_hex(16)
         (home / "tokens.csv").write_text(f"{self._token},admin,1,system:masters\n")
+        self.kubeconfig = home / "kubeconfig"
+        server = {
+            "server": f"https://127.0.0.1:{self._port}",
+            "certificate-authority": str(ca.file),
+        }
+        config = {
+            "clusters": [{"name": "only", "cluster": server}],
+            "users": [{"name": "only", "user": {"token": self._token}}],
+            "contexts": [{"name": "only", "context": {"cluster": "only", "user": "only"}}],
+            "current-context": "only",
+        }
+        self.kubeconfig.write_text(json.dumps(config))
         flags = {
             "bind-address": "127.0.0.1",
             "advertise-address": "127.0.0.1",

@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from pykvd.client import Client
-from tests.harness import PYKVD, Server, newest_etcd, wait_until
+from tests.harness import PYKVD, Server, newest_etcd, running, wait_until
 from tests.harness.certificates import CertificateAuthority
 from tests.integration.kubernetes.apiserver import ApiServer, apiserver, needs_apiserver
 from tests.integration.migration.moving import Move, moving
@@ -122,3 +122,37 @@ def test_a_move_from_etcd_and_back_needs_no_relist(tmp_path: Path) -> None:
                 ("MODIFIED", after),
             ]
             assert api.metrics("watch_cache_initializations_total", "configmaps") == relists
+
+
+def test_a_cluster_at_its_quota_can_delete_pods_and_namespaces(tmp_path: Path) -> None:
+    space = "/api/v1/namespaces/test"
+    with (
+        running(PYKVD) as store,
+        Client(store.endpoint) as client,
+        apiserver(
+            tmp_path, f"--etcd-servers={store.url}", "--disable-admission-plugins=ServiceAccount"
+        ) as api,
+    ):
+        api.call("POST", "/api/v1/namespaces", {"metadata": {"name": "test"}}, 201)
+        spec = {"nodeName": "node", "containers": [{"name": "c", "image": "none"}]}
+        pods = [f"{space}/pods/p{number}" for number in range(5)]
+        for number in range(len(pods)):
+            pod = {"metadata": {"name": f"p{number}"}, "spec": spec}
+            api.call("POST", f"{space}/pods", pod, 201)
+        client.quotas.set("/registry/", max_bytes=1000)
+        assert "database space exceeded" in create(api, "more", expect=500)["message"]
+
+        # The steps of kubectl, the namespace controller and the kubelet.
+        namespace = api.call("DELETE", space)
+        for path in pods:
+            assert api.call("DELETE", path)["metadata"]["deletionTimestamp"]
+        namespace["status"]["conditions"] = [
+            {"type": f"Namespace{number}", "status": "False", "message": "m" * 200}
+            for number in range(5)
+        ]
+        namespace = api.call("PUT", f"{space}/status", namespace)
+        for path in pods:
+            api.call("DELETE", f"{path}?gracePeriodSeconds=0")
+        api.call("PUT", f"{space}/finalize", namespace | {"spec": {"finalizers": []}})
+        for path in (*pods, space):
+            api.call("GET", path, expect=404)

@@ -18,6 +18,7 @@ from pykvd.pb.pykvd_pb2 import LevelRequest
 from pykvd.store.apply import quotas
 from pykvd.store.apply.commands import BatchId, Command, decode_commands, encode_batch
 from pykvd.store.apply.validate import check_txn
+from pykvd.store.auth.identity import ITSELF, UNMETERED
 from tests.unit.store.apply.machine import Machine, decoded, delete_op, put_op, txn_op
 
 NO_SPACE = str(Failure.NO_SPACE.error()).encode()
@@ -162,6 +163,55 @@ def test_transactions_on_a_prefix_that_is_over_its_quota(machine, ops, passes):
     assert (run(machine, Command.TXN, rpc.TxnRequest(success=ops)) != NO_SPACE) == passes
 
 
+def grow(machine, key, by):
+    [(_, value)] = machine.get(key)
+    request = rpc.PutRequest(key=key, value=bytes(len(value) + by))
+    return run(machine, Command.PUT, request) != NO_SPACE
+
+
+@pytest.mark.parametrize(
+    ("most", "headroom"),
+    [(2_000_000, 200_000), (100_000, quotas.HEADROOM_MIN)],
+    ids=["full", "lowered"],
+)
+def test_existing_keys_of_a_full_prefix_have_a_bounded_headroom(machine, most, headroom):
+    machine.put(b"a1", bytes(1_000_000 - 2))
+    machine.put(b"a2", bytes(1_000_000 - 2))
+    limit(machine, b"a", max_bytes=most)
+    machine.apply(Command.LEVEL, LevelRequest(level=2))
+    assert not grow(machine, b"a1", 1)
+    machine.apply(Command.LEVEL, LevelRequest(level=3))
+    assert run(machine, Command.PUT, rpc.PutRequest(key=b"a3")) == NO_SPACE
+    assert not grow(machine, b"a1", quotas.HEADROOM_STEP + 1)
+    for step in (quotas.HEADROOM_STEP, 512, 32, 1):
+        while grow(machine, b"a1", step):
+            assert use(machine, b"a")[0] <= 2_000_000 + headroom
+        machine.commit()
+        machine.reload()
+    assert use(machine, b"a") == (2_000_000 + headroom, 2)
+
+    # Only what is freed comes back: replacing a key frees nothing.
+    replace = rpc.TxnRequest(success=[delete_op(b"a2"), put_op(b"a4", bytes(1_000_000 - 2))])
+    assert run(machine, Command.TXN, replace) != NO_SPACE
+    assert not grow(machine, b"a1", 1)
+    machine.delete(b"a4")
+    assert grow(machine, b"a1", 1)
+
+
+@pytest.mark.parametrize("level", [2, 3])
+def test_the_server_may_free_space_whatever_it_stores_for_that(machine, level):
+    machine.put(b"a1")
+    limit(machine, b"a", max_keys=1, max_bytes=1)
+    machine.apply(Command.LEVEL, LevelRequest(level=level))
+    alarm = rpc.AlarmRequest(action=rpc.AlarmRequest.ACTIVATE, alarm=rpc.NOSPACE)
+    for key in (b"a2", b"a3"):
+        request = rpc.TxnRequest(success=[put_op(key)])
+        assert machine.apply(Command.TXN, request, ITSELF) == NO_SPACE
+        assert (machine.apply(Command.TXN, request, UNMETERED) == NO_SPACE) == (level == 2)
+        assert machine.apply(Command.TXN, rpc.TxnRequest(success=[put_op(b"a4")])) == NO_SPACE
+        machine.apply(Command.ALARM, alarm)
+
+
 def test_a_warning_quota_reports_writes_that_happen(machine):
     reported = []
     machine.applier.quotas.on_exceeded = lambda quota: reported.append(quota.prefix)
@@ -220,7 +270,7 @@ def test_the_number_of_quotas_is_limited(machine, monkeypatch):
 def test_no_size_is_read_for_keys_without_a_quota(machine, monkeypatch):
     limit(machine, b"a", max_keys=1)
     machine.put(b"b")
-    monkeypatch.setattr(machine.applier.store.backend, "head", None)
+    monkeypatch.setattr(machine.applier.store.backend, "get", None)
     machine.put(b"b")
     machine.txn(rpc.TxnRequest(success=[put_op(b"c"), delete_op(b"b")]))
     machine.apply(Command.QUOTA_DELETE, pb.QuotaDeleteRequest(prefix=b"a"))
