@@ -186,9 +186,11 @@ class Player:
             self.client.attempt(methods.REVOKE, rpc_pb2.LeaseRevokeRequest(ID=lease))
         everything = rpc_pb2.DeleteRangeRequest(key=EVERYTHING, range_end=EVERYTHING)
         self.client.call(methods.DELETE, everything)
-        revision = self.client.call(methods.PUT, rpc_pb2.PutRequest(key=ANCHOR)).header.revision
-        compaction = rpc_pb2.CompactionRequest(revision=revision, physical=True)
-        self.client.call(methods.COMPACT, compaction)
+        # Twice: a compaction keeps no hash if the last episode's is still running, as in etcd.
+        for _ in range(2):
+            revision = self.client.call(methods.PUT, rpc_pb2.PutRequest(key=ANCHOR)).header.revision
+            compaction = rpc_pb2.CompactionRequest(revision=revision, physical=True)
+            self.client.call(methods.COMPACT, compaction)
         self.clock = Clock(revision, revision)
 
 

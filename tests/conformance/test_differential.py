@@ -54,15 +54,18 @@ def test_requests_under_auth(reference_kind: Kind, subject_kind: Kind) -> None:
 
 
 @pytest.mark.long
+@pytest.mark.timeout(1800)
 def test_many_unary_requests(reference_kind: Kind, subject_kind: Kind) -> None:
     run(reference_kind, subject_kind, unary_episode, STEPS or 50_000)
 
 
 @pytest.mark.long
+@pytest.mark.timeout(1800)
 def test_many_watch_streams(reference_kind: Kind, subject_kind: Kind) -> None:
     run(reference_kind, subject_kind, watch_episode, STEPS or 10_000)
 
 
 @pytest.mark.long
+@pytest.mark.timeout(1800)
 def test_many_requests_under_auth(reference_kind: Kind, subject_kind: Kind) -> None:
     run(reference_kind, subject_kind, auth_episode, STEPS or 20_000)

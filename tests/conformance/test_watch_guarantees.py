@@ -136,7 +136,7 @@ def check_events(
 
 
 def check_batches(watching: Watching, watch_id: int) -> None:
-    """A revision is never split between responses, and headers are not behind their events."""
+    """A revision is never split between responses, and a client can resume from every header."""
     batches = [
         response
         for response in watching.stream.responses
@@ -146,7 +146,7 @@ def check_batches(watching: Watching, watch_id: int) -> None:
         assert not response.fragment
         assert response.header.revision >= response.events[-1].kv.mod_revision
     for one, following in pairwise(batches):
-        assert one.events[-1].kv.mod_revision < following.events[0].kv.mod_revision
+        assert one.header.revision < following.events[0].kv.mod_revision
 
 
 def check_compacted(

@@ -106,7 +106,7 @@ def duel_with(way: Way) -> Iterator[Duel]:
         put(member, subject.prefix + b"first", *neighbours)
         rules = (cached_read,) if subject.endpoint != member.endpoint else ()
         duel = Duel(one, stack.enter_context(other), True, PATIENCE, rules)
-        duel.players[1].streaming = way is not Way.JSON  # it has no RangeStream
+        duel.players[1].streaming = way not in {Way.JSON, Way.WEBSOCKET}  # no RangeStream
         yield stack.enter_context(closing(duel))
         for key in neighbours:
             assert member.call(methods.RANGE, rpc_pb2.RangeRequest(key=key)).kvs[0].version == 1

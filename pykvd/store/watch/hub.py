@@ -5,6 +5,10 @@ need history: `catch_up` reads it for all of them together, a slice at a time. *
 for their start revision. *Ended* ones, whose history is compacted, wait for the client to cancel
 them.
 
+As in etcd, a synced watcher gets one response for each revision, and only history joins them: some
+clients read only the first event. A response's header has the revision up to which the watcher then
+has all its events, so a client may resume from it.
+
 If a session reads too slowly, its watchers become unsynced instead of filling memory, and resume
 from the store later. Events are only lost by compaction, and then the client is notified.
 
@@ -14,7 +18,7 @@ no event before its `next`, so one that has all events up to the store's revisio
 at any time, without a gap or a repetition.
 """
 
-from bisect import bisect_left
+from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Iterable, Iterator
 from heapq import heappop, heappush
 from itertools import chain, islice
@@ -22,10 +26,11 @@ from time import perf_counter
 from typing import Final
 
 from pykvd.common.histogram import DISK_BOUNDS, Histogram
-from pykvd.common.steps import ITEM_BYTES, Budget, Work
+from pykvd.common.steps import ITEM_BYTES, WATCH_SLICE_S, Budget, Work, fitting
+from pykvd.store.mvcc.errors import CorruptStoreError
 from pykvd.store.mvcc.record import MAIN_SHIFT
 from pykvd.store.mvcc.store import Event, Events, Store, StoredEvents
-from pykvd.store.watch.responses import encode_event, response_head, responses
+from pykvd.store.watch.responses import Responses, encode_event, responses
 from pykvd.store.watch.watcher import Group, Watcher, WatcherSet
 
 #: Records and bytes of history in a slice of catching up, and the rest of their last revision.
@@ -33,9 +38,8 @@ CATCH_UP_RECORDS = 1000
 CATCH_UP_BYTES = 6 << 20
 #: Watchers served by one slice (etcd's figure).
 CATCH_UP_WATCHERS = 512
-#: A loop iteration runs at most this many steps, and starts none after this many seconds.
+#: Most steps in one loop iteration.
 ITERATION_STEPS: Final = 8
-ITERATION_S: Final = 0.004
 
 
 class Hub:
@@ -188,7 +192,7 @@ class Hub:
             self._applied.append(events)
 
     def flush(self) -> None:
-        """Send the queued events, one response per watcher, or as much as fits a step."""
+        """Send the queued events, or as many as fit a step."""
         if self._applied and self._sending is None:
             # A compaction may have been applied since, but its sweep runs in a later loop
             # iteration.
@@ -230,12 +234,12 @@ class Hub:
         budget = Budget(-(-self._store.step // 2))
         while self._applied:
             applied, self._applied = self._applied, []
-            header, touched = self._header(self._store.revision), self._touched
+            touched = self._touched
             yield from self._collect(self._synced, chain.from_iterable(applied), touched, 0, budget)
             started, count = perf_counter(), 0
             for group in touched:
                 count += len(group.pending)
-                yield from self._deliver(group, header, 0, budget)
+                yield from self._deliver(group, 0, budget)
             if touched:
                 seconds = perf_counter() - started
                 self.response_seconds.observe_many(seconds, len(touched))
@@ -270,37 +274,61 @@ class Hub:
             if budget.spend(items, len(event.framed) + 2 * len(with_previous)):
                 yield
 
-    def _deliver(self, group: Group, header: bytes, last: int, budget: Budget) -> Work[None]:
+    def _deliver(self, group: Group, last: int, budget: Budget) -> Work[None]:
         """Send a group its pending events: live ones, or history up to the revision `last`."""
         events, revisions = group.pending, group.revisions
         group.pending, group.revisions = [], []
-        first, count = revisions[0], len(events)
-        size = sum(map(len, events)) if count <= 8 * budget.step else self._fragment_bytes
-        brief = size < min(self._fragment_bytes // 2, 2 * budget.step * ITEM_BYTES)
-        body = b"".join(events) if brief else b""
-        shared: dict[int, bytes] = {}
+        if last or revisions[0] == revisions[-1]:
+            return self._deliver_portion(group, events, revisions, last, budget)
+        return self._deliver_revisions(group, events, revisions, budget)
+
+    def _deliver_revisions(
+        self, group: Group, events: list[bytes], revisions: list[int], budget: Budget
+    ) -> Work[None]:
+        start = 0
+        while start < len(events):
+            end = _portion_end(events, revisions, start, self._brief_bytes(budget), budget)
+            yield from self._deliver_portion(
+                group, events[start:end], revisions[start:end], 0, budget
+            )
+            start = end
+
+    def _brief_bytes(self, budget: Budget) -> int:
+        """Events below this size are encoded in one step, and never need fragments."""
+        return min(self._fragment_bytes // 2, 2 * budget.step * ITEM_BYTES)
+
+    def _deliver_portion(
+        self, group: Group, events: list[bytes], revisions: list[int], last: int, budget: Budget
+    ) -> Work[None]:
+        """Send events that are brief, or else are one large response."""
+        first, shared = revisions[0], None
+        if len(events) <= 8 * budget.step and sum(map(len, events)) < self._brief_bytes(budget):
+            shared = Responses(events, revisions, self._header, last)
+            budget.left -= shared.count - 1
         for watcher in list(group.watchers):
-            session = watcher.session
             if not watcher.active:
                 continue
-            if session.congested:
+            skipped = bisect_left(revisions, watcher.next) if watcher.next > first else 0
+            sent = 0
+            if watcher.session.congested:
                 self._congested(watcher, first)
-            elif body and watcher.next <= first:
-                framed = shared.get(watcher.id)
-                if framed is None:
-                    framed = shared[watcher.id] = response_head(header, watcher.id, size) + body
-                watcher.noted = True
-                self.events_sent += count
-                session.send_shared(framed)
+            elif shared is None:
+                header = self._header(last or first)
+                yield from self._send(watcher, header, events[skipped:], (first, last), budget)
+            else:
+                if skipped < len(events):
+                    own = shared
+                    if skipped:
+                        own = Responses(events[skipped:], revisions[skipped:], self._header, last)
+                        budget.left -= own.count
+                    framed = own.framed(watcher.id)
+                    sent = len(framed)
+                    watcher.noted = True
+                    self.events_sent += len(events) - skipped
+                    watcher.session.send_shared(framed, own.count)
                 if last:
                     self._advance(watcher, last)
-                if budget.spend(1, size):
-                    yield
-                continue
-            else:
-                wanted = events[bisect_left(revisions, watcher.next) :]
-                yield from self._send(watcher, header, wanted, (first, last), budget)
-            if budget.spend(2):
+            if budget.spend(1, sent):
                 yield
 
     def _congested(self, watcher: Watcher, revision: int) -> None:
@@ -317,7 +345,7 @@ class Hub:
         span: tuple[int, int],
         budget: Budget,
     ) -> Work[None]:
-        """Send events to this watcher alone; `span` is `first` and `last` of `_deliver`."""
+        """Send events to this watcher alone; `span` is `first` and `last` of `_deliver_portion`."""
         if events:
             limit = self._fragment_bytes if watcher.fragment else 0
             built = yield from responses(header, watcher.id, events, limit, budget)
@@ -345,8 +373,12 @@ class Hub:
         if self._slice is None:
             self._slice = self._next_slice()
         if self._slice:
-            if not self._pauses(self._slice[1]):
-                self._slice = None
+            try:
+                if not self._pauses(self._slice[1]):
+                    self._slice = None
+            except CorruptStoreError:
+                self._slice = None  # the member is about to end its watches
+                return
             self.wake()
 
     def _end_compacted(self) -> None:
@@ -373,9 +405,8 @@ class Hub:
         return first, self._send_history(ready, first)
 
     def _send_history(self, ready: list[Watcher], first: int) -> Work[None]:
-        store, budget = self._store, Budget(-(-self._store.step // 2))
+        budget = Budget(-(-self._store.step // 2))
         events, last = yield from self._history(first, budget)
-        header = self._header(store.revision)
         lookup, served = WatcherSet(), [each for each in ready if first <= each.next <= last + 1]
         for watcher in served:
             lookup.add(watcher)
@@ -386,7 +417,7 @@ class Hub:
         for group in lookup.groups.values():
             if group.pending:
                 started, count = perf_counter(), len(group.pending)
-                yield from self._deliver(group, header, last, budget)
+                yield from self._deliver(group, last, budget)
                 seconds = perf_counter() - started
                 self.response_seconds.observe_many(seconds, len(group.watchers))
                 self.event_seconds.observe_many(seconds, count)
@@ -422,8 +453,18 @@ class Hub:
         started = self._stopwatch()
         for count, _ in enumerate(work, 1):
             seconds = self._stopwatch() - started
-            if seconds > ITERATION_S:
+            if seconds > WATCH_SLICE_S:
                 self._note_step(seconds)
-            if seconds > ITERATION_S or count == ITERATION_STEPS:
+            if seconds > WATCH_SLICE_S or count == ITERATION_STEPS:
                 return True
         return False
+
+
+def _portion_end(
+    events: list[bytes], revisions: list[int], start: int, size: int, budget: Budget
+) -> int:
+    """The end of the whole revisions from `start` on that stay below `size`; one at least."""
+    end = start + fitting(events[start : start + budget.step], size - 1)
+    if end < len(events):
+        end = bisect_left(revisions, revisions[end], start, end)
+    return max(end, bisect_right(revisions, revisions[start], start))

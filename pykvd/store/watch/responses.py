@@ -1,5 +1,7 @@
 """Encodes events and WatchResponses; large ones are built in steps."""
 
+from bisect import bisect_right
+from collections.abc import Callable
 from typing import Final
 
 from pykvd.common.protowire import EVENT_PREV_KV, WATCH_EVENTS, WATCH_FRAGMENT, WATCH_ID, varint
@@ -33,6 +35,50 @@ def response_head(header: bytes, watch_id: int, size: int) -> bytes:
     identity = WATCH_ID + varint(watch_id) if watch_id else b""
     size += len(header) + len(identity)
     return size.to_bytes(PREFIX_BYTES, "big") + header + identity
+
+
+class Responses:
+    """Small responses that follow each other, encoded once for all watchers with the same id."""
+
+    def __init__(
+        self, events: list[bytes], revisions: list[int], header: Callable[[int], bytes], last: int
+    ) -> None:
+        """One response a revision; with `last`, one for all events, under that revision."""
+        #: The header and the events of each.
+        self._parts: list[tuple[bytes, bytes]] = []
+        start = 0
+        while not last and revisions[start] != revisions[-1]:
+            end = bisect_right(revisions, revisions[start], start)
+            self._parts.append((header(revisions[start]), b"".join(events[start:end])))
+            start = end
+        self._parts.append((header(last or revisions[-1]), b"".join(events[start:])))
+        self.count = len(self._parts)
+        self._framed: dict[int, bytes] = {}
+        #: What lies around the watch ids, by their length.
+        self._around: dict[int, list[bytes]] = {}
+
+    def framed(self, watch_id: int) -> bytes:
+        """All responses for a watch, with their gRPC prefixes."""
+        framed = self._framed.get(watch_id)
+        if framed is None:
+            if self.count == 1:
+                header, body = self._parts[0]
+                framed = response_head(header, watch_id, len(body)) + body
+            else:
+                identity = WATCH_ID + varint(watch_id) if watch_id else b""
+                framed = identity.join(self._around.get(len(identity)) or self._cut(len(identity)))
+            self._framed[watch_id] = framed
+        return framed
+
+    def _cut(self, id_bytes: int) -> list[bytes]:
+        around, before = [], b""
+        for header, body in self._parts:
+            size = len(header) + id_bytes + len(body)
+            around.append(before + size.to_bytes(PREFIX_BYTES, "big") + header)
+            before = body
+        around.append(before)
+        self._around[id_bytes] = around
+        return around
 
 
 def responses(

@@ -23,8 +23,8 @@ class Session(Protocol):
     def congested(self) -> bool:
         """Whether the client reads too slowly to get more now."""
 
-    def send_shared(self, framed: bytes) -> None:
-        """Send a WatchResponse that includes its gRPC prefix."""
+    def send_shared(self, framed: bytes, count: int = 1) -> None:
+        """Send `count` WatchResponses that include their gRPC prefixes."""
 
     def compacted(self, watcher: "Watcher", compact_revision: int) -> None:
         """The watcher needs compacted revisions; it gets no more events."""

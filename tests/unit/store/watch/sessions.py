@@ -13,15 +13,18 @@ class RecordingSession:
         self.sizes: list[int] = []
         self.ended: dict[int, int] = {}
 
-    def send_shared(self, framed: bytes) -> None:
-        """Parse one response behind its gRPC prefix."""
+    def send_shared(self, framed: bytes, count: int = 1) -> None:
+        """Parse responses behind their gRPC prefixes."""
         assert not self.congested, "sent to a session that asked to wait"
-        assert framed[0] == 0
-        assert int.from_bytes(framed[1:5], "big") == len(framed) - 5
-        response = WatchResponse.FromString(framed[5:])
-        assert response.watch_id not in self.ended, "sent after the end"
-        self.responses.append(response)
-        self.sizes.append(len(framed) - 5)
+        for _ in range(count):
+            size = int.from_bytes(framed[:5], "big")
+            assert size <= len(framed) - 5
+            response = WatchResponse.FromString(framed[5 : 5 + size])
+            assert response.watch_id not in self.ended, "sent after the end"
+            self.responses.append(response)
+            self.sizes.append(size)
+            framed = framed[5 + size :]
+        assert not framed
 
     def compacted(self, watcher: Watcher, compact_revision: int) -> None:
         """As the Watch service does, end the watcher."""

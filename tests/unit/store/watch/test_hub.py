@@ -81,18 +81,18 @@ def revisions(session: RecordingSession) -> list[int]:
     return [event.kv.mod_revision for each in session.responses for event in each.events]
 
 
-def test_the_revisions_of_a_tick_come_in_one_response(
+def test_each_revision_of_a_tick_has_its_own_response(
     server: Server, session: RecordingSession
 ) -> None:
     watcher = server.watch(session)
     for _ in range(3):
         server.put(b"k")
     server.hub.flush()
-    (response,) = session.responses
-    assert (response.watch_id, response.header.revision) == (watcher.id, 4)
+    found = [(each.watch_id, each.header.revision, len(each.events)) for each in session.responses]
+    assert found == [(watcher.id, revision, 1) for revision in (2, 3, 4)]
     assert revisions(session) == [2, 3, 4]
     server.hub.flush()
-    assert len(session.responses) == 1
+    assert len(session.responses) == 3
 
 
 def test_nothing_before_the_start_revision_is_delivered(
@@ -170,7 +170,8 @@ def test_history_comes_in_slices_that_split_no_revision(
     ends = [response.events[-1].kv.mod_revision for response in session.responses]
     starts = [response.events[0].kv.mod_revision for response in session.responses]
     assert all(end < start for end, start in zip(ends, starts[1:], strict=False))
-    assert {response.header.revision for response in session.responses} == {last}
+    assert [response.header.revision for response in session.responses] == ends
+    assert ends[-1] == last
 
 
 def test_more_watchers_than_a_slice_serves(server: Server, session: RecordingSession) -> None:
@@ -276,8 +277,11 @@ def test_fragments_stay_below_the_limit(
     sizes = (900, 900, 100, 100, 5000, 100, 900, 900, 900)
     if live:
         server.watch(session, fragment=True)
+    store = server.disk.store
+    store.begin()
     for number, size in enumerate(sizes):
-        server.put(b"k%d" % number, size=size)
+        store.put(b"k%d" % number, bytes(size), 0)
+    server.hub.notify(2, store.end())
     server.hub.flush()
     if not live:
         server.watch(session, start=1, fragment=True)
@@ -287,7 +291,7 @@ def test_fragments_stay_below_the_limit(
     assert len(pieces) >= 4
     assert all(piece.fragment for piece in pieces)
     assert not last.fragment
-    assert {each.header.revision for each in session.responses} == {10}
+    assert {each.header.revision for each in session.responses} == {2}
     assert {each.watch_id for each in session.responses} == {1}
     for response, size in zip(session.responses, session.sizes, strict=True):
         assert size < FRAGMENT_BYTES or len(response.events) == 1

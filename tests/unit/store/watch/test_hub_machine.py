@@ -7,6 +7,7 @@ revisions, filtered, with the right previous values, and nothing left out once i
 from collections import deque
 from typing import TYPE_CHECKING, NamedTuple
 
+import pytest
 from hypothesis import strategies as st
 from hypothesis.stateful import (
     RuleBasedStateMachine,
@@ -105,6 +106,9 @@ class HubMachine(RuleBasedStateMachine):
         self.model = Model()
         self.scheduled: deque[Callable[[], None]] = deque()
         self.hub = self._make_hub()
+        # So that these short histories take several slices.
+        self.patch = pytest.MonkeyPatch()
+        self.patch.setattr("pykvd.store.watch.hub.CATCH_UP_RECORDS", 4)
         self.sessions = [RecordingSession() for _ in range(3)]
         self.followers: list[Follower] = []
         self.next_id = 0
@@ -118,6 +122,7 @@ class HubMachine(RuleBasedStateMachine):
         )
 
     def teardown(self) -> None:
+        self.patch.undo()
         self.disk.remove()
 
     # Clients
@@ -165,6 +170,9 @@ class HubMachine(RuleBasedStateMachine):
         for write in history:
             self._write(write)
         self.hub.flush()
+        for response in (each for session in self.sessions for each in session.responses):
+            revisions = {event.kv.mod_revision for event in response.events}
+            assert revisions == {response.header.revision}, "a live response is one revision"
         self._check_responses()
 
     @rule(history=histories)
@@ -251,6 +259,10 @@ class HubMachine(RuleBasedStateMachine):
         follower.fragmented = response.fragment
         for event in response.events:
             self._check_event(follower, event)
+        if not response.fragment:
+            claimed = range(self.model.compacted + 1, response.header.revision + 1)
+            owed = filter(follower.wants, self.model.changes[follower.seen :])
+            assert not [each for each in owed if each.main in claimed], "the header is ahead"
 
     def _check_event(self, follower: Follower, event: Event) -> None:
         """The event is the next change that the watcher wants."""

@@ -19,7 +19,7 @@ class NoSession:
 
     congested = False
 
-    def send_shared(self, framed: bytes) -> None:
+    def send_shared(self, framed: bytes, count: int = 1) -> None:
         raise AssertionError
 
     def compacted(self, watcher: Watcher, compact_revision: int) -> None:
