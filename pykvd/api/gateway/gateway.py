@@ -3,15 +3,16 @@
 from __future__ import annotations
 
 import asyncio
-import logging
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from pykvd.api.gateway.codec import Codec, JsonError, codec, load
+from pykvd.api.gateway.context import CallContext
 from pykvd.api.gateway.errors import error_response
 from pykvd.api.gateway.routes import OLD_PREFIXES, PREFIX, ROUTES, find_method
+from pykvd.api.gateway.sockets import SocketCall
 from pykvd.api.gateway.stream import GatewayStream
 from pykvd.api.gateway.unary import GatewayCall
 from pykvd.common.status import Code, RpcError
@@ -27,10 +28,17 @@ if TYPE_CHECKING:
 #: Bodies above this are read in a thread: JSON takes twenty times as long as the same protobuf.
 LARGE_BODY_BYTES: Final = 32 << 10
 
-_logger = logging.getLogger("pykvd.gateway")
+_Parsed = list[bytes] | RpcError
+_Reader = Callable[[bytes], _Parsed]
+_Starter = Callable[["Exchange", list[bytes]], object]
 
-_Reader = Callable[[bytes], list[bytes]]
-_Starter = Callable[["Exchange", list[bytes]], None]
+
+class _Route(NamedTuple):
+    """How to call a method; `open` starts one that takes many requests, before the first."""
+
+    read: _Reader
+    start: _Starter
+    open: Callable[[Exchange, list[bytes], Callable[[], None]], GatewayStream] | None
 
 
 class _Kind(NamedTuple):
@@ -42,7 +50,7 @@ class _Kind(NamedTuple):
 
 
 class Gateway:
-    """Answers `POST` below `/v3/` with the handlers that gRPC calls too, including all checks.
+    """Answers `POST` and WebSockets below `/v3/` with the handlers of gRPC, and all their checks.
 
     `max_message_bytes` bounds a request as it does for gRPC. Calls are counted in `counters` like
     those of a listener; with `timed`, their latency is recorded too.
@@ -59,20 +67,22 @@ class Gateway:
     ) -> None:
         self._max_message_bytes = max_message_bytes
         self._reader = ThreadPoolExecutor(1, "gateway-reader")
-        self._tasks: set[asyncio.Task[None]] = set()
         self._handlers: dict[str, Handler] = {}
         for path, (service, name) in ROUTES.items():
             method = find_method(service, name)
             grpc_path = f"/{service}/{name}"
             kind = _Kind(codec(method.output_type), counters.of_method(grpc_path), timed)
+            start: _Starter
+            opener = None
             if grpc_path in unary:
                 start = partial(_start_unary, unary[grpc_path], kind)
             elif grpc_path in streams:
-                start = partial(_start_stream, streams[grpc_path], kind)
+                start = opener = partial(_start_stream, streams[grpc_path], kind)
             else:
                 start = partial(_unimplemented, f"unknown service {service}")
             read = partial(self._read, codec(method.input_type), method.client_streaming)
-            self._handlers[path] = partial(self._serve, read, start)
+            route = _Route(read, start, opener if method.client_streaming else None)
+            self._handlers[path] = partial(self._serve, route)
 
     def routes(self) -> dict[str, Handler]:
         """The handlers by path, for the application of a listener."""
@@ -88,63 +98,82 @@ class Gateway:
         """Stop the thread that reads large bodies."""
         self._reader.shutdown(wait=False, cancel_futures=True)
 
-    def _serve(self, read: _Reader, start: _Starter, exchange: Exchange) -> None:
-        if exchange.head.method != "POST":
+    def _serve(self, route: _Route, exchange: Exchange) -> None:
+        if exchange.head.headers.get("upgrade", "").lower() == "websocket":
+            self._serve_socket(route, exchange)
+        elif exchange.head.method != "POST":
             exchange.respond(_METHOD_NOT_ALLOWED)
-            return
-        if len(exchange.body) <= LARGE_BODY_BYTES:
-            _start(exchange, start, lambda: read(exchange.body))
-            return
-        task = asyncio.get_running_loop().create_task(self._read_aside(read, start, exchange))
-        self._tasks.add(task)
-        task.add_done_callback(self._tasks.discard)
+        else:
+            self._parse(route.read, exchange.body, partial(_start, route.start, exchange))
 
-    async def _read_aside(self, read: _Reader, start: _Starter, exchange: Exchange) -> None:
-        reading = asyncio.get_running_loop().run_in_executor(self._reader, read, exchange.body)
-        await asyncio.wait((reading,))
-        if not exchange.done:
-            _start(exchange, start, reading.result)
+    def _serve_socket(self, route: _Route, request: Exchange) -> None:
+        from pykvd.net.http.websocket import accept  # noqa: PLC0415 - few clients use it
 
-    def _read(self, requests: Codec, many: bool, body: bytes) -> list[bytes]:
+        socket = accept(request)
+        if socket is None:
+            return
+        stream = route.open(socket.exchange, [], socket.wake) if route.open else None
+        SocketCall(socket, partial(self._parse, route.read), partial(_start, route.start), stream)
+
+    def _parse(self, read: _Reader, text: bytes, then: Callable[[_Parsed], None]) -> None:
+        """Call back with the requests in a text, or its error: at once, unless it is large."""
+        if len(text) <= LARGE_BODY_BYTES:
+            then(read(text))
+            return
+
+        def parsed(reading: asyncio.Future[_Parsed]) -> None:
+            if not reading.cancelled():  # by `close`
+                then(reading.result())
+
+        loop = asyncio.get_running_loop()
+        loop.run_in_executor(self._reader, read, text).add_done_callback(parsed)
+
+    def _read(self, requests: Codec, many: bool, body: bytes) -> _Parsed:
         """The serialized requests in a body: one, or any number if there may be `many`."""
         messages = []
-        for value in load(body):
-            message = requests.parse(value).SerializeToString()
-            if len(message) > self._max_message_bytes:
-                raise message_too_large(len(message), self._max_message_bytes)
-            messages.append(message)
-            if not many:
-                return messages  # further objects are ignored, as by grpc-gateway
-        if not messages and not many:
-            messages.append(b"")
-        return messages
+        try:
+            for value in load(body):
+                message = requests.parse(value).SerializeToString()
+                if len(message) > self._max_message_bytes:
+                    return message_too_large(len(message), self._max_message_bytes)
+                messages.append(message)
+                if not many:
+                    return messages  # further objects are ignored, as by grpc-gateway
+        except JsonError as error:
+            return RpcError(Code.INVALID_ARGUMENT, str(error))
+        return messages if many else [b""]
 
 
-def _start(exchange: Exchange, start: _Starter, read: Callable[[], list[bytes]]) -> None:
-    """Begin the call, if its requests are valid."""
-    try:
-        messages = read()
-    except JsonError as error:
-        exchange.respond(error_response(Code.INVALID_ARGUMENT, str(error)))
-    except RpcError as error:
-        exchange.respond(error_response(error.code, error.message))
-    else:
+def _start(start: _Starter, exchange: Exchange, requests: _Parsed) -> None:
+    """Begin the call, if its requests are valid and its client is still there."""
+    if isinstance(requests, RpcError):
+        exchange.respond(error_response(requests.code, requests.message))
+    elif not exchange.done:
         exchange.body = b""  # a stream may last long
-        start(exchange, messages)
+        start(exchange, requests)
 
 
 def _start_unary(
     handler: UnaryHandler, kind: _Kind, exchange: Exchange, messages: list[bytes]
 ) -> None:
-    call = GatewayCall(exchange, kind.replies, kind.counts, timed=kind.timed)
-    call.run(handler, messages[0])
+    call = GatewayCall(CallContext(exchange, kind.counts, timed=kind.timed), kind.replies)
+    if not call.done:
+        call.run(handler, messages[0])
 
 
 def _start_stream(
-    handler: StreamHandler, kind: _Kind, exchange: Exchange, messages: list[bytes]
-) -> None:
-    stream = GatewayStream(exchange, kind.replies, messages, kind.counts, timed=kind.timed)
-    stream.run(handler)
+    handler: StreamHandler,
+    kind: _Kind,
+    exchange: Exchange,
+    messages: list[bytes],
+    on_hungry: Callable[[], None] | None = None,
+) -> GatewayStream:
+    context = CallContext(exchange, kind.counts, timed=kind.timed)
+    stream = GatewayStream(context, kind.replies, on_hungry)
+    if not stream.done:
+        stream.start(handler)
+        stream.add(messages)
+    return stream
 
 
 def _unimplemented(text: str, exchange: Exchange, messages: list[bytes]) -> None:

@@ -3,71 +3,51 @@
 from __future__ import annotations
 
 import asyncio
-import logging
 from typing import TYPE_CHECKING, Final
 
-from pykvd.api.gateway.context import DEADLINE_TEXT, SUCCESS_HEADERS, CallContext
+from pykvd.api.gateway.context import SUCCESS_HEADERS, CallContext
 from pykvd.api.gateway.errors import error_response
 from pykvd.api.gateway.pieces import Pieces
+from pykvd.api.v3.calls import LocalCall
 from pykvd.common.status import Code, RpcError
 from pykvd.net.http import Response
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
-
     from pykvd.api.gateway.codec import Codec
-    from pykvd.net.http import Exchange
-    from pykvd.net.transport import UnaryHandler
-    from pykvd.net.transport.service import EndListener
-    from pykvd.net.transport.statistics import MethodCounters
 
 #: Larger replies are converted in pieces of about a millisecond, so that other calls need not wait.
 PIECE_BYTES: Final = 32 << 10
-INTERNAL_TEXT: Final = "internal error"
 
-_logger = logging.getLogger("pykvd.gateway")
 _tasks: set[asyncio.Task[None]] = set()
 
 
-class GatewayCall(CallContext):
-    """A unary call (see `transport.Call`)."""
+class GatewayCall(LocalCall):
+    """A unary call that is answered on HTTP."""
 
-    def __init__(
-        self, exchange: Exchange, codec: Codec, counts: MethodCounters, *, timed: bool
-    ) -> None:
-        super().__init__(exchange, counts, timed=timed)
-        self.on_done: Callable[[], None] | None = None
-        self.on_end: EndListener | None = None
+    def __init__(self, context: CallContext, codec: Codec) -> None:
+        super().__init__(context, self._respond)
+        self._context = context
+        self._exchange = context.exchange
         self._codec = codec
-        self._reply_bytes = 0
-
-    def run(self, handler: UnaryHandler, payload: bytes) -> None:
-        """Pass the request to the service; an exception is answered as an error."""
-        try:
-            self.start_clock()
-            reply = handler(self, payload)
-        except RpcError as error:
-            self.fail(error.code, error.message)
-        except Exception:
-            _logger.exception("handler of %s failed", self._exchange.head.path)
-            self.fail(Code.UNKNOWN, INTERNAL_TEXT)
-        else:
-            if reply is not None:
-                self.reply(reply)
+        self._exchange.on_gone = self.abandon
+        context.follow(self)
 
     def reply(self, message: bytes) -> None:
         """As `Call.reply`."""
-        if self.done:
+        if len(message) > PIECE_BYTES or self.done:
+            super().reply(message)
             return
-        self._reply_bytes = len(message)
-        if len(message) <= PIECE_BYTES:
-            # Convert first, so that a failure can still be answered with an error.
-            body = self._codec.convert(message)
-            self.settle(Code.OK)
-            self._exchange.respond(Response(200, SUCCESS_HEADERS, body))
+        # Convert first, so that a failure can still be answered with an error.
+        body = self._codec.convert(message)
+        self._end(Code.OK, len(message))
+        self._exchange.respond(Response(200, SUCCESS_HEADERS, body))
+
+    def _respond(self, answer: bytes | RpcError) -> None:
+        """Send an error, or a large reply."""
+        if isinstance(answer, RpcError):
+            self._exchange.respond(error_response(answer.code, answer.message))
         else:
-            self.settle(Code.OK)
-            task = asyncio.get_running_loop().create_task(self._reply_in_pieces(message))
+            task = asyncio.get_running_loop().create_task(self._reply_in_pieces(answer))
             _tasks.add(task)
             task.add_done_callback(_tasks.discard)
 
@@ -87,27 +67,5 @@ class GatewayCall(CallContext):
                 return
         exchange.end()
 
-    def fail(self, code: int, message: str) -> None:
-        """As `Call.fail`."""
-        if not self.done:
-            self.settle(code)
-            self._exchange.respond(error_response(code, message))
-
-    def settle(self, code: int) -> None:
-        """As `CallContext.settle`."""
-        super().settle(code)
-        if self.on_end is not None:
-            self.on_end(self, code, self._reply_bytes)
-
-    def expire(self) -> None:
-        """Answer that the deadline has passed."""
-        self.fail(Code.DEADLINE_EXCEEDED, DEADLINE_TEXT)
-
-    def abandoned(self) -> None:
-        """Notify the service that the client has left."""
-        if self.on_done is not None:
-            callback, self.on_done = self.on_done, None
-            try:
-                callback()
-            except Exception:
-                _logger.exception("handler of %s failed", self._exchange.head.path)
+    def _log_exception(self) -> None:
+        self._context.log_exception()

@@ -71,9 +71,10 @@ class Application:
         """Whether this is a cross-origin write from a page that may not read the answers.
 
         Browsers send some requests before they look at the CORS headers, which then is too late.
+        For a WebSocket they never look.
         """
         origin = head.headers.get("origin")
-        if origin is None or head.method in _HARMLESS:
+        if origin is None or (head.method in _HARMLESS and "upgrade" not in head.headers):
             return False
         assert self._origins is not None
         own = origin.partition("://")[2] == head.headers.get("host")

@@ -5,10 +5,11 @@ from __future__ import annotations
 import asyncio
 from typing import TYPE_CHECKING, Protocol, cast
 
+from pykvd.common.steps import REQUESTS_SLICE_S
 from pykvd.net.http.exchange import Exchange, Site
 from pykvd.net.http.message import Head, Headers, Response, render_head
 from pykvd.net.http.parser import BadRequestError, RequestParser
-from pykvd.net.transport.scheduler import SLICE_S
+from pykvd.net.transport.cutoffs import Limit
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
@@ -18,6 +19,8 @@ if TYPE_CHECKING:
 
 _CONTINUE = b"HTTP/1.1 100 Continue\r\n\r\n"
 _BODILESS = frozenset({204, 304})
+#: The limits behind the statuses of refused requests.
+_LIMITS = {408: Limit.SLOW_REQUEST, 413: Limit.BODY, 431: Limit.HEADERS, 503: Limit.MEMORY}
 
 
 class ConnectionOwner(Site, Protocol):
@@ -54,6 +57,7 @@ class HttpConnection(asyncio.Protocol):
         self._parser = RequestParser(server.limits)
         self._transport: asyncio.Transport
         self._exchange: Exchange | None = None
+        self._on_input: Callable[[], bool] | None = None
         self._keep_alive = True
         self._closing = False
         self._answered = False
@@ -107,7 +111,7 @@ class HttpConnection(asyncio.Protocol):
     def let_go(self, reason: str) -> None:
         """Refuse an incomplete request; cut a client that does not read its answer."""
         if self._busy:
-            self.cut()
+            self._cut_for(Limit.MEMORY, reason)
         else:
             self._refuse(BadRequestError(503, reason))
 
@@ -151,7 +155,7 @@ class HttpConnection(asyncio.Protocol):
         self._closing = True
         self._server.budget.forget(self)
         self._server.forget(self)
-        exchange, self._exchange = self._exchange, None
+        exchange, self._exchange, self._on_input = self._exchange, None, None
         if exchange is not None:
             exchange.gone()
 
@@ -169,7 +173,7 @@ class HttpConnection(asyncio.Protocol):
         scheduler = self._server.scheduler
         if not scheduler.busy:
             started = scheduler.clock()
-            self._take_turn(started + SLICE_S)
+            self._take_turn(started + REQUESTS_SLICE_S)
             scheduler.spend(scheduler.clock() - started)
         if self._serving:
             scheduler.submit(self, self._take_turn)
@@ -178,6 +182,9 @@ class HttpConnection(asyncio.Protocol):
         """Serve waiting requests (`scheduler.Job`)."""
         while not self._busy and not self._closing and self._serve_one():
             if not self._busy and self._server.scheduler.clock() > until:
+                return True
+        while self._on_input and not (self._closing or self.congested) and self._on_input():
+            if self._server.scheduler.clock() > until:
                 return True
         self._serving = False
         if not self._busy:
@@ -217,6 +224,8 @@ class HttpConnection(asyncio.Protocol):
 
     def _refuse(self, error: BadRequestError) -> None:
         """Answer an invalid request, if the client speaks HTTP at all, and close."""
+        if limit := _LIMITS.get(error.status):
+            self.note_cutoff(limit, error.message)
         if error.head is None and not self._answered and not self._parser.speaks_http:
             self.cut()
             return
@@ -295,6 +304,30 @@ class HttpConnection(asyncio.Protocol):
             self._reading_paused = False
             self._transport.resume_reading()
 
+    # Another protocol, which lasts as long as the exchange that asked for it.
+
+    @property
+    def max_body_bytes(self) -> int:
+        """The limit of a request, which also holds for a message of the other protocol."""
+        return self._limits.max_body_bytes
+
+    def switch(self, headers: Headers, on_input: Callable[[], bool]) -> None:
+        """Answer with 101. In this client's turns `on_input` is called until it returns False."""
+        self._transport.write(render_head(101, headers) + b"\r\n")
+        self._keep_alive = False
+        self._on_input = on_input
+
+    def read(self, size: int) -> bytes:
+        """Take up to `size` bytes of input, for `on_input`."""
+        data = self._parser.take_raw(size)
+        if not data:
+            self._resume_reading()
+        return data
+
+    def wake(self) -> None:
+        """Call `on_input` again, although no more input has come."""
+        self._serve()
+
     # Closing.
 
     def _close(self) -> None:
@@ -321,6 +354,14 @@ class HttpConnection(asyncio.Protocol):
         """Close the socket at once, dropping unsent data."""
         self._closing = True
         self._transport.abort()
+
+    def note_cutoff(self, limit: Limit, reason: str) -> None:
+        """Log and count that a limit ends the connection."""
+        self._server.budget.cutoffs.note(self.peer, limit, reason)
+
+    def _cut_for(self, limit: Limit, reason: str) -> None:
+        self.note_cutoff(limit, reason)
+        self.cut()
 
     def drain(self) -> None:
         """Close now if idle, else after the current answer: the server stops."""
@@ -356,7 +397,13 @@ class HttpConnection(asyncio.Protocol):
         if unsent and unsent < self._unsent_before:
             self._unsent_before = unsent  # slow, but still reading
             self._set_deadline(self._limits.write_timeout)
-        elif self._exchange or self._closing or unsent or self._parser.idle:
+        elif unsent:
+            self._cut_for(Limit.UNREAD_ANSWER, "the client does not read its answer")
+        elif self._closing:
             self.cut()
+        elif self._exchange:
+            self._cut_for(Limit.UNREAD_ANSWER, "the client has closed its side before the answer")
+        elif self._parser.idle:
+            self._cut_for(Limit.IDLE, "no request has come")
         else:
             self._refuse(BadRequestError(408, "the request came too slowly"))

@@ -16,7 +16,9 @@ _CHUNKED = ("Transfer-Encoding", "chunked")
 class Channel(Protocol):
     """The HTTP/1.1 connection or HTTP/2 stream that carries an exchange's answer."""
 
-    congested: bool
+    @property
+    def congested(self) -> bool:
+        """As `Exchange.congested`."""
 
     @property
     def peer(self) -> str:
@@ -96,6 +98,11 @@ class Exchange:
         self._channel = channel
         self._extra: Headers = ()
         self._chunked = False
+
+    @property
+    def channel(self) -> Channel:
+        """What carries the answer."""
+        return self._channel
 
     @property
     def peer(self) -> str:

@@ -20,7 +20,7 @@ class Head:
 
     It does not include the `Content-Length`, in which such requests may differ.
 
-    version: "1.0", "1.1" or "2".
+    version: "1.0", "1.1" or "2"; "websocket" for the request inside one.
     path: percent-decoded, without the query; `*` for `OPTIONS *`.
     headers: by lower-case name; repeated fields are joined with commas (RFC 9110 5.2).
     """

@@ -129,6 +129,12 @@ class RequestParser:
                 raise self._head_too_large() from None
             raise BadRequestError(error.error_status_hint, str(error), self._head) from None
 
+    def take_raw(self, size: int) -> bytes:
+        """Remove up to `size` bytes that follow a request which has switched the protocol."""
+        data = bytes(self._buffer[:size])
+        self._drop(len(data))
+        return data
+
     def take_continue(self) -> bool:
         """Whether the client waits for a 100 now; true at most once per request."""
         if self._continued or self._head is None or not self._head.expects_continue:

@@ -129,6 +129,8 @@ class HttpStream(Http2Stream):
             return
         size = stop - start
         connection = self.connection
+        if size and not self._received:
+            connection.note_begun(self)
         held = connection.buffered_request_bytes + size
         self._received += size
         limit = self._server.limits.max_body_bytes
@@ -164,6 +166,24 @@ class HttpStream(Http2Stream):
     def held(self) -> int:
         """As `Http2Stream.held`, with the beginning of a body and what the handler holds."""
         return super().held + len(self._body) + self._kept
+
+    @property
+    def has_begun(self) -> bool:
+        """As `Http2Stream.has_begun`; nothing is held of a body that is too large."""
+        return self._received > 0
+
+    @property
+    def missing(self) -> int:
+        """As `Http2Stream.missing`, by the length in the headers."""
+        length = self._request.headers.get("content-length", "")
+        if not (length.isascii() and length.isdigit() and len(length) < 10):
+            return super().missing
+        return max(0, min(int(length), self._server.limits.max_body_bytes) - self._received)
+
+    @property
+    def answered(self) -> bool:
+        """As `Http2Stream.answered`."""
+        return self._exchange is not None and (self._exchange.started or self._exchange.done)
 
     def give_up(self, reason: str) -> None:
         """Refuse a request that is not complete; cut an answer."""

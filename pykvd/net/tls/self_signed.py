@@ -1,7 +1,4 @@
-"""--auto-tls and --peer-auto-tls: generates a member's certificate.
-
-As in etcd, but with a P-256 key: BoringSSL, and so grpcio, does not support P-521.
-"""
+"""--auto-tls and --peer-auto-tls: generates a member's certificate, as etcd does."""
 
 from __future__ import annotations
 
@@ -10,20 +7,15 @@ import os
 import re
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
-from ipaddress import ip_address
 from typing import TYPE_CHECKING
 
 from pykvd.common.logs import get_logger
 from pykvd.common.system import sync_file
-from pykvd.net.tls.certificate import parse_address
 from pykvd.net.tls.errors import TlsError
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
     from pathlib import Path
-
-    from cryptography.hazmat.primitives.asymmetric.ec import EllipticCurvePrivateKey
-    from cryptography.x509 import Certificate
 
 _DAYS_A_YEAR = 365
 _END = re.compile(rb"-----END [A-Z ]+-----")
@@ -50,7 +42,7 @@ def self_signed(directory: Path, hosts: Sequence[str], years: int) -> KeyPair:
     try:
         if _is_complete(pair.certificate) and _is_complete(pair.key):
             return pair
-        _make_private(directory.absolute())
+        make_private(directory.absolute())
         with contextlib.suppress(FileNotFoundError):
             os.unlink(pair.certificate)
             _log.warn("the generated certificate or its key is incomplete", path=str(directory))
@@ -69,78 +61,37 @@ def _is_complete(path: str) -> bool:
         return False
 
 
-def _make_private(directory: Path) -> None:
+def make_private(directory: Path) -> None:
     """Make a directory and missing parents, accessible only to the owner."""
     if not directory.is_dir():
-        _make_private(directory.parent)
+        make_private(directory.parent)
         directory.mkdir(mode=0o700, exist_ok=True)
         _sync(directory.parent)
 
 
 def _make(pair: KeyPair, hosts: Sequence[str], years: int) -> None:
-    from cryptography.hazmat.primitives import serialization  # noqa: PLC0415 - heavy
-    from cryptography.hazmat.primitives.asymmetric import ec  # noqa: PLC0415
+    from cryptography import x509  # noqa: PLC0415 - heavy
+    from cryptography.hazmat.primitives import hashes  # noqa: PLC0415
 
-    key = ec.generate_private_key(ec.SECP256R1())
-    certificate = _certify(key, hosts, timedelta(days=years * _DAYS_A_YEAR))
+    from pykvd.net.tls.issuing import certificate_pem, draft, key_pem, new_key  # noqa: PLC0415
+
+    key, now = new_key(), datetime.now(UTC)
+    name = x509.Name([x509.NameAttribute(x509.NameOID.ORGANIZATION_NAME, "etcd")])
+    validity = now, now + timedelta(days=years * _DAYS_A_YEAR)
+    unsigned = draft(key, name, validity, [x509.OID_SERVER_AUTH], hosts)
+    certificate = unsigned.issuer_name(name).sign(key, hashes.SHA256())
     _log.warn(
         "automatically generate certificates",
         certificate_validity_bound_not_after=certificate.not_valid_after_utc.isoformat(),
     )
-    encoded = key.private_bytes(
-        serialization.Encoding.PEM,
-        serialization.PrivateFormat.TraditionalOpenSSL,
-        serialization.NoEncryption(),
-    )
     # Write the key first, so that an existing certificate implies an existing key.
-    _write(pair.key, encoded, 0o600)
+    write_file(pair.key, key_pem(key), 0o600)
     _log.info("created key file", path=pair.key)
-    _write(pair.certificate, certificate.public_bytes(serialization.Encoding.PEM), 0o644)
+    write_file(pair.certificate, certificate_pem(certificate), 0o644)
     _log.info("created cert file", path=pair.certificate)
 
 
-def _certify(key: EllipticCurvePrivateKey, hosts: Sequence[str], life: timedelta) -> Certificate:
-    from cryptography import x509  # noqa: PLC0415
-    from cryptography.hazmat.primitives import hashes  # noqa: PLC0415
-    from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID  # noqa: PLC0415
-
-    name = x509.Name([x509.NameAttribute(NameOID.ORGANIZATION_NAME, "etcd")])
-    usage = dict.fromkeys(
-        ("content_commitment", "data_encipherment", "key_agreement", "key_cert_sign", "crl_sign"),
-        False,
-    )
-    alternatives: list[x509.GeneralName] = [
-        x509.IPAddress(ip_address(host)) if parse_address(host) else x509.DNSName(host)
-        for host in dict.fromkeys(filter(None, hosts))
-    ]
-    now = datetime.now(UTC)
-    builder = (
-        x509.CertificateBuilder()
-        .subject_name(name)
-        .issuer_name(name)
-        .public_key(key.public_key())
-        .serial_number(x509.random_serial_number())
-        .not_valid_before(now)
-        .not_valid_after(now + life)
-        .add_extension(
-            x509.KeyUsage(
-                digital_signature=True,
-                key_encipherment=True,
-                encipher_only=False,
-                decipher_only=False,
-                **usage,
-            ),
-            critical=True,
-        )
-        .add_extension(x509.ExtendedKeyUsage([ExtendedKeyUsageOID.SERVER_AUTH]), critical=False)
-        .add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
-    )
-    if alternatives:
-        builder = builder.add_extension(x509.SubjectAlternativeName(alternatives), critical=False)
-    return builder.sign(key, hashes.SHA256())
-
-
-def _write(path: str, data: bytes, mode: int) -> None:
+def write_file(path: Path | str, data: bytes, mode: int) -> None:
     """Write a file atomically and durably."""
     temporary = f"{path}.tmp"
     with contextlib.suppress(FileNotFoundError):

@@ -4,15 +4,28 @@ These are too frequent pings (counted as grpc-go does), streams opened and reset
 and streams that the client makes the server reset, CVE-2025-8671), and frames without content.
 """
 
+from typing import Final
+
+from pykvd.net.transport.cutoffs import Limit
 from pykvd.net.transport.frames import ErrorCode, Http2ConnectionError
 from pykvd.net.transport.limits import Limits
 
+#: Frames without content that each stream may cause, as when all are read or closed at once.
+IDLE_FRAMES_PER_STREAM: Final = 4
+#: Those that are forgotten at each tick, so that the pings of days do not add up.
+IDLE_FRAMES_PER_TICK: Final = 10
+
+
+class LimitExceededError(Http2ConnectionError):
+    """A client has exceeded a limit that ends its connection."""
+
+    def __init__(self, limit: Limit, debug: str) -> None:
+        super().__init__(ErrorCode.ENHANCE_YOUR_CALM, debug)
+        self.limit = limit
+
 
 class AbuseGuard:
-    """The budgets of one connection.
-
-    An exceeded budget raises Http2ConnectionError(ENHANCE_YOUR_CALM).
-    """
+    """The budgets of one connection. An exceeded budget raises LimitExceededError."""
 
     __slots__ = (
         "_last_ping_at",
@@ -22,6 +35,7 @@ class AbuseGuard:
         "_resets_refilled_at",
         "data_sent",
         "idle_frames",
+        "most_streams",
     )
 
     def __init__(self, limits: Limits, now: float) -> None:
@@ -32,14 +46,21 @@ class AbuseGuard:
         self._resets_refilled_at = now
         self.idle_frames = 0
         """Frames without content since the last one with some; the connection resets it to 0."""
+        self.most_streams = 0
+        """The most streams that were open at a time."""
         self.data_sent = False
         """Set when HEADERS or DATA are sent: allows the next ping, and forgets earlier ones."""
 
     def count_idle_frame(self) -> None:
         """Count a frame without content."""
         self.idle_frames += 1
-        if self.idle_frames > self._limits.max_idle_frames:
-            raise Http2ConnectionError(ErrorCode.ENHANCE_YOUR_CALM, "too many frames without work")
+        most = max(self._limits.max_idle_frames, IDLE_FRAMES_PER_STREAM * self.most_streams)
+        if self.idle_frames > most:
+            raise LimitExceededError(Limit.IDLE_FRAMES, "too many frames without work")
+
+    def tick(self) -> None:
+        """Forget a few frames without content."""
+        self.idle_frames = max(0, self.idle_frames - IDLE_FRAMES_PER_TICK)
 
     def count_reset(self, now: float) -> None:
         """Count a stream that the client reset, or that was reset for its error."""
@@ -48,7 +69,7 @@ class AbuseGuard:
         self._resets_refilled_at = now
         self._resets_left = min(float(limits.reset_burst), self._resets_left + refill) - 1.0
         if self._resets_left < 0.0:
-            raise Http2ConnectionError(ErrorCode.ENHANCE_YOUR_CALM, "too many stream resets")
+            raise LimitExceededError(Limit.RESETS, "too many stream resets")
 
     def count_ping(self, now: float, *, streams_open: bool) -> None:
         """Count a PING if it came too soon after the last one, without data sent in between."""
@@ -64,4 +85,4 @@ class AbuseGuard:
             return
         self._ping_strikes += 1
         if self._ping_strikes > limits.ping_strikes:
-            raise Http2ConnectionError(ErrorCode.ENHANCE_YOUR_CALM, "too_many_pings")
+            raise LimitExceededError(Limit.PINGS, "too_many_pings")

@@ -42,6 +42,11 @@ class AsyncStream:
         return self._stream.metadata
 
     @property
+    def waiting(self) -> int:
+        """The number of messages that `recv` gives without waiting."""
+        return len(self._messages)
+
+    @property
     def deadline(self) -> float | None:
         """As `Call.deadline`."""
         return self._stream.deadline

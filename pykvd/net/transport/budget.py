@@ -2,17 +2,26 @@
 
 Unfinished requests and unread replies cost the client nothing, but fill the server's memory.
 Drivers `note` the size of their connection's buffers after handling its I/O; single calls are not
-counted. Above the limit the connections with the largest buffers lose their calls, until a tenth is
-free again; small requests are not affected.
+counted. Requests are delayed first: wide connection windows are lent from a quarter of the limit,
+and from a quarter on large requests come only when there is room for them (`pacing`). Above the
+limit the connections with the largest buffers lose their calls, until a tenth is free again; small
+requests are not affected.
 """
 
 from __future__ import annotations
 
 import logging
-from typing import Final, Protocol
+from typing import TYPE_CHECKING, Final, Protocol
+
+from pykvd.net.transport.cutoffs import Cutoffs
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
 
 DEFAULT_BYTES: Final = 1 << 30
 """The limit of servers without a configured one."""
+LENT_BYTES_MAX: Final = 64 << 20
+"""Connection windows of all clients: what may still arrive after they were told to wait."""
 
 _logger = logging.getLogger("pykvd.transport")
 
@@ -45,6 +54,48 @@ class MemoryBudget:
         )
         self._known: dict[Holder, int] = {}
         self._freeing = False
+        #: The connections that any limit has ended; here, because all listeners share the budget.
+        self.cutoffs = Cutoffs()
+        self._lendable = min(limit // 4, LENT_BYTES_MAX)
+        self._promised = 0
+        #: The connections that wait for a promise, in order.
+        self._asking: dict[Callable[[], None], None] = {}
+
+    def lend(self, lent: int, wanted: int) -> int:
+        """Exchange `lent` bytes of a connection window for up to `wanted`; returns how many.
+
+        A connection gets at most half of what is left. A window that the client has cannot be taken
+        back, so a loan is at most halved, unless none is wanted.
+        """
+        self._lendable += lent
+        lent = min(wanted, max(lent // 2, self._lendable // 2))
+        self._lendable -= lent
+        return lent
+
+    def promise(self, size: int, wake: Callable[[], None], *, urgent: bool = False) -> bool:
+        """Keep room for a request. If there is none, `wake` is called when it may ask again."""
+        fits = not self._promised or self.used + self._promised + size <= self.limit // 2
+        if not (urgent or (fits and next(iter(self._asking), wake) == wake)):
+            self._asking[wake] = None
+            return False
+        self._promised += size
+        self.withdraw(wake)
+        return True
+
+    def release(self, size: int) -> None:
+        """Take back a promise."""
+        self._promised -= size
+        self._wake_first()
+
+    def withdraw(self, wake: Callable[[], None]) -> None:
+        """Stop asking for a promise."""
+        if wake in self._asking:
+            del self._asking[wake]
+            self._wake_first()
+
+    def _wake_first(self) -> None:
+        if self._asking:
+            next(iter(self._asking))()
 
     def note(self, holder: Holder) -> None:
         """Record the present size of a connection's buffers; only those that use memory count."""

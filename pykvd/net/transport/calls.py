@@ -62,12 +62,16 @@ class GrpcStream(Http2Stream):
         "_request",
         "deadline",
         "done",
+        "failure",
         "head",
         "on_done",
         "on_end",
         "peer",
         "slot",
     )
+
+    #: Set only when a call fails, so that the others do not pay for it.
+    failure: str | None
 
     def __init__(
         self, connection: ServerConnection, stream_id: int, head: RequestHead, timeout: str | None
@@ -142,11 +146,14 @@ class GrpcStream(Http2Stream):
         self._forget()
         if not self.done:
             self.done = True
+            self.failure = None
             self._note_end(Code.CANCELLED)
             self._abandoned()
 
     def _note_end(self, code: int) -> None:
         self.head.counts.ended(code)
+        if self.on_end is not None:
+            self.on_end(self, code, 0)
 
     def _abandoned(self) -> None:
         """Notify the service that the call has ended without its answer."""
@@ -160,9 +167,15 @@ class GrpcStream(Http2Stream):
             self.connection.buffered_request_bytes -= len(self._partial)
             self._partial = None
 
-    def _end_with(self, code: int, text: str) -> None:
+    def fail(self, code: int, message: str) -> None:
+        """As `Call.fail`."""
+        if not self.done:
+            self._end_with(code, message, by_service=True)
+
+    def _end_with(self, code: int, text: str, *, by_service: bool = False) -> None:
         """Decide the outcome and send it: trailers, or a trailers-only response."""
         self.done = True
+        self.failure = text if by_service else None
         self._note_end(code)
         if self.released:
             return
@@ -177,6 +190,20 @@ class GrpcStream(Http2Stream):
     def held(self) -> int:
         """As `Http2Stream.held`, with the beginning of a message."""
         return super().held + len(self._partial or b"")
+
+    @property
+    def missing(self) -> int:
+        """As `Http2Stream.missing`, by the prefix of the message."""
+        partial = self._partial
+        if partial is None or len(partial) < grpc.PREFIX_BYTES:
+            return super().missing
+        size: int = _unpack_prefix(partial, 0)[1]
+        return grpc.PREFIX_BYTES + size - len(partial)
+
+    @property
+    def answered(self) -> bool:
+        """As `Http2Stream.answered`."""
+        return self._headers_sent or self.done
 
     def give_up(self, reason: str) -> None:
         """End the call, if necessary in the middle of a message."""
@@ -202,8 +229,7 @@ class GrpcStream(Http2Stream):
             self._fail_from_handler(Code.UNKNOWN, INTERNAL_TEXT)
 
     def _fail_from_handler(self, code: int, text: str) -> None:
-        if not self.done:
-            self._end_with(code, text)
+        self.fail(code, text)
 
     # Message assembly.
 
@@ -262,10 +288,14 @@ class GrpcStream(Http2Stream):
         elif start < stop:
             self._partial = bytearray(memoryview(source)[start:stop])
             connection.buffered_request_bytes += stop - start
+            self._request_begun()
         if connection.buffered_request_bytes > connection.limits.max_buffered_request_bytes:
             raise RpcError(
                 Code.RESOURCE_EXHAUSTED, "grpc: too many incomplete messages on the connection"
             )
+
+    def _request_begun(self) -> None:
+        """Called with the first part of a message that comes in several."""
 
     def _message(self, message: bytes) -> None:
         raise NotImplementedError
@@ -317,6 +347,10 @@ class UnaryCall(GrpcStream):
         """As `GrpcStream.held`, with a message that waits for the request's end."""
         return super().held + len(self._request or b"")
 
+    def _request_begun(self) -> None:
+        if self._request is None:
+            self.connection.note_begun(self)
+
     def _message(self, message: bytes) -> None:
         if self._request is not None:
             raise RpcError(Code.INTERNAL, "grpc: second message in a unary request")
@@ -330,11 +364,6 @@ class UnaryCall(GrpcStream):
         request = self._request
         self._drop_request()
         self.whole_message(request)
-
-    def _note_end(self, code: int) -> None:
-        super()._note_end(code)
-        if self.on_end is not None:
-            self.on_end(self, code, 0)
 
     def _drop_request(self) -> None:
         if self._request is not None:
@@ -416,11 +445,6 @@ class UnaryCall(GrpcStream):
     def server_stops(self) -> bool:
         """As `Http2Stream.server_stops`: a unary call ends by itself."""
         return not self.done
-
-    def fail(self, code: int, message: str) -> None:
-        """As `Call.fail`."""
-        if not self.done:
-            self._end_with(code, message)
 
     def _abandoned(self) -> None:
         if self.on_done is not None:

@@ -44,6 +44,7 @@ class GzipStreamCall(TimedStreamCall):
         """As `Stream.send`."""
         super().send_shared(b"".join(grpc.compress(message)))
 
-    def send_shared(self, framed: bytes) -> None:
+    def send_shared(self, framed: bytes, count: int = 1) -> None:
         """As `Stream.send_shared`."""
-        self.send(framed[grpc.PREFIX_BYTES :])
+        for message in grpc.unframed(framed, count):
+            self.send(message)

@@ -19,7 +19,9 @@ from typing import TYPE_CHECKING, Final
 
 from pykvd.common.status import Code
 from pykvd.net.transport import frames, grpc
+from pykvd.net.transport.abuse import LimitExceededError
 from pykvd.net.transport.control import ControlFrames, check_dependency
+from pykvd.net.transport.cutoffs import Limit
 from pykvd.net.transport.frames import ErrorCode, Http2ConnectionError
 from pykvd.net.transport.hpack import HeaderListTooLargeError
 from pykvd.net.transport.keepalive import Action, KeepAlive
@@ -71,10 +73,13 @@ class ServerConnection(ControlFrames):
         "_started_at",
         "_streams_allowed",
         "_tail",
+        "_ticked_stream_id",
+        "begun",
         "buffered_request_bytes",
         "common_name",
         "counters",
         "deadlines",
+        "exceeded",
         "interrupted",
         "max_message_bytes",
         "opening_ended",
@@ -93,9 +98,10 @@ class ServerConnection(ControlFrames):
         peer: str,
         now: float,
         clock: Callable[[], float] = float,
+        lend: Callable[[int, int], int] | None = None,
     ) -> None:
         """`clock` gives the time that `receive` compares with its `until`."""
-        super().__init__(limits, wake, now)
+        super().__init__(limits, wake, now, lend)
         self._clock = clock
         self.interrupted = False
         """Whether the last `receive` ran out of time; the next one continues, also without data."""
@@ -109,6 +115,11 @@ class ServerConnection(ControlFrames):
         self._max_whole_message = min(limits.max_message_bytes, MAX_FRAME_SIZE - grpc.PREFIX_BYTES)
         self.buffered_request_bytes = 0
         """Incomplete messages of all streams."""
+        self.begun: list[Http2Stream] | None = None
+        """While windows are narrowed: new streams that need more, for `Pacing`."""
+        self.exceeded: tuple[Limit, str] | None = None
+        """The limit that has ended the connection, and the reason in words."""
+        self._ticked_stream_id = 0
         self.opening_ended = False
         """Whether the request being opened consists of its headers alone."""
         self._streams_allowed = limits.streams_allowed
@@ -153,6 +164,9 @@ class ServerConnection(ControlFrames):
             position = 0 if self._preface_done else self._start(data)
             if self._preface_done:
                 position = self._parse(data, position, until)
+        except LimitExceededError as excess:
+            self.end_for(excess.limit, excess.debug)
+            return
         except Http2ConnectionError as fault:
             self.terminate(fault.code, fault.debug)
             return
@@ -183,7 +197,7 @@ class ServerConnection(ControlFrames):
         if limits.max_concurrent_streams <= limits.max_streams_hard:
             settings[frames.SETTINGS_MAX_CONCURRENT_STREAMS] = limits.max_concurrent_streams
         opening = frames.settings_frame(settings)
-        extra = limits.connection_window_bytes - frames.DEFAULT_WINDOW
+        extra = self.connection_window - frames.DEFAULT_WINDOW
         return opening + frames.window_update_frame(0, extra) if extra > 0 else opening
 
     def _parse(self, data: bytes, position: int, until: float) -> int:
@@ -305,10 +319,10 @@ class ServerConnection(ControlFrames):
         limits = self.limits
         if self._block_bytes > limits.max_header_block_bytes:
             text = f"header block above {limits.max_header_block_bytes} bytes"
-            raise Http2ConnectionError(ErrorCode.ENHANCE_YOUR_CALM, text)
+            raise LimitExceededError(Limit.HEADERS, text)
         if self._block_frames > limits.max_continuations:
             text = f"header block in more than {limits.max_continuations} CONTINUATION frames"
-            raise Http2ConnectionError(ErrorCode.ENHANCE_YOUR_CALM, text)
+            raise LimitExceededError(Limit.HEADERS, text)
         if len(self._block) > limits.max_header_list_bytes:
             del self._block[: self._requests.skip(bytes(self._block))]
         if flags & frames.END_HEADERS:
@@ -335,11 +349,14 @@ class ServerConnection(ControlFrames):
         if self._goaway_sent:
             self._remember_cut(stream_id)  # the peer knows from GOAWAY that it is dropped
             return None
-        if (
-            len(self.streams) >= self._streams_allowed
-            or self.queued_bytes > self.limits.max_queued_reply_bytes
-        ):
-            self._refuse(stream_id, ErrorCode.REFUSED_STREAM)
+        if len(self.streams) >= self.guard.most_streams:
+            if len(self.streams) >= self._streams_allowed:
+                advertised = self._streams_allowed == self.limits.max_concurrent_streams
+                self._refuse(stream_id, ErrorCode.REFUSED_STREAM, counted=advertised)
+                return None
+            self.guard.most_streams += 1
+        if self.queued_bytes > self.limits.max_queued_reply_bytes:
+            self._refuse(stream_id, ErrorCode.REFUSED_STREAM, counted=False)
             return None
         self.counters.calls += 1
         self.opening_ended = ended = flags & 1 == 1
@@ -371,11 +388,12 @@ class ServerConnection(ControlFrames):
             stream.remote_closed = True
             stream.data_received(b"", 0, 0, True)
 
-    def _refuse(self, stream_id: int, code: ErrorCode) -> None:
-        """Reset a stream that was not opened."""
+    def _refuse(self, stream_id: int, code: ErrorCode, *, counted: bool = True) -> None:
+        """Reset a stream that was not opened; not `counted` if the client cannot know the limit."""
         self._remember_cut(stream_id)
         self.append(frames.rst_stream_frame(stream_id, code))
-        self.guard.count_reset(self.now)
+        if counted:
+            self.guard.count_reset(self.now)
 
     def _refuse_large_headers(self, stream_id: int, flags: int) -> None:
         """RFC 9113 10.5.1: 431, with a status that gRPC clients understand."""
@@ -423,6 +441,17 @@ class ServerConnection(ControlFrames):
             if stream_id not in self._cut_streams:
                 self._refuse(stream_id, ErrorCode.STREAM_CLOSED)
 
+    def note_begun(self, stream: Http2Stream) -> None:
+        """Note a stream that will need more than a narrowed window."""
+        if self.begun is not None:
+            self.begun.append(stream)
+
+    def end_for(self, limit: Limit, reason: str) -> None:
+        """End the connection with GOAWAY, because the client has exceeded a limit."""
+        if not self.closing:
+            self.exceeded = limit, reason
+            self.terminate(ErrorCode.ENHANCE_YOUR_CALM, reason)
+
     @property
     def held(self) -> int:
         """Bytes of unfinished requests and unread replies."""
@@ -451,8 +480,11 @@ class ServerConnection(ControlFrames):
         limits = self.limits
         if not self._preface_done:
             if limits.preface_timeout and now - self._started_at >= limits.preface_timeout:
+                self.exceeded = Limit.IDLE, f"no request within {limits.preface_timeout:g}s"
                 self.close()
             return
+        self._old_stream_id, self._ticked_stream_id = self._ticked_stream_id, self.last_stream_id
+        self.guard.tick()
         if (
             self._drain_ping_at is not None
             and now - self._drain_ping_at >= limits.drain_ping_timeout
@@ -463,6 +495,7 @@ class ServerConnection(ControlFrames):
         if action is Action.SEND_PING:
             self.append(frames.ping_frame(_KEEPALIVE_PING))
         elif action is Action.CUT:
+            self.exceeded = Limit.KEEPALIVE, f"no answer to a ping in {limits.keepalive_timeout:g}s"
             self.close()
 
 

@@ -20,6 +20,11 @@ if TYPE_CHECKING:
 MAX_SENT_FRAME_SIZE: Final = 64 << 10
 """The largest payload that is sent, even if the peer accepts more: streams alternate by frames."""
 
+WINDOW_S: Final = 0.1
+"""A connection's window holds about so many seconds of its input, which a renewal may wait for."""
+WINDOW_GROWTH: Final = 4
+"""The most by which it grows at a time."""
+
 
 class ControlFrames(FrameSender):
     """The part of a connection that both sides use to control it.
@@ -27,15 +32,36 @@ class ControlFrames(FrameSender):
     An error of the peer raises Http2ConnectionError, or resets its stream.
     """
 
-    __slots__ = ("_stream_floor", "_window_floor", "now", "receive_window", "stream_window")
+    __slots__ = (
+        "_lend",
+        "_old_stream_id",
+        "_replenished_at",
+        "_stream_floor",
+        "_window_floor",
+        "connection_window",
+        "now",
+        "receive_window",
+        "stream_window",
+    )
 
-    def __init__(self, limits: Limits, wake: Callable[[], None], now: float) -> None:
+    def __init__(
+        self,
+        limits: Limits,
+        wake: Callable[[], None],
+        now: float,
+        lend: Callable[[int, int], int] | None,
+    ) -> None:
+        """With `lend` (`MemoryBudget.lend`) the connection's window follows its use."""
         super().__init__(limits, wake, now)
-        self.now = now
-        self.receive_window = limits.connection_window_bytes
+        self.now = self._replenished_at = now
+        self._lend = lend
+        self.connection_window = frames.DEFAULT_WINDOW if lend else limits.connection_window_bytes
+        self.receive_window = self.connection_window
+        #: Streams up to this one have been open for a tick or more.
+        self._old_stream_id = 0
         self.stream_window = limits.stream_window_bytes
         # Below these the windows are opened again.
-        self._window_floor = limits.connection_window_bytes >> 1
+        self._window_floor = self.connection_window >> 1
         self._stream_floor = limits.stream_window_bytes >> 1
 
     def on_control(
@@ -76,9 +102,22 @@ class ControlFrames(FrameSender):
         This is done at once, so that a slow stream does not block the others. The stream windows
         and `max_buffered_request_bytes` bound the memory.
         """
-        full = self.limits.connection_window_bytes
+        full = self.connection_window
+        if self._lend is not None:
+            rate = (full - self.receive_window) / max(self.now - self._replenished_at, 1e-6)
+            wanted = max(full // 2, min(full * WINDOW_GROWTH, int(rate * WINDOW_S)))
+            extra = min(wanted, self.limits.connection_window_bytes) - frames.DEFAULT_WINDOW
+            full = frames.DEFAULT_WINDOW + self._lend(full - frames.DEFAULT_WINDOW, max(0, extra))
+            self.connection_window, self._window_floor = full, full >> 1
+            self._replenished_at = self.now
         self.append(frames.window_update_frame(0, full - self.receive_window))
         self.receive_window = full
+
+    def return_window(self) -> None:
+        """Return what was lent for the window of a closed connection."""
+        if self._lend is not None:
+            self._lend(self.connection_window - frames.DEFAULT_WINDOW, 0)
+            self._lend = None
 
     def replenish_stream(self, stream: Http2Stream) -> None:
         """Return a stream's window when half of it is used, unless reading is paused."""
@@ -129,7 +168,9 @@ class ControlFrames(FrameSender):
         if stream is None:
             self.guard.count_idle_frame()
             return
-        self.guard.count_reset(self.now)
+        # Old streams are bounded by their limit, and answered ones are calls like any other.
+        if stream_id > self._old_stream_id and not stream.answered:
+            self.guard.count_reset(self.now)
         self._release(stream)
         stream.aborted()
 

@@ -11,9 +11,10 @@ import asyncio
 import socket
 from typing import TYPE_CHECKING, Protocol, cast
 
+from pykvd.common.steps import REQUESTS_SLICE_S
+from pykvd.net.transport.cutoffs import Limit
 from pykvd.net.transport.frames import CLIENT_PREFACE, ErrorCode
-from pykvd.net.transport.pacing import Pacing, needs_pacing
-from pykvd.net.transport.scheduler import SLICE_S
+from pykvd.net.transport.pacing import ClientQueue, Pacing, is_crowded
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -83,6 +84,7 @@ class Http2Protocol(asyncio.Protocol):
         #: Reading stops while input waits and more has come, and while the client does not read.
         self._backed_up = self._reading_paused = False
         self._pacing: Pacing | None = None
+        self._client_queue = ClientQueue()
         self._cut_handle: asyncio.TimerHandle | None = None
         self.noted = False
 
@@ -121,11 +123,11 @@ class Http2Protocol(asyncio.Protocol):
             self._transport.pause_reading()
             return
         scheduler = self._server.scheduler
-        if scheduler.busy or (scheduler.held and self._connection.peer in scheduler.held):
+        if scheduler.busy:
             self._rest = data
         else:
             started = scheduler.clock()
-            self._handle(data, started + SLICE_S)
+            self._handle(data, started + REQUESTS_SLICE_S)
             scheduler.spend(scheduler.clock() - started)
             if not self._connection.interrupted:
                 return
@@ -141,6 +143,8 @@ class Http2Protocol(asyncio.Protocol):
         except Exception:
             server.logger.exception("internal error on the connection of %s", connection.peer)
             connection.terminate(ErrorCode.INTERNAL_ERROR, "internal error")
+        if self._client_queue.is_long(connection, len(data)):
+            self._pace(crowded=True)
         self.flush()
 
     def _take_turn(self, until: float) -> bool:
@@ -160,7 +164,7 @@ class Http2Protocol(asyncio.Protocol):
         """Close: gRPC connections need both directions."""
         if self._waiting:
             # The last messages of a stream count even if their sender has left.
-            self._take_turn(self._server.scheduler.clock() + SLICE_S)
+            self._take_turn(self._server.scheduler.clock() + REQUESTS_SLICE_S)
         return False
 
     def pause_writing(self) -> None:
@@ -192,28 +196,54 @@ class Http2Protocol(asyncio.Protocol):
         if self._lost:
             return
         connection = self._connection
-        transport = self._transport
-        if connection.buffered_request_bytes or self._pacing is not None:
-            self._pace()
-        out = connection.take_output()
-        if out:
-            data = out[0] if len(out) == 1 else b"".join(out)
-            self._server.counters.bytes_sent += len(data)
-            transport.write(data)
+        if connection.buffered_request_bytes or self._pacing or self._server.scheduler.held:
+            self._pace(crowded=is_crowded(connection, self._server.budget))
+        self._write()
         if connection.queued_bytes or connection.buffered_request_bytes or self.noted:
             self._server.budget.note(self)
         if connection.closing:
+            self._write()  # the budget's GOAWAY
             self._begin_close()
         elif connection.dirty:
             self._server.wake(self)
         elif not connection.writable:
             self._relieve()
 
-    def _pace(self) -> None:
-        if self._pacing is None and needs_pacing(self._connection):
-            self._pacing = Pacing(self._connection)
-        if self._pacing is not None and not self._pacing.update():
+    def _write(self) -> None:
+        out = self._connection.take_output()
+        if out:
+            data = out[0] if len(out) == 1 else b"".join(out)
+            self._server.counters.bytes_sent += len(data)
+            self._transport.write(data)
+
+    def _pace(self, *, crowded: bool) -> None:
+        connection, server = self._connection, self._server
+        held = connection.peer in server.scheduler.held
+        if self._pacing is None:
+            if not (server.limits.paced and (held or crowded)):
+                return
+            self._pacing = Pacing(connection, server.budget, self._wake)
+        if held:
+            server.scheduler.held[connection.peer] = self._wake
+        self._pacing.update(held=held)
+
+    def _wake(self) -> None:
+        if not self._connection.dirty:
+            self._connection.dirty = True
+            self._server.wake(self)
+
+    def _end_pacing(self) -> None:
+        if self._pacing is not None:
+            self._pacing.end()
             self._pacing = None
+
+    def tick(self, now: float) -> None:
+        """Enforce timeouts, and end pacing that is no longer needed."""
+        self._connection.tick(now)
+        if self._pacing is not None:
+            if not self._pacing.tick():
+                self._end_pacing()
+            self._wake()
 
     def cut(self) -> None:
         """Close the socket at once, dropping unsent data."""
@@ -230,7 +260,7 @@ class Http2Protocol(asyncio.Protocol):
         """End the calls that use memory, and the connection if its client does not read."""
         self._connection.let_go(reason)
         if not self._connection.writable:
-            self._connection.terminate(ErrorCode.ENHANCE_YOUR_CALM, reason)
+            self._connection.end_for(Limit.MEMORY, reason)
 
     def _relieve(self) -> None:
         """Stop reading requests while far too much output is unsent.
@@ -248,6 +278,11 @@ class Http2Protocol(asyncio.Protocol):
         self._lost = True
         self._connection.dirty = True  # and so is never flushed again
         self._connection.close()
+        self._connection.return_window()
+        self._end_pacing()
+        if self._connection.exceeded:
+            self._server.budget.cutoffs.note(self._connection.peer, *self._connection.exceeded)
+            self._connection.exceeded = None
         self._server.budget.forget(self)
         self._server.forget(self)
 
@@ -280,6 +315,8 @@ class Http2Protocol(asyncio.Protocol):
         self._head = b""
         if not data.startswith(_HTTP2_MARK):
             self._let_go()
+            # A slow reader of HTTP/1.1 closes TCP's window, which counts as no acknowledgement.
+            _set_socket_options(self._transport.get_extra_info("socket"), 0)
             acceptor = self._acceptor if data.startswith(_TLS_MARK) else None
             self._server.hand_over(self._transport, data, self._connection.peer, acceptor)
             return b""
@@ -303,10 +340,11 @@ def _describe_peer(transport: asyncio.BaseTransport) -> str:
 def _set_socket_options(sock: socket.socket | None, keepalive_timeout: float) -> None:
     """Turn off Nagle's algorithm.
 
-    Also have unacknowledged output end a dead connection as soon as an unanswered ping would.
+    Also have unacknowledged output end a dead connection as soon as an unanswered ping would;
+    0 leaves that to the system.
     """
     if sock is None or sock.family == socket.AF_UNIX:
         return
     sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-    if _TCP_USER_TIMEOUT is not None and keepalive_timeout:
+    if _TCP_USER_TIMEOUT is not None:
         sock.setsockopt(socket.IPPROTO_TCP, _TCP_USER_TIMEOUT, int(keepalive_timeout * 1000))

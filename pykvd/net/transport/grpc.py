@@ -42,6 +42,16 @@ def frame_message(message: bytes) -> bytes:
 
 
 @lru_cache(_REMEMBERED_TIMEOUTS)
+def unframed(framed: bytes, count: int) -> list[bytes]:
+    """The `count` messages in the argument of `Stream.send_shared`."""
+    messages, end = [], 0
+    for _ in range(count):
+        start = end + PREFIX_BYTES
+        end = start + int.from_bytes(framed[end:start], "big")
+        messages.append(framed[start:end])
+    return messages
+
+
 def parse_timeout(value: str) -> float:
     """Seconds in a `grpc-timeout` header.
 

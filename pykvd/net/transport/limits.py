@@ -41,6 +41,11 @@ class Limits(NamedTuple):
     """
     connection_window_bytes: int = 8 << 20
     """Receive window of a connection."""
+    paced: bool = True
+    """Whether flow control holds clients back (`pacing`).
+
+    The window of a connection then starts at HTTP/2's default, and grows as it is used.
+    """
     stream_high_water: int = 1 << 20
     """Queued bytes above which a stream counts as slow."""
     stream_low_water: int = 256 << 10
@@ -59,18 +64,18 @@ class Limits(NamedTuple):
 
     # Abuse. Budgets are per connection; useful frames refill the first one.
     max_idle_frames: int = 10_000
-    """Frames without content in a row: SETTINGS, PRIORITY, WINDOW_UPDATE, empty DATA."""
-    reset_burst: int = 5_000
-    """Streams that a client may reset at once (CVE-2023-44487).
+    """Frames without content in a row: SETTINGS, PRIORITY, WINDOW_UPDATE, empty DATA.
 
-    A client that ends all its watches does this.
+    A client with thousands of streams may send a few for each.
     """
+    reset_burst: int = 5_000
+    """New streams that a client may reset at once, before any answer (CVE-2023-44487)."""
     resets_per_second: float = 500.0
     """Rate at which that budget recovers."""
     ping_strikes: int = 2
     """Pings that may come too early; the next one ends the connection (as grpc-go)."""
 
-    max_handshakes: int = 1_000
+    max_handshakes: int = 10_000
     """TLS handshakes in progress, of all clients; above it the oldest is dropped."""
 
     # Timeouts.

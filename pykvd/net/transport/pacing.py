@@ -1,79 +1,160 @@
-"""Makes a client that interleaves many large requests send only a few at a time.
+"""Holds back a client's large requests by flow control, while its connection is still read.
 
-grpc-go sends a frame of each request in turn, so with thousands of large requests none is complete
-before all are nearly so, and the connection runs into `max_buffered_request_bytes`. Before that,
-the windows of all streams are narrowed (RFC 9113 6.9.2), and opened again for a few at a time.
+That is needed while too many of its writes wait (`Scheduler.held`); when unfinished requests fill
+memory, as with grpc-go, which sends a frame of each request in turn; and when they queue in the
+client, which would send a renewal only after them. The windows of all streams are then narrowed
+(RFC 9113 6.9.2), and opened again for a few requests at a time. Streaming calls, small requests,
+resets and pings pass.
 """
 
 from __future__ import annotations
 
-from collections import deque
+from heapq import heappop, heappush
+from itertools import islice
 from typing import TYPE_CHECKING, Final
 
 from pykvd.net.transport import frames
 from pykvd.net.transport.stream_calls import StreamCall
 
 if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from pykvd.net.transport.budget import MemoryBudget
     from pykvd.net.transport.connection import ServerConnection
     from pykvd.net.transport.stream import Http2Stream
 
-#: The window of a stream that waits; small requests still pass.
-NARROW_BYTES: Final = 1024
-#: Unary requests whose windows are open at the same time.
-AT_A_TIME: Final = 16
+#: The window of a stream that waits. The most streams of a connection fit its buffer with it.
+NARROW_BYTES: Final = 256
+#: Most requests whose windows are open at a time. They have a connection window of bytes, or this.
+AT_A_TIME: Final = 512
+BYTES_MIN: Final = 512 << 10
+#: Ticks after which a request comes without room in the budget, which stalled clients may hold.
+PATIENCE_TICKS: Final = 5
+#: A request that is unfinished after so many bytes of its connection has queued in the client.
+QUEUE_BYTES: Final = 2 << 20
 
 
-def needs_pacing(connection: ServerConnection) -> bool:
-    """Whether many incomplete requests use a quarter of what the connection may buffer."""
-    return (
-        connection.buffered_request_bytes > connection.limits.max_buffered_request_bytes // 4
-        and len(connection.streams) > AT_A_TIME
-        and connection.stream_window > NARROW_BYTES
+def is_crowded(connection: ServerConnection, budget: MemoryBudget) -> bool:
+    """Whether it has unfinished requests, and a quarter of its buffer or the budget is used."""
+    buffered = connection.buffered_request_bytes
+    return buffered > connection.limits.max_buffered_request_bytes // 4 or (
+        buffered > 0 and budget.used > budget.limit // 4
     )
 
 
+class ClientQueue:
+    """Notices requests that queue in a client, by following a recent one at a time."""
+
+    def __init__(self) -> None:
+        self._followed: Http2Stream | None = None
+        self._bytes = 0
+
+    def is_long(self, connection: ServerConnection, received: int) -> bool:
+        """Count the bytes of a read; returns whether the request has waited too long."""
+        self._bytes += received
+        if self._bytes < QUEUE_BYTES:
+            return False
+        before, self._bytes = self._followed, 0
+        recent = islice(reversed(connection.streams.values()), AT_A_TIME)
+        unary = (each for each in recent if not isinstance(each, StreamCall))
+        self._followed = next(filter(_is_open, unary), None)
+        return before is not None and _is_open(before)
+
+
 class Pacing:
-    """Narrows the windows of a connection until `update` returns False.
+    """Narrows the windows of a connection until `end`. `wake` asks for an `update`.
 
     The `receive_window` of a stream that waits stays as it was: the client may have sent that much.
     """
 
-    def __init__(self, connection: ServerConnection) -> None:
+    def __init__(
+        self, connection: ServerConnection, budget: MemoryBudget, wake: Callable[[], None]
+    ) -> None:
         self._connection = connection
-        self._narrowed_by = connection.stream_window - NARROW_BYTES
-        self._waiting: deque[Http2Stream] = deque()
-        self._sending: list[Http2Stream] = []
-        self._newest = 0
-        self._announce(NARROW_BYTES)
+        self._budget = budget
+        self._wake = wake
+        self._narrowed_by = max(0, connection.stream_window - NARROW_BYTES)
+        #: By the time at which they would be complete if all were received side by side, in bytes
+        #: of each. So a small request passes large ones, and none starves.
+        self._waiting: list[tuple[float, int, Http2Stream]] = []
+        self._time = 0.0
+        #: The requests whose windows are open, with the bytes that they lacked at the last look.
+        self._sending: dict[Http2Stream, int] = {}
+        #: Bytes that the budget keeps free for them.
+        self._promised = 0
+        self._ticks_refused = 0
+        self._needed = True
+        self._announce(connection.stream_window - self._narrowed_by)
+        connection.begun = [
+            each
+            for each in connection.streams.values()
+            if isinstance(each, StreamCall) or each.has_begun
+        ]
 
-    def update(self) -> bool:
-        """Let the next requests come; returns whether pacing continues."""
-        self._take_new_streams()
-        self._sending = list(filter(_is_incomplete, self._sending))
-        while self._waiting and len(self._sending) < AT_A_TIME:
-            stream = self._waiting.popleft()
-            if _is_incomplete(stream):
-                self._open(stream)
-                self._sending.append(stream)
-        if self._waiting or needs_pacing(self._connection):
-            return True
+    def update(self, *, held: bool) -> None:
+        """Let the next requests come, unless the connection is `held`."""
+        self._take_begun()
+        self._sending = {each: size for each, size in self._sending.items() if _is_open(each)}
+        expected = sum(self._sending.values())
+        self._keep_promised(expected)
+        if held or not self._admit(expected):
+            self._ticks_refused = 0
+            self._budget.withdraw(self._wake)
+        self._needed = self._needed or held or bool(self._waiting)
+
+    def tick(self) -> bool:
+        """Stop waiting for requests that stall; returns whether pacing was needed lately."""
+        self._sending = {
+            each: each.missing for each, size in self._sending.items() if each.missing < size
+        }
+        self._keep_promised(0)
+        self._ticks_refused += 1
+        needed, self._needed = self._needed or bool(self._waiting), False
+        return needed
+
+    def end(self) -> None:
+        """Restore the windows."""
+        self._keep_promised(0)
+        self._budget.withdraw(self._wake)
+        self._connection.begun = None
         self._announce(self._connection.stream_window)
         for stream in self._connection.streams.values():
             stream.receive_window += self._narrowed_by
-        return False
 
-    def _take_new_streams(self) -> None:
-        new: list[Http2Stream] = []
-        for stream in reversed(self._connection.streams.values()):
-            if stream.stream_id <= self._newest:
-                break
-            new.append(stream)
-        self._newest = self._connection.last_stream_id
-        for stream in filter(_is_incomplete, reversed(new)):
+    def _take_begun(self) -> None:
+        begun, self._connection.begun = self._connection.begun or [], []
+        for stream in filter(_is_open, begun):
             if isinstance(stream, StreamCall):
                 self._open(stream)
             else:
-                self._waiting.append(stream)
+                heappush(self._waiting, (self._time + stream.missing, stream.stream_id, stream))
+        if len(self._waiting) > 2 * len(self._connection.streams):
+            self._waiting = sorted(each for each in self._waiting if _is_open(each[2]))
+
+    def _admit(self, expected: int) -> bool:
+        """Open windows beside the `expected` bytes; returns whether one waits for the budget."""
+        while self._waiting and len(self._sending) < AT_A_TIME:
+            stream = self._waiting[0][2]
+            if _is_open(stream):
+                size = stream.missing
+                expected += size
+                if self._sending and expected > max(self._connection.connection_window, BYTES_MIN):
+                    break
+                urgent = self._ticks_refused > PATIENCE_TICKS
+                if not self._budget.promise(size, self._wake, urgent=urgent):
+                    return True
+                self._ticks_refused = 0
+                self._promised += size
+                self._sending[stream] = size
+                self._time += size / len(self._waiting)
+                self._open(stream)
+            heappop(self._waiting)
+        return False
+
+    def _keep_promised(self, most: int) -> None:
+        if self._promised > most:
+            self._budget.release(self._promised - most)
+            self._promised = most
 
     def _open(self, stream: Http2Stream) -> None:
         """Return what was taken from a stream's window, up to the usual size."""
@@ -88,5 +169,6 @@ class Pacing:
         self._connection.append(frames.settings_frame(settings))
 
 
-def _is_incomplete(stream: Http2Stream) -> bool:
+def _is_open(stream: Http2Stream) -> bool:
+    """Whether the client still sends on it."""
     return not (stream.remote_closed or stream.released)

@@ -1,6 +1,6 @@
 """Shares the loop's time among the clients whose input waits.
 
-Input is handled as it arrives until it has taken `SLICE_S`. Further input then waits for the next
+Input is handled as it arrives until it has taken a slice. Further input then waits for the next
 iteration of the loop, where clients take turns by the time that they have used. So timers and other
 listeners, such as the one for Raft, run at least once a slice, however many connections are busy.
 """
@@ -13,11 +13,12 @@ from time import monotonic
 from typing import Final, Protocol
 
 from pykvd.common.fairqueue import Client, FairQueue, client_of
+from pykvd.common.steps import REQUESTS_SLICE_S
 
-#: Seconds for all clients in one iteration of the loop; a request that has begun is finished.
-SLICE_S: Final = 0.005
 #: Seconds for one client while others wait.
 TURN_S: Final = 0.001
+#: Most seconds that a client sits out for a step that was longer than a slice.
+DEBT_S: Final = 0.1
 
 Job = Callable[[float], bool]
 """Works until the given time on the scheduler's clock; returns whether work is left."""
@@ -50,8 +51,8 @@ class Scheduler:
         self.clock = clock
         #: Whether new input has to wait.
         self.busy = False
-        #: The connections, by address, whose input waits until they are released, and their jobs.
-        self.held: dict[str, list[tuple[Client, Job]]] = {}
+        #: The connections, by address, whose large requests wait, and what to call at the release.
+        self.held: dict[str, Callable[[], None] | None] = {}
         #: Finds the client of a connection; a server that knows users replaces it.
         self.identify: Callable[[Sender], Client] = _by_address
         #: Called by `hold`, for connections that other processes read.
@@ -63,9 +64,9 @@ class Scheduler:
     def spend(self, seconds: float) -> None:
         """Count the time of input that was handled at once."""
         self._spent += seconds
-        if self._spent > SLICE_S:
+        if self._spent > REQUESTS_SLICE_S:
             self._arm()
-        elif self._spent > SLICE_S / 8:
+        elif self._spent > REQUESTS_SLICE_S / 8:
             # The count restarts with each iteration, but for little input that is not worth a call.
             self._run_soon()
 
@@ -75,13 +76,11 @@ class Scheduler:
         self._arm()
 
     def hold(self, peer: str, held: bool) -> None:
-        """Stop or resume handling the input of the connection at this address."""
+        """Hold back the large requests of the connection at this address, or let them come."""
         if held:
-            self.held.setdefault(peer, [])
-        else:
-            for client, job in self.held.pop(peer, []):
-                self._jobs.push(client, job)
-                self._arm()
+            self.held.setdefault(peer, None)
+        elif release := self.held.pop(peer, None):
+            release()
         for listener in self.on_hold:
             listener(peer, held)
 
@@ -109,14 +108,13 @@ class Scheduler:
 
     def _run_slice(self) -> None:
         jobs, now = self._jobs, self.clock()
-        end = now + SLICE_S
+        end = now + REQUESTS_SLICE_S
         while jobs and now < end and not self._paused:
             client, job = jobs.pop()
-            if client.connection in self.held:
-                self.held[client.connection].append((client, job))
-                continue
             started = now
             if job(now + TURN_S if jobs else end):
                 jobs.push(client, job)
             now = self.clock()
-            jobs.charge(client, now - started)
+            jobs.charge(client, min(now - started, REQUESTS_SLICE_S))
+            if now - started > REQUESTS_SLICE_S:
+                jobs.surcharge(client, now - started - REQUESTS_SLICE_S, DEBT_S)

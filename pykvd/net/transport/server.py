@@ -14,9 +14,11 @@ import stat
 import time
 from typing import TYPE_CHECKING, Any, cast
 
+from pykvd.common.beat import on_beat
 from pykvd.net.listening import if_available, other_wildcard
 from pykvd.net.transport.budget import MemoryBudget
 from pykvd.net.transport.connection import ServerConnection
+from pykvd.net.transport.cutoffs import Limit
 from pykvd.net.transport.deadlines import DeadlineWheel
 from pykvd.net.transport.dispatch import Dispatcher, is_grpc
 from pykvd.net.transport.driver import Http2Protocol
@@ -34,8 +36,6 @@ if TYPE_CHECKING:
 
 BACKLOG = 1024
 """Connections that the kernel queues while the loop is busy."""
-REFUSALS_TOLD_S = 10.0
-"""Least seconds between two log lines about refused connections."""
 FAREWELL_S = 0.3
 """Seconds for clients without calls to disconnect when the server stops."""
 DRAIN_LOOK_S = 0.05
@@ -72,6 +72,7 @@ class Server:
         self.limits = limits or Limits()
         self.logger = logger or logging.getLogger("pykvd.transport")
         self.counters = Counters()
+        self.counters.cutoffs = self.budget.cutoffs.counts
         self._dispatcher = Dispatcher(unary, streams, self.counters, timed=timed, overdue=overdue)
         self._deadlines = DeadlineWheel(self._arm_deadlines)
         self._http = http
@@ -89,7 +90,6 @@ class Server:
         self._tick_timer: asyncio.TimerHandle | None = None
         self._empty: asyncio.Event | None = None
         self._draining = False
-        self._refusals_told_at = float("-inf")
 
     # Listening.
 
@@ -178,9 +178,14 @@ class Server:
         from pykvd.net.tls import Acceptor, Handshakes  # noqa: PLC0415 - most servers do without
 
         if self._handshakes is None:
-            self._handshakes = Handshakes(self.limits.max_handshakes, self.limits.handshake_timeout)
+            most = min(self.limits.max_handshakes, self.limits.max_connections)
+            self._handshakes = Handshakes(most, self.limits.handshake_timeout)
+            self._handshakes.exceeded = self._count_handshake
         acceptor = Acceptor(tls, self._make_protocol, self._handshakes)
         return (lambda: Http2Protocol(self, acceptor)) if plain else acceptor.make
+
+    def _count_handshake(self) -> None:
+        self.budget.cutoffs.counts[Limit.HANDSHAKE] += 1  # the acceptor logs it
 
     def _make_protocol(self) -> Http2Protocol:
         return Http2Protocol(self)
@@ -254,6 +259,7 @@ class Server:
             peer=peer,
             now=self.time(),
             clock=self.scheduler.clock,
+            lend=self.budget.lend if self.limits.paced else None,
         )
 
     def _route(self, head: RequestHead) -> None:
@@ -270,24 +276,17 @@ class Server:
         if self._draining or full:
             self.counters.connections_refused += 1
             if full:
-                self._tell_refusals()
+                reason = (
+                    f"refused a connection: {self.limits.max_connections} are open, as many as "
+                    "the limit of file descriptors allows"
+                )
+                self.budget.cutoffs.note(protocol.connection.peer, Limit.CONNECTIONS, reason)
             return False
         self.counters.connections_accepted += 1
         self._protocols[protocol] = None
         assert self._empty is not None
         self._empty.clear()
         return True
-
-    def _tell_refusals(self) -> None:
-        now = self.time()
-        if now - self._refusals_told_at >= REFUSALS_TOLD_S:
-            self._refusals_told_at = now
-            self.logger.warning(
-                "refused a connection: %d are open, as many as the limit of file descriptors "
-                "allows; refused so far: %d",
-                self.limits.max_connections,
-                self.counters.connections_refused,
-            )
 
     def forget(self, protocol: Http2Protocol) -> None:
         """Remove a closed connection."""
@@ -349,7 +348,7 @@ class Server:
     def _tick(self) -> None:
         now = self.time()
         for protocol in list(self._protocols):
-            protocol.connection.tick(now)
+            protocol.tick(now)
         limits = self.limits
         times = (
             limits.preface_timeout,
@@ -358,7 +357,7 @@ class Server:
             limits.drain_ping_timeout,
         )
         delay = min(MAX_TICK_S, *(seconds / 4 for seconds in times if seconds))
-        self._tick_timer = self._loop.call_later(delay, self._tick)
+        self._tick_timer = self._loop.call_later(on_beat(self._loop.time(), delay), self._tick)
 
     def statistics(self) -> Statistics:
         """A snapshot of the counters."""

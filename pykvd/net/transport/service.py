@@ -12,7 +12,7 @@ as a coroutine.
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from typing import TYPE_CHECKING, Protocol
+from typing import TYPE_CHECKING, Any, Protocol
 
 if TYPE_CHECKING:
     import asyncio
@@ -45,7 +45,20 @@ class Caller(Protocol):
         """Subject common name of the client's verified certificate; empty without one."""
 
 
-class Call(Caller, Protocol):
+class AnyCall(Caller, Protocol):
+    """A unary or streaming call, for those who follow it to its end."""
+
+    on_end: EndListener | None
+    """Called once when the call ends in any way."""
+
+    failure: str | None
+    """The service's text if it has failed the call; None if the client or the transport ended it.
+
+    Read it only after an end with a status other than OK.
+    """
+
+
+class Call(AnyCall, Protocol):
     """One unary call in progress."""
 
     on_done: Callable[[], None] | None
@@ -53,9 +66,6 @@ class Call(Caller, Protocol):
 
     That is if it is cancelled, times out, or the connection is lost.
     """
-
-    on_end: EndListener | None
-    """Called once when the call ends in any way."""
 
     @property
     def done(self) -> bool:
@@ -68,7 +78,7 @@ class Call(Caller, Protocol):
         """Answer with a status other than OK. Does nothing when done."""
 
 
-class Stream(Caller, Protocol):
+class Stream(AnyCall, Protocol):
     """One streaming call of any kind. Methods do nothing once it is finished or closed."""
 
     @property
@@ -93,8 +103,8 @@ class Stream(Caller, Protocol):
     def send(self, message: bytes) -> None:
         """Queue one message."""
 
-    def send_shared(self, framed: bytes) -> None:
-        """Queue one message that already has its five-byte gRPC prefix (see `frame_message`).
+    def send_shared(self, framed: bytes, count: int = 1) -> None:
+        """Queue `count` messages that have their five-byte gRPC prefixes (see `frame_message`).
 
         Many streams may share the same object; it is never copied or changed.
         """
@@ -151,8 +161,8 @@ class Http(Protocol):
         """Set `open` and `target` of a request on HTTP/2 that is not a gRPC call."""
 
 
-EndListener = Callable[[Call, int, int], None]
-"""Takes a call that has ended, its status code, and the size of its reply."""
+EndListener = Callable[[Any, int, int], None]
+"""Takes a `Call` or `Stream` that has ended, its status code, and the size of a unary reply."""
 
 UnaryHandler = Callable[[Call, bytes], bytes | None]
 """Returns the reply, or None if it will call `call.reply` or `call.fail` later.

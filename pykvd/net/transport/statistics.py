@@ -47,6 +47,7 @@ class Counters:
         "calls",
         "connections_accepted",
         "connections_refused",
+        "cutoffs",
         "methods",
     )
 
@@ -56,6 +57,8 @@ class Counters:
         self.calls = 0
         self.bytes_received = 0
         self.bytes_sent = 0
+        self.cutoffs: dict[str, int] = {}
+        """Connections of the process that a limit has ended, by limit."""
         self.methods: dict[str, dict[str, MethodCounters]] = {}
         """By path, then by version of the client API."""
 
@@ -66,6 +69,7 @@ class Counters:
         self.calls = other.calls
         self.bytes_received = other.bytes_received
         self.bytes_sent = other.bytes_sent
+        self.cutoffs.update(other.cutoffs)
         self.methods = other.methods
 
     def of_method(self, path: str, version: str = "unknown") -> MethodCounters:

@@ -162,6 +162,21 @@ class Http2Stream:
         """Bytes of this stream that count against the memory budget."""
         return 0 if self.shared else self.queued_bytes
 
+    @property
+    def has_begun(self) -> bool:
+        """Whether a part of its request has come."""
+        return self.held > 0
+
+    @property
+    def missing(self) -> int:
+        """Bytes of the request that have yet to arrive, or a guess."""
+        return self.connection.stream_window
+
+    @property
+    def answered(self) -> bool:
+        """Whether the answer has begun."""
+        return False
+
     def give_up(self, reason: str) -> None:
         """End the stream because it uses too much memory."""
         raise NotImplementedError

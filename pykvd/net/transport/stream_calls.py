@@ -36,6 +36,7 @@ class StreamCall(GrpcStream):
         self._slow = self.shared = False
         super().__init__(connection, stream_id, head, timeout)
         if not self.done:
+            connection.note_begun(self)
             self._guarded(self._start)
 
     def _start(self) -> None:
@@ -45,12 +46,14 @@ class StreamCall(GrpcStream):
     def _fail_from_handler(self, code: int, text: str) -> None:
         """End the stream and notify the receiver, which has to release its resources."""
         if not self.done:
-            self._end_with(code, text)
+            self.fail(code, text)
             self._abandoned()
 
     def server_stops(self) -> bool:
         """As `Http2Stream.server_stops`."""
-        self._fail_from_handler(Code.UNAVAILABLE, STOPPED_TEXT)
+        if not self.done:
+            self._end_with(Code.UNAVAILABLE, STOPPED_TEXT)
+            self._abandoned()
         return False
 
     @property
@@ -100,13 +103,13 @@ class StreamCall(GrpcStream):
             self.send_data(b"\x00" + _pack_uint32(length), message)
             self._note_queue()
 
-    def send_shared(self, framed: bytes) -> None:
+    def send_shared(self, framed: bytes, count: int = 1) -> None:
         """As `Stream.send_shared`."""
         if self.done:
             return
         if not self._headers_sent:
             self.send_headers()
-        self.head.counts.sent += 1
+        self.head.counts.sent += count
         if not self.shared:
             self.connection.queued_bytes -= self.queued_bytes
             self.shared = True
@@ -129,8 +132,7 @@ class StreamCall(GrpcStream):
 
     def finish(self, code: int = 0, message: str = "") -> None:
         """As `Stream.finish`."""
-        if not self.done:
-            self._end_with(code, message)
+        self.fail(code, message)
 
     def output_drained(self) -> None:
         """Notify a receiver that waits until it can send again."""

@@ -73,8 +73,9 @@ def test_a_wrong_password(server: Server) -> None:
 
 def test_streams_are_checked_too(server: Server) -> None:
     refused = auth(server, "maintenance/snapshot", {}, login(server, "u1", "p1"))
-    assert refused.status in {400, 401, 403}
-    assert refused.json["error"]["grpc_code"] == refused.json["error"]["code"]
+    error = refused.json["error"]
+    assert (refused.status, error["code"], error["grpc_code"]) == (403, 7, 7)
+    assert error["message"] == "etcdserver: permission denied"
     assert auth(server, "maintenance/snapshot", {}, login(server, "root", "pw")).status == 200
 
 

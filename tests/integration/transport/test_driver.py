@@ -8,9 +8,9 @@ from typing import cast
 
 import pytest
 
+from pykvd.common.steps import REQUESTS_SLICE_S
 from pykvd.net.transport import Call, Limits, Server, frame_message, frames
 from pykvd.net.transport.request import RequestHead
-from pykvd.net.transport.scheduler import SLICE_S
 from tests.integration.transport.raw import Raw
 from tests.integration.transport.service import (
     ECHO,
@@ -128,7 +128,7 @@ async def test_connection_limit(clients: list[Raw], caplog: pytest.LogCaptureFix
         assert await refused.ended()
         assert server.statistics().connections_refused == 1
         (line,) = [each.getMessage() for each in caplog.records if "refused" in each.getMessage()]
-        assert line.startswith("refused a connection: 2 are open, as many as the limit")
+        assert "limit=connections reason=refused a connection: 2 are open, as many as" in line
         clients[0].abort()
         await eventually(lambda: server.statistics().connections == 1)
         another = await Raw.connect(target)
@@ -202,7 +202,7 @@ async def test_a_flood_takes_turns_with_others(clients: list[Raw]) -> None:
         answers = [(await raw.frame_of(frames.DATA))[1] for _ in messages]
         assert answers == [frame_message(message[:3]) for message in messages]
         await counting
-        assert max(seen.count(turn) for turn in seen) <= 2 * (SLICE_S / 0.001 + 1)
+        assert max(seen.count(turn) for turn in seen) <= 2 * (REQUESTS_SLICE_S / 0.001 + 1)
 
 
 async def test_large_reply_as_the_client_opens_its_window(clients: list[Raw]) -> None:
@@ -299,19 +299,3 @@ async def test_a_client_that_connects_while_the_server_closes_is_disconnected(tu
             async with asyncio.timeout(10):
                 with suppress(ConnectionResetError):
                     assert await asyncio.get_running_loop().sock_recv(client, 1) == b""
-
-
-async def test_a_held_connection_is_not_read_until_it_is_released(clients: list[Raw]) -> None:
-    async with running() as (server, _, target):
-        held, other = await Raw.connect(target), await Raw.connect(target)
-        clients += [held, other]
-        peer = "{}:{}".format(*held.writer.get_extra_info("sockname"))
-        server.scheduler.hold(peer, True)
-        held.writer.write(b"".join(held.request(ECHO, bytes(10_000)) for _ in range(400)))
-        await eventually(lambda: any(each._backed_up for each in server._protocols))
-        other.writer.write(other.request(ECHO, b"x"))
-        await other.frame_of(frames.DATA)
-        assert server.statistics().calls == 1
-        assert server.statistics().bytes_received < 1_000_000
-        server.scheduler.hold(peer, False)
-        await eventually(lambda: server.statistics().calls == 401)

@@ -53,6 +53,44 @@ def test_resets_in_moderation_are_allowed() -> None:
     assert peer.goaway() is None
 
 
+@pytest.mark.parametrize("kind", ["answered", "old", "ended"])
+def test_any_number_of_streams_may_be_cancelled(kind: str) -> None:
+    peer = Peer(Limits(reset_burst=10, resets_per_second=0, max_idle_frames=10))
+    opened = [peer.start_call(CHAT) for _ in range(200)]
+    peer.send(*(head for _, head in opened))
+    if kind == "old":
+        for _ in range(2):
+            peer.connection.tick(peer.now)
+    for recorder in peer.recorders:
+        if kind == "answered":
+            recorder.stream.send(b"created")
+        elif kind == "ended":
+            recorder.stream.finish()
+    peer.send(*(frames.window_update_frame(number, 7) for number, _ in opened))
+    peer.send(*(frames.rst_stream_frame(number, ErrorCode.CANCEL) for number, _ in opened))
+    assert peer.goaway() is None
+    assert not peer.connection.streams
+
+
+@pytest.mark.parametrize("limit", ["max_queued_reply_bytes", "max_streams_hard"])
+def test_calls_beyond_a_limit_that_is_not_advertised_do_not_end_the_connection(limit: str) -> None:
+    peer = Peer(Limits(reset_burst=10, resets_per_second=0)._replace(**{limit: 1}))
+    peer.call(LATER)
+    peer.calls[0].reply(bytes(200_000))
+    for _ in range(50):
+        peer.call(LATER)
+    assert len(peer.resets()) == 50
+    assert peer.goaway() is None
+
+
+def test_the_pings_of_days_do_not_add_up() -> None:
+    peer = Peer(Limits(max_idle_frames=10))
+    for _ in range(100):
+        peer.send(frames.ping_frame(bytes(8), ack=True))
+        peer.connection.tick(peer.now)
+    assert peer.goaway() is None
+
+
 def test_made_you_reset() -> None:
     """CVE-2025-8671: the client breaks a rule of each stream so that we reset it."""
     peer = Peer(Limits(reset_burst=100, resets_per_second=1))

@@ -4,7 +4,8 @@ import asyncio
 from collections import Counter
 from types import SimpleNamespace
 
-from pykvd.net.transport.scheduler import SLICE_S, Scheduler
+from pykvd.common.steps import REQUESTS_SLICE_S
+from pykvd.net.transport.scheduler import DEBT_S, Scheduler
 
 
 class Rig:
@@ -40,7 +41,7 @@ async def test_many_connections_get_one_slice_together_and_a_newcomer_is_next():
     await asyncio.sleep(0)
     before = len(rig.served)
     rig.submit("b:1", 0.002)
-    assert await rig.finish() <= SLICE_S + 0.002
+    assert await rig.finish() <= REQUESTS_SLICE_S + 0.002
     assert rig.served.index("b:1") <= before + 1
     assert len(rig.served) == 201
 
@@ -53,16 +54,15 @@ async def test_turns_are_by_time():
     assert 9 <= Counter(rig.served[:110])["a:1"] <= 11
 
 
-async def test_a_held_connection_waits_for_its_release():
+async def test_one_long_step_is_soon_forgiven():
     rig = Rig()
-    rig.scheduler.hold("a:1", True)
-    rig.submit("a:1", 0.001)
-    rig.submit("a:2", 0.001)
+    for port in range(50):
+        rig.submit(f"a:{port}", 0.001, times=40)
+    rig.submit("a:quiet", 1.0)
+    rig.submit("a:quiet", 0.001)
     await rig.finish()
-    assert rig.served == ["a:2"]
-    rig.scheduler.hold("a:1", False)
-    await rig.finish()
-    assert rig.served == ["a:2", "a:1"]
+    first, second = (at for at, peer in enumerate(rig.served) if peer == "a:quiet")
+    assert second - first <= (DEBT_S + 50 * REQUESTS_SLICE_S) / 0.001
 
 
 async def test_nothing_runs_during_a_pause():
@@ -81,9 +81,9 @@ async def test_nothing_runs_during_a_pause():
 async def test_input_of_earlier_iterations_does_not_count_against_the_slice():
     scheduler = Rig().scheduler
     for _ in range(10):
-        scheduler.spend(SLICE_S / 2)
+        scheduler.spend(REQUESTS_SLICE_S / 2)
         assert not scheduler.busy
         await asyncio.sleep(0)
-    scheduler.spend(SLICE_S / 2)
-    scheduler.spend(SLICE_S)
+    scheduler.spend(REQUESTS_SLICE_S / 2)
+    scheduler.spend(REQUESTS_SLICE_S)
     assert scheduler.busy
