@@ -1,5 +1,5 @@
 # Alert rules for pykvd. The rules that are published for etcd work too; these add what only exists
-# here, and say what to do.
+# here, and say what to do. `check` names the check of `pykvctl doctor` that finds the same trouble.
 groups:
   - name: pykvd
     rules:
@@ -8,6 +8,7 @@ groups:
         for: 3m
         labels: { severity: warning }
         annotations:
+          check: members
           summary: "{{ $labels.instance }} cannot be scraped."
           description: A cluster serves as long as a majority of its members does. Look at the member's log.
 
@@ -16,6 +17,7 @@ groups:
         for: 1m
         labels: { severity: critical }
         annotations:
+          check: leader
           summary: "{{ $labels.instance }} knows no leader."
           description: Writes and linearizable reads fail there. Check that a majority runs and that members reach each other's peer URLs.
 
@@ -24,13 +26,77 @@ groups:
         for: 5m
         labels: { severity: warning }
         annotations:
+          check: elections
           summary: "{{ $labels.instance }} saw {{ $value }} leaders come in 15 minutes."
           description: Often a slow disk, an overloaded machine or a lossy network; compare the disk and loop panels.
+
+      - alert: PykvdSeveralClusters
+        expr: count by (job) (count by (job, cluster_id, identity) (pykvd_cluster_info{identity!=""})) > 1
+        for: 5m
+        labels: { severity: critical }
+        annotations:
+          check: clusters
+          summary: "The members of {{ $labels.job }} are {{ $value }} different clusters."
+          description: Each has its own keys, and they are never merged. Choose one, stop the members of the others, move their data directories away and let them join it. Clusters that are meant to differ need a job each.
+
+      - alert: PykvdJoinsOtherCluster
+        expr: pykvd_join_other_cluster > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          check: clusters
+          summary: "The --join of {{ $labels.instance }} reaches another cluster at {{ $labels.address }}."
+          description: Correct --join, or choose one cluster, stop the members of the other, move their data directories away and start them again.
+
+      - alert: PykvdEvenVoters
+        expr: max by (job) (pykvd_cluster_voters) % 2 == 0
+        for: 1h
+        labels: { severity: warning }
+        annotations:
+          check: voters
+          summary: "{{ $labels.job }} has an even number of voters."
+          description: It survives no more failures than with one voter less. Add a member, promote a learner, or remove a member.
+
+      - alert: PykvdMemberLags
+        expr: max by (job) (etcd_server_proposals_committed_total offset 1m) - on (job) group_right etcd_server_proposals_applied_total >= 1000
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          check: lag
+          summary: "{{ $labels.instance }} has not applied {{ $value }} entries that were committed a minute ago."
+          description: Its disk, its CPU or its link is too slow for the load.
+
+      - alert: PykvdMixedReleases
+        expr: count by (job) (count by (job, version) (pykvd_version)) > 1
+        for: 1h
+        labels: { severity: warning }
+        annotations:
+          check: releases
+          summary: "The members of {{ $labels.job }} run different releases."
+          description: Finish the upgrade, one member at a time.
+
+      - alert: PykvdNoSyncs
+        expr: pykvd_unsafe_no_fsync > 0
+        labels: { severity: warning }
+        annotations:
+          check: durability
+          summary: "{{ $labels.instance }} runs with --unsafe-no-fsync."
+          description: A power failure loses acknowledged writes. Restart it without that flag.
+
+      - alert: PykvdClockWrong
+        expr: abs(pykvd_clock_seconds - timestamp(pykvd_clock_seconds)) > 10
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          check: clocks
+          summary: "The clock of {{ $labels.instance }} differs from that of Prometheus by {{ $value | humanizeDuration }}."
+          description: Certificates, tokens and the times of revisions and backups depend on it. Set the wrong clock, and keep it right with NTP.
 
       - alert: PykvdCorrupt
         expr: max by (job, server_id) (etcd_debugging_server_alarms{alarm_type="CORRUPT"}) > 0
         labels: { severity: critical }
         annotations:
+          check: alarms
           summary: "Member {{ $labels.server_id }} has other data than the majority."
           description: Writes are refused. Remove that member, delete its directory, add it again, then disarm the alarm. Member 0 means that no majority agrees - restore a backup.
 
@@ -38,31 +104,90 @@ groups:
         expr: increase(pykvd_consistency_checks_total{outcome="different"}[5m]) > 0
         labels: { severity: critical }
         annotations:
+          check: alarms
           summary: "A comparison ({{ $labels.check }}) found members with different data."
           description: The leader's log names the member and what was compared.
 
+      - alert: PykvdStoreCorrupt
+        expr: pykvd_store_corrupt > 0
+        labels: { severity: critical }
+        annotations:
+          check: integrity
+          summary: "{{ $labels.instance }} has corrupt data, and serves no keys."
+          description: Its log has the commands that replace or restore it. Check its disk.
+
+      # A pass reads 1000 records or 256 KiB a second, which is more than 25 kB of the file.
       - alert: PykvdNotCompared
-        expr: sum by (job) (increase(pykvd_consistency_checks_total{check="slice", outcome="equal"}[30m])) == 0 and count by (job) (etcd_server_id) > 1
-        for: 30m
+        expr: time() - max by (job) (pykvd_consistency_last_pass_timestamp_seconds) > 3600 + max by (job) (etcd_mvcc_db_total_size_in_use_in_bytes) / 25000 and count by (job) (etcd_server_id) > 1
         labels: { severity: warning }
         annotations:
-          summary: "The members of {{ $labels.job }} were not compared for an hour."
-          description: A member is down or lags, or compactions never come to an end.
+          check: integrity
+          summary: "The members of {{ $labels.job }} were not compared in full for {{ $value | humanizeDuration }}."
+          description: The other members are down or lag, the leader keeps changing, or compactions never come to an end.
+
+      - alert: PykvdNotScrubbed
+        expr: time() - pykvd_scrub_last_pass_timestamp_seconds > 3600 + etcd_mvcc_db_total_size_in_use_in_bytes / 25000
+        labels: { severity: warning }
+        annotations:
+          check: integrity
+          summary: "{{ $labels.instance }} has not checked its whole store for {{ $value | humanizeDuration }}."
+          description: Its disk is too slow or hangs, or its store is corrupt; see its log.
 
       - alert: PykvdNoSpace
         expr: max by (job, server_id) (etcd_debugging_server_alarms{alarm_type="NOSPACE"}) > 0
         labels: { severity: critical }
         annotations:
+          check: alarms
           summary: "Member {{ $labels.server_id }} has reached its quota."
-          description: Puts are refused everywhere. Compact and defragment every member, or raise --quota-backend-bytes; the alarm then ends by itself.
+          description: Puts are refused everywhere. Compact and defragment every member, after deleting keys if live ones fill the store, or raise --quota-backend-bytes. The alarm then ends by itself, or, with --auto-disarm=false, by pykvctl alarm disarm.
 
       - alert: PykvdQuotaLow
         expr: etcd_mvcc_db_total_size_in_bytes / (etcd_server_quota_backend_bytes > 0) > 0.8
         for: 10m
         labels: { severity: warning }
         annotations:
+          check: quota
           summary: "The store of {{ $labels.instance }} uses {{ $value | humanizePercentage }} of its quota."
           description: Compact more often (--auto-compaction-retention), defragment, or raise the quota.
+
+      - alert: PykvdQuotaFull
+        expr: etcd_mvcc_db_total_size_in_bytes / (etcd_server_quota_backend_bytes > 0) > 0.95
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          check: quota
+          summary: "The store of {{ $labels.instance }} uses {{ $value | humanizePercentage }} of its quota."
+          description: Writes are about to be refused. pykvctl doctor says whether to defragment, to compact or to delete keys.
+
+      - alert: PykvdPrefixQuotaLow
+        expr: >-
+          max by (job, prefix) ((pykvd_prefix_quota_used_bytes / pykvd_prefix_quota_max_bytes >= 0.8
+          or pykvd_prefix_quota_used_keys / pykvd_prefix_quota_max_keys >= 0.8) and pykvd_prefix_quota_enforced == 1)
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          check: prefixes
+          summary: "{{ $labels.prefix }} uses {{ $value | humanizePercentage }} of its quota."
+          description: Delete keys there, or raise the limit with pykvctl quota set.
+
+      - alert: PykvdPrefixQuotaRefuses
+        expr: max by (job, prefix) (increase(pykvd_prefix_quota_exceeded_total[5m]) > 0 and pykvd_prefix_quota_enforced == 1)
+        labels: { severity: warning }
+        annotations:
+          check: prefixes
+          summary: "The quota of {{ $labels.prefix }} refuses writes."
+          description: Delete keys there, or raise the limit with pykvctl quota set.
+
+      - alert: PykvdNotCompacted
+        expr: >-
+          etcd_debugging_mvcc_current_revision - etcd_debugging_mvcc_compact_revision >= clamp_min(2 * etcd_debugging_mvcc_keys_total, 100000)
+          and (etcd_debugging_mvcc_compact_revision == 0 or time() - (etcd_debugging_mvcc_db_compaction_last > 0 or process_start_time_seconds) > 604800)
+        for: 1h
+        labels: { severity: warning }
+        annotations:
+          check: compaction
+          summary: "{{ $labels.instance }} keeps {{ $value }} revisions, and has not compacted for a week, or ever."
+          description: Run pykvctl compaction, and start the members with --auto-compaction-retention.
 
       - alert: PykvdManyFailedCalls
         expr: >-
@@ -71,14 +196,16 @@ groups:
         for: 5m
         labels: { severity: critical }
         annotations:
+          check: requests
           summary: "{{ $value | humanizePercentage }} of {{ $labels.grpc_method }} calls fail on {{ $labels.instance }}."
           description: The panel of failed calls shows the codes.
 
       - alert: PykvdManyFailedProposals
-        expr: rate(etcd_server_proposals_failed_total[15m]) > 5
+        expr: rate(etcd_server_proposals_failed_total[5m]) > 5
         for: 15m
         labels: { severity: warning }
         annotations:
+          check: requests
           summary: "{{ $labels.instance }} fails {{ $value }} proposals a second."
           description: There is no leader, or it cannot reach a majority in time.
 
@@ -86,14 +213,25 @@ groups:
         expr: pykvd_disk_outstanding_write_seconds > 5
         labels: { severity: critical }
         annotations:
+          check: disks
           summary: "A write to the {{ $labels.file }} of {{ $labels.instance }} has waited {{ $value }} s."
           description: The disk does not answer. The member hands leadership over, and fails /livez after 20 s. Its log has the path.
+
+      - alert: PykvdSlowDisk
+        expr: histogram_quantile(0.5, rate(etcd_disk_wal_fsync_duration_seconds_bucket[5m])) > 0.032
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          check: disks
+          summary: "Half of the syncs of the log take {{ $value }} s or more on {{ $labels.instance }}."
+          description: Every write waits for one. Give the member a faster disk, or one of its own.
 
       - alert: PykvdSlowSync
         expr: histogram_quantile(0.99, rate(etcd_disk_wal_fsync_duration_seconds_bucket[5m])) > 0.5
         for: 10m
         labels: { severity: warning }
         annotations:
+          check: disks
           summary: "Syncing the log takes {{ $value }} s on {{ $labels.instance }}."
           description: The disk is too slow or shared with others. Every write waits for it.
 
@@ -102,6 +240,7 @@ groups:
         for: 10m
         labels: { severity: warning }
         annotations:
+          check: disks
           summary: "Commits to the store take {{ $value }} s on {{ $labels.instance }}."
           description: Requests do not wait for them, but memory grows meanwhile (pykvd_backend_uncommitted_bytes).
 
@@ -110,6 +249,7 @@ groups:
         for: 1m
         labels: { severity: warning }
         annotations:
+          check: disks
           summary: "{{ $labels.instance }} holds {{ $value | humanize1024 }}B in memory that its store has not taken yet."
           description: At 256 MiB clients are refused. The disk does not keep up, or a defragmentation of a large store is under way.
 
@@ -118,6 +258,7 @@ groups:
         for: 10m
         labels: { severity: warning }
         annotations:
+          check: requests
           summary: "{{ $labels.instance }} logs slow applies or reads."
           description: The log names the requests; large ranges and transactions are the usual ones.
 
@@ -126,46 +267,82 @@ groups:
         for: 10m
         labels: { severity: warning }
         annotations:
+          check: cpu
           summary: "The event loop of {{ $labels.instance }} is late by {{ $value }} s."
           description: Everything waits for it. The machine is overloaded, or single requests are very large.
+
+      - alert: PykvdLacksCpu
+        expr: rate(pykvd_loop_cpu_wait_seconds_total[5m]) > 0.25
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          check: cpu
+          summary: "{{ $labels.instance }} waits for a CPU {{ $value | humanizePercentage }} of the time."
+          description: Raise its CPU limit or priority, or move other work off its machine.
+
+      - alert: PykvdOverloaded
+        expr: >-
+          (rate(pykvd_loop_cpu_seconds_total[5m]) + rate(pykvd_loop_cpu_wait_seconds_total[5m]) > 0.7 and rate(pykvd_loop_cpu_seconds_total[5m]) > 0.07)
+          or pykvd_proposals_waiting_bytes > 1048576
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          check: load
+          summary: "{{ $labels.instance }} has more work than it can do."
+          description: pykvctl doctor and pykvctl top --by client name the client that causes it.
 
       - alert: PykvdPeerUnreachable
         expr: etcd_network_active_peers == 0
         for: 5m
         labels: { severity: warning }
         annotations:
+          check: links
           summary: "{{ $labels.instance }} cannot reach member {{ $labels.Remote }}."
           description: The member is down, or its peer URL cannot be reached from there.
 
       - alert: PykvdPeerSlow
-        expr: histogram_quantile(0.99, rate(etcd_network_peer_round_trip_time_seconds_bucket[5m])) > 0.15
+        expr: histogram_quantile(0.5, rate(etcd_network_peer_round_trip_time_seconds_bucket[5m])) > 0.1
         for: 10m
         labels: { severity: warning }
         annotations:
+          check: links
           summary: "{{ $labels.instance }} waits {{ $value }} s for member {{ $labels.To }}."
-          description: Compare with --heartbeat-interval; elections begin when answers come too late.
+          description: The network is slow, unless one of the two lacks CPU (PykvdLacksCpu, PykvdLoopLate). Elections begin when answers come too late.
 
       - alert: PykvdFewDescriptors
         expr: process_open_fds / process_max_fds > 0.8
         for: 10m
         labels: { severity: warning }
         annotations:
+          check: descriptors
           summary: "{{ $labels.instance }} has used {{ $value | humanizePercentage }} of its descriptors."
           description: Clients that open connections without closing them, or a low limit (LimitNOFILE).
 
       - alert: PykvdCertificateExpires
-        expr: pykvd_certificate_expiry_timestamp_seconds - time() < 14 * 24 * 3600
+        expr: pykvd_certificate_expiry_timestamp_seconds - time() < 1209600 # 14 days
         for: 1h
         labels: { severity: warning }
         annotations:
+          check: certificates
           summary: "The certificate {{ $labels.subject }} of --{{ $labels.flag }} on {{ $labels.instance }} expires in {{ $value | humanizeDuration }}."
           description: Replace the file; it is read again without a restart. For one of --auto-tls, delete it and restart.
+
+      - alert: PykvdCertificateExpired
+        expr: >-
+          min by (job, instance, flag) (pykvd_certificate_expiry_timestamp_seconds{flag!~".*trusted-ca.*"}) < time()
+          or max by (job, instance, flag) (pykvd_certificate_expiry_timestamp_seconds) < time()
+        labels: { severity: critical }
+        annotations:
+          check: certificates
+          summary: "The certificate of --{{ $labels.flag }} on {{ $labels.instance }} has expired."
+          description: New connections fail. Replace the file; it is read again without a restart.
 
       - alert: PykvdBackupOld
         expr: pykvd_backup_snapshot_age_seconds > 2 * pykvd_backup_interval_seconds + 600
         for: 5m
         labels: { severity: critical }
         annotations:
+          check: backups
           summary: "The last snapshot in the archive of {{ $labels.instance }} is {{ $value | humanizeDuration }} old."
           description: The member's log says why; /health?verbose has the last error.
 
@@ -174,5 +351,24 @@ groups:
         for: 5m
         labels: { severity: warning }
         annotations:
+          check: backups
           summary: "The newest moment that the archive of {{ $labels.instance }} can restore is {{ $value | humanizeDuration }} old."
           description: What is written meanwhile is lost if all members are. The store is unreachable, full or too slow, or has lost objects; /health?verbose says which.
+
+      - alert: PykvdBackupFails
+        expr: pykvd_backup_failing > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          check: backups
+          summary: "{{ $labels.instance }} cannot write the archive, or does not find the leader's backups in it."
+          description: /health?verbose has the error. All members need the same --backup-to, a bucket or a directory that all mount.
+
+      - alert: PykvdBackupNotOnAll
+        expr: count by (job) (pykvd_backup_failures_total) < count by (job) (etcd_server_id)
+        for: 1h
+        labels: { severity: warning }
+        annotations:
+          check: backups
+          summary: "Only {{ $value }} members of {{ $labels.job }} run with --backup-to."
+          description: There are no backups while another one leads. Give all members the same --backup-to.

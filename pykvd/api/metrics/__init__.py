@@ -5,7 +5,7 @@ Every module counts in its own plain attributes, and requests do not run any cod
 each server in a process has its own metrics.
 
 Names, labels and buckets are etcd's if etcd has the metric, so that its dashboard and alert rules
-work; the others are called `pykvd_...`. docs/monitoring.md lists them.
+work; the others are called `pykvd_...`. docs/reference/metrics.md lists them.
 """
 
 from pykvd.api.metrics.exposition import CONTENT_TYPE

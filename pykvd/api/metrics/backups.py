@@ -3,7 +3,7 @@
 from collections.abc import Iterator
 
 from pykvd.api.metrics.exposition import Family, counter, gauge
-from pykvd.cluster.maintenance.archive_state import ArchiveState
+from pykvd.cluster.archiver.archive_state import ArchiveState
 
 
 def families(state: ArchiveState, interval: float) -> Iterator[Family]:
@@ -29,3 +29,8 @@ def families(state: ArchiveState, interval: float) -> Iterator[Family]:
     yield counter("pykvd_backup_bytes_total", "Bytes that were archived.", state.bytes)
     yield counter("pykvd_backup_objects_total", "Objects that were archived.", state.objects)
     yield counter("pykvd_backup_failures_total", "Attempts that failed.", state.failures)
+    yield gauge(
+        "pykvd_backup_failing",
+        "Whether it fails to write the archive, or as a follower does not find the leader's.",
+        int(bool(state.error)),
+    )

@@ -8,6 +8,7 @@ from pykvd.api.metrics.exposition import Family, Labels, counter, counters, hist
 from pykvd.common import methods
 from pykvd.common.histogram import Histogram
 from pykvd.common.status import Code
+from pykvd.net.transport.cutoffs import Limit
 from pykvd.net.transport.statistics import CALL_BOUNDS, Counters, MethodCounters
 
 #: Streaming methods with their type; all others are unary.
@@ -58,6 +59,14 @@ def families(sources: Sequence[Counters], *, timed: bool) -> Iterator[Family]:
         "etcd_network_client_grpc_sent_bytes_total",
         "Bytes sent to clients.",
         sum(source.bytes_sent for source in sources),
+    )
+    yield counters(
+        "pykvd_connections_ended_total",
+        "Connections that a limit has ended.",
+        (
+            (labels(limit=limit.value), sum(source.cutoffs.get(limit, 0) for source in sources))
+            for limit in Limit
+        ),
     )
 
 

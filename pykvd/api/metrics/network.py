@@ -11,13 +11,16 @@ if TYPE_CHECKING:
     from collections.abc import Iterator
 
     from pykvd.cluster.maintenance.prober import Prober
-    from pykvd.cluster.node.node import Node
+    from pykvd.cluster.node.event_log import EventLog
+    from pykvd.cluster.node.network import Network
     from pykvd.cluster.peer import PeerNetwork
 
 
-def families(node: Node, prober: Prober) -> Iterator[Family]:
+def families(
+    member_id: int, links: Network | None, event_log: EventLog, prober: Prober
+) -> Iterator[Family]:
     """Yield the peer metrics; `To` and `From` are member ids in hexadecimal."""
-    network = cast("PeerNetwork | None", node.network)
+    network = cast("PeerNetwork | None", links)
     yield histogram(
         "etcd_snap_db_fsync_duration_seconds",
         "Syncing the file of a received snapshot.",
@@ -27,6 +30,11 @@ def families(node: Node, prober: Prober) -> Iterator[Family]:
         "etcd_snap_db_save_total_duration_seconds",
         "Receiving a snapshot until its file is synced.",
         network.snapshot_save_seconds if network else Histogram(exponential(0.1, 2, 10)),
+    )
+    yield gauges(
+        "pykvd_join_other_cluster",
+        "Addresses of --join at which a member of another cluster answers.",
+        ((labels(address=url), 1) for url in event_log.other_clusters),
     )
     if network is None:
         return
@@ -63,7 +71,7 @@ def families(node: Node, prober: Prober) -> Iterator[Family]:
         "Sending a snapshot until it is installed.",
         network.snapshot_seconds,
     )
-    yield from _connections(node, network)
+    yield from _connections(member_id, event_log, network)
     yield histograms(
         "etcd_network_peer_round_trip_time_seconds",
         "Round trip to a member.",
@@ -87,9 +95,9 @@ _SENDING = (
 )
 
 
-def _connections(node: Node, network: PeerNetwork) -> Iterator[Family]:
+def _connections(member_id: int, event_log: EventLog, network: PeerNetwork) -> Iterator[Family]:
     peers = network.statistics().peers
-    pairs = {peer: labels(Local=f"{node.member_id:x}", Remote=f"{peer:x}") for peer in peers}
+    pairs = {peer: labels(Local=f"{member_id:x}", Remote=f"{peer:x}") for peer in peers}
     yield gauges("etcd_network_known_peers", "Members known.", ((pairs[peer], 1) for peer in peers))
     up = {peer: totals.connected_since is not None for peer, totals in peers.items()}
     yield gauges(
@@ -97,7 +105,7 @@ def _connections(node: Node, network: PeerNetwork) -> Iterator[Family]:
         "Whether a member accepts our messages.",
         ((pairs[peer], int(up[peer])) for peer in peers),
     )
-    away = node.event_log.unreachable_seconds()
+    away = event_log.unreachable_seconds()
     yield gauges(
         "pykvd_peer_unreachable_seconds",
         "For how long a member has been unreachable.",

@@ -3,11 +3,13 @@
 import asyncio
 import os
 import resource
+import time
 from collections.abc import Iterator
 from functools import cache
 from pathlib import Path
 
 from pykvd.api.metrics.exposition import Family, counter, gauge, histogram
+from pykvd.common.beat import on_beat
 from pykvd.common.histogram import REQUEST_BOUNDS, Histogram
 
 #: Seconds between two measurements of the loop.
@@ -24,15 +26,21 @@ class LoopLag:
         self.seconds = Histogram(REQUEST_BOUNDS)
         self._loop = asyncio.get_running_loop()
         self._timer: asyncio.TimerHandle | None = None
+        self._cpu_at_start: tuple[float, float] | None = None
 
     def start(self) -> None:
-        """Start the timer that measures the lag."""
-        due = self._loop.time() + LOOK_INTERVAL
+        """Start measuring; the work of the member's start does not count."""
+        self._cpu_at_start = _thread_cpu()
+        self._arm()
+
+    def _arm(self) -> None:
+        now = self._loop.time()
+        due = now + on_beat(now, LOOK_INTERVAL)
         self._timer = self._loop.call_at(due, self._look, due)
 
     def _look(self, due: float) -> None:
         self.seconds.observe(max(0.0, self._loop.time() - due))
-        self.start()
+        self._arm()
 
     def stop(self) -> None:
         """Stop measuring."""
@@ -40,10 +48,30 @@ class LoopLag:
             self._timer.cancel()
 
     def families(self) -> Iterator[Family]:
-        """Yield the metrics of the loop's lag."""
+        """Yield the metrics of the loop; call it on the loop's thread."""
         yield histogram(
             "pykvd_loop_lag_seconds", "How late a timer of the event loop fired.", self.seconds
         )
+        now = _thread_cpu()
+        start = self._cpu_at_start or now
+        yield counter(
+            "pykvd_loop_cpu_seconds_total", "CPU time of the event loop.", now[0] - start[0]
+        )
+        yield counter(
+            "pykvd_loop_cpu_wait_seconds_total",
+            "Time for which the event loop had work but no CPU.",
+            now[1] - start[1],
+        )
+
+
+def _thread_cpu() -> tuple[float, float]:
+    """Seconds that this thread has run, and has waited on a run queue (0 without /proc)."""
+    try:
+        # Linux, Documentation/scheduler/sched-stats.rst
+        waited_ns = int(Path("/proc/thread-self/schedstat").read_text().split()[1])
+    except OSError:
+        waited_ns = 0
+    return time.thread_time(), waited_ns / 1e9
 
 
 def families() -> Iterator[Family]:

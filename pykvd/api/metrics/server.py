@@ -22,38 +22,53 @@ from pykvd.pb import rpc_pb2 as rpc
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-    from pykvd.cluster.node.node import Node
+    from pykvd.cluster.node.clock import ClusterClock
+    from pykvd.cluster.node.driver import RaftDriver
+    from pykvd.cluster.node.local_member import LocalMember
+    from pykvd.cluster.node.observation.request_timings import RequestTimings
+    from pykvd.cluster.node.proposals import Proposals
+    from pykvd.cluster.node.reads import ReadQueue
+    from pykvd.cluster.node.reconfigurer import MembershipFollower
+    from pykvd.cluster.node.ticker import Ticker
     from pykvd.config import Config
+    from pykvd.net.transport.scheduler import Scheduler
+    from pykvd.store.apply.applier import Applier
+    from pykvd.store.datadir.committer import Committer
 
 _ALARM_NAMES = {number: name for name, number in rpc.AlarmType.items()}
 
 
-def families(node: Node, config: Config) -> Iterator[Family]:
-    """The samples of one member."""
-    yield from _identity(node, config)
-    yield from _release(node)
-    yield from _raft(node)
-    yield from _proposals(node)
-    yield from _applies(node)
-    yield from _loop(node)
+def families(
+    local: LocalMember, applier: Applier, clock: ClusterClock, config: Config
+) -> Iterator[Family]:
+    """The member's identity, release, settings and alarms."""
+    yield from _identity(local, config)
+    yield from _cluster(local)
+    yield from _release(local)
+    yield gauge(
+        "etcd_debugging_auth_revision", "Revision of the auth store.", applier.auth.revision
+    )
     yield gauge(
         "etcd_server_quota_backend_bytes",
         "Largest size of the store's file, in bytes.",
         max(0, config.quota_backend_bytes),
     )
+    unsafe = int(config.unsafe_no_fsync)
+    yield gauge("pykvd_unsafe_no_fsync", "Whether it runs with --unsafe-no-fsync.", unsafe)
+    yield gauge("pykvd_clock_seconds", "The time on its machine.", clock.own_ns() / 1e9)
     yield gauges(
         "etcd_debugging_server_alarms",
         "Active alarms.",
         (
             (labels(server_id=f"{member:x}", alarm_type=_ALARM_NAMES.get(kind, str(kind))), 1)
-            for member, kind in sorted(node.applier.alarms)
+            for member, kind in sorted(applier.alarms)
         ),
     )
 
 
-def _identity(node: Node, config: Config) -> Iterator[Family]:
+def _identity(local: LocalMember, config: Config) -> Iterator[Family]:
     for name, text, label, value in (
-        ("etcd_server_id", "Id of the member.", "server_id", f"{node.member_id:x}"),
+        ("etcd_server_id", "Id of the member.", "server_id", f"{local.member_id:x}"),
         ("etcd_server_version", "Version of the API.", "server_version", API_VERSION),
         ("etcd_cluster_version", "Version of the cluster.", "cluster_version", API_VERSION[:3]),
         ("pykvd_version", "Version of pykvd.", "version", VERSION),
@@ -69,94 +84,107 @@ def _identity(node: Node, config: Config) -> Iterator[Family]:
     )
 
 
-def _release(node: Node) -> Iterator[Family]:
+def _cluster(local: LocalMember) -> Iterator[Family]:
+    cluster = labels(cluster_id=f"{local.cluster_id:x}", identity=local.identity)
+    yield gauges("pykvd_cluster_info", "ID and identity of the cluster.", [(cluster, 1)])
+    yield gauge("pykvd_cluster_voters", "Members that have a vote.", len(local.membership.voters))
+
+
+def _release(local: LocalMember) -> Iterator[Family]:
     release = labels(version=VERSION, build=build())
     yield gauges("pykvd_build_info", "Release and build of pykvd.", [(release, 1)])
-    yield gauge("pykvd_feature_level", "The level that the members agreed on.", int(node.level))
+    yield gauge("pykvd_feature_level", "The level that the members agreed on.", int(local.level))
     yield gauge("pykvd_feature_level_highest", "The level that it can apply.", int(HIGHEST))
-    held = int(node.config.hold_level)
+    held = int(local.config.hold_level)
     yield gauge("pykvd_feature_level_held", "Whether it runs with --hold-level.", held)
 
 
-def _raft(node: Node) -> Iterator[Family]:
-    status = node.raft.status()
-    yield gauge("etcd_server_has_leader", "Whether a leader is known.", int(bool(node.leader)))
-    yield gauge("etcd_server_is_leader", "Whether this member leads.", int(node.is_leader))
-    yield gauge("etcd_server_is_learner", "Whether this member is a learner.", int(node.is_learner))
+def consensus(
+    local: LocalMember,
+    driver: RaftDriver,
+    ticker: Ticker,
+    read_queue: ReadQueue,
+    membership_follower: MembershipFollower,
+) -> Iterator[Family]:
+    """The member's role and Raft's state."""
+    status = driver.raft.status()
+    yield gauge("etcd_server_has_leader", "Whether a leader is known.", int(bool(local.leader)))
+    yield gauge("etcd_server_is_leader", "Whether this member leads.", int(local.is_leader))
+    yield gauge(
+        "etcd_server_is_learner", "Whether this member is a learner.", int(local.is_learner)
+    )
     yield counter(
         "etcd_server_leader_changes_seen_total",
         "Changes of the leader seen by this member.",
-        node.leader_changes,
+        local.leader_changes,
     )
     yield counter(
         "etcd_server_heartbeat_send_failures_total",
         "Ticks at which a leader's heartbeats were late.",
-        node.late_ticks,
+        ticker.late_ticks,
     )
     yield gauge(
         "etcd_server_snapshot_apply_in_progress_total",
         "Whether a snapshot is being installed.",
-        int(node.driver.installing),
+        int(driver.installing),
     )
     yield counter(
         "etcd_server_learner_promote_successes",
         "Learners that became voters while this member led.",
-        node.follower.promotions,
+        membership_follower.promotions,
     )
-    yield gauge("etcd_debugging_auth_revision", "Revision of the auth store.", node.auth.revision)
     yield gauge("pykvd_raft_term", "Term of Raft.", status.term)
     yield counter(
         "etcd_server_read_indexes_failed_total",
         "Linearizable reads timed out.",
-        node.reads.failed,
+        read_queue.failed,
     )
     yield counter(
         "etcd_server_slow_read_indexes_total",
         "ReadIndex requests that took too long.",
-        node.reads.slow,
+        read_queue.slow,
     )
     yield gauge("etcd_server_proposals_committed_total", "Index of the last commit.", status.commit)
 
 
-def _proposals(node: Node) -> Iterator[Family]:
+def requests(
+    proposals: Proposals, committer: Committer, scheduler: Scheduler, timings: RequestTimings
+) -> Iterator[Family]:
+    """Proposals, applies, and the steps of the loop."""
     yield gauge(
         "etcd_server_proposals_applied_total",
         "Index of the last entry applied.",
-        node.committer.index,
+        committer.index,
     )
-    yield gauge(
-        "etcd_server_proposals_pending", "Proposals not applied yet.", node.proposals.pending
-    )
-    yield counter(
-        "etcd_server_proposals_failed_total", "Proposals that failed.", node.proposals.failed
-    )
+    yield gauge("etcd_server_proposals_pending", "Proposals not applied yet.", proposals.pending)
+    yield counter("etcd_server_proposals_failed_total", "Proposals that failed.", proposals.failed)
     yield gauge(
         "pykvd_proposals_waiting_bytes",
         "Cost of the commands that wait for their client's turn.",
-        node.proposals.backlog.cost,
+        proposals.backlog.cost,
     )
     yield counter(
         "pykvd_proposals_refused_total",
         "Commands refused because of overload.",
-        node.proposals.refused,
+        proposals.refused,
     )
     yield gauge(
         "pykvd_connections_held",
-        "Connections that are not read because too many of their commands wait.",
-        len(node.scheduler.held),
+        "Connections whose requests are held back because too many of their commands wait.",
+        len(scheduler.held),
     )
-    yield histogram(
-        "pykvd_batch_size", "Commands that shared one raft entry.", node.timings.batch_sizes
-    )
+    yield histogram("pykvd_batch_size", "Commands that shared one raft entry.", timings.batch_sizes)
     yield histogram(
         "pykvd_batch_apply_duration_seconds",
         "Applying all commands of a raft entry.",
-        node.timings.batch_seconds,
+        timings.batch_seconds,
     )
+    yield from _applies(timings)
+    yield from _loop(timings)
 
 
-def _loop(node: Node) -> Iterator[Family]:
-    steps = node.timings.loop_steps
+def _loop(timings: RequestTimings) -> Iterator[Family]:
+    steps = timings.loop_steps
     yield gauge(
         "pykvd_loop_longest_step_seconds",
         "Longest time for which the event loop was held in the last minute.",
@@ -169,8 +197,7 @@ def _loop(node: Node) -> Iterator[Family]:
     )
 
 
-def _applies(node: Node) -> Iterator[Family]:
-    timings = node.timings
+def _applies(timings: RequestTimings) -> Iterator[Family]:
     yield counter(
         "etcd_server_slow_apply_total",
         "Applies and reads longer than --warning-apply-duration.",

@@ -12,39 +12,57 @@ from pykvd.store.wal import WalWriter
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
 
-    from pykvd.cluster.node.node import Node
+    from pykvd.cluster.node.disks import DiskWatch
+    from pykvd.cluster.node.driver import LogWriter
+    from pykvd.cluster.node.leases import LeaseKeeper
+    from pykvd.cluster.node.observation.request_timings import RequestTimings
     from pykvd.net.transport.statistics import Counters
+    from pykvd.store.apply.applier import Applier
+    from pykvd.store.datadir.sweeper import Sweeper
+    from pykvd.store.lessor import Lessor
+    from pykvd.store.mvcc.backend import Backend
+    from pykvd.store.mvcc.store import Store
+    from pykvd.store.watch.hub import Hub
 
 
-def families(node: Node, clients: Sequence[Counters]) -> Iterator[Family]:
+def families(
+    applier: Applier,
+    *,
+    log: LogWriter,
+    disks: DiskWatch,
+    timings: RequestTimings,
+    sweeper: Sweeper,
+    hub: Hub,
+    lease_keeper: LeaseKeeper,
+    clients: Sequence[Counters],
+) -> Iterator[Family]:
     """The samples of one member."""
-    yield from _disk(node)
-    yield from _stalls(node)
-    yield from _keys(node)
-    yield from _compactions(node)
-    yield from _watches(node, clients)
-    yield from _sending(node)
-    yield from _leases(node)
+    yield from _disk(log, applier.store.backend)
+    yield from _stalls(disks)
+    yield from _keys(applier, timings)
+    yield from _compactions(applier.store, sweeper)
+    yield from _watches(hub, clients)
+    yield from _sending(hub)
+    yield from _leases(applier.lessor, lease_keeper)
 
 
-def _disk(node: Node) -> Iterator[Family]:
-    backend = node.store.backend
+def _disk(log: LogWriter, backend: Backend) -> Iterator[Family]:
     statistics = backend.statistics
-    if isinstance(node.log, WalWriter):
+    if isinstance(log, WalWriter):
         yield histogram(
             "etcd_disk_wal_fsync_duration_seconds",
             "Making a batch of log records durable: one call that writes and syncs.",
-            node.log.sync_seconds,
+            log.sync_seconds,
         )
         yield histogram(
             "etcd_disk_wal_write_duration_seconds",
             "Writing a batch of log records: the same call, which syncs too.",
-            node.log.sync_seconds,
+            log.sync_seconds,
         )
         yield gauge(
             "etcd_disk_wal_write_bytes_total",
             "Bytes written to the log.",
-            node.log.written_bytes,
+            log.written_bytes,
         )
     yield histogram(
         "etcd_disk_backend_commit_duration_seconds",
@@ -90,8 +108,7 @@ def _disk(node: Node) -> Iterator[Family]:
     )
 
 
-def _stalls(node: Node) -> Iterator[Family]:
-    disks = node.leadership.disks
+def _stalls(disks: DiskWatch) -> Iterator[Family]:
     files = [(labels(file=each.name), each) for each in (disks.log, disks.store)]
     yield gauges(
         "pykvd_disk_outstanding_write_seconds",
@@ -105,15 +122,20 @@ def _stalls(node: Node) -> Iterator[Family]:
     )
 
 
-def _keys(node: Node) -> Iterator[Family]:
-    store = node.store
+def _keys(applier: Applier, timings: RequestTimings) -> Iterator[Family]:
+    store = applier.store
     # Dashboards from before etcd 3.4 have the names with `debugging`.
     for prefix in ("etcd_mvcc", "etcd_debugging_mvcc"):
         yield counter(f"{prefix}_put_total", "Puts, in transactions too.", store.puts)
         yield counter(f"{prefix}_delete_total", "Keys deleted, in transactions too.", store.deletes)
         yield counter(f"{prefix}_range_total", "Ranges, in transactions too.", store.ranges)
-        yield counter(f"{prefix}_txn_total", "Transactions.", node.timings.transactions)
-    yield gauge("etcd_debugging_mvcc_keys_total", "Live keys.", len(store.index.live))
+        yield counter(f"{prefix}_txn_total", "Transactions.", timings.transactions)
+    yield gauge("etcd_debugging_mvcc_keys_total", "Live keys.", applier.key_count)
+    yield gauge(
+        "pykvd_store_keys_with_history",
+        "Keys that have earlier versions, or were deleted: what a compaction can remove.",
+        len(store.index.past),
+    )
     yield gauge("etcd_debugging_mvcc_current_revision", "Revision of the store.", store.revision)
     yield gauge(
         "etcd_debugging_mvcc_total_put_size_in_bytes",
@@ -122,8 +144,7 @@ def _keys(node: Node) -> Iterator[Family]:
     )
 
 
-def _compactions(node: Node) -> Iterator[Family]:
-    store, sweeper = node.store, node.sweeper
+def _compactions(store: Store, sweeper: Sweeper) -> Iterator[Family]:
     yield gauge(
         "etcd_debugging_mvcc_compact_revision",
         "Revision of the latest compaction.",
@@ -151,8 +172,7 @@ def _compactions(node: Node) -> Iterator[Family]:
     )
 
 
-def _watches(node: Node, clients: Sequence[Counters]) -> Iterator[Family]:
-    hub = node.hub
+def _watches(hub: Hub, clients: Sequence[Counters]) -> Iterator[Family]:
     yield counter("etcd_debugging_mvcc_events_total", "Events sent to watchers.", hub.events_sent)
     yield gauge(
         "etcd_debugging_mvcc_pending_events_total",
@@ -172,8 +192,8 @@ def _watches(node: Node, clients: Sequence[Counters]) -> Iterator[Family]:
     )
 
 
-def _sending(node: Node) -> Iterator[Family]:
-    prefix, hub = "etcd_debugging_server_watch_send_loop_", node.hub
+def _sending(hub: Hub) -> Iterator[Family]:
+    prefix = "etcd_debugging_server_watch_send_loop_"
     yield histogram(
         f"{prefix}watch_stream_duration_seconds",
         "Handing the events of one response to its streams.",
@@ -196,8 +216,7 @@ def _sending(node: Node) -> Iterator[Family]:
     )
 
 
-def _leases(node: Node) -> Iterator[Family]:
-    lessor = node.lessor
+def _leases(lessor: Lessor, lease_keeper: LeaseKeeper) -> Iterator[Family]:
     yield counter("etcd_debugging_lease_granted_total", "Leases granted.", lessor.granted)
     yield counter("etcd_debugging_lease_revoked_total", "Leases revoked.", lessor.revoked)
     yield counter("etcd_debugging_lease_renewed_total", "Renewals.", lessor.renewed)
@@ -205,6 +224,6 @@ def _leases(node: Node) -> Iterator[Family]:
     yield counter(
         "etcd_debugging_server_lease_expired_total",
         "Leases that this member found expired.",
-        node.keeper.expired,
+        lease_keeper.expired,
     )
     yield gauge("pykvd_leases", "Leases that exist.", len(lessor.leases))

@@ -24,6 +24,7 @@ if TYPE_CHECKING:
     from pykvd.api.v2.store import V2Store
     from pykvd.api.v3.services import Services
     from pykvd.cluster.node.node import Node
+    from pykvd.cluster.node.space_quota import SpaceQuota
     from pykvd.config import Config
     from pykvd.config.urls import URL
     from pykvd.net.http import HttpServer
@@ -61,12 +62,14 @@ class Endpoints:
         self._serving = False
         self._standing_in: asyncio.Task[None] | None = None
         self._v2 = (
-            _v2_store(node, services) if config.enable_v2 or config.discovery_service else None
+            make_v2_store(node, services.quota)
+            if config.enable_v2 or config.discovery_service
+            else None
         )
         self.clients = LazyHttp(lambda: self._made().clients)
         self._metrics = LazyHttp(lambda: self._made().metrics)
         self.peers = LazyHttp(lambda: self._made().peers)
-        node.answers[EXAMINE] = lambda _: self._made().doctor.report()
+        node.peers.serve(EXAMINE, lambda _: self._made().doctor.report())
 
     def _made(self) -> HttpServers:
         if self._servers is None:
@@ -86,7 +89,7 @@ class Endpoints:
     async def _stand_in(self, listen: Listen) -> None:
         """Serve probes and metrics on the client ports too, until cancelled."""
         node, _, config, _, budget = self._parts
-        await asyncio.sleep(START_PATIENCE * node.config.election_timeout)
+        await asyncio.sleep(START_PATIENCE * node.local.config.election_timeout)
         http = self._made().starting
         # Without HTTP/2, so that gRPC clients keep to the members that serve.
         limits = Limits(http2=False)
@@ -163,10 +166,22 @@ class Endpoints:
             await self._servers.close()
 
 
-def _v2_store(node: Node, services: Services) -> V2Store:
+def make_v2_store(node: Node, quota: SpaceQuota) -> V2Store:
+    """The v2 data of `node`."""
     from pykvd.api.v2.store import V2Store  # noqa: PLC0415 - few ask for it
 
-    return V2Store(node, services.quota)
+    return V2Store(
+        node.local,
+        node.applier,
+        node.proposals,
+        node.reads,
+        node.peers,
+        node.raft,
+        node.hub,
+        node.audit,
+        node.timings,
+        quota,
+    )
 
 
 class LazyHttp:

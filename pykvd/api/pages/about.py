@@ -20,7 +20,7 @@ from pykvd.net.http.message import JSON, Headers, method_not_allowed, takes_gzip
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from pykvd.cluster.node.node import Node
+    from pykvd.raft import RawNode
 
 _CLUSTER_VERSION: Final = API_VERSION.rpartition(".")[0] + ".0"
 _GZIP_LEVEL: Final = 1
@@ -82,7 +82,7 @@ def command_line() -> list[str]:
     return words
 
 
-def variables(node: Node) -> Callable[[Exchange], Response]:
+def variables(raft: RawNode) -> Callable[[Exchange], Response]:
     """The variables that Go programs publish with expvar, one per line, in alphabetical order.
 
     `memstats` has those of Go's names that have an equivalent here.
@@ -93,7 +93,7 @@ def variables(node: Node) -> Callable[[Exchange], Response]:
             "cmdline": command_line(),
             "file_descriptor_limit": resource.getrlimit(resource.RLIMIT_NOFILE)[0],
             "memstats": _memory(),
-            "raft.status": _raft_status(node),
+            "raft.status": _raft_status(raft),
         }
         lines = ",\n".join(f'"{name}": {json.dumps(value)}' for name, value in values.items())
         headers = (("Content-Type", "application/json; charset=utf-8"),)
@@ -112,8 +112,8 @@ def _memory() -> dict[str, int]:
     }
 
 
-def _raft_status(node: Node) -> dict[str, object]:
-    status = node.raft.status()
+def _raft_status(raft: RawNode) -> dict[str, object]:
+    status = raft.status()
     return {
         "id": f"{status.id:x}",
         "term": status.term,

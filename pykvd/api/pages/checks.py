@@ -7,12 +7,18 @@ from typing import TYPE_CHECKING, Final
 
 from pykvd.common.errors import RpcError
 from pykvd.pb import rpc_pb2 as rpc
+from pykvd.store.mvcc.errors import CORRUPT_TEXT
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Collection
 
-    from pykvd.cluster.maintenance.archive_state import ArchiveState
-    from pykvd.cluster.node.node import Node
+    from pykvd.cluster.archiver.archive_state import ArchiveState
+    from pykvd.cluster.node.disks import DiskWatch
+    from pykvd.cluster.node.event_log import EventLog
+    from pykvd.cluster.node.local_member import LocalMember
+    from pykvd.cluster.node.local_reads import LocalReads
+    from pykvd.cluster.node.peers import Peers
+    from pykvd.store.apply.applier import Applier
 
 _ONE_KEY: Final = rpc.RangeRequest(key=b"\x00", limit=1, keys_only=True)
 _NAMES: Final = {number: name for name, number in rpc.AlarmType.items()}
@@ -24,8 +30,8 @@ ADVICE: Final = {
     "NOSPACE": (
         "The database of member {member:x} has reached its quota, and writes are refused. Compact "
         "old revisions, then defragment each member: pykvctl compact REVISION; pykvctl defrag "
-        "--cluster. Or raise --quota-backend-bytes. The alarm then ends by itself, or, with "
-        "--auto-disarm=false, by pykvctl alarm disarm."
+        "--cluster. If live keys fill it, delete some first, or raise --quota-backend-bytes. The "
+        "alarm then ends by itself, or, with --auto-disarm=false, by pykvctl alarm disarm."
     ),
     "CORRUPT": (
         "The data of member {member:x} differs from that of the others, and writes are refused. "
@@ -43,12 +49,24 @@ class HealthChecks:
     """The checks of one member. A check returns, or raises CheckError."""
 
     def __init__(
-        self, node: Node, backups: ArchiveState | None, serving: Callable[[], bool]
+        self,
+        local: LocalMember,
+        applier: Applier,
+        reads: LocalReads,
+        peers: Peers,
+        disks: DiskWatch,
+        event_log: EventLog,
+        backups: ArchiveState | None,
+        serving: Callable[[], bool],
     ) -> None:
         """`serving` says whether the member has started and accepts clients."""
-        self._node = node
+        self._local = local
+        self._applier = applier
+        self._reads = reads
+        self._peers = peers
+        self._disks = disks
+        self._event_log = event_log
         self._serving = serving
-        self._disks = node.leadership.disks
         self._backups = backups
         self.live: dict[str, Callable[[], Awaitable[None]]] = {
             "serializable_read": self.read_locally,
@@ -65,19 +83,23 @@ class HealthChecks:
     def alarms(self, exclude: Collection[str] = ()) -> list[tuple[int, str]]:
         """Member and name of each active alarm, except those with names in `exclude`."""
         found = [
-            (member, _NAMES.get(kind, "UNKNOWN"))
-            for member, kind in sorted(self._node.applier.alarms)
+            (member, _NAMES.get(kind, "UNKNOWN")) for member, kind in sorted(self._applier.alarms)
         ]
         return [(member, name) for member, name in found if name not in exclude]
 
     @property
     def has_leader(self) -> bool:
         """Whether this member knows a leader."""
-        return bool(self._node.leader)
+        return bool(self._local.leader)
+
+    @property
+    def is_corrupt(self) -> bool:
+        """Whether this member knows that its data are corrupt."""
+        return bool(self._local.corruption)
 
     def leaderless(self) -> str:
         """Describe which members are reachable if no leader is known; else return ""."""
-        return "" if self.has_leader else self._node.event_log.leaderless(self._node.network)
+        return "" if self.has_leader else self._event_log.leaderless(self._peers.network)
 
     def backups(self) -> dict[str, object] | None:
         """The state of the archive, if this member writes it; None without backups."""
@@ -97,7 +119,7 @@ class HealthChecks:
     async def read_locally(self) -> None:
         """Read at most one key of this member's own state."""
         try:
-            self._node.store.range(_ONE_KEY)
+            self._applier.store.range(_ONE_KEY)
         except Exception as error:  # noqa: BLE001 - whatever keeps us from reading
             raise CheckError(str(error) or type(error).__name__) from None
 
@@ -106,10 +128,10 @@ class HealthChecks:
         # In these two states the read would only end with its timeout, later than most probes.
         if not self._serving():
             raise CheckError("; ".join(filter(None, ("the member is starting", self.leaderless()))))
-        if trouble := self._disks.log.trouble(self._node.config.election_timeout):
+        if trouble := self._disks.log.trouble(self._local.config.election_timeout):
             raise CheckError(trouble)
         try:
-            await self._node.read_barrier()
+            await self._reads.read_barrier()
         except RpcError as error:
             raise CheckError("; ".join(filter(None, (error.message, self.leaderless())))) from None
         await self.read_locally()
@@ -126,13 +148,15 @@ class HealthChecks:
 
     async def votes(self) -> None:
         """Fail on a learner, which is not ready for clients."""
-        if self._node.is_learner:
+        if self._local.is_learner:
             raise CheckError("not supported for learner")
 
     async def is_not_corrupt(self) -> None:
-        """Fail while the CORRUPT alarm is active."""
+        """Fail while the CORRUPT alarm is active, or this member's store is corrupt."""
         if any(name == "CORRUPT" for _, name in self.alarms()):
             raise CheckError("alarm activated: CORRUPT")
+        if self.is_corrupt:
+            raise CheckError(CORRUPT_TEXT)
 
 
 async def run_checks(

@@ -9,24 +9,32 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, NamedTuple
 
 from pykvd.api.pages.health import health_report
-from pykvd.api.v3.access import Access
 from pykvd.api.v3.cluster import message_of
-from pykvd.api.v3.overview import EXAMINE, PATIENCE_S, STATUS, ask_member
-from pykvd.common.doctor.facts import Facts, MemberFacts, with_peers
-from pykvd.common.doctor.samples import Samples
-from pykvd.common.doctor.verdict import judge
+from pykvd.api.v3.load import TOP
+from pykvd.api.v3.overview import EXAMINE, PATIENCE_S, STATUS
+from pykvd.common.dialling import accepts_connections
 from pykvd.common.errors import Code, RpcError
+from pykvd.config.urls import parse_urls
+from pykvd.doctor.checks.clients import USAGE_REQUESTS, is_busy
+from pykvd.doctor.facts import Facts, MemberFacts, with_peers
+from pykvd.doctor.samples import Samples
+from pykvd.doctor.verdict import judge
+from pykvd.doctor.windows import WINDOW_S, windows_of
 from pykvd.net.http import Exchange, Response
-from pykvd.net.http.message import JSON, method_not_allowed
+from pykvd.net.http.message import JSON, method_not_allowed, text_response
 from pykvd.pb import pykvd_pb2 as pb
 from pykvd.pb import rpc_pb2 as rpc
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
 
+    from pykvd.api.metrics import Metrics
     from pykvd.api.pages.checks import HealthChecks
-    from pykvd.cluster.node.node import Node
+    from pykvd.api.v3.access import Access
+    from pykvd.cluster.node.local_member import LocalMember
+    from pykvd.cluster.node.peers import Peers
     from pykvd.config import Config
+    from pykvd.store.apply.applier import Applier
     from pykvd.store.membership import Member
 
 #: Seconds for which collected facts are reused, so that open pages do not multiply the work.
@@ -42,89 +50,143 @@ class _Caller(NamedTuple):
 
 
 class Doctor:
-    """Answers `/doctor`, and the peers that collect facts for theirs."""
+    """Answers `/doctor`, `/metrics/history`, and the peers that collect facts for theirs."""
 
     def __init__(
-        self, node: Node, config: Config, checks: HealthChecks, metrics: Callable[[], bytes]
+        self,
+        local: LocalMember,
+        applier: Applier,
+        peers: Peers,
+        access: Access,
+        config: Config,
+        checks: HealthChecks,
+        metrics: Metrics,
     ) -> None:
-        self._node = node
+        self._local = local
+        self._applier = applier
+        self._peers = peers
+        self._access = access
         self._config = config
         self._checks = checks
         self._metrics = metrics
-        self._access = Access(node)
         self._collecting = asyncio.Lock()
         self._members: list[MemberFacts] = []
+        self._usage: dict[str, list[pb.Usage]] = {}
         self._fresh_until = 0.0
 
     async def report(self) -> bytes:
-        """Return this member's metrics and health, as JSON."""
+        """Return this member's metrics, their history and its health, as JSON."""
         health: dict[str, object] = {}
         with suppress(TimeoutError):
             async with asyncio.timeout(PATIENCE_S / 2):
                 health = await health_report(self._checks, {"verbose": [""]})
-        return json.dumps({"metrics": self._metrics().decode(), "health": health}).encode()
+        metrics, history = self._metrics.render(), self._metrics.history.snapshots(WINDOW_S)
+        report = {"metrics": metrics.decode(), "history": history, "health": health}
+        return json.dumps(report).encode()
+
+    def history(self, exchange: Exchange) -> Response:
+        """Return the snapshots for judging the last `?window=` seconds."""
+        try:
+            window_s = float(exchange.head.parameters.get("window", [WINDOW_S])[0])
+        except ValueError:
+            window_s = 0.0
+        if not 0 < window_s <= WINDOW_S:
+            return text_response(400, f"window must be above 0 and at most {WINDOW_S:g} seconds\n")
+        return _json(self._metrics.history.snapshots(window_s))
 
     async def answer(self, exchange: Exchange) -> Response:
         """Return the verdict; without a login it is based only on `/health` and `/metrics`."""
         if exchange.head.method != "GET":
             return method_not_allowed("GET")
-        facts = await (self._all() if self._is_logged_in(exchange) else self._public())
-        body = json.dumps(judge(facts).value()).encode()
-        return Response(200, (("Content-Type", JSON), ("Cache-Control", "no-store")), body)
+        if self._passes(exchange, self._access.require_user):
+            facts = await self._all(is_root=self._passes(exchange, self._access.require_admin))
+        else:
+            facts = await self._public()
+        return _json(judge(facts).value())
 
-    def _is_logged_in(self, exchange: Exchange) -> bool:
+    def _passes(self, exchange: Exchange, require: Callable[[_Caller, str], object]) -> bool:
         token = exchange.head.headers.get("authorization")
         if token is None:
-            return not self._node.auth.enabled
+            return not self._applier.auth.enabled
         try:
-            self._access.require_user(_Caller({"token": token}, exchange.peer), "doctor")
+            require(_Caller({"token": token}, exchange.peer), "doctor")
         except RpcError:
             return False
         return True
 
     async def _public(self) -> Facts:
-        own = _read(rpc.Member(ID=self._node.member_id), None, await self.report())
+        asked = time.time()
+        own = _read(rpc.Member(ID=self._local.member_id), None, await self.report(), asked)
         obstacle = "the others take a login"
         return Facts(with_peers([own]), time.time(), listed=False, obstacle=obstacle)
 
-    async def _all(self) -> Facts:
+    async def _all(self, *, is_root: bool) -> Facts:
+        """The facts of all members; as with `Overview.Top`, only root sees the clients."""
         async with self._collecting:
             if time.monotonic() >= self._fresh_until:
-                members = self._node.membership.in_order()
+                members = self._local.membership.in_order()
                 self._members = await asyncio.gather(*map(self._examine, members))
+                self._usage = await self._sample() if any(map(is_busy, self._members)) else {}
                 self._fresh_until = time.monotonic() + REUSE_S
         config = self._config
         certified = config.client_cert_auth or bool(config.trusted_ca_file)
         urls = [str(url) for url in config.listen_client_urls]
-        protected = self._node.auth.enabled or (
+        protected = self._applier.auth.enabled or (
             certified and not any(url.startswith("http://") for url in urls)
         )
-        return Facts(self._members, time.time(), protected=protected, urls=urls)
+        usage = self._usage if is_root else {}
+        return Facts(self._members, time.time(), protected=protected, urls=urls, usage=usage)
+
+    async def _sample(self) -> dict[str, list[pb.Usage]]:
+        usage: dict[str, list[pb.Usage]] = {}
+
+        async def ask(member: Member, kind: str, request: pb.TopRequest) -> None:
+            payload, seconds = request.SerializeToString(), request.milliseconds / 1000
+            with suppress(RpcError):
+                answer = await self._peers.call(member.id, TOP, payload, seconds + PATIENCE_S)
+                usage.setdefault(kind, []).extend(pb.TopResponse.FromString(answer).rows)
+
+        members = self._local.membership.in_order()
+        await asyncio.gather(*(ask(m, *each) for m in members for each in USAGE_REQUESTS.items()))
+        return dict(sorted(usage.items()))
 
     async def _examine(self, member: Member) -> MemberFacts:
+        asked = time.time()
         status, report = await asyncio.gather(self._ask(member, STATUS), self._ask(member, EXAMINE))
         if isinstance(status, RpcError):
-            return self._without_status(member, status)
+            return await self._without_status(member, status)
         said = pb.MemberStatus.FromString(status)
         if isinstance(report, bytes):
-            return _read(message_of(member), said.status, report)
+            return _read(message_of(member), said.status, report, asked)
         return MemberFacts(message_of(member), said.status, _release(said.version))
 
-    def _without_status(self, member: Member, error: RpcError) -> MemberFacts:
+    async def _without_status(self, member: Member, error: RpcError) -> MemberFacts:
         if error.code == Code.UNIMPLEMENTED:
             # Release 0.1.0 lacks this call. The peer is connected to us, so assume our leader.
-            status = rpc.StatusResponse(leader=self._node.leader)
+            status = rpc.StatusResponse(leader=self._local.leader)
             return MemberFacts(message_of(member), status, _release("0.1.0"))
-        network = self._node.network
-        reason = (network.failure(member.id) if network else "") or error.message
-        return MemberFacts(message_of(member), error=reason)
+        reason = self._peers.failure(member.id) or error.message
+        timed_out = error.code == Code.DEADLINE_EXCEEDED or reason.endswith("no answer")
+        frozen = timed_out and await asyncio.to_thread(_accepts_connections, member)
+        return MemberFacts(message_of(member), error=reason, frozen=frozen)
 
     async def _ask(self, member: Member, name: str) -> bytes | RpcError:
         """Return a member's answer, or the reason why there is none."""
         try:
-            return await ask_member(self._node, member, name)
+            return await self._peers.call(member.id, name, b"", PATIENCE_S)
         except RpcError as error:
             return error
+
+
+def _json(value: object) -> Response:
+    headers = (("Content-Type", JSON), ("Cache-Control", "no-store"))
+    return Response(200, headers, json.dumps(value).encode())
+
+
+def _accepts_connections(member: Member) -> bool:
+    urls = parse_urls(",".join(member.peer_urls))
+    places = (url.socket_path if url.port is None else (url.host, url.port) for url in urls)
+    return any(accepts_connections(place, PATIENCE_S / 2) for place in places)
 
 
 def _release(version: str) -> Samples:
@@ -132,6 +194,16 @@ def _release(version: str) -> Samples:
     return Samples(f'pykvd_version{{version="{version}"}} 1')
 
 
-def _read(member: rpc.Member, status: rpc.StatusResponse | None, report: bytes) -> MemberFacts:
+def _read(
+    member: rpc.Member, status: rpc.StatusResponse | None, report: bytes, asked: float
+) -> MemberFacts:
+    """The facts in a report that has just come, and was asked for at the time `asked`."""
     said = json.loads(report)
-    return MemberFacts(member, status, Samples(said["metrics"]), said["health"])
+    return MemberFacts(
+        member,
+        status,
+        Samples(said["metrics"]),
+        said["health"],
+        windows=windows_of(said.get("history", ())),  # 0.3.0 has none
+        scraped=(asked, time.time()),
+    )

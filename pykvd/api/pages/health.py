@@ -10,6 +10,7 @@ from pykvd.api.pages.checks import ADVICE, DISK, CheckError, HealthChecks, run_c
 from pykvd.net.http import Exchange, Handler, Head, Response
 from pykvd.net.http.message import TEXT, method_not_allowed, not_found, text_response
 from pykvd.net.http.tasks import async_handler
+from pykvd.store.mvcc.errors import CORRUPT_TEXT
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Mapping
@@ -75,6 +76,8 @@ async def _reason(checks: HealthChecks, parameters: Mapping[str, list[str]]) -> 
     alarms = checks.alarms(exclude=parameters.get("exclude", ()))
     if alarms:
         return f"ALARM {alarms[0][1]}"
+    if checks.is_corrupt and "CORRUPT" not in parameters.get("exclude", ()):
+        return CORRUPT_TEXT
     local = parameters.get("serializable", [""])[0] == "true"
     if not local and not checks.has_leader:
         return NO_LEADER

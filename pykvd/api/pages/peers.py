@@ -13,16 +13,26 @@ from pykvd.net.http.message import JSON, TEXT, method_not_allowed, text_response
 from pykvd.net.http.tasks import async_handler
 
 if TYPE_CHECKING:
-    from pykvd.cluster.node.node import Node
+    from pykvd.cluster.node.local_member import LocalMember
+    from pykvd.cluster.node.local_reads import LocalReads
+    from pykvd.store.apply.applier import Applier
+    from pykvd.store.datadir.committer import Committer
+    from pykvd.store.datadir.compaction_hashes import CompactionHashes
     from pykvd.store.membership import Member
 
 
-def peer_routes(node: Node) -> dict[str, Handler]:
+def peer_routes(
+    local: LocalMember,
+    applier: Applier,
+    reads: LocalReads,
+    committer: Committer,
+    hashes: CompactionHashes,
+) -> dict[str, Handler]:
     """The peer port's own paths."""
-    cluster = (("X-Etcd-Cluster-Id", f"{node.cluster_id:x}"),)
+    cluster = (("X-Etcd-Cluster-Id", f"{local.cluster_id:x}"),)
 
     def members(_exchange: Exchange) -> Response:
-        values = [_describe(member) for member in node.membership.in_order()]
+        values = [_describe(member) for member in local.membership.in_order()]
         body = json.dumps(values, separators=(",", ":")) + "\n"
         return Response(200, (("Content-Type", JSON), *cluster), body.encode())
 
@@ -30,10 +40,10 @@ def peer_routes(node: Node) -> dict[str, Handler]:
         if exchange.head.method != "GET":
             return method_not_allowed("GET")
         try:
-            await node.read_barrier()
+            await reads.read_barrier()
         except RpcError as error:
             return text_response(500, error.message + "\n")
-        body = b"true" if node.applier.downgrade_target else b"false"
+        body = b"true" if applier.downgrade_target else b"false"
         return Response(200, (("Content-Type", TEXT), *cluster), body)
 
     async def hashkv(exchange: Exchange) -> Response:
@@ -43,7 +53,7 @@ def peer_routes(node: Node) -> dict[str, Handler]:
             return text_response(412, "cluster ID mismatch\n")
         try:
             revision = int(json.loads(exchange.body)["revision"])
-            newest, response = await hash_kv(node, revision)
+            newest, response = await hash_kv(applier.store, committer, hashes, revision)
         except (ValueError, KeyError, TypeError):
             return text_response(400, "error unmarshalling request\n")
         except RpcError as error:

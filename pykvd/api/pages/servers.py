@@ -16,6 +16,7 @@ from pykvd.api.pages.peers import peer_routes
 from pykvd.api.pages.pprof import pprof_routes
 from pykvd.api.v2.routes import v2_routes, without_v2
 from pykvd.api.v2.tokens import Tokens
+from pykvd.api.v3.access import Access
 from pykvd.common.status import Code
 from pykvd.config.sizes import json_bytes, message_bytes
 from pykvd.net.http import Application, Exchange, Handler, Head, HttpLimits, HttpServer, Response
@@ -52,15 +53,31 @@ class HttpServers:
         serving: Callable[[], bool],
     ) -> None:
         self._gateway: Gateway | None = None
-        checks = HealthChecks(node, metrics.backups, serving)
-        warning = v2.warning if v2 and config.enable_v2 else str
+        local, applier, reads, peers = node.local, node.applier, node.reads, node.peers
+        checks = HealthChecks(
+            local,
+            applier,
+            reads,
+            peers,
+            node.leadership.disks,
+            node.event_log,
+            metrics.backups,
+            serving,
+        )
+        warnings = (node.event_log.warning, v2.warning if v2 and config.enable_v2 else str)
+
+        def warning() -> str:
+            return "; ".join(filter(None, (each() for each in warnings)))
+
         watching = health_routes(checks, metrics.health, warning)
         watching["/metrics"] = about.metrics(metrics.render)
         routes = watching | {"/version": about.get_only(about.version)}
-        self.doctor = Doctor(node, config, checks, metrics.render)
+        access = Access(applier, node.committer, node.audit)
+        self.doctor = Doctor(local, applier, peers, access, config, checks, metrics)
         if not config.discovery_only:
             routes["/doctor"] = async_handler(self.doctor.answer)
-            routes["/debug/vars"] = about.get_only(about.variables(node))
+            routes["/metrics/history"] = about.get_only(self.doctor.history)
+            routes["/debug/vars"] = about.get_only(about.variables(node.raft))
             routes |= v2_routes(v2, services) if v2 else without_v2()
         if v2 and config.discovery_service:
             routes |= Tokens(v2).routes()
@@ -86,8 +103,9 @@ class HttpServers:
         self.metrics = HttpServer(Application(watching), _refusal, None, budget)
         starting = Application(watching | {"/": _starting}, hosts=config.host_whitelist)
         self.starting = HttpServer(starting, _refusal, None, budget)
+        peer_pages = peer_routes(local, applier, reads, node.committer, node.compaction_hashes)
         self.peers = HttpServer(
-            Application(peer_routes(node) | {"/version": about.get_only(about.version)}),
+            Application(peer_pages | {"/version": about.get_only(about.version)}),
             _refusal,
             None,
             budget,

@@ -13,9 +13,10 @@ import grpc.aio
 import pytest
 import yaml
 
-from pykvd.cluster.maintenance import archive_state
+from pykvd.cluster.archiver import archive_state
 from pykvd.cluster.node.reads import SLOW_S
 from pykvd.cluster.node.responder import FutureResponder
+from pykvd.pb import quota_pb2
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.store.apply.commands import Command
 from tests.harness import methods
@@ -62,7 +63,12 @@ CONSTANT = {
     "pykvd_backup_interval_seconds",
     "pykvd_backup_allowed_age_seconds",
     "pykvd_certificate_expiry_timestamp_seconds",
+    "process_start_time_seconds",
+    "pykvd_unsafe_no_fsync",
+    "pykvd_version",
 }
+#: What tests/integration/doctor moves, with other clusters, other members and a busy machine.
+BY_DOCTOR = {"pykvd_cluster_info", "pykvd_cluster_voters", "pykvd_loop_cpu_wait_seconds_total"}
 
 
 def named_by(expression: str) -> set[str]:
@@ -149,6 +155,8 @@ async def use_everything(cluster: Together, scrapes: Scrapes) -> None:
 
     await eventually(watcher_is_slow, "a slow watcher")
     await client.grant(7, 1)
+    quota = quota_pb2.QuotaSetRequest(prefix=b"k", max_bytes=1 << 30, max_keys=100)
+    await cluster.node("n1").proposals.execute(Command.QUOTA_SET, quota)
     await client.delete(b"k1")
     await client.all()
     with pytest.raises(grpc.aio.AioRpcError):
@@ -164,20 +172,29 @@ async def hang_the_log(node: Any, scrapes: Scrapes) -> None:
     async def waits() -> bool:
         return node.leadership.disks.log.wait > 0
 
+    async def queued() -> bool:
+        return node.proposals.backlog.cost > 0
+
     with node.log._owner:
-        write = asyncio.ensure_future(node.execute(Command.ALARM, rpc.AlarmRequest()))
+        write = asyncio.ensure_future(node.proposals.execute(Command.ALARM, rpc.AlarmRequest()))
         await eventually(waits, "a write to wait")
+        # More than fits into one entry, so that some wait for their turn.
+        large = rpc.PutRequest(key=b"large", value=bytes(1 << 20))
+        more = [asyncio.ensure_future(node.proposals.execute(Command.PUT, large)) for _ in range(8)]
+        await eventually(queued, "writes to queue")
         scrapes.take()
     await write
+    await asyncio.gather(*more, return_exceptions=True)  # the alarm refuses them
 
 
 async def break_everything(cluster: Together, leader: str, scrapes: Scrapes) -> None:
     """A late loop and a read that waits for it, an odd member, an alarm, a lost leader."""
-    reads = cluster.node(leader).reads
+    cluster.node(leader).event_log.other_clusters.append("http://other:2380")
+    reads = cluster.node(leader).read_queue
     before = reads.slow
     while reads.slow == before:  # again, if it was between two leaders
         read = FutureResponder()
-        cluster.node(leader).read_later(read, lambda: b"")
+        cluster.node(leader).reads.read_later(read, lambda: b"")
         await asyncio.sleep(0)
         # The loop is what is measured.
         time.sleep(1.1 * SLOW_S)  # noqa: ASYNC251
@@ -206,7 +223,7 @@ async def break_everything(cluster: Together, leader: str, scrapes: Scrapes) -> 
     node = cluster.node(second)
     request = rpc.PutRequest(key=b"never")
     with pytest.raises(Exception, match=r"timed out|deadline"):
-        await node.execute(Command.PUT, request)
+        await node.proposals.execute(Command.PUT, request)
 
 
 async def mend_backups(cluster: Together, place: Path) -> None:
@@ -251,12 +268,12 @@ async def test_what_dashboards_and_alerts_name_exists_and_moves(
         await mend_backups(cluster, archive)
 
         async def expired() -> bool:
-            return bool(cluster.node(leader).keeper.expired)
+            return bool(cluster.node(leader).lease_keeper.expired)
 
         await eventually(expired, "the lease to expire")
         await break_everything(cluster, leader, scrapes)
         scraping.cancel()
         scrapes.take()
     assert ours | OF_ETCD <= scrapes.values.keys()
-    still = {name for name in (ours | OF_ETCD) - CONSTANT if not scrapes.moved(name)}
+    still = {name for name in (ours | OF_ETCD) - CONSTANT - BY_DOCTOR if not scrapes.moved(name)}
     assert still == set()

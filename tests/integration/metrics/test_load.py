@@ -181,3 +181,21 @@ def test_gateway_and_v2_are_followed_too():
         ]
         slow = {each["remote"]: each["response type"] for each in lines(server, "request stats")}
         assert [slow[each["peer"]] for each in changes] == ["Put", "v2 PUT"]
+
+
+def test_the_servers_own_changes_have_a_name_that_no_user_can_have():
+    with running(PYKVD, ["--audit-log=writes", "--enable-v2"]) as server:
+        v2 = urllib.request.Request(f"{server.url}/v2/keys/a", b"value=1&ttl=1", method="PUT")
+        urllib.request.urlopen(v2).close()
+        with busy(lambda: urllib.request.urlopen(v2).close()):
+            rows = top(server.endpoint, "user", lambda rows: "(server)" in rows)
+        assert "root" not in rows
+        changes = lines(server, "key changed")
+        assert {(each["method"], each["user"]) for each in changes} == {
+            ("v2", ""),
+            ("txn", "(server)"),
+            ("lease_revoke", "(server)"),
+        }
+        _, err, status = ctl(server.endpoint, "user", "add", "(server):pw")
+        assert status
+        assert "stands for the server itself" in err

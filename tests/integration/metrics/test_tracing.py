@@ -21,12 +21,14 @@ from opentelemetry.sdk.trace.export import SimpleSpanProcessor
 from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanExporter
 from opentelemetry.trace import SpanKind, StatusCode
 
+from pykvd.api.v3.calls import LocalCall
 from pykvd.api.v3.tracing import CallTracer
 from pykvd.common.errors import Code, RpcError
 from pykvd.config import ConfigError
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.server.member import Server
 from tests.integration.store.serving import config, connected
+from tests.unit.net.transport.harness import CHAT, LATER, Peer, Recorder
 
 TRACE = "0af7651916cd43dd8448eb211c80319c"
 SAMPLED = f"00-{TRACE}-b7ad6b7169203331-01"
@@ -109,10 +111,11 @@ async def test_a_fault_of_the_server_is_an_error(tmp_path: Path) -> None:
         raise RpcError(int(payload), "text")
 
     handler = tracer.unary({"/a/b": fail})["/a/b"]
+    caller: Any = SimpleNamespace(metadata={}, deadline=None, peer="", common_name="")
+    answers: list[Any] = []
     for code in (Code.INVALID_ARGUMENT, Code.UNAVAILABLE):
-        call = SimpleNamespace(metadata={}, deadline=None)
-        with pytest.raises(RpcError):
-            handler(call, b"%d" % code)  # type: ignore[arg-type]
+        LocalCall(caller, answers.append).run(handler, b"%d" % code)
+        assert answers.pop().code == code
     refused, failed = traces.spans
     assert refused.status.status_code is StatusCode.UNSET
     assert (failed.status.status_code, failed.status.description) == (StatusCode.ERROR, "text")
@@ -120,6 +123,43 @@ async def test_a_fault_of_the_server_is_an_error(tmp_path: Path) -> None:
 
 def code_of(span: ReadableSpan) -> object:
     return (span.attributes or {})["rpc.grpc.status_code"]
+
+
+async def test_a_span_has_the_status_of_the_service_or_says_that_it_gave_none() -> None:
+    traces = Traces()
+    tracer = CallTracer(traces.provider, 1_000_000, Random(1))
+    waiting: list[Any] = []
+    heard: list[int] = []
+
+    def later(call: Any, _: bytes) -> None:
+        waiting.append(call)
+        call.on_end = lambda _call, code, _size: heard.append(code)  # as the guard does
+
+    def chat(stream: Any) -> Recorder:
+        waiting.append(stream)
+        return Recorder(stream)
+
+    peer = Peer(
+        unary=tracer.unary({LATER: later}),
+        streams=tracer.streams({CHAT: chat}),
+        overdue={LATER: (Code.UNAVAILABLE, "timed out")},
+    )
+    peer.now = asyncio.get_running_loop().time() - 2
+    peer.call(LATER)
+    waiting.pop().fail(Code.INTERNAL, "failed")
+    peer.call(LATER, extra=[("grpc-timeout", "1S")])
+    peer.advance(2)
+    assert heard == [Code.INTERNAL, Code.UNAVAILABLE]
+    stopped, headers = peer.start_call(CHAT)
+    peer.send(headers, peer.start_call(CHAT)[1])
+    waiting.pop().finish(Code.UNAVAILABLE, "finished")
+    peer.connection.streams[stopped].server_stops()
+    assert [(code_of(span), span.status.description) for span in traces.spans] == [
+        (Code.INTERNAL, "failed"),
+        (Code.DEADLINE_EXCEEDED, None),
+        (Code.UNAVAILABLE, "finished"),
+        (Code.CANCELLED, None),
+    ]
 
 
 async def test_streams_leave_one_span_each(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -42,6 +42,14 @@ def test_control_characters_do_not_reach_the_console(tmp_path: Path) -> None:
     assert path.read_text().endswith(f'\t{shown} has joined\t{{"name":"{shown}"}}\n')
 
 
+def test_json_lines_escape_what_a_terminal_would_obey(tmp_path: Path) -> None:
+    path, name = tmp_path / "log", "é\x7f\x9b\u202e\u2028\U000e0041\udc80"
+    with open_log(outputs=[str(path)]):
+        _log.info(name, key=name)
+    assert path.read_text().removesuffix("\n").isprintable()
+    assert [(line["msg"], line["key"]) for line in lines(path)] == [(name, name)]
+
+
 def test_console_line(tmp_path: Path) -> None:
     path = tmp_path / "log"
     with open_log(line_format="console", outputs=[str(path)]):

@@ -48,3 +48,18 @@ def test_only_so_many_old_files_are_kept_and_packed(tmp_path: Path) -> None:
     packed = [each for each in files[:-1] if each.suffix == ".gz"]
     assert packed
     assert all(LINE in gzip.decompress(each.read_bytes()).decode() for each in packed)
+
+
+@pytest.mark.parametrize("stem", ["etcd", "e[t]cd", "*"])
+def test_only_our_own_old_files_are_touched(tmp_path: Path, stem: str) -> None:
+    stamp = "2020-01-02T03-04-05.678"
+    middles = "audit", f"audit-{stamp}", f"{stamp}-kept", "2020-13-02T03-04-05.678"
+    foreign = [f"{stem}-{middle}.log{packed}" for middle in middles for packed in ("", ".gz")]
+    foreign += [f"other-{stamp}.log", f"{stem}-{stamp}.log.bak"]
+    ours = [f"{stem}-{stamp}.log", f"{stem}-2021{stamp[4:]}.log.gz"]
+    for name in (*foreign, *ours):
+        (tmp_path / name).write_text("text")
+    write(tmp_path / f"{stem}.log", RotationConfig(max_size=1, max_backups=1, compress=True), 2)
+    assert [(tmp_path / name).read_text() for name in foreign] == ["text"] * len(foreign)
+    assert not any((tmp_path / name).exists() for name in ours)
+    assert len(list(tmp_path.iterdir())) == len(foreign) + 2

@@ -2,8 +2,9 @@
 
 from dataclasses import dataclass
 
-from pykvd.common.doctor.checks import CHECKS, Finding, Severity
-from pykvd.common.doctor.facts import Facts
+from pykvd.doctor.checks import CHECKS
+from pykvd.doctor.facts import Facts
+from pykvd.doctor.findings import Finding, Severity
 
 
 @dataclass(frozen=True)

@@ -23,6 +23,17 @@ class Samples:
     def __bool__(self) -> bool:
         return bool(self._samples)
 
+    def since(self, earlier: "Samples") -> "Samples":
+        """The increase of each series; one that is new, or was reset, counts from 0."""
+        found = Samples()
+        for name, samples in self._samples.items():
+            before = dict(earlier._samples.get(name, ()))
+            found._samples[name] = [
+                (labels, value - old if (old := before.get(labels, 0)) <= value else value)
+                for labels, value in samples
+            ]
+        return found
+
     def sums(self) -> dict[str, float]:
         """The sum of each metric over its labels."""
         return {name: sum(value for _, value in each) for name, each in self._samples.items()}
@@ -39,10 +50,10 @@ class Samples:
         """A label of the first sample of a metric; empty if it is missing."""
         return next((labels.get(label, "") for labels, _ in self.each(name)), "")
 
-    def quantile(self, name: str, share: float, at_least: int, **having: str) -> float | None:
+    def quantile(self, name: str, share: float, at_least: int, **having: str) -> float:
         """A lower bound for a quantile of a histogram: the start of the bucket that holds it.
 
-        None with fewer than `at_least` observations. `having` selects samples by label.
+        At least `at_least` observations are above the bound. `having` selects samples by label.
         """
         counts: dict[float, float] = defaultdict(float)
         for labels, count in self.each(f"{name}_bucket"):
@@ -52,6 +63,9 @@ class Samples:
                 except ValueError:
                     continue
         total = max(counts.values(), default=0)
-        if total < at_least:
-            return None
-        return max((bound for bound, count in counts.items() if count < share * total), default=0)
+        passed = (
+            bound
+            for bound, count in counts.items()
+            if count < share * total and total - count >= at_least
+        )
+        return max(passed, default=0)

@@ -4,7 +4,9 @@ import re
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 
-from pykvd.common.doctor.samples import Samples
+from pykvd.doctor.samples import Samples
+from pykvd.doctor.windows import NOW_S, WINDOW_S, Window
+from pykvd.pb import pykvd_pb2 as pb
 from pykvd.pb import rpc_pb2 as rpc
 
 _ALARM = re.compile(r"(?:alarm:|^ALARM )([A-Z]+)")
@@ -15,7 +17,9 @@ class MemberFacts:
     """One member: its entry in the member list, and its answers.
 
     `health` is the answer of `/health?verbose`. `error` says why the member gave no answer at all;
-    it is empty for a member that was not asked.
+    it is empty for a member that was not asked. `frozen` says that its port accepted a connection
+    all the same. `windows` ascend in length. `scraped` has the times, by the clock of `Facts.now`,
+    between which it rendered `metrics`.
     """
 
     member: rpc.Member
@@ -23,6 +27,9 @@ class MemberFacts:
     metrics: Samples = field(default_factory=Samples)
     health: Mapping[str, object] = field(default_factory=dict)
     error: str = ""
+    frozen: bool = False
+    windows: Sequence[Window] = ()
+    scraped: tuple[float, float] | None = None
 
     @property
     def id(self) -> str:
@@ -43,7 +50,8 @@ class MemberFacts:
     def has_leader(self) -> bool:
         """Whether it knows a leader."""
         if self.status is not None:
-            return bool(self.status.leader)
+            # The metrics are newer: /health, which is asked between them, may wait for seconds.
+            return bool(self.status.leader) and self.metrics.value("etcd_server_has_leader") != 0
         if self.metrics:
             return bool(self.metrics.value("etcd_server_has_leader"))
         return self.health.get("health") == "true"
@@ -52,7 +60,7 @@ class MemberFacts:
     def leader(self) -> int:
         """The ID of its leader; 0 if there is none, or if the answers do not name it."""
         if self.status is not None:
-            return self.status.leader
+            return self.status.leader if self.has_leader else 0
         return self.member.ID if self.metrics.value("etcd_server_is_leader") else 0
 
     @property
@@ -102,6 +110,37 @@ class MemberFacts:
             labels.get("alarm_type", "UNKNOWN") for labels, active in counted if active
         }
 
+    @property
+    def cluster(self) -> tuple[str, str]:
+        """The ID and the identity of its cluster; each is empty if unknown."""
+        number = self.status.header.cluster_id if self.status is not None else 0
+        told = self.metrics.label("pykvd_cluster_info", "cluster_id")
+        return f"{number:x}" if number else told, self.metrics.label(
+            "pykvd_cluster_info", "identity"
+        )
+
+    def is_stranger_to(self, other: "MemberFacts") -> bool:
+        """Whether the two are known to belong to different clusters."""
+        return any(a and b and a != b for a, b in zip(self.cluster, other.cluster, strict=True))
+
+    @property
+    def clock_offset(self) -> float | None:
+        """The seconds by which its clock is ahead, at the least; None if unknown."""
+        clock = self.metrics.value("pykvd_clock_seconds")
+        if clock is None or self.scraped is None:
+            return None
+        return clock - min(max(clock, self.scraped[0]), self.scraped[1])
+
+    def recent(self, seconds: float) -> list[Window]:
+        """Its windows up to the first that covers `seconds`, the longest first."""
+        shorter = sum(each.seconds < seconds for each in self.windows)
+        return list(reversed(self.windows[: shorter + 1]))
+
+    @property
+    def moment(self) -> Window:
+        """Its shortest window; an empty one if it has none."""
+        return self.windows[0] if self.windows else Window(NOW_S, Samples())
+
     def _count(self, metric: str) -> int:
         return int(self.metrics.value(metric) or 0)
 
@@ -113,8 +152,9 @@ class Facts:
     `listed` says whether `members` comes from the member list; otherwise it has those that were
     asked and the peers in their metrics. `protected` says whether clients need a login or a
     certificate, None if unknown. `urls` are client URLs in use beside the advertised ones, and
-    `obstacle` says why there is no member list. `silent` has the errors of given endpoints that
-    belong to no known member.
+    `obstacle` says why there is no member list. `asked` has the given endpoints that answered,
+    and `silent` those that did not and belong to no known member; both are named by the endpoint.
+    `usage` has a second of `Overview.Top` by "client" and by "user", if that was sampled.
     """
 
     members: Sequence[MemberFacts]
@@ -123,7 +163,10 @@ class Facts:
     protected: bool | None = None
     urls: Sequence[str] = ()
     obstacle: str = ""
-    silent: Mapping[str, str] = field(default_factory=dict)
+    silent: Sequence[MemberFacts] = ()
+    asked: Sequence[MemberFacts] = ()
+    usage: Mapping[str, Sequence[pb.Usage]] = field(default_factory=dict)
+    window_s: float = WINDOW_S
 
     @property
     def answering(self) -> list[MemberFacts]:
@@ -132,6 +175,8 @@ class Facts:
 
     def is_up(self, member: MemberFacts) -> bool:
         """Whether a member answered, or one that answered is connected to it."""
+        if member.frozen:
+            return False  # its peers take some seconds to notice
         return member.answers or any(self.seen(member, "etcd_network_active_peers", "Remote"))
 
     def seen(self, member: MemberFacts, metric: str, label: str) -> list[float]:
@@ -146,6 +191,7 @@ class Facts:
 
 def with_peers(asked: Sequence[MemberFacts]) -> list[MemberFacts]:
     """Stand in for the member list: these members, and the peers that their metrics name."""
+    asked = [each for each in asked if not each.is_stranger_to(asked[0])]
     found = {each.id: each for each in asked}
     for each in asked:
         for labels, _ in each.metrics.each("etcd_network_known_peers"):

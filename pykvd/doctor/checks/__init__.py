@@ -1,0 +1,23 @@
+"""The checks: each takes the facts and yields findings.
+
+Each rule in deploy/prometheus/pykvd-alerts.yaml names its check, and has the same thresholds;
+`tests/unit/doctor/test_alerts.py` keeps the two in step.
+"""
+
+from collections.abc import Callable, Iterator
+
+from pykvd.doctor.checks.clients import load, requests
+from pykvd.doctor.checks.consensus import clusters, elections, lag, leader, members, voters
+from pykvd.doctor.checks.data import alarms, backups, compaction, integrity, prefixes, quota
+from pykvd.doctor.checks.machines import clocks, cpu, descriptors, disks, links
+from pykvd.doctor.checks.settings import certificates, durability, exposure, releases
+from pykvd.doctor.facts import Facts
+from pykvd.doctor.findings import Finding
+
+#: Causes come before their symptoms. A function's name is its name in machine-readable output.
+CHECKS: tuple[Callable[[Facts], Iterator[Finding]], ...] = (
+    *(leader, members, clusters, alarms, integrity),
+    *(load, cpu, disks, links, descriptors, clocks, elections, lag, voters),
+    *(quota, prefixes, compaction, requests, backups),
+    *(durability, certificates, releases, exposure),
+)

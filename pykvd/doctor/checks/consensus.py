@@ -1,0 +1,153 @@
+"""Checks of the members as a group: who leads, who is there, and whether they are one cluster."""
+
+from collections.abc import Iterator
+
+from pykvd.common.corruption import TWO_CLUSTERS
+from pykvd.doctor.facts import Facts, MemberFacts
+from pykvd.doctor.findings import Finding, Severity, lately, names, span
+from pykvd.doctor.windows import ELECTION_WINDOWS
+
+#: Changes of the leader that are too many; a rolling restart of three members has three at most.
+ELECTIONS = 4
+#: Entries of the log that a member may be behind.
+LAG = 1000
+
+SEVERAL_CLUSTERS = (
+    "clusters are never merged. Correct `--endpoints`, or choose one cluster, stop the members of "
+    "the others, move their data directories away and let them join it"
+)
+THAW = (
+    "see whether its process is stopped, swapping, without CPU or waiting for its disk; "
+    "resume or restart it"
+)
+
+
+def leader(facts: Facts) -> Iterator[Finding]:
+    """Whether there is a leader, and every member serves with it."""
+    asked = facts.answering
+    if not asked:
+        advice = "check that the servers run, and `--endpoints` and the TLS flags"
+        yield Finding(Severity.CRITICAL, "no member answers", advice)
+        return
+    lost = [each for each in asked if not each.has_leader]
+    if len(lost) == len(asked):
+        detail = "" if facts.listed else asked[0].health.get("detail")
+        advice = (
+            "start the missing members; if a majority is gone for good, restart one member with "
+            "`--force-new-cluster`"
+        )
+        text = str(detail or "no leader: writes and linearizable reads fail")
+        yield Finding(Severity.CRITICAL, text, advice)
+        return
+    for each in asked:
+        reason = str(each.health.get("reason") or "")
+        if not each.has_leader:
+            yield Finding(Severity.WARNING, f"{each.name} has no leader", "check its peer network")
+        elif reason.startswith("RANGE ERROR") and not each.member.isLearner:
+            yield Finding(Severity.WARNING, f"{each.name} fails reads: {reason}", "read its log")
+
+
+def members(facts: Facts) -> Iterator[Finding]:
+    """Members that are down or frozen, and since when."""
+    for each in facts.members:
+        why = f": {each.error}" if each.error else ""
+        if facts.is_up(each):
+            if each.error:
+                text = f"{each.name} is up for its peers but was not examined{why}"
+                yield Finding(Severity.WARNING, text, "check its advertised URLs and the firewall")
+            continue
+        state = "is down" if each.member.clientURLs or not facts.listed else "was never started"
+        advice = "start it"
+        if each.frozen:
+            state, advice = "is frozen: it accepts connections but does not answer", THAW
+        if seconds := max(facts.seen(each, "pykvd_peer_unreachable_seconds", "To"), default=0):
+            state += f" (unreachable for {span(seconds)})"
+        if any(other.has_leader for other in facts.answering):
+            advice += f", or remove it: `pykvctl member remove {each.id}`"
+        yield Finding(Severity.WARNING, f"{each.name} {state}{why}", advice)
+    for each in facts.silent:
+        text = f"no answer from the endpoint {each.name}: {each.error}"
+        yield Finding(Severity.WARNING, text, THAW if each.frozen else "")
+    yield from _gaps(facts)
+
+
+def _gaps(facts: Facts) -> Iterator[Finding]:
+    """Notes on what could not be judged, so that no ok promises too much."""
+    if not facts.listed and facts.answering:
+        text = f"only {names(facts.answering)} could be examined: {facts.obstacle}"
+        yield Finding(Severity.NOTE, text)
+    if unread := [each for each in facts.answering if each.scraped and not each.metrics]:
+        text = f"no /metrics at the client URL of {names(unread)}: most checks were left out there"
+        yield Finding(Severity.NOTE, text)
+    # That metric came with the history.
+    if old := [m for m in facts.members if m.windows and not m.metrics.each("pykvd_clock_seconds")]:
+        text = f"no history of metrics on {names(old)}: latencies and elections are of one second"
+        yield Finding(Severity.NOTE, text)
+
+
+def clusters(facts: Facts) -> Iterator[Finding]:
+    """Endpoints and members of different clusters, and a --join that reaches another one."""
+    groups: list[list[MemberFacts]] = []
+    for each in (*facts.asked, *facts.answering):
+        group = next((g for g in groups if not any(map(each.is_stranger_to, g))), None)
+        if group is None:
+            groups.append([each])
+        elif all(each.id != other.id for other in group):
+            group.append(each)
+    if len(groups) > 1:
+        shown = "; ".join(f"{names(group)} ({_cluster_name(group[0])})" for group in groups)
+        text = f"{len(groups)} different clusters answer, each with its own keys: {shown}"
+        yield Finding(Severity.CRITICAL, text, SEVERAL_CLUSTERS)
+    for each in facts.members:
+        found = each.metrics.each("pykvd_join_other_cluster")
+        if urls := ", ".join(labels.get("address", "") for labels, _ in found):
+            text = f"the --join of {each.name} reaches another cluster at {urls}"
+            yield Finding(Severity.WARNING, text, TWO_CLUSTERS)
+
+
+def _cluster_name(member: MemberFacts) -> str:
+    number, identity = member.cluster
+    return f"identity {identity[:8]}" if identity else f"ID {number}"
+
+
+def voters(facts: Facts) -> Iterator[Finding]:
+    """An even number of voters, which survives no more failures than one voter less."""
+    voting = [each for each in facts.members if not each.member.isLearner]
+    told = (each.metrics.value("pykvd_cluster_voters") or 0 for each in facts.members)
+    count = len(voting) if facts.listed else int(max(told, default=0))
+    # Without a leader the members cannot be changed.
+    if not count or count % 2 or not any(each.has_leader for each in facts.answering):
+        return
+    advice = "add a member"
+    if learner := next((each for each in facts.members if each.member.isLearner), None):
+        advice = f"give {learner.name} a vote: `pykvctl member promote {learner.id}`"
+    elif facts.listed:
+        spare = min(voting, key=lambda each: (each.answers, each.leader == each.member.ID))
+        advice += f", or remove one, such as {spare.name}: `pykvctl member remove {spare.id}`"
+    text = f"{count} voters survive no more failures than {count - 1}, and need {count // 2 + 1} up"
+    yield Finding(Severity.WARNING, text, advice)
+
+
+def elections(facts: Facts) -> Iterator[Finding]:
+    """Frequent changes of the leader, by the member that has seen the most."""
+    seen = [
+        (int(window.total("etcd_server_leader_changes_seen_total")), window)
+        for each in facts.members
+        for window in each.recent(ELECTION_WINDOWS * facts.window_s)[:1]
+    ]
+    count, window = max(seen, key=lambda pair: pair[0], default=(0, None))
+    if window and count >= ELECTIONS:
+        advice = (
+            "the lines `lost leader` in the logs say who lost the lead, and when. End what stalls "
+            "or restarts those members, or raise `--election-timeout`"
+        )
+        yield Finding(Severity.WARNING, f"{count} elections {lately(window)}", advice)
+
+
+def lag(facts: Facts) -> Iterator[Finding]:
+    """Members that are behind."""
+    newest = max((each.committed for each in facts.members), default=0)
+    for each in facts.members:
+        if each.applied and newest - each.applied >= LAG:
+            text = f"{each.name} lags by {newest - each.applied} entries"
+            yield Finding(Severity.WARNING, text, "see whether it catches up: `pykvctl top`")

@@ -1,0 +1,223 @@
+"""Checks of the keys: whether there is room for them, they are intact, and can be restored."""
+
+from collections import defaultdict
+from collections.abc import Iterator
+from itertools import product
+from math import inf
+
+from pykvd.common.gotext.numbers import human_bytes
+from pykvd.doctor.checks.machines import CLOCK_S
+from pykvd.doctor.facts import Facts, MemberFacts
+from pykvd.doctor.findings import DAY_S, Finding, Severity, lately, names, span
+
+#: The fractions of a quota at which use is a warning, and at which it counts as full.
+FILLING, FULL = 0.8, 0.95
+#: Revisions of history that call for a compaction, if there was none for `UNCOMPACTED_S`.
+HISTORY, UNCOMPACTED_S = 100_000, 7 * DAY_S
+#: A pass over all records may take this long, and a second for each `PASS_BYTES` of the store.
+PASS_S, PASS_BYTES = 3600, 25_000
+#: Seconds that the newest backup, and the newest snapshot, may be older than the options ask for.
+BACKUP_GRACE_S, SNAPSHOT_GRACE_S = 300, 600
+
+PREFIX_METRICS = (
+    "pykvd_prefix_quota_enforced",
+    "pykvd_prefix_quota_used_bytes",
+    "pykvd_prefix_quota_max_bytes",
+    "pykvd_prefix_quota_used_keys",
+    "pykvd_prefix_quota_max_keys",
+)
+LIVE_KEYS = (
+    "delete keys (`pykvctl del --prefix PREFIX`) and run doctor again, or restart the members "
+    "with a higher `--quota-backend-bytes`"
+)
+REPLACE = "replace the member that `pykvctl alarm list` names (its log has the commands)"
+
+
+def alarms(facts: Facts) -> Iterator[Finding]:
+    """Active alarms."""
+    for name in sorted({name for each in facts.members for name in each.alarms}):
+        advice = "see `pykvctl alarm list`"
+        if name == "NOSPACE":
+            worst = _fullest(facts) or facts.answering[0]
+            has_room = worst.size < FILLING * worst.quota
+            advice = f"{'there is room now' if has_room else _way_to_room(worst)}; {_disarm(facts)}"
+        elif name == "CORRUPT":
+            advice = f"{REPLACE}; {_disarm(facts)}"
+        yield Finding(Severity.CRITICAL, f"alarm {name} is active: writes are refused", advice)
+
+
+def _disarm(facts: Facts) -> str:
+    """The last step against an alarm. etcd never ends one by itself.
+
+    Whether pykvd does depends on its flags and on what raised the alarm, which no member reports.
+    """
+    if any(each.release.startswith("etcd") for each in facts.members):
+        return "to end the alarm, run `pykvctl alarm disarm`"
+    return "if the alarm does not end by itself within seconds, run `pykvctl alarm disarm`"
+
+
+def quota(facts: Facts) -> Iterator[Finding]:
+    """Free space below the quota, on the member that has the least."""
+    if not (worst := _fullest(facts)):
+        return
+    share = worst.size / worst.quota
+    room = human_bytes(max(0, worst.quota - worst.size))
+    text = f"{room} left below the quota of {human_bytes(worst.quota)} ({share:.0%} used)"
+    if share < FILLING:
+        yield Finding(Severity.OK, text)
+    else:
+        severity = Severity.CRITICAL if share >= FULL else Severity.WARNING
+        yield Finding(severity, f"{worst.name} has {text}", _way_to_room(worst))
+
+
+def _fullest(facts: Facts) -> MemberFacts | None:
+    limited = (each for each in facts.members if each.quota)
+    return max(limited, key=lambda each: each.size / each.quota, default=None)
+
+
+def _way_to_room(member: MemberFacts) -> str:
+    """The advice for what fills a member's file: free pages, history or live keys."""
+    defragment = "`pykvctl defrag --cluster`"
+    if member.size_in_use < FILLING * member.quota:
+        return f"free the unused space with {defragment}"
+    revision = int(member.metrics.value("etcd_debugging_mvcc_current_revision") or 0)
+    revision = revision or (member.status.header.revision if member.status else 0)
+    compacted = member.metrics.value("etcd_debugging_mvcc_compact_revision")
+    if compacted == revision or member.metrics.value("pykvd_store_keys_with_history") == 0:
+        return f"live keys fill the store, so a compaction frees nothing: {LIVE_KEYS}"
+    return (
+        f"drop all history with `pykvctl compaction --physical {revision or 'REVISION'}`, then "
+        f"{defragment}; if that frees too little, {LIVE_KEYS}"
+    )
+
+
+def prefixes(facts: Facts) -> Iterator[Finding]:
+    """Prefixes that are nearly at their enforced quota, or whose quota has refused writes."""
+    # The members count alike, but for their lag.
+    quotas: dict[str, dict[str, float]] = defaultdict(lambda: defaultdict(float))
+    for member, metric in product(facts.members, PREFIX_METRICS):
+        name = metric.removeprefix("pykvd_prefix_quota_")
+        for labels, value in member.metrics.each(metric):
+            known = quotas[labels.get("prefix", "")]
+            known[name] = max(known[name], value)
+    refused = {
+        labels.get("prefix"): f"has refused writes {lately(window)}"
+        for member in facts.members
+        for window in member.recent(facts.window_s)[:1]
+        for labels, count in window.counted.each("pykvd_prefix_quota_exceeded_total")
+        if count
+    }
+    advice = "delete keys there, or raise the limit with `pykvctl quota set`"
+    for prefix, each in quotas.items():
+        shares = {u: each[f"used_{u}"] / (each[f"max_{u}"] or inf) for u in ("bytes", "keys")}
+        unit = max(shares, key=shares.__getitem__)
+        state = refused.get(prefix)
+        if shares[unit] >= FILLING:
+            state = "is full" if shares[unit] >= FULL else "is nearly full"
+        if state and each["enforced"]:
+            show = human_bytes if unit == "bytes" else str
+            use = f"{unit} {show(int(each[f'used_{unit}']))} of {show(int(each[f'max_{unit}']))}"
+            yield Finding(Severity.WARNING, f'the quota of "{prefix}" {state}: {use}', advice)
+
+
+def compaction(facts: Facts) -> Iterator[Finding]:
+    """A long history that is not being compacted."""
+
+    def highest(metric: str) -> int:
+        return int(max((each.metrics.value(metric) or 0 for each in facts.members), default=0))
+
+    revision = highest("etcd_debugging_mvcc_current_revision")
+    compacted = highest("etcd_debugging_mvcc_compact_revision")
+    if revision - compacted < max(HISTORY, 2 * highest("etcd_debugging_mvcc_keys_total")):
+        return
+    # The time of the last compaction is lost in a restart.
+    starts = (each.metrics.value("process_start_time_seconds") for each in facts.members)
+    started = min(filter(None, starts), default=facts.now)
+    last = highest("etcd_debugging_mvcc_db_compaction_last") or started
+    if compacted > 0 and facts.now - last < UNCOMPACTED_S:
+        return
+    when = f"for {span(facts.now - last)}" if compacted > 0 else "yet"
+    advice = (
+        f"`pykvctl compaction {revision - HISTORY // 10}`, and start the members with "
+        "`--auto-compaction-retention`"
+    )
+    text = f"no compaction {when}: {revision - max(compacted, 0)} revisions are kept"
+    yield Finding(Severity.WARNING, text, advice)
+
+
+def integrity(facts: Facts) -> Iterator[Finding]:
+    """Members with corrupt data, and overdue passes over all records."""
+    for each in facts.members:
+        if each.metrics.value("pykvd_store_corrupt"):
+            advice = "check its disk; its log has the commands that replace or restore it"
+            yield Finding(Severity.CRITICAL, f"{each.name} has corrupt data", advice)
+        elif age := _overdue(facts, [each], "pykvd_scrub_last_pass_timestamp_seconds"):
+            text = f"{each.name} has not checked its whole store for {span(age)}"
+            yield Finding(Severity.WARNING, text, "check its disk, and read its log")
+    metric = "pykvd_consistency_last_pass_timestamp_seconds"
+    # Any member that was not examined may have led, and compared.
+    if len(facts.answering) == len(facts.members) > 1 and (
+        age := _overdue(facts, facts.answering, metric)
+    ):
+        text = f"the members were not compared in full for {span(age)}"
+        advice = "that takes a lasting leader, members that keep up, and compactions that end"
+        yield Finding(Severity.WARNING, text, advice)
+
+
+def _overdue(facts: Facts, members: list[MemberFacts], metric: str) -> float:
+    """The seconds since the last pass of any of these members if that is too long ago; else 0."""
+    if any(abs(each.clock_offset or 0) > CLOCK_S for each in facts.members):
+        return 0.0
+    age = facts.now - max(each.metrics.value(metric) or facts.now for each in members)
+    return age if age > PASS_S + max(each.size_in_use for each in members) / PASS_BYTES else 0.0
+
+
+def backups(facts: Facts) -> Iterator[Finding]:
+    """Whether backups are recent, and would go on under any other leader."""
+    scraped = [each for each in facts.members if each.metrics.value("etcd_server_id")]
+    ours = [each for each in scraped if each.release.startswith("pykvd")]
+    able = [each for each in ours if each.metrics.value("pykvd_backup_failures_total") is not None]
+    if not able:
+        if ours:
+            text = "the members make no backups"
+            yield Finding(Severity.NOTE, text, "start them with `--backup-to`")
+        return
+    shared = "give all members the same `--backup-to`: a bucket, or a directory that all mount"
+    if unable := [each for each in ours if each not in able]:
+        text = f"there are no backups while {names(unable).replace(', ', ' or ')} leads"
+        yield Finding(Severity.WARNING, text, shared)
+    for each in able:
+        if _backup_age(each) is None and (error := _backup_error(each)):
+            text = f"{each.name} could not continue the backups: {error}"
+            yield Finding(Severity.WARNING, text, shared)
+    if ages := [(age, each) for each in able if (age := _backup_age(each)) is not None]:
+        yield _newest_backup(*min(ages, key=lambda pair: pair[0]))
+    elif len(able) == len(facts.members):
+        text = "no member is writing backups now"
+        yield Finding(Severity.WARNING, text, "only a leader writes them; run doctor again")
+
+
+def _newest_backup(age: float, member: MemberFacts) -> Finding:
+    value = member.metrics.value
+    advice = f"read the log of {member.name}; `pykvctl backup list` shows what can be restored"
+    if error := _backup_error(member):
+        return Finding(Severity.WARNING, f"backups fail, {span(age)} are missing: {error}", advice)
+    text = f"the newest restorable backup is {span(age)} old"
+    if age > (value("pykvd_backup_allowed_age_seconds") or 0) + BACKUP_GRACE_S:
+        return Finding(Severity.WARNING, text, advice)
+    snapshot = value("pykvd_backup_snapshot_age_seconds") or 0
+    if snapshot > 2 * (value("pykvd_backup_interval_seconds") or inf) + SNAPSHOT_GRACE_S:
+        return Finding(Severity.WARNING, f"the newest snapshot is {span(snapshot)} old", advice)
+    return Finding(Severity.OK, text)
+
+
+def _backup_error(member: MemberFacts) -> str:
+    state = member.health.get("backups")
+    if isinstance(state, dict) and state.get("error"):
+        return str(state["error"])
+    return "see its log" if member.metrics.value("pykvd_backup_failing") else ""
+
+
+def _backup_age(member: MemberFacts) -> float | None:
+    age = member.metrics.value("pykvd_backup_restorable_age_seconds")
+    return member.metrics.value("pykvd_backup_lag_seconds") if age is None else age  # 0.2.0

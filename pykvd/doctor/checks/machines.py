@@ -1,0 +1,152 @@
+"""Checks of what the members run on: CPU, disks, network, descriptors and clocks."""
+
+from collections.abc import Iterator
+from statistics import median_high
+
+from pykvd.common.gotext.numbers import human_bytes
+from pykvd.doctor.facts import Facts, MemberFacts
+from pykvd.doctor.findings import Finding, Severity, lately, names, span
+from pykvd.doctor.windows import Window
+
+#: Fewer slow observations are no finding: anything may stall once.
+FEW = 3
+#: The share of the time that an event loop may wait for a CPU.
+CPU_WAIT = 0.25
+#: The p99 of the event loop's lag that is too late, in seconds.
+LATE_S = 0.1
+#: A sync or a round trip waits for an event loop, or for its CPU, up to about this many times.
+WAITS = 5
+#: A write that is outstanding for this many seconds counts as hung.
+HUNG_S = 5.0
+#: Disk latency histograms, each with a quantile and the seconds at which that counts as slow.
+SLOW_DISK = (
+    ("etcd_disk_wal_fsync_duration_seconds", "log syncs", 0.5, 0.032),
+    ("etcd_disk_wal_fsync_duration_seconds", "log syncs", 0.99, 0.5),
+    ("etcd_disk_backend_commit_duration_seconds", "store commits", 0.99, 1.0),
+)
+#: Bytes that may wait for the store's file; above them writes are slowed down.
+UNCOMMITTED = 128 << 20
+#: The median round-trip time at which a link counts as slow: the default heartbeat interval.
+SLOW_LINK_S = 0.1
+#: The share of the limit on open files that may be used.
+DESCRIPTORS = 0.8
+#: Seconds by which clocks may differ, as in `ClusterClock`.
+CLOCK_S = 10
+
+MORE_CPU = "raise its CPU limit or priority, or move other work off its machine"
+
+
+def cpu(facts: Facts) -> Iterator[Finding]:
+    """Members that wait for a CPU, or whose event loop is late for another reason."""
+    for each in facts.members:
+        found = (_lateness(each, window) for window in each.recent(facts.window_s))
+        if finding := next(filter(None, found), None):
+            yield finding
+
+
+def _lateness(member: MemberFacts, window: Window) -> Finding | None:
+    waited = window.rate("pykvd_loop_cpu_wait_seconds_total")
+    if waited >= CPU_WAIT:
+        text = f"{member.name} lacks CPU: it waited for one {waited:.0%} of the time"
+        return Finding(Severity.WARNING, f"{text} {lately(window)}", MORE_CPU)
+    p99 = window.counted.quantile("pykvd_loop_lag_seconds", 0.99, FEW)
+    if p99 < LATE_S:
+        return None
+    text = f"timers of {member.name} were over {span(p99)} late {lately(window)}"
+    if 2 * waited >= window.rate("pykvd_loop_lag_seconds_sum"):
+        return Finding(Severity.WARNING, f"{text}: it lacks CPU", MORE_CPU)
+    advice = (
+        "`pykvctl slow` shows requests that hold it up; if there are none, see whether its machine "
+        "swaps, is paused, or gets too little CPU from its host"
+    )
+    return Finding(Severity.WARNING, text, advice)
+
+
+def _own_delay(member: MemberFacts, seconds: float) -> float:
+    """How much of a latency a member's late event loop explains; `cpu` reports that loop."""
+    means = (
+        each.total("pykvd_loop_lag_seconds_sum") / (each.total("pykvd_loop_lag_seconds_count") or 1)
+        for each in member.recent(seconds)
+        if _lateness(member, each)
+    )
+    return WAITS * max(means, default=0.0)
+
+
+def disks(facts: Facts) -> Iterator[Finding]:
+    """Writes that hang now, and recent latencies."""
+    advice = "give it a faster disk, or one of its own"
+    for each in facts.members:
+        waiting = each.metrics.value("pykvd_disk_outstanding_write_seconds") or 0
+        if waiting >= HUNG_S:
+            text = f"a write to the disk of {each.name} has hung for {span(waiting)}"
+            yield Finding(Severity.CRITICAL, text, "check that disk, or stop the member")
+        if slow := next(_slow_writes(each, facts.window_s), ""):
+            yield Finding(Severity.WARNING, f"{each.name} has a slow disk: {slow}", advice)
+        if (held := each.metrics.value("pykvd_backend_uncommitted_bytes") or 0) >= UNCOMMITTED:
+            text = f"{human_bytes(int(held))} of changes wait for the disk of {each.name}"
+            yield Finding(Severity.WARNING, text, f"unless it is defragmenting, {advice}")
+
+
+def _slow_writes(member: MemberFacts, seconds: float) -> Iterator[str]:
+    for window in member.recent(seconds):
+        for metric, what, share, limit in SLOW_DISK:
+            took = window.counted.quantile(metric, share, FEW)
+            if took - _own_delay(member, seconds) >= limit:
+                yield f"p{share * 100:.0f} of {what} was above {span(took)} {lately(window)}"
+
+
+def links(facts: Facts) -> Iterator[Finding]:
+    """Broken links between running members, and slow round trips that no late member explains."""
+    for each in facts.members:
+        active = each.metrics.each("etcd_network_active_peers")
+        cut = {labels.get("Remote") for labels, connected in active if not connected}
+        for other in filter(facts.is_up, facts.members):
+            if other.id in cut:
+                text = f"{each.name} cannot reach {other.name}"
+                yield Finding(Severity.WARNING, text, "check the peer URLs and the firewall")
+            elif slow := next(_slow_trips(each, other, facts.window_s), ""):
+                text = f"slow link from {each.name} to {other.name}: {slow}"
+                advice = "check the network"
+                if not other.windows:
+                    advice += f", and whether {other.name}, which was not examined, lacks CPU"
+                yield Finding(Severity.WARNING, text, advice)
+
+
+def _slow_trips(member: MemberFacts, other: MemberFacts, seconds: float) -> Iterator[str]:
+    metric = "etcd_network_peer_round_trip_time_seconds"
+    explained = _own_delay(member, seconds) + _own_delay(other, seconds)
+    for window in member.recent(seconds):
+        p50 = window.counted.quantile(metric, 0.5, FEW, To=other.id)
+        if p50 - explained >= SLOW_LINK_S:
+            yield f"p50 of round trips was above {span(p50)} {lately(window)}"
+
+
+def descriptors(facts: Facts) -> Iterator[Finding]:
+    """Members that are about to run out of file descriptors."""
+    for each in facts.members:
+        used, limit = (each.metrics.value(name) for name in ("process_open_fds", "process_max_fds"))
+        if used and limit and 0 < DESCRIPTORS * limit <= used:
+            text = f"{each.name} has {used:.0f} of {limit:.0f} files and connections open"
+            advice = "raise its limit (`LimitNOFILE`), or have clients close their connections"
+            yield Finding(Severity.WARNING, text, advice)
+
+
+def clocks(facts: Facts) -> Iterator[Finding]:
+    """Clocks that differ from those of most members, or else from that of the examining machine."""
+    known = [(each, ahead) for each in facts.members if (ahead := each.clock_offset) is not None]
+    middle = median_high([ahead for _, ahead in known] or [0.0])
+    has_majority = 2 * sum(abs(ahead - middle) <= CLOCK_S for _, ahead in known) > len(known)
+    right, whose = (middle, "the others'") if has_majority else (0.0, "this machine's")
+    wrong = [(each, ahead - right) for each, ahead in known if abs(ahead - right) > CLOCK_S]
+    advice = "set the wrong clock, and keep it right with NTP"
+    for each, ahead in wrong:
+        text = f"the clock of {each.name} is {_offset(ahead)} {whose}"
+        yield Finding(Severity.WARNING, text, advice)
+    if not wrong and abs(right) > CLOCK_S:
+        who = names(each for each, _ in known)
+        text = f"the time on {who} is {_offset(right)} this machine's"
+        yield Finding(Severity.WARNING, text, advice)
+
+
+def _offset(ahead: float) -> str:
+    return f"{span(round(abs(ahead)))} {'ahead of' if ahead > 0 else 'behind'}"

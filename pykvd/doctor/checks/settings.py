@@ -1,0 +1,78 @@
+"""Checks of how the members are set up: syncs, certificates, releases, auth and TLS."""
+
+from collections import defaultdict
+from collections.abc import Iterator
+from ipaddress import ip_address
+from urllib.parse import urlsplit
+
+from pykvd.doctor.facts import Facts
+from pykvd.doctor.findings import DAY_S, Finding, Severity, names, span
+
+CERTIFICATE_WARNING_S = 14 * DAY_S
+
+
+def durability(facts: Facts) -> Iterator[Finding]:
+    """Members that acknowledge writes which are not on their disk."""
+    if unsafe := [each for each in facts.members if each.metrics.value("pykvd_unsafe_no_fsync")]:
+        text = f"no syncs on {names(unsafe)}: a power failure loses acknowledged writes"
+        yield Finding(Severity.WARNING, text, "restart without `--unsafe-no-fsync`")
+
+
+def certificates(facts: Facts) -> Iterator[Finding]:
+    """Certificates that expire soon; in a CA bundle only the last one to expire counts."""
+    ends: list[tuple[float, str]] = []
+    for each in facts.members:
+        files = defaultdict(list)
+        for labels, end in each.metrics.each("pykvd_certificate_expiry_timestamp_seconds"):
+            files[labels.get("flag", "").removeprefix("--")].append(end - facts.now)
+        for flag, left in files.items():
+            decisive = max(left) if "trusted-ca" in flag else min(left)
+            ends.append((decisive, f"the certificate in --{flag} of {each.name}"))
+    for at, (seconds, which) in enumerate(sorted(ends)):
+        advice = "replace the file; it is read again without a restart"
+        if seconds <= 0:
+            yield Finding(Severity.CRITICAL, f"{which} expired {span(-seconds)} ago", advice)
+        elif seconds < CERTIFICATE_WARNING_S:
+            yield Finding(Severity.WARNING, f"{which} expires in {span(seconds)}", advice)
+        elif at == 0:
+            yield Finding(Severity.OK, f"the first certificate expires in {span(seconds)}")
+
+
+def releases(facts: Facts) -> Iterator[Finding]:
+    """Members of different releases."""
+    running = defaultdict(list)
+    for each in facts.members:
+        if each.release:
+            running[each.release].append(each)
+    if len(running) > 1:
+        groups = (f"{release} ({names(them)})" for release, them in sorted(running.items()))
+        text = f"mixed releases: {', '.join(groups)}"
+        yield Finding(Severity.WARNING, text, "finish the upgrade, one member at a time")
+
+
+def exposure(facts: Facts) -> Iterator[Finding]:
+    """Auth or TLS off on an address that other machines can reach."""
+    advertised = [url for each in facts.members for url in each.member.clientURLs]
+    clients = [url for url in (*advertised, *facts.urls) if _is_public(url)]
+    peers = [url for each in facts.members for url in each.member.peerURLs if _is_public(url)]
+    if clients and facts.protected is False:
+        text = f"auth is off: anyone who reaches {clients[0]} can read and write"
+        yield Finding(Severity.WARNING, text, "`pykvctl user add root`, `pykvctl auth enable`")
+    for urls, kind, flag in ((clients, "clients", ""), (peers, "peers", "peer-")):
+        if plain := [url for url in urls if url.startswith("http://")]:
+            advice = f"use https URLs, with `--{flag}cert-file` and `--{flag}key-file`"
+            yield Finding(Severity.WARNING, f"TLS is off for {kind} at {plain[0]}", advice)
+
+
+def _is_public(url: str) -> bool:
+    try:
+        parts = urlsplit(url)
+    except ValueError:
+        return False
+    host = parts.hostname
+    if not host or not parts.scheme.startswith("http") or f".{host}".endswith(".localhost"):
+        return False
+    try:
+        return not ip_address(host).is_loopback
+    except ValueError:
+        return True

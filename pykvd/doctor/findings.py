@@ -1,0 +1,50 @@
+"""The result of a check, and helpers for its text."""
+
+from collections.abc import Iterable
+from enum import IntEnum
+from typing import NamedTuple
+
+from pykvd.doctor.facts import MemberFacts
+from pykvd.doctor.windows import Window
+
+DAY_S = 86400
+
+
+class Severity(IntEnum):
+    """How bad a finding is; a note needs no action."""
+
+    OK = 0
+    NOTE = 1
+    WARNING = 2
+    CRITICAL = 3
+
+
+class Finding(NamedTuple):
+    """The result of a check; commands in `advice` are in backticks."""
+
+    severity: Severity
+    text: str
+    advice: str = ""
+
+
+def span(seconds: float) -> str:
+    """A time span in its two largest units."""
+    if seconds < 1:
+        return f"{max(seconds, 0) * 1000:.0f}ms"
+    whole = int(seconds)
+    parts = zip(
+        (whole // DAY_S, whole // 3600 % 24, whole // 60 % 60, whole % 60), "dhms", strict=True
+    )
+    shown = [f"{count}{unit}" for count, unit in parts]
+    first = next(at for at, text in enumerate(shown) if not text.startswith("0"))
+    return "".join(text for text in shown[first : first + 2] if not text.startswith("0"))
+
+
+def lately(window: Window) -> str:
+    """The words for a window."""
+    return f"in the last {span(window.seconds)}"
+
+
+def names(members: Iterable[MemberFacts]) -> str:
+    """The names of members, as a list in a sentence."""
+    return ", ".join(each.name for each in members)

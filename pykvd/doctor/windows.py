@@ -1,0 +1,62 @@
+"""What a member has counted lately: the difference between two snapshots of its metrics."""
+
+from collections.abc import Sequence
+from typing import NamedTuple
+
+from pykvd.doctor.samples import Samples
+
+#: Seconds that are judged unless another window is asked for: the range of most alert rules.
+WINDOW_S = 300.0
+#: Elections are rare, so they are counted over this many windows.
+ELECTION_WINDOWS = 3
+#: The shortest window; it says what goes on now.
+NOW_S = 3.0
+#: The counters and histograms of which members keep snapshots.
+COUNTED = frozenset(
+    {
+        "etcd_disk_backend_commit_duration_seconds",
+        "etcd_disk_wal_fsync_duration_seconds",
+        "etcd_network_peer_round_trip_time_seconds",
+        "etcd_server_leader_changes_seen_total",
+        "etcd_server_proposals_failed_total",
+        "etcd_server_slow_apply_total",
+        "grpc_server_handled_total",
+        "pykvd_loop_cpu_seconds_total",
+        "pykvd_loop_cpu_wait_seconds_total",
+        "pykvd_loop_lag_seconds",
+        "pykvd_prefix_quota_exceeded_total",
+    }
+)
+
+Snapshots = Sequence[tuple[float, str]]
+"""Texts of metrics, each with its age in seconds; one is of now."""
+
+
+class Window(NamedTuple):
+    """The increase of counters and histograms in the last `seconds`."""
+
+    seconds: float
+    counted: Samples
+
+    def total(self, metric: str) -> float:
+        """The increase of a counter, over all its labels."""
+        return sum(value for _, value in self.counted.each(metric))
+
+    def rate(self, metric: str) -> float:
+        """The same per second."""
+        return self.total(metric) / max(self.seconds, NOW_S)
+
+
+def lengths(window_s: float) -> list[float]:
+    """The windows that the checks need, ascending.
+
+    Trouble that has just begun is lost in the average of a long window, so there are shorter ones.
+    """
+    now = min(NOW_S, window_s)
+    return [now, max(now, window_s / 10), window_s, ELECTION_WINDOWS * window_s]
+
+
+def windows_of(snapshots: Snapshots) -> list[Window]:
+    """The windows from each snapshot to the newest one, the shortest first."""
+    parsed = [(age, Samples(text)) for age, text in sorted(snapshots)]
+    return [Window(age, parsed[0][1].since(earlier)) for age, earlier in parsed[1:]]

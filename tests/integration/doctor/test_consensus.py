@@ -1,0 +1,133 @@
+"""Trouble among the members: doctor names it, and is content once its advice is followed."""
+
+import pytest
+
+import pykvd
+from tests.harness import wait_until
+from tests.integration.cluster.cluster import clustered
+from tests.integration.cluster.test_joining import forming, wait_voters  # noqa: F401 - a fixture
+from tests.integration.doctor.faults import make_fallible
+from tests.integration.doctor.visits import Doctor, page, texts
+
+
+@pytest.mark.long
+def test_leader_and_members_that_are_down():
+    with clustered() as cluster:
+        cluster.start()
+        doctor = Doctor(*cluster)
+        cluster["n3"].kill()
+        assert doctor.finds("members", "n3 is down")["advice"].startswith("start it")
+        cluster["n2"].kill()
+        assert doctor.finds("leader", "^no leader")["advice"].startswith("start the missing")
+        cluster.start()
+        doctor.is_content("leader")
+
+
+@pytest.mark.long
+def test_members_that_are_frozen_are_not_blamed_on_the_firewall():
+    with clustered() as cluster:
+        cluster.start()
+        asked, frozen = cluster.followers()
+        doctor, said = Doctor(asked), f"{frozen.name} is frozen"
+        frozen.pause()
+        # At first its peers are still connected to it, later they are not.
+        for pattern in (said, f"{said}.*unreachable for"):
+            finding = doctor.finds("members", pattern, "--dial-timeout=2s")
+            assert "resume or restart it" in finding["advice"]
+            assert not any(frozen.name in each["text"] for each in firewall(doctor.last))
+            wait_until(lambda: said in texts(page(asked.url)), "the member to say the same")
+        frozen.resume()
+        doctor.is_content("members")
+
+
+def firewall(verdict):
+    return [each for each in verdict["findings"] if "firewall" in each["advice"]]
+
+
+@pytest.mark.long
+def test_clusters_that_began_alone(forming):  # noqa: F811
+    one, two, three = forming
+    join = one.join
+    for member in forming:
+        member.join, member.expected = "", 0
+    forming.start()
+    doctor = Doctor(*forming)
+    finding = doctor.finds("clusters", "^3 different clusters")
+    assert all(member.endpoint in finding["text"] for member in forming)
+    assert finding["severity"] == "critical"
+
+    for member in forming:
+        member.kill()
+        member.join = join
+    forming.start()
+    finding = Doctor(one).finds("clusters", "the --join of n1 reaches another cluster")
+    assert "move their data directories away and start them again" in finding["advice"]
+    for member in (two, three):
+        member.kill()
+        member.wipe()
+    forming.start()
+    wait_voters(forming, ["n1", "n2", "n3"])
+    doctor.is_content("clusters")
+
+
+def test_clusters_with_equal_ids_differ_in_their_identity():
+    with clustered(["n1"]) as first, clustered(["n1"]) as second:
+        one, two = first["n1"], second["n1"]
+        # IDs follow from the advertised peer URLs.
+        two.initial_cluster = one.initial_cluster
+        two.flags += (f"--initial-advertise-peer-urls={one.peer_url}",)
+        first.start()
+        second.start()
+        assert (one.status().header.cluster_id, one.id) == (two.status().header.cluster_id, two.id)
+        assert "Correct `--endpoints`" in Doctor(one, two).finds("clusters", "^2 diff")["advice"]
+        Doctor(one).is_content("clusters")
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("count", [2, 4])
+def test_voters_of_an_even_number(count):
+    with clustered([f"n{number + 1}" for number in range(count)]) as cluster:
+        cluster.start()
+        finding = Doctor(*cluster).finds("voters", f"^{count} voters")
+        doctor = Doctor(next(each for each in cluster if each.name not in finding["advice"]))
+        doctor.follow(finding)
+        doctor.is_content("voters")
+
+
+@pytest.mark.long
+def test_elections_in_a_row_count_while_they_are_recent():
+    with clustered() as cluster:
+        cluster.start()
+        for _ in range(6):
+            leader = cluster.leader()
+            leader.pause()
+            cluster.leader()
+            leader.resume()
+        doctor = Doctor(*cluster)
+        assert "`lost leader`" in doctor.finds("elections", r"^\d+ elections in the")["advice"]
+        assert any("lost leader" in member.messages() for member in cluster)
+        assert "elections in the last" in texts(page(leader.url))
+        doctor.is_content("elections", "--window=1s")
+
+
+@pytest.mark.long
+def test_lag_behind_a_hung_disk():
+    with clustered() as cluster:
+        sick = cluster["n3"]
+        make_fallible(sick)
+        sick.flags += ("--leader-priority=0",)
+        # On a fast disk the event loop would sync, and hang itself.
+        (sick.home / "slow-disk").touch()
+        cluster.start()
+        wait_until(lambda: cluster.leader() is not sick, "another leader")
+        (sick.home / "hung-disk").touch()
+        doctor = Doctor(cluster["n1"])
+        with pykvd.Client(cluster["n1"].endpoint, timeout=60) as client:
+            for _ in range(1000):
+                client.put("key", "value")
+        doctor.finds("lag", "n3 lags by 1")
+        assert doctor.finds("disks", "disk of n3 has hung")["severity"] == "critical"
+        for fault in ("slow-disk", "hung-disk"):
+            (sick.home / fault).unlink()
+        doctor.is_content("lag")
+        assert "hung" not in texts(doctor.last)

@@ -1,0 +1,146 @@
+"""Trouble with the keys: room for them, their integrity, and their backups."""
+
+import asyncio
+import re
+from contextlib import suppress
+
+import pytest
+
+import pykvd
+from pykvd.client import EtcdError
+from tests.harness import ETCD, PYKVD, running, wait_until
+from tests.harness.damage import change_in_place, store_file
+from tests.integration.cluster.cluster import clustered
+from tests.integration.cluster.test_corruption import SECRET, write
+from tests.integration.doctor.visits import Doctor
+
+SMALL = "--quota-backend-bytes=4194304"
+VALUE = b"v" * 100_000
+
+
+def fill(server, key):
+    with pykvd.Client(server.endpoint, timeout=60) as client, suppress(EtcdError):
+        for number in range(1000):
+            client.put(key(number), VALUE)
+
+
+def has_room(server):
+    with pykvd.Client(server.endpoint, timeout=60) as client:
+        return all(client.put(f"more/{number}", VALUE) for number in range(10))
+
+
+def test_alarms_when_live_keys_fill_the_quota():
+    with running(PYKVD, [SMALL]) as server:
+        fill(server, "junk/{}".format)
+        doctor = Doctor(server)
+        advice = doctor.finds("alarms", "NOSPACE")["advice"]
+        assert advice.startswith("live keys fill the store")
+        assert "--quota-backend-bytes" in advice
+        assert "if the alarm does not end by itself" in advice
+        doctor.run(re.search("`pykvctl (del .*?)`", advice)[1].replace("PREFIX", "junk/"))
+        doctor.follow(doctor.finds("alarms", "NOSPACE"), 2)
+        doctor.is_content("alarms")
+        assert has_room(server)
+
+
+@pytest.mark.etcd
+def test_alarms_of_etcd_end_by_the_advice():
+    with running(ETCD, [SMALL]) as server:
+        fill(server, lambda _: "key")
+        doctor = Doctor(server)
+        finding = doctor.finds("alarms", "NOSPACE")
+        assert "by itself" not in finding["advice"]
+        doctor.follow(finding)
+        assert has_room(server)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("is_compacted", [False, True])
+def test_quota_that_history_or_free_pages_fill(is_compacted):
+    with running(PYKVD, [SMALL, "--auto-disarm=false"]) as server:
+        fill(server, lambda _: "key")
+        doctor = Doctor(server)
+        finding = doctor.finds("quota", "left below the quota")
+        assert finding["advice"].startswith("drop all history")
+        doctor.follow(finding, 1 if is_compacted else 2)
+        if is_compacted:
+            wait_until(lambda: "free the unused" in str(doctor.examine()), "free pages", pause=0.5)
+            doctor.follow(doctor.finds("quota", "left below the quota"), 2)
+        doctor.follow(doctor.finds("alarms", "NOSPACE"))
+        doctor.is_content("quota")
+        assert has_room(server)
+
+
+@pytest.mark.long
+def test_prefixes_that_are_full_or_refuse_requests():
+    with running(PYKVD) as server, pykvd.Client(server.endpoint, timeout=60) as client:
+        doctor = Doctor(server)
+        doctor.run("quota set /a/ --keys=2 --bytes=1000")
+        for key in ("/a/1", "/a/2"):
+            client.put(key, "")
+        assert "delete keys there" in doctor.finds("prefixes", '"/a/" is full')["advice"]
+        client.delete("/a/2")
+        doctor.is_content("prefixes")
+
+        for _ in range(30):
+            with pytest.raises(EtcdError):
+                client.put("/a/2", VALUE)
+        assert "quota set" in doctor.finds("prefixes", '"/a/" has refused writes')["advice"]
+        doctor.run("quota set /a/ --bytes=1MB")
+        client.put("/a/2", VALUE)
+        doctor.is_content("prefixes", "--window=1s")
+
+
+@pytest.mark.long
+async def test_compaction_that_never_ran():
+    with running(PYKVD) as server:
+        async with pykvd.AsyncClient(server.endpoint, timeout=60) as client:
+            for _ in range(200):
+                await asyncio.gather(*(client.put("k", "") for _ in range(500)))
+        doctor = Doctor(server)
+        finding = await asyncio.to_thread(doctor.finds, "compaction", "no compaction yet")
+        await asyncio.to_thread(doctor.follow, finding)
+        await asyncio.to_thread(doctor.is_content, "compaction")
+
+
+@pytest.mark.long
+def test_integrity_of_a_member_whose_disk_changed_a_value():
+    with clustered() as cluster:
+        cluster.start()
+        write(cluster)
+        victim, doctor = cluster["n3"], Doctor(cluster["n1"])
+        change_in_place(store_file(victim.data), SECRET, b"T")
+        assert "its log has the commands" in doctor.finds("integrity", "n3 has corrupt")["advice"]
+        alarm = doctor.finds("alarms", "CORRUPT")
+        wait_until(lambda: "member remove" in victim.messages(), "the commands")
+        commands = re.findall(
+            r"pykvctl (member (?:remove \w+|add n3 [\w=:/.-]+))", victim.messages()
+        )
+        victim.kill()
+        for command in commands[:2]:
+            doctor.run(command)
+        victim.wipe()
+        victim.state = "existing"
+        victim.start()
+        doctor.follow(alarm)
+        doctor.is_content("integrity")
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(
+    "text", ["does not see the leader's backups", "no backups while n2 or n3 leads"]
+)
+def test_backups_that_are_not_shared(text):
+    with clustered() as cluster:
+        usual = (*cluster.flags, "--backup-lag=300ms")
+        for member in cluster if "see" in text else [cluster["n1"]]:
+            member.flags = (*usual, f"--backup-to={member.home / 'backups'}")
+        cluster.start()
+        doctor = Doctor(*cluster)
+        assert "give all members the same `--backup-to`" in doctor.finds("backups", text)["advice"]
+        for member in cluster:
+            member.kill()
+            member.flags = (*usual, f"--backup-to={cluster.home / 'backups'}")
+        cluster.start()
+        doctor.is_content("backups")
+        assert "the newest restorable backup is" in str(doctor.last)

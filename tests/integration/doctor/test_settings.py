@@ -1,0 +1,79 @@
+"""Trouble that comes from how the members were started."""
+
+from datetime import timedelta
+
+import pytest
+
+from tests.harness import PYKVD, running
+from tests.harness.certificates import CertificateAuthority
+from tests.harness.releases import released
+from tests.integration.cluster.cluster import clustered
+from tests.integration.doctor.visits import Doctor, page, texts
+
+YEAR = timedelta(days=365)
+
+
+def test_durability_without_syncs():
+    with running(PYKVD, ["--unsafe-no-fsync"]) as server:
+        doctor = Doctor(server)
+        finding = doctor.finds("durability", "no syncs on default")
+        assert finding["advice"] == "restart without `--unsafe-no-fsync`"
+        server.stop()
+        server.flags = ()
+        server.start()
+        doctor.is_content("durability")
+
+
+@pytest.mark.long
+def test_certificates_that_expire(tmp_path):
+    authority = CertificateAuthority(tmp_path)
+    pair = authority.issue("old")
+    with running(PYKVD, [f"--peer-cert-file={pair.cert}", f"--peer-key-file={pair.key}"]) as server:
+        doctor = Doctor(server)
+        assert "replace the file" in doctor.finds("certificates", "expires in 23h")["advice"]
+        authority.issue("new", ends=YEAR).copy_to(pair)
+        doctor.is_content("certificates")
+
+
+@pytest.mark.long
+def test_releases_that_differ(tmp_path):
+    with clustered() as cluster:
+        old = cluster["n3"]
+        old.kind = released("0.3.0", tmp_path)
+        cluster.start()
+        doctor = Doctor(*cluster)
+        assert "finish the upgrade" in doctor.finds("releases", r"pykvd 0.3.0 \(n3\)")["advice"]
+        assert "no history of metrics on n3" in texts(doctor.last)
+        for member in cluster:
+            assert page(member.url)["status"] != "ok"
+        old.stop()
+        old.kind = PYKVD
+        old.start()
+        doctor.is_content("releases")
+
+
+@pytest.mark.long
+def test_exposure_without_auth_and_tls(tmp_path):
+    authority = CertificateAuthority(tmp_path)
+    pair = authority.issue("server", ends=YEAR)
+    with clustered(["n1"]) as cluster:
+        (member,) = cluster
+        # It is no loopback address, but leads to this machine.
+        public = f"0.0.0.0:{member.client_port}"
+        member.flags += (f"--advertise-client-urls=http://{public}",)
+        member.start()
+        doctor = Doctor(member)
+        assert "`--cert-file`" in doctor.finds("exposure", "TLS is off for clients")["advice"]
+        finding = doctor.finds("exposure", "auth is off")
+        doctor.follow({"advice": finding["advice"].replace("add root", "add root:secret")})
+        member.stop()
+        member.flags += (
+            f"--listen-client-urls=https://{member.endpoint}",
+            f"--advertise-client-urls=https://{public}",
+            f"--cert-file={pair.cert}",
+            f"--key-file={pair.key}",
+        )
+        member.start()
+        doctor = Doctor(member, flags=[f"--cacert={authority.file}", "--user=root:secret"])
+        doctor.is_content("exposure")
+        assert doctor.last["complete"]

@@ -1,0 +1,103 @@
+"""The doctor's checks and the alert rules find the same troubles by the same metrics and limits."""
+
+import re
+from pathlib import Path
+
+import pytest
+import yaml
+
+from pykvd.doctor.checks import CHECKS, clients, consensus, data, machines, settings
+from pykvd.doctor.windows import COUNTED, ELECTION_WINDOWS, WINDOW_S
+from tests.unit.doctor.cases import SICK
+
+ROOT = Path(__file__).parents[3]
+(GROUP,) = yaml.safe_load((ROOT / "deploy/prometheus/pykvd-alerts.yaml").read_text())["groups"]
+RULES = {rule["alert"].removeprefix("Pykvd"): rule for rule in GROUP["rules"]}
+NAMES = {check.__name__ for check in CHECKS}
+
+#: Metrics that the doctor reads only for its texts and advice.
+FOR_TEXTS = {
+    "etcd_network_known_peers",
+    "etcd_server_is_leader",
+    "etcd_server_version",
+    "pykvd_backup_lag_seconds",  # stands in for the restorable age of 0.2.0
+    "pykvd_peer_unreachable_seconds",
+    "pykvd_store_keys_with_history",
+}
+#: A difference raises the alarm CORRUPT, which is what the doctor looks at.
+FOR_ALERTS = {"pykvd_consistency_checks_total"}
+#: The numbers in each rule's expression, but for 0 and 1.
+LIMITS = {
+    "ManyLeaderChanges": [consensus.ELECTIONS],
+    "EvenVoters": [2],
+    "MemberLags": [consensus.LAG],
+    "ClockWrong": [machines.CLOCK_S],
+    "NotCompared": [data.PASS_S, data.PASS_BYTES],
+    "NotScrubbed": [data.PASS_S, data.PASS_BYTES],
+    "QuotaLow": [data.FILLING],
+    "QuotaFull": [data.FULL],
+    "PrefixQuotaLow": [data.FILLING],
+    "NotCompacted": [2, data.HISTORY, data.UNCOMPACTED_S],
+    "ManyFailedCalls": [clients.FAILING],
+    "ManyFailedProposals": [clients.FAILED_PROPOSALS],
+    "SlowApplies": [clients.SLOW_APPLIES],
+    "Overloaded": [clients.OVERLOADED, round(clients.OVERLOADED / 10, 9), clients.WAITING],
+    "DiskHangs": [machines.HUNG_S],
+    "SlowDisk": machines.SLOW_DISK[0][2:],
+    "SlowSync": machines.SLOW_DISK[1][2:],
+    "SlowCommit": machines.SLOW_DISK[2][2:],
+    "Uncommitted": [machines.UNCOMMITTED],
+    "LoopLate": [0.99, machines.LATE_S],
+    "LacksCpu": [machines.CPU_WAIT],
+    "PeerSlow": [0.5, machines.SLOW_LINK_S],
+    "FewDescriptors": [machines.DESCRIPTORS],
+    "CertificateExpires": [settings.CERTIFICATE_WARNING_S],
+    "BackupOld": [2, data.SNAPSHOT_GRACE_S],
+    "BackupLags": [data.BACKUP_GRACE_S],
+}
+
+
+def metrics_in(text):
+    pattern = r"\b((?:etcd|grpc_server|pykvd|process)_[a-z_]*?[a-z])(?:_bucket|_sum|_count)?\b"
+    return set(re.findall(pattern, text))
+
+
+def test_each_check_has_a_rule_and_each_rule_a_check():
+    # Metrics are open to all, so they do not tell that a cluster is unprotected.
+    assert {rule["annotations"]["check"] for rule in RULES.values()} == NAMES - {"exposure"}
+
+
+def test_they_read_the_same_metrics():
+    source = "".join(file.read_text() for file in (ROOT / "pykvd/doctor").rglob("*.py"))
+    alerted = metrics_in(" ".join(rule["expr"] for rule in RULES.values()))
+    assert metrics_in(source) - FOR_TEXTS == alerted - FOR_ALERTS
+
+
+@pytest.mark.parametrize("name", RULES)
+def test_they_have_the_same_limits_and_windows(name):
+    expression = RULES[name]["expr"]
+    numbers = set(map(float, re.findall(r"(?<![\w.])[\d.]+\d?(?![\w.*])", expression)))
+    assert numbers - {0, 1} == set(LIMITS.get(name, ())) - {1}
+    windows = ELECTION_WINDOWS if name == "ManyLeaderChanges" else 1
+    assert {int(each) * 60 for each in re.findall(r"\[(\d+)m]", expression)} <= {windows * WINDOW_S}
+    if "[" in expression:
+        assert metrics_in(" ".join(re.findall(r"rate\([^()]*|increase\([^()]*", expression))) <= (
+            COUNTED | FOR_ALERTS
+        )
+
+
+def test_they_count_the_same_codes_as_failures():
+    assert f'"{"|".join(clients.SERVER_CODES)}"' in RULES["ManyFailedCalls"]["expr"]
+
+
+def test_what_is_critical_for_the_doctor_has_a_critical_rule():
+    critical = {case.split()[1] for case in SICK if case.startswith("critical")}
+    alerted = (rule for rule in RULES.values() if rule["labels"]["severity"] == "critical")
+    assert critical <= {rule["annotations"]["check"] for rule in alerted}
+
+
+def test_each_check_is_in_the_manual_and_is_tried_on_real_processes():
+    manual = (ROOT / "docs/doctor.md").read_text()
+    assert set(re.findall(r"^\| `(\w+)` \|", manual, re.MULTILINE)) == NAMES
+    tests = "".join(file.read_text() for file in (ROOT / "tests/integration/doctor").glob("*.py"))
+    assert set(re.findall(r'finds(?:\(|, )"(\w+)"', tests)) == NAMES

@@ -1,0 +1,203 @@
+"""The verdict on made-up facts: each check speaks from its threshold on, and not before."""
+
+from dataclasses import replace
+
+import pytest
+
+from pykvd.doctor.findings import span
+from pykvd.doctor.windows import windows_of
+from pykvd.pb import pykvd_pb2 as pb
+from tests.unit.doctor.cases import (
+    AGE,
+    ARCHIVES,
+    DAY,
+    NOW,
+    SICK,
+    SYNC,
+    TRIP,
+    WAITED,
+    WELL,
+    histogram,
+    late,
+    lately,
+    member,
+    prefix,
+    verdict,
+)
+
+ETCD_VERSION = 'etcd_server_version{server_version="3.5.0"} 1\n'
+IF_IT_STAYS = "if the alarm does not end by itself within seconds, "
+
+
+@pytest.mark.parametrize("expected", SICK)
+def test_a_fault_is_the_only_finding(expected):
+    found = verdict(member(1), SICK[expected], member(3))
+    (finding,) = found["findings"]
+    assert "{severity} {check} {text}".format(**finding).startswith(expected)
+    assert finding["advice"]
+    assert found["status"] == finding["severity"]
+
+
+@pytest.mark.parametrize("second", WELL)
+def test_below_the_thresholds_all_is_well(second):
+    assert verdict(member(1), second, member(3), protected=False)["status"] == "ok"
+
+
+@pytest.mark.parametrize(("voters", "down", "left"), [(1, 0, 0), (3, 0, 1), (4, 1, 0), (5, 0, 2)])
+def test_only_voters_count_for_further_failures(voters, down, left):
+    members = [member(n + 1, down=n >= voters - down) for n in range(voters)]
+    assert verdict(*members, member(9, learner=True))["tolerates"] == left
+
+
+def test_a_member_that_only_its_peers_reach_is_not_down():
+    found = verdict(member(1, 'etcd_network_active_peers{Remote="2"} 1'), member(2, down=True))
+    assert (found["summary"], found["complete"]) == ("n1 leads; 2 of 2 members are up", False)
+
+
+def test_mixed_releases_are_named():
+    first, second = (member(n, f'pykvd_version{{version="0.{n}.0"}} 1') for n in (1, 2))
+    text = verdict(first, second, member(3))["findings"][0]["text"]
+    assert text == "mixed releases: pykvd 0.1.0 (n1), pykvd 0.2.0 (n2)"
+
+
+@pytest.mark.parametrize(("protected", "status"), [(False, "warning"), (True, "ok"), (None, "ok")])
+def test_auth_matters_on_a_public_address(protected, status):
+    assert verdict(member(1), protected=protected, urls=["https://0.0.0.0:1"])["status"] == status
+
+
+def test_a_member_without_metrics_may_be_the_one_that_archives():
+    old = member(2, 'pykvd_version{version="0.3.0"} 1')
+    assert verdict(member(1, ARCHIVES), old, member(3))["status"] == "ok"
+    assert verdict(*(member(n, ARCHIVES) for n in (1, 2, 3)))["status"] == "warning"
+
+
+def test_spans():
+    assert list(map(span, (0.25, 59, 3601, 90000))) == ["250ms", "59s", "1h", "1d1h"]
+
+
+@pytest.mark.parametrize("metrics", [prefix(799), prefix(5000, enforced=0)])
+def test_a_prefix_with_room_or_without_enforcement_is_not_named(metrics):
+    assert "/a/" not in str(verdict(member(1, metrics)))
+
+
+def said(*members, **facts):
+    """The findings that need action, as lines."""
+    findings = verdict(*members, **facts)["findings"]
+    return ["{check}: {text} -> {advice}".format(**each) for each in findings if each["advice"]]
+
+
+@pytest.mark.parametrize(("alarm", "size"), [("NOSPACE", 100), ("NOSPACE", 1000), ("CORRUPT", 100)])
+@pytest.mark.parametrize(
+    ("metrics", "condition"),
+    [
+        (f'{ETCD_VERSION}pykvd_version{{version="0.3.0"}} 1', IF_IT_STAYS),
+        (ETCD_VERSION, "to end the alarm, "),
+        ("", IF_IT_STAYS),
+    ],
+    ids=["pykvd", "etcd", "unknown"],
+)
+def test_only_etcd_always_needs_its_alarm_disarmed(alarm, size, metrics, condition):
+    alarmed = member(1, metrics, errors=[f"alarm:{alarm}"], dbSize=size, dbSizeQuota=1000)
+    (line,) = (each for each in said(alarmed) if each.startswith("alarms"))
+    assert line.endswith(f"; {condition}run `pykvctl alarm disarm`")
+
+
+def test_windows_are_differences_and_bear_a_reset():
+    short, long = windows_of([(60, "a 1\nb 9"), (0, "a 5\nb 2\nc 7"), (3, "a 4\nb 1\nc 7")])
+    assert [short.total(name) for name in "abc"] == [1, 1, 0]
+    assert ([long.total(name) for name in "abc"], long.seconds) == ([4, 2, 7], 60)
+
+
+def test_trouble_that_has_just_begun_counts_and_older_than_the_window_does_not():
+    slow, fast = histogram(SYNC, 100, 0.128), histogram(SYNC, 1, 0.128)
+
+    def judged(*counted):
+        windows = [
+            lately(1, text, seconds=s).windows[0]
+            for s, text in zip((3, 300, 900), counted, strict=True)
+        ]
+        return said(replace(lately(1, ""), windows=windows))
+
+    assert "in the last 3s" in judged(slow, fast, fast)[0]
+    assert judged(fast, fast, slow) == []
+
+
+@pytest.mark.parametrize(("trip", "checks"), [(0.2048, ["cpu"]), (0.8192, ["cpu", "links"])])
+def test_a_starved_member_explains_slow_syncs_and_links_only_so_far(trip, checks):
+    starved = lately(2, f"{histogram(SYNC, 60, 0.064)}{late(20, 5)}{WAITED} 200")
+    found = said(lately(1, histogram(TRIP, 100, trip, 'To="2",')), starved, member(3))
+    assert [line.partition(":")[0] for line in found] == checks
+
+
+def test_a_frozen_member_is_not_up_though_its_peers_are_still_connected():
+    frozen = replace(member(3, down=True), frozen=True)
+    members = member(1, 'etcd_network_active_peers{Remote="3"} 1'), member(2), frozen
+    (line,) = said(*members)
+    assert line.startswith("members: n3 is frozen")
+    assert verdict(*members)["tolerates"] == 0
+
+
+@pytest.mark.parametrize(
+    ("offsets", "text"),
+    [
+        ((0, -DAY, 0), "the clock of n2 is 1d behind the others'"),
+        ((0, DAY, DAY), "the clock of n1 is 1d behind the others'"),
+        ((DAY, DAY, DAY), "the time on n1, n2, n3 is 1d ahead of this machine's"),
+    ],
+)
+def test_the_majority_decides_which_clock_is_wrong(offsets, text):
+    members = (member(n + 1, f"pykvd_clock_seconds {NOW + s}") for n, s in enumerate(offsets))
+    (line,) = said(*(replace(each, scraped=(NOW, NOW)) for each in members))
+    assert text in line
+
+
+def test_a_listed_member_of_another_identity_is_a_cluster_of_its_own():
+    def of(number, identity):
+        return member(number, f'pykvd_cluster_info{{cluster_id="c",identity="{identity}"}} 1')
+
+    (line,) = said(of(1, "aa"), of(2, "aa"), of(3, "bb"))
+    assert "n1, n2 (identity aa); n3 (identity bb)" in line
+    assert said(of(1, "aa"), of(2, ""), member(3)) == []
+
+
+def test_an_even_cluster_promotes_its_learner_or_spares_a_member_that_is_down():
+    assert "member promote 3`" in said(member(1), member(2), member(3, learner=True))[0]
+    assert "member remove 3`" in said(member(1), member(2), member(3, down=True), member(4))[1]
+    assert "2 voters" in said(member(1, "pykvd_cluster_voters 2"), listed=False)[0]
+
+
+@pytest.mark.parametrize(
+    ("seconds", "text"),
+    [
+        ({"a:1": 0.6, "a:2": 0.1, "b:1": 0.1}, "the client a:1 causes 75%"),
+        ({"a:1": 0.3, "a:2": 0.3, "b:1": 0.2}, "the client a causes 75%"),
+        ({"a:1": 0.3, "b:1": 0.3, "c:1": 0.2}, "by no single client"),
+        ({"a:1": 0.05}, "by no single client"),
+    ],
+)
+def test_a_greedy_client_is_a_connection_or_a_host(seconds, text):
+    rows = [pb.Usage(name=name, time_us=int(each * 1e6)) for name, each in seconds.items()]
+    usage = {"client": rows, "user": [pb.Usage(name="(no user)", time_us=800_000)]}
+    (line,) = said(lately(1, "pykvd_loop_cpu_seconds_total 290"), usage=usage)
+    assert text in line
+    assert "user" not in line
+
+
+def test_members_that_were_not_compared():
+    def passed(number, ago):
+        return member(number, f"pykvd_consistency_last_pass_timestamp_seconds {NOW - ago}")
+
+    assert "not compared in full for 1h" in said(passed(1, DAY), passed(2, 3601), passed(3, DAY))[0]
+    assert said(passed(1, DAY), passed(2, 3599), passed(3, DAY)) == []
+
+
+def test_a_follower_that_does_not_find_the_backups():
+    found = said(member(1, f"{AGE}1"), member(2, f"{ARCHIVES}pykvd_backup_failing 1"), member(3))
+    assert [line.partition(" ->")[0] for line in found] == [
+        "backups: n2 could not continue the backups: see its log"
+    ]
+
+
+def test_metrics_that_cannot_be_read_are_mentioned():
+    (finding,) = verdict(replace(member(1), scraped=(NOW, NOW)))["findings"]
+    assert (finding["severity"], "no /metrics" in finding["text"]) == ("note", True)
