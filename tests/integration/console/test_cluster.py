@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING
 
 import pytest
 
+from pykvd import Client
 from tests.integration.cluster.cluster import clustered
 from tests.integration.console.browser import console
 
@@ -43,3 +44,21 @@ def test_a_member_is_killed_under_the_page(browser: Browser) -> None:
                 page.get_by_text(f"{target.name} leads now").wait_for()
                 card.get_by_text("leader", exact=True).wait_for()
                 assert cluster.leader() is target
+
+
+def test_without_a_majority_the_keys_page_says_why_it_has_none(browser: Browser) -> None:
+    with clustered(("n1", "n2")) as cluster:
+        cluster.start()
+        here, lost = cluster
+        with Client(here.endpoint) as client:
+            client.put("kept", "x")
+        lost.kill()
+        with console(browser, here.url) as tab:
+            page = tab.open("#/keys")
+            page.locator("#lost", has_text="majority").wait_for()
+            page.locator(".side").get_by_text("--consistency=s").wait_for()
+            page.locator(".pane").get_by_text("Reading …").wait_for()
+            lost.start()
+            page.get_by_role("treeitem", name="kept").wait_for()
+            page.get_by_role("cell", name="kept").wait_for()
+            assert page.locator(".waiting").count() == 0

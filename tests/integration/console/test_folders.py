@@ -144,6 +144,40 @@ def test_a_rename_that_is_interrupted_loses_nothing(tab: Console, client: Client
 
 
 @long
+@pytest.mark.parametrize(("folder", "query"), [("/app/db/", ""), ("app:db:", "?sep=:")])
+def test_a_renamed_folder_stays_a_folder(
+    tab: Console, client: Client, folder: str, query: str
+) -> None:
+    client.put(f"{folder}host", "h")
+    name = folder.replace("db", "database")
+    finish(review(tab, f"#/keys/{folder}{query}", "Rename", name[:-1]), "Rename 1 key")
+    assert below(client, folder[:-3]) == {f"database{folder[-1]}host".encode(): b"h"}
+
+
+@long
+def test_a_prefix_that_is_no_folder_loses_keys_only_on_request(
+    tab: Console, client: Client
+) -> None:
+    client.put("/shop-prod/db", "1")
+    page, export = tab.page, [file("a.yaml", b"/shop/a: 1")]
+    dialog = review(tab, "#/keys//shop", "Rename", "/store")
+    dialog.locator("[type=checkbox]:invalid").wait_for()
+    finish(dialog, "Cancel")
+    for address, wider in (("#/keys", "the whole store"), ("#/keys//shop", "/shop-other/")):
+        dialog = review(tab, address, "Import", export)
+        press(dialog, "Back")
+        dialog.get_by_label("Delete the keys").check()
+        press(dialog, "Review")
+        assert dialog.get_by_label(wider).and_(page.locator(":invalid")).is_visible()
+        finish(dialog, "Cancel")
+    press(page, "Delete 1 key …")
+    assert dialog.get_by_role("button", name="Delete 1 key").is_disabled()
+    dialog.get_by_label("/shop-other/").check()
+    finish(dialog, "Delete 1 key")
+    assert client.get("/shop-prod/db") is None
+
+
+@long
 def test_a_rename_onto_its_own_keys_is_refused(tab: Console, client: Client) -> None:
     client.put("/self/a", "1")
     client.put("/self/in/a", "2")
@@ -251,6 +285,7 @@ GOOD = b'{"key": "/bad/a", "value": "1"}'
         ("a.json", b'{"/bad/a": 1,\n\n}', "line 3: expected text"),
         ("a.yaml", b"/bad/a: 1\n/bad/b:\n  c: 2\n", "line 2: a value must be text"),
         ("a.yaml", b"/bad/a: 1\n---\n/bad/b: 2\n", "line 3: a second document"),
+        ("a.yaml", b"/bad/a: ''  #x\n/bad/b: #ff0000\n", "line 2: # begins a comment"),
         ("a.yaml", b"# nothing", "a.yaml has no keys"),
     ],
 )

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Any
 import pytest
 
 from pykvd import Client
+from pykvd.client import put
 from tests.integration.cluster.cluster import clustered
 from tests.integration.console.browser import console
 
@@ -121,3 +122,29 @@ def test_a_server_that_comes_back_is_followed_on(browser: Browser) -> None:
                 client.put("/k/new", "meanwhile")
             keys.page.get_by_role("treeitem", name="new", exact=True).wait_for()
             watch.page.locator("tbody tr", has_text="meanwhile").wait_for()
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("order", [1, -1], ids=["ascending", "descending"])
+@pytest.mark.parametrize("rest", ["", "/k"], ids=["keys", "folders"])
+def test_an_open_folder_stays_short(tab: Console, client: Client, order: int, rest: str) -> None:
+    folder = f"/grows{order}{len(rest)}/"
+    client.put(f"{folder}a", "x")
+    page = tab.open(f"#/keys/{folder}")
+    page.reload()
+    rows = page.locator("[role=treeitem][aria-level='2'][aria-label]")
+    rows.wait_for()
+    names = [f"b{n:03}" for n in range(450)]
+    for start in range(0, 450, 50):
+        some = names[::order][start : start + 50]
+        client.txn().then(*[put(folder + name + rest, "x") for name in some]).commit()
+    client.put(f"{folder}a0", "the last write")
+    page.get_by_role("treeitem", name="a0", exact=True).wait_for()
+    assert rows.count() <= 200
+    more = page.get_by_text("More keys …")
+    while more.count():
+        shown = rows.count()
+        more.click()
+        rows.nth(shown).wait_for()
+    listed = rows.locator(".name").all_inner_texts()
+    assert listed == ["a", "a0", *(name + rest[:1] for name in names)]

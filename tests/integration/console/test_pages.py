@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
+from pykvd.common.levels import HIGHEST
 from pykvd.common.version import VERSION, build
 from tests.integration.console.browser import console
 from tests.integration.http.serving import get
@@ -86,10 +87,16 @@ def test_every_page_fits_a_phone(browser: Browser, server: Server) -> None:
 def test_every_page_has_the_verdict(tab: Console) -> None:
     for address in ADDRESSES:
         banner = tab.open(address).locator("#verdict")
-        banner.get_by_text("default leads").wait_for()
+        banner.get_by_text("default leads").wait_for(state="attached")
     banner.click()
-    findings = get(tab.url.split("/")[2], "/doctor").json["findings"]
-    assert banner.locator("li strong").all_inner_texts() == [each["severity"] for each in findings]
+    # Findings about the machine's load come and go, so the page gets a verdict that stays.
+    verdict = get(tab.url.split("/")[2], "/doctor").json | {"summary": "a steady verdict"}
+    tab.page.route("**/doctor", lambda route: route.fulfill(json=verdict))
+    tab.page.evaluate("document.dispatchEvent(new Event('contact'))")
+    banner.get_by_text("a steady verdict").wait_for(state="attached")
+    shown = banner.locator("li strong").all_inner_texts()
+    assert shown == [each["severity"] for each in verdict["findings"]]
+    tab.page.unroute("**/doctor")
     tab.page.route("**/doctor", lambda route: route.abort())
     banner.get_by_text("Health unknown").wait_for()
     tab.page.unroute("**/doctor")
@@ -126,7 +133,7 @@ def test_the_cluster_says_how_it_is(tab: Console) -> None:
     member.get_by_text("leader").wait_for()
     assert {"Lag", "Free in file"} <= set(member.locator("dt").all_inner_texts())
     member.get_by_text(f"pykvd {VERSION}, {build()}").wait_for()
-    member.locator("dt:text-is('Feature level') + dd:text-is('2')").wait_for()
+    member.locator(f"dt:text-is('Feature level') + dd:text-is('{HIGHEST}')").wait_for()
     page.get_by_role("listitem").filter(has_text="elected leader default (").wait_for()
     page.get_by_role("button", name="Defragment").click()
     page.get_by_role("dialog").get_by_role("button", name="Defragment").click()

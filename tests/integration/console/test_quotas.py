@@ -33,3 +33,21 @@ def test_set_edit_and_delete(browser):
         dialog.get_by_role("button", name="Delete").click()
         page.get_by_text("No prefix has a quota").wait_for()
         assert client.quotas.list() == []
+
+
+def test_a_refused_write_names_the_full_prefix(browser):
+    with (
+        running(PYKVD) as server,
+        Client(server.endpoint) as client,
+        console(browser, server.url) as tab,
+    ):
+        client.put("/a/1", "v")
+        client.quotas.set("/", max_keys=100)
+        client.quotas.set("/a/", max_keys=1)
+        page = tab.open("#/keys//a/")
+        dialog = page.get_by_role("dialog")
+        page.get_by_role("button", name="New key").click()
+        dialog.get_by_role("textbox", name="Key").fill("/a/2")
+        dialog.get_by_role("button", name="Review").click()
+        dialog.get_by_role("button", name="Save").click()
+        dialog.get_by_text('No room in the quota of "/a/".').wait_for()

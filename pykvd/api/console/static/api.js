@@ -1,6 +1,6 @@
 // Calls the JSON gateway, like any other client. The token is kept only in this variable.
 
-import { fromBase64, prefixEnd, toBase64 } from "./bytes.js";
+import { fromBase64, prefixEnd, show, startsWith, toBase64 } from "./bytes.js";
 
 const ROOT = new URL("../v3/", document.baseURI);
 
@@ -19,6 +19,8 @@ export class ApiError extends Error {
 const NO_USER = "etcdserver: user name is empty";
 const NO_TOKEN = "etcdserver: invalid auth token";
 const DENIED = "etcdserver: permission denied";
+const NO_LEADER = "etcdserver: no leader";
+const NO_SPACE = "etcdserver: mvcc: database space exceeded";
 
 /** Whether a call failed because the user's roles do not allow it. */
 export const isDenied = (error) => error instanceof ApiError && error.status === 403;
@@ -47,6 +49,8 @@ export const session = {
 
 /** Read-only calls. They are retried while the server does not answer. */
 const READS = /^(kv\/range|overview\/|timeline\/|tree\/|lease\/(leases|timetolive)|cluster\/member\/list|maintenance\/status|auth\/(status|user\/get|user\/list|role\/get|role\/list))/;
+/** Reads of keys. A member without a leader is asked to refuse them at once, not after its timeout. */
+const NEED_LEADER = /^(kv|tree|timeline)\//;
 const PAUSE_MS = 200;
 const PAUSE_MAX_MS = 3000;
 /** The timeout after which a read is sent again. */
@@ -66,6 +70,7 @@ function reached(why) {
 async function request(path, body, { signal, streams, waits = READS.test(path) }) {
   const headers = { "Content-Type": "application/json" };
   if (token) headers.Authorization = token;
+  if (waits && NEED_LEADER.test(path)) headers["Grpc-Metadata-Hasleader"] = "true";
   const options = {
     method: "POST",
     headers,
@@ -91,7 +96,8 @@ async function request(path, body, { signal, streams, waits = READS.test(path) }
     const passing = error.code === UNAVAILABLE && !error.message.includes("learner");
     // The first failure may be a network change, at which browsers drop all requests.
     if (passing && (streams || pause > PAUSE_MS)) {
-      reached(error.status ? `The server cannot answer (${error.message}).` : error.message);
+      if (error.message === NO_LEADER) reached("The server has no leader: keys can be read and written only while it reaches a majority of the members.");
+      else reached(error.status ? `The server cannot answer (${error.message}).` : error.message);
     }
     if (!waits || !passing) throw error;
     await new Promise((resolve) => setTimeout(resolve, pause));
@@ -126,9 +132,40 @@ async function withLogin(send) {
   }
 }
 
+/** The Puts of a transaction, nested ones too. */
+const putsOf = ({ success = [], failure = [] }) =>
+  [...success, ...failure].flatMap((op) => (op.request_txn ? putsOf(op.request_txn) : (op.request_put ?? [])));
+
+/** The prefixes whose quotas have no room for a refused write; else those whose use is hidden. */
+async function fullPrefixes(path, body) {
+  const puts = (path === "kv/put" ? [body] : putsOf(body)).map((put) => [fromBase64(put.key), fromBase64(put.value)]);
+  const { quotas = [] } = await request("quota/list", {}, {}).catch(() => ({}));
+  const full = [];
+  const hidden = [];
+  for (const quota of quotas) {
+    const prefix = fromBase64(quota.prefix);
+    const sizes = puts.filter(([key]) => startsWith(key, prefix)).map(([key, value]) => key.length + value.length);
+    if (quota.warn || quota.counting || !sizes.length) continue;
+    const exceeds = (most, used, more) => most > 0 && Number(used ?? 0) + more > most;
+    const bytes = sizes.reduce((sum, each) => sum + each);
+    if (exceeds(quota.max_bytes, quota.used_bytes, bytes) || exceeds(quota.max_keys, quota.used_keys, sizes.length)) full.push(prefix);
+    else if (quota.use_hidden) hidden.push(prefix);
+  }
+  return full.length ? full : hidden;
+}
+
 /** The reply to one request, as a JSON value. Throws ApiError. */
-export const call = (path, body = {}, options = {}) =>
-  withLogin(() => request(path, body, options));
+export async function call(path, body = {}, options = {}) {
+  try {
+    return await withLogin(() => request(path, body, options));
+  } catch (error) {
+    // The server's text cannot name the prefix: etcd's clients recognise it by its wording.
+    const full = error.message === NO_SPACE ? await fullPrefixes(path, body) : [];
+    const names = full.map((prefix) => (prefix.length ? `"${show(prefix)}"` : "all keys"));
+    if (names.length) error.message = `No room in the quota of ${names.join(" and ")}. The page Cluster shows its use.`;
+    throw error;
+  }
+}
 
 /** Give each message of a stream to `receive`, until it ends or the signal is aborted. */
 export async function stream(path, requests, receive, signal) {

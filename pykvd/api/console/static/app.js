@@ -1,11 +1,11 @@
 // Shows the page that the URL names, and what all pages have in common.
 
 import { session } from "./api.js";
+import { arrive } from "./arrive.js";
 import { button, failure, h, replace } from "./dom.js";
 import * as keys from "./keys.js";
 import "./login.js";
 import { routeOf } from "./route.js";
-import { arrive } from "./start.js";
 import { showVerdict } from "./verdict.js";
 
 /** Name in URLs, title, module; pages other than the first are loaded when they are opened. */

@@ -43,6 +43,8 @@ export const equal = (a, b) => a.length === b.length && compare(a, b) === 0;
 export const startsWith = (bytes, prefix) =>
   bytes.length >= prefix.length && compare(bytes.subarray(0, prefix.length), prefix) === 0;
 
+export const endsWith = (bytes, suffix) => bytes.length >= suffix.length && equal(bytes.subarray(bytes.length - suffix.length), suffix);
+
 export function concat(...parts) {
   const all = new Uint8Array(parts.reduce((sum, part) => sum + part.length, 0));
   let at = 0;

@@ -99,6 +99,9 @@ export function tell(text, ...actions) {
 /** An error in the words of the API. */
 export const failure = (error) => h("p", { class: "failure", role: "alert" }, error.message ?? String(error));
 
+/** Stands in for what is being read; it shows only when that takes long. */
+export const waiting = (...more) => h("p", { class: "note waiting" }, "Reading …", more);
+
 /** Save `parts` as a file in the browser's downloads. */
 export function download(name, parts) {
   // Without this type browsers add an extension of their own choice.

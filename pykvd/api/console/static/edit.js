@@ -1,7 +1,7 @@
 // Writes keys. Every change is one transaction that does nothing if the key is not as it was shown.
 
 import { below, call, range } from "./api.js";
-import { fromText, show, toBase64, toText } from "./bytes.js";
+import { endsWith, fromText, show, toBase64, toText } from "./bytes.js";
 import { sideBySide } from "./diff.js";
 import { button, dialog, failure, h, replace, tell } from "./dom.js";
 import { editor } from "./editor.js";
@@ -151,26 +151,40 @@ export function remove(pair, restore) {
   });
 }
 
+/** A box to tick before keys are deleted below what is no folder: `{box, label}`; `{}` for a folder. */
+export function consent(prefix, separator) {
+  if (endsWith(prefix, separator)) return {};
+  const box = h("input", { type: "checkbox", required: true });
+  const name = show(prefix);
+  const text = name ? `${name} is not a folder. Include all keys that begin with it, such as those below ${name}-other${show(separator)}` : "Include the whole store";
+  return { box, label: h("label", { class: "consent" }, box, ` ${text}`) };
+}
+
 /**
  * Delete all keys with a prefix: those that were counted, and only if none was written since.
  * Resolves to whether they were deleted.
  */
-export function removeAll(prefix) {
+export function removeAll(prefix, separator) {
   return dialog(`Delete everything below ${show(prefix) || "the root"}?`, (close) => {
     const form = h("div", {}, h("p", { role: "status" }, "Counting …"));
     const count = async () => {
       const { count: keys, revision } = await range({ ...below(prefix), count_only: true });
       const text = `Delete ${counted(keys, "key")}`;
       const typed = h("input", { autofocus: true, inputmode: "numeric" });
-      const confirm = button(text, () => run(keys, revision), { kind: "danger", disabled: keys > 1 });
-      typed.addEventListener("input", () => (confirm.disabled = typed.value.replace(/\D/g, "") !== String(keys)));
+      const confirm = button(text, () => run(keys, revision), { kind: "danger" });
+      const { box, label } = consent(prefix, separator);
+      form.oninput = () => {
+        confirm.disabled = box?.checked === false || (keys > 1 && typed.value.replace(/\D/g, "") !== String(keys));
+      };
+      form.oninput();
       replace(
         form,
         h("p", {}, `This deletes ${counted(keys, "key")}. They can be restored until their history is compacted.`),
+        label,
         keys > 1 && h("label", { class: "field" }, `Type ${keys} to confirm`, typed),
         h("footer", {}, button("Cancel", () => close()), confirm),
       );
-      (keys > 1 ? typed : confirm).focus();
+      (box ?? (keys > 1 ? typed : confirm)).focus();
     };
     const run = async (keys, revision) => {
       const bounds = below(prefix);

@@ -9,6 +9,8 @@ import { jsonFault, yamlLibrary } from "./syntax.js";
 export const FORMATS = { yaml: "YAML", json: "JSON", jsonl: "JSON Lines" };
 const BINARY_KEY = "base64:";
 const NESTED = "a value must be text; put a nested document into quotes";
+/** What follows a key whose value is a comment. */
+const COMMENT_AS_VALUE = /["']?[ \t]*:[ \t]+#\S/y;
 
 const textIn = (bytes) => (bytes.includes(0) ? null : toText(bytes));
 
@@ -159,7 +161,11 @@ function* yaml(text, { EVENT_ID, getScalarValue, parseEvents }) {
   let at = 2;
   for (; events[at].type !== EVENT_ID.POP; at += 2) {
     const line = startOf(events[at]);
-    yield { line, key: data(events[at], line), value: data(events[at + 1], line) };
+    const [key, value] = [data(events[at], line), data(events[at + 1], line)];
+    // YAML takes the value in `color: #ff0000` for a comment.
+    COMMENT_AS_VALUE.lastIndex = events[at].valueEnd;
+    if (!value.length && COMMENT_AS_VALUE.test(text)) throw new LineError(line, "# begins a comment; put the value into quotes");
+    yield { line, key, value };
   }
   // What may follow are the ends of the mapping and of the document.
   if (events.length > at + 2) throw new LineError(startOf(events[at + 3]), "a second document begins");

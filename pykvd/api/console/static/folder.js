@@ -1,9 +1,9 @@
 // The pane of a folder: its keys, and what can be done with all of them.
 
 import { isPlain } from "./api.js";
-import { prefixRange, show } from "./bytes.js";
+import { fromText, prefixRange, show } from "./bytes.js";
 import { showComparison } from "./compare.js";
-import { button, failure, h, only, replace } from "./dom.js";
+import { button, failure, h, only, replace, waiting } from "./dom.js";
 import { edit, removeAll } from "./edit.js";
 import { counted } from "./format.js";
 import { showListing } from "./listing.js";
@@ -18,9 +18,10 @@ export function showFolder(pane, heading, route, go) {
   const controller = new AbortController();
   const { signal } = controller;
   const { path: prefix, query, revision } = route;
+  const separator = fromText(query.sep || "/");
   const tabs = h("nav", { class: "tabs", "aria-label": "What to show" });
   const tools = h("div", { class: "actions" });
-  const body = h("div", {});
+  const body = h("div", {}, waiting());
   const at = (more) => addressOf(prefix, true, { ...query, tab: "", from: "", ...more });
   replace(pane, heading, h("h1", { class: "key" }, show(prefix) || "All keys"), tabs, tools, body);
 
@@ -35,7 +36,7 @@ export function showFolder(pane, heading, route, go) {
     if (key) go(addressOf(key, false, query));
   };
   const move = async (renames) => {
-    const target = await relocate(prefix, { folder: true, renames });
+    const target = await relocate(prefix, { separator, renames });
     if (target) go(addressOf(target, true, query));
   };
   const tab = (text, name, action, more) => button(text, action, { "aria-current": (query.tab ?? "") === name && "true", ...more });
@@ -54,6 +55,7 @@ export function showFolder(pane, heading, route, go) {
         ? [tab("Compare with now", "now", () => go(at({ rev: "", tab: "changes", from: revision }))), tab("Compare with another time …", "changes", compare)]
         : [tab("Changes since …", "changes", compare), tab("Deleted keys", "deleted", () => go(at({ tab: "deleted" })), only(!plain, "etcd does not tell which keys were deleted; pykvd does"))],
     );
+    replace(body);
     if (query.tab === "deleted") showDeleted(body, prefix, { signal, query });
     else if (query.tab === "changes") showComparison(body, prefix, { from: Number(query.from), to: revision, signal, query });
     else list(allowed);
@@ -62,7 +64,7 @@ export function showFolder(pane, heading, route, go) {
   function list(allowed) {
     const writes = !revision && may(allowed, "write", ...prefixRange(prefix));
     const named = prefix.length > 0;
-    const remove = button("Delete …", () => removeAll(prefix).then(refresh), { symbol: "trash" });
+    const remove = button("Delete …", () => removeAll(prefix, separator).then(refresh), { symbol: "trash" });
     const rename = button("Rename …", () => move(true), { symbol: "edit" });
     const copy = button("Copy …", () => move(false), { symbol: "copy" });
     const save = button("Export …", () => exportFrom(prefix, revision), { symbol: "download" });
@@ -70,7 +72,7 @@ export function showFolder(pane, heading, route, go) {
       tools,
       writes && button("New key", create, { symbol: "plus", kind: "primary" }),
       writes && button("Upload …", () => upload(prefix, { folder: true }).then(refresh), { symbol: "upload" }),
-      writes && button("Import …", () => importInto(prefix).then(refresh), { symbol: "upload" }),
+      writes && button("Import …", () => importInto(prefix, separator).then(refresh), { symbol: "upload" }),
       save,
       named && !revision && (allowed.root || allowed.write.length > 0) && copy,
       named && writes && rename,
@@ -83,6 +85,6 @@ export function showFolder(pane, heading, route, go) {
     const refresh = showListing(body, route, { go, signal, onCount });
   }
 
-  read().catch((error) => signal.aborted || pane.append(failure(error)));
+  read().catch((error) => signal.aborted || replace(body, failure(error)));
   return { stop: () => controller.abort() };
 }

@@ -2,7 +2,7 @@
 
 import { call, range, times } from "./api.js";
 import { EMPTY, fromText, prefixRange, show, toBase64, toText } from "./bytes.js";
-import { button, download, failure, h, icon, replace, since, tell } from "./dom.js";
+import { button, download, failure, h, icon, replace, since, tell, waiting } from "./dom.js";
 import { edit, putting, guarded, remove } from "./edit.js";
 import { showFolder } from "./folder.js";
 import { count, hex, seconds, size } from "./format.js";
@@ -87,6 +87,7 @@ export function mount(root, route, { go }) {
   );
   const banner = h("div", { class: "banner", hidden: true });
   const split = h("label", { class: "split-at" }, "split at ", separator);
+  const unread = waiting(h("span", {}, "Without a majority, ", h("code", {}, "pykvctl get --consistency=s"), " reads a member's own copy, which may be out of date."));
   side.append(h("div", { class: "tools" }, icon("search"), box, split, travel), banner, found);
 
   /** Show that a past revision is displayed, and how to return to the present. */
@@ -113,7 +114,7 @@ export function mount(root, route, { go }) {
       select: (row) => go(addressOf(row.path, row.folder, route.query)),
     });
     tree = made;
-    side.append(made.element);
+    side.append(unread, made.element);
     let roots = null;
     try {
       const allowed = await permissions();
@@ -125,6 +126,7 @@ export function mount(root, route, { go }) {
     }
     // A login may have replaced the tree in the meantime.
     if (made === tree) await made.start(roots);
+    if (made === tree) unread.remove();
     return made;
   }
 
@@ -196,7 +198,7 @@ function showKey(pane, route, go) {
   const { signal } = controller;
   const key = route.path;
   const head = h("div", { class: "heading" }, h("h1", { class: "key", tabindex: -1 }, show(key)), button("Copy the name", () => copy(toText(key) ?? show(key)), { symbol: "copy", quiet: true }));
-  const body = h("div", { "aria-busy": "true" });
+  const body = h("div", { "aria-busy": "true" }, waiting());
   let current = null;
   let timer = 0;
   const { query } = route;
@@ -206,7 +208,7 @@ function showKey(pane, route, go) {
   const tabs = h("nav", { class: "tabs", "aria-label": "What to show" }, tab("Value", "", !past), tab("History", "history", past));
   replace(pane, backTo(folder, query), path(route), head, tabs, body);
   if (past) {
-    body.removeAttribute("aria-busy");
+    replace(body).removeAttribute("aria-busy");
     showHistory(body, key, {
       chosen: Number(query.at),
       signal,
@@ -298,7 +300,7 @@ function showKey(pane, route, go) {
   }
 
   async function move(renames) {
-    const target = await relocate(key, { folder: false, renames });
+    const target = await relocate(key, { renames });
     if (target) go(addressOf(target, false, query));
   }
 

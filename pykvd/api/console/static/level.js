@@ -4,7 +4,7 @@
 import { below, call, isLacking, range } from "./api.js";
 import { after, compare, equal, fromBase64, prefixEnd, startsWith, toBase64 } from "./bytes.js";
 
-const ROWS = 100;
+export const ROWS = 100;
 const KEYS = 100;
 const FEW = 8;
 

@@ -2,7 +2,7 @@
 
 import { below, range, times } from "./api.js";
 import { after, equal, fromAddress, prefixRange, show, startsWith, toAddress, toBase64 } from "./bytes.js";
-import { button, failure, h, icon, replace, since, table } from "./dom.js";
+import { button, failure, h, icon, replace, since, table, waiting } from "./dom.js";
 import { count, counted, hex, size } from "./format.js";
 import { Live } from "./live.js";
 import { addressOf } from "./route.js";
@@ -70,7 +70,7 @@ export function showListing(root, route, { go, signal, onCount }) {
   const previous = button("Previous", () => turn(page.from, true), { disabled: true });
   const next = button("Next", () => turn(page.to), { disabled: true });
   const tools = h("div", { class: "line pager" }, box, state, previous, next);
-  const empty = h("p", { class: "note" });
+  const empty = h("div", { class: "note" }, waiting());
   replace(root, tools, table("Keys of the folder", "listing", ["Key", "Value", "Size", "Lease", "Modified"], rows), empty);
   let page = null;
   let level = null;

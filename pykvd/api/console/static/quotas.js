@@ -71,7 +71,7 @@ function edit(quota, again) {
   const warn = h("input", { type: "checkbox", checked: Boolean(quota?.warn) });
   return confirm(
     quota ? `Edit the quota of ${nameOf(quota)}` : "Set a quota",
-    ["It limits the live keys with the prefix, and the bytes of these keys and their values. Writes beyond it are refused; deleting and shrinking always pass."],
+    ["It limits the live keys with the prefix, and the bytes of these keys and their values. Writes beyond it are refused; deleting and shrinking always pass, and existing keys may grow a little."],
     "Save",
     () => {
       const wrong = [most, keys].find((each) => !each.validity.valid);

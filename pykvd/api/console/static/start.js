@@ -1,19 +1,14 @@
-// Starts the program. Browsers drop what they are loading when the machine changes networks, so a
-// module that fails to load is requested again.
+// Starts the program, and asks again for what fails to load. It imports nothing, not even `arrive`:
+// nobody would ask again for that.
 
 const TRIES = 10;
 const PAUSE_MS = 300;
 
-/** Return what `load()` imports. Throws its error if the modules do not arrive within some seconds. */
-export async function arrive(load) {
-  for (let left = TRIES; ; left -= 1) {
-    try {
-      return await load();
-    } catch (error) {
-      if (!left) throw error;
-    }
-    await new Promise((resolve) => setTimeout(resolve, PAUSE_MS));
-  }
+function start(left) {
+  import("./app.js").catch((error) => {
+    if (left) setTimeout(() => start(left - 1), PAUSE_MS);
+    else document.querySelector("main").textContent = `The page did not arrive whole; load it again. (${error.message})`;
+  });
 }
 
 /** Load the style again until it is there. */
@@ -26,6 +21,4 @@ function dress(link) {
 
 // Modules run when the style has arrived, or has failed to.
 dress(document.querySelector('link[rel="stylesheet"]'));
-arrive(() => import("./app.js")).catch((error) => {
-  document.querySelector("main").textContent = `The page did not arrive whole; load it again. (${error.message})`;
-});
+start(TRIES);

@@ -1,7 +1,7 @@
 // Recognises, checks and highlights JSON and YAML. Highlighting also works on text that is broken.
 
+import { arrive } from "./arrive.js";
 import { h } from "./dom.js";
-import { arrive } from "./start.js";
 
 export const TOKENS = /"(?:[^"\\\n]|\\.)*"|[{}[\],:]|[^\s{}[\],:"]+/g;
 

@@ -1,9 +1,10 @@
 // Rename, copy, upload, export and import: what each asks for, and the plan that it makes.
 
 import { call, isTooLarge, pair as pairOf, range } from "./api.js";
-import { after, compare, concat, equal, fromShown, fromText, prefixRange, show, startsWith, toBase64, toText } from "./bytes.js";
+import { after, compare, concat, endsWith, equal, fromShown, fromText, prefixRange, show, startsWith, toBase64, toText } from "./bytes.js";
 import { change } from "./changes.js";
 import { button, dialog, download, failure, h, replace, tell } from "./dom.js";
+import { consent } from "./edit.js";
 import { FORMATS, readExport, writeExport } from "./exports.js";
 import { count, counted, size } from "./format.js";
 import { scan, sizeOf } from "./scan.js";
@@ -66,16 +67,21 @@ async function writing(wanted, signal) {
   return { steps, notes: steps.length < all.length ? [`Unchanged: ${counted(all.length - steps.length, "key")}.`] : [] };
 }
 
-/** Rename or copy a key, or all keys of a folder. Resolves to the new name if that was done. */
-export async function relocate(path, { folder, renames }) {
+/** Rename or copy a key, or with a `separator` all keys of a folder. Resolves to the new name if that was done. */
+export async function relocate(path, { separator, renames }) {
+  const folder = Boolean(separator);
   const action = renames ? "Rename" : "Copy";
   const name = h("input", { value: show(path), required: true, spellcheck: "false", autofocus: true });
   // A name with unprintable bytes is shown, and so also typed, with \xNN.
-  const typed = () => (show(path) === toText(path) ? fromText(name.value) : fromShown(name.value));
+  const typed = () => {
+    const bytes = show(path) === toText(path) ? fromText(name.value) : fromShown(name.value);
+    // A folder stays one: else its new name would run into the names of its keys.
+    return folder && endsWith(path, separator) && !endsWith(bytes, separator) ? concat(bytes, separator) : bytes;
+  };
   const source = folder ? prefixRange(path) : [path, after(path)];
   const prepare = async (signal) => {
     const target = typed();
-    if (name.value === show(path)) throw new Error("Enter another name.");
+    if (name.value === show(path) || equal(target, path)) throw new Error("Enter another name.");
     const { pairs, revision } = await readAll(source, signal);
     const keys = pairs.map(({ key }) => concat(target, key.subarray(path.length)));
     const now = await current(keys, signal);
@@ -87,7 +93,8 @@ export async function relocate(path, { folder, renames }) {
     return { steps, revision, ranges: renames ? [source] : [], notes };
   };
   const field = h("label", { class: "field" }, folder ? "New prefix" : "New name", name);
-  return (await change(`${action} ${show(path)}`, field, action, prepare)) && typed();
+  const wider = folder && renames && consent(path, separator).label;
+  return (await change(`${action} ${show(path)}`, [field, wider], action, prepare)) && typed();
 }
 
 /** Write files as keys below a folder, or one file as the value of a key. */
@@ -104,9 +111,11 @@ export function upload(path, { folder }) {
 }
 
 /** Write the keys of an export, which must all lie below `prefix`. */
-export function importInto(prefix) {
+export function importInto(prefix, separator) {
   const input = h("input", { type: "file", required: true });
-  const prune = h("input", { type: "checkbox" });
+  const { label } = consent(prefix, separator);
+  const wider = h("div", {});
+  const prune = h("input", { type: "checkbox", onchange: () => replace(wider, prune.checked && label) });
   const prepare = async (signal) => {
     const [file] = input.files;
     if (file.size > BYTES_MAX) throw tooMuch();
@@ -125,6 +134,7 @@ export function importInto(prefix) {
   const fields = [
     h("label", { class: "field" }, "File from the console or from pykvctl export: JSON, YAML or JSON Lines", input),
     h("label", {}, prune, ` Delete the keys ${prefix.length ? `below ${show(prefix)} ` : ""}that the file does not have, except those with a lease`),
+    wider,
   ];
   return change(`Import into ${show(prefix) || "the root"}`, fields, "Import", prepare);
 }

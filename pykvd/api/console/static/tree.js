@@ -4,11 +4,14 @@ import { below, counts } from "./api.js";
 import { after, compare, equal, prefixEnd, show, toBase64 } from "./bytes.js";
 import { failure, h, icon } from "./dom.js";
 import { count, counted } from "./format.js";
-import { foldersOf, page, pageBefore, rowOf } from "./level.js";
+import { foldersOf, page, pageBefore, rowOf, ROWS } from "./level.js";
 import { Live } from "./live.js";
 
 /** How often folders are counted; that also finds what the stream of changes has missed. */
 const POLL_MS = 5000;
+const FLASH_MS = 900;
+/** Folders that appear within this time are counted in one request. */
+const COUNT_MS = 100;
 
 const idOf = ({ folder, path }) => `${folder ? "folder" : "key"} ${toBase64(path)}`;
 
@@ -75,9 +78,15 @@ class Row {
   }
 
   flash(kind = "changed") {
-    this.line.classList.remove("changed", "deleted");
-    void this.line.offsetWidth; // Begins the animation anew.
-    this.line.classList.add(kind);
+    const { classList } = this.line;
+    if (classList.contains(kind)) {
+      if (performance.now() - this.flashed < FLASH_MS) return;
+      classList.remove(kind);
+      void this.line.offsetWidth; // Begins the animation anew, at the price of a layout.
+    }
+    classList.remove("changed");
+    classList.add(kind);
+    this.flashed = performance.now();
   }
 
   get open() {
@@ -95,6 +104,10 @@ class Level {
     this.from = null;
     this.next = null;
     this.revision = 0;
+    /** The most rows: the pages that the user has read, and one for what others write. */
+    this.room = ROWS;
+    this.fading = 0;
+    this.counting = 0;
     this.more = this.pager("More keys …", () => this.load());
     this.earlier = this.pager("Earlier keys …", () => this.run(() => this.readEarlier()));
   }
@@ -128,12 +141,14 @@ class Level {
     const found = await page(this.prefix, { separator, revision, signal, from: from ?? this.next });
     if (from) {
       this.rows = [];
+      this.room = ROWS;
       this.from = from;
       this.list.replaceChildren(this.earlier);
     }
     const rows = found.rows.map((each) => new Row(this, each));
     this.more.remove();
     this.rows.push(...rows);
+    this.room += ROWS;
     this.next = found.next;
     this.revision ||= found.revision;
     this.list.append(...rows.map((row) => row.element));
@@ -146,6 +161,7 @@ class Level {
     const found = await pageBefore(this.prefix, { separator, revision, signal, before: this.from });
     const rows = found.rows.map((each) => new Row(this, each));
     this.rows.unshift(...rows);
+    this.room += ROWS;
     this.from = found.from;
     this.earlier.after(...rows.map((row) => row.element));
     if (!found.from) this.earlier.remove();
@@ -246,12 +262,33 @@ class Level {
   }
 
   fade(row) {
+    if (this.fading >= ROWS) {
+      this.drop(row, 1);
+      return;
+    }
+    this.fading += 1;
     row.flash("deleted");
     setTimeout(() => {
-      if (row.element.contains(document.activeElement)) this.tree.step(row.element, 1);
-      row.element.remove();
+      this.fading -= 1;
+      this.drop(row, 1);
       this.tell();
-    }, 900);
+    }, FLASH_MS);
+  }
+
+  /** Take a row off the page; its focus moves by `step`. */
+  drop(row, step) {
+    if (row.element.contains(document.activeElement)) this.tree.step(row.element, step);
+    row.element.remove();
+  }
+
+  /** Leave the rows that have no room to "More keys". */
+  trim() {
+    // A read that is under way goes on from where the rows ended.
+    if (this.rows.length <= this.room || this.loading || this.refreshing) return;
+    this.next = this.rows[this.room].path;
+    while (compare(this.rows.at(-1).path, this.next) >= 0) this.drop(this.rows.pop(), -1);
+    if (!this.more.isConnected) this.list.append(this.more);
+    this.tree.changed();
   }
 
   /** The ranges whose changes concern this level itself: its keys, and the gaps between its folders. */
@@ -275,6 +312,8 @@ class Level {
 
   /** Apply the put or deletion of a key. */
   apply({ type, pair }) {
+    // The stream covers the rows that were trimmed until it is renewed.
+    if (this.next && compare(pair.key, this.next) >= 0) return;
     const made = rowOf(pair, this.prefix, this.tree.separator);
     const at = this.rows.findIndex((row) => row.folder === made.folder && equal(row.path, made.path));
     if (type === "DELETE") {
@@ -294,9 +333,13 @@ class Level {
     this.list.insertBefore(row.element, before);
     row.flash();
     if (made.folder) {
-      this.count([row]);
+      this.counting ||= setTimeout(() => {
+        this.counting = 0;
+        this.count(this.rows.filter((each) => each.keys === undefined));
+      }, COUNT_MS);
       this.tree.changed();
     }
+    this.trim();
   }
 }
 
