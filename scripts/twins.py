@@ -1,8 +1,8 @@
 """Write the blocking twins of `pykvd/client/aio`: the same calls without async and await.
 
-`python scripts/twins.py [OUT]`: OUT defaults to `pykvd/client/sync`. The syntax tree says where
-something has to change, and only there the text changes, so comments stay. ruff sorts the imports,
-drops those that are left over, and formats.
+`python scripts/twins.py [OUT]`: OUT defaults to `pykvd/client/sync`. `PASSAGES` and `CLASSES` are
+replaced as text; for the rest the syntax tree says where the text changes, so comments stay. ruff
+sorts the imports, drops those that are left over, and formats.
 """
 
 import ast
@@ -12,22 +12,49 @@ from collections.abc import Iterator
 from pathlib import Path
 
 CLIENT = Path(__file__).resolve().parent.parent / "pykvd" / "client"
-NAMES = ("admin.py", "live.py", "recipes.py", "stm.py")
-"""Files that need nothing else; what waits or starts tasks is written by hand."""
+NAMES = ("admin.py", "client.py", "lease.py", "live.py", "recipes.py", "stm.py", "watch.py")
+"""What waits, connects or starts tasks is in the other files, which are written by hand."""
 METHODS = {
     "__aenter__": "__enter__",
     "__aexit__": "__exit__",
     "__aiter__": "__iter__",
     "__anext__": "__next__",
 }
-CLASSES = {"StopAsyncIteration": "StopIteration"}
-WORDS = {
+CLASSES = {
     "AsyncClient": "Client",
+    "AsyncIterator": "Iterator",
+    "AsyncTransport": "Transport",
+    "StopAsyncIteration": "StopIteration",
+}
+"""In code and in docstrings."""
+WORDS = {
     "for asyncio": "with blocking calls",
-    "tasks": "threads",
+    "task": "thread",
     "async with": "with",
 }
 """In docstrings."""
+PASSAGES = {
+    "client.py": {
+        "import asyncio": "import threading",
+        "asyncio.Event": "threading.Event",
+        ", for coroutines of one event loop.": ". Any number of threads may share one.",
+        "transport: AsyncTransport |": "transport: Transport | Callable[..., Transport] |",
+        "(see `pykvd.client.transport`).": """(see `pykvd.client.transport`); or a
+                class such as `GrpcioTransport`, called with each endpoint, `tls` and `times`.""",
+        """, from when it is awaited or entered.
+
+        ```python
+        async with client.watch("config/", prefix=True) as watch:
+            async for event in watch:
+                ...
+        ```""": "; returns once the server has confirmed it.",
+        "The work is cancelled": "The term tells the work to return",
+        "at each win.": "at each win, in this thread.",
+        "on the loop": "in the mirror's thread",
+        "Await a function": "Call a function",
+    },
+}
+"""Where the two clients differ. Each must occur once, so that a rewording is noticed."""
 NOTICE = "# Written by `make twins` from pykvd/client/aio/{name}: change that one.\n"
 RUFF = [sys.executable, "-m", "ruff"]
 
@@ -66,12 +93,13 @@ class Source:
                 yield self._replaced(self.span(node)[0], "async ", "")
             case ast.Await():
                 yield self._replaced(self.span(node)[0], "await ", "")
-            case ast.Name(id=name) if name in CLASSES:
-                yield (*self.span(node), CLASSES[name])
-            case ast.Subscript(value=ast.Name(id="Awaitable")):
-                start, end = self.span(node)
-                yield self._replaced(start, "Awaitable[", "")
-                yield (end - 1, end, "")
+            case (
+                ast.Subscript(value=ast.Name(id="Awaitable" | "AwaitableContext"), slice=inner)
+                | ast.Call(func=ast.Name(id="AwaitableContext"), args=[ast.Lambda(body=inner)])
+            ):
+                (start, end), (inner_start, inner_end) = self.span(node), self.span(inner)
+                yield (start, inner_start, "")
+                yield (inner_end, end, "")
             case ast.ImportFrom(module=str(module)) if module.startswith("pykvd.client.aio"):
                 old = f"from {module}"
                 yield self._replaced(self.span(node)[0], old, old.replace(".aio", ".sync"))
@@ -90,6 +118,12 @@ class Source:
 
 def blocking(text: str, name: str) -> str:
     """The twin of a module of `aio`."""
+    for old, new in PASSAGES.get(name, {}).items():
+        if text.count(old) != 1:
+            raise ValueError(f"aio/{name} must have this once; update PASSAGES: {old!r}")
+        text = text.replace(old, new)
+    for old, new in CLASSES.items():
+        text = text.replace(old, new)
     source = Source(text)
     edits = [edit for node in ast.walk(source.tree) for edit in source.edits(node)]
     after_docstring = source.span(source.tree.body[0])[1] + 1
@@ -97,7 +131,8 @@ def blocking(text: str, name: str) -> str:
     for start, end, new in sorted(edits, reverse=True):
         text = text[:start] + new + text[end:]
     path = str(CLIENT / "sync" / name)
-    text = _ruff(text, "check", "--quiet", "--fix", "--select=I,F401", "--stdin-filename", path)
+    fixes = ("--fix", "--unsafe-fixes", "--select=I,F401,UP028")  # UP028 writes `yield from`
+    text = _ruff(text, "check", "--quiet", *fixes, "--stdin-filename", path)
     return _ruff(text, "format", "--stdin-filename", path)
 
 

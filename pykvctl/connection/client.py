@@ -14,7 +14,6 @@ from google.protobuf.message import Message
 
 from pykvctl.connection.attempts import Attempts, Tell, Waiting, request_error
 from pykvctl.connection.endpoints import Endpoint, parse_endpoint
-from pykvctl.connection.proxy import proxy_for
 from pykvctl.connection.transport import FlagTransport, uses_tls
 from pykvctl.errors import CommandError, RequestError
 from pykvctl.options.global_flags import GlobalFlags
@@ -25,6 +24,7 @@ from pykvd.client.pool import Pool
 from pykvd.client.steps import Plan, Send
 from pykvd.client.sync.runner import Runner
 from pykvd.client.transport import CallError, Metadata, decode
+from pykvd.client.wire.proxy import proxy_for
 from pykvd.common.gotext.durations import SECOND
 from pykvd.common.methods import AUTHENTICATE, Method, Req, Resp
 from pykvd.pb import rpc_pb2 as rpc
@@ -87,7 +87,10 @@ class Client:
 
     def proxy(self, endpoint: Endpoint) -> str:
         """The URL of the HTTP proxy in front of an endpoint; empty if there is none."""
-        return proxy_for(endpoint, self._environ)
+        try:
+            return proxy_for(endpoint.locate(), self._environ)
+        except ValueError:  # dialling reports the address
+            return ""
 
     def only(self, endpoint: Endpoint) -> "Client":
         """The same client for calls of one endpoint."""

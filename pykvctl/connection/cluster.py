@@ -4,8 +4,8 @@ from typing import TYPE_CHECKING
 
 from pykvctl.connection.endpoints import Endpoint, parse_endpoints
 from pykvctl.errors import CommandError, ReportedError, RequestError
-from pykvctl.options.values import BOOL, Option
 from pykvctl.session import Session
+from pykvd.common.flags.values import BOOL, Option
 from pykvd.common.methods import MEMBER_LIST
 from pykvd.pb import rpc_pb2 as rpc
 

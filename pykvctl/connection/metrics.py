@@ -8,11 +8,13 @@ from http.client import HTTPConnection, HTTPException, HTTPSConnection
 from urllib.parse import unquote, urlsplit
 
 from pykvctl.connection.endpoints import Endpoint
-from pykvctl.connection.proxy import proxy_for
 from pykvctl.connection.tls import tls_settings
 from pykvctl.connection.transport import uses_tls
 from pykvctl.options.global_flags import GlobalFlags
-from pykvd.common.doctor.samples import Samples
+from pykvd.client.wire.proxy import proxy_for
+from pykvd.common.dialling import accepts_connections
+from pykvd.doctor.samples import Samples
+from pykvd.doctor.windows import Snapshots
 
 
 def parse_metrics(text: str) -> dict[str, float]:
@@ -27,6 +29,25 @@ def read_health(endpoint: Endpoint, flags: GlobalFlags, timeout_s: float) -> dic
     except ValueError:
         return {}
     return answer if isinstance(answer, dict) and "health" in answer else {}
+
+
+def read_history(
+    endpoint: Endpoint, flags: GlobalFlags, timeout_s: float, window_s: float
+) -> Snapshots:
+    """The snapshots of `/metrics/history`; empty if they cannot be read."""
+    _, page = http_get(endpoint, flags, timeout_s, f"/metrics/history?window={window_s}")
+    try:
+        return [(float(age), str(text)) for age, text in json.loads(page)]
+    except (ValueError, TypeError):
+        return []
+
+
+def is_listening(endpoint: Endpoint, timeout_s: float) -> bool:
+    """Whether its port accepts a connection; behind an HTTP proxy that is not known."""
+    address = endpoint.locate()
+    if proxy_for(address, os.environ):
+        return False
+    return accepts_connections(address.path or (address.host, address.port), timeout_s)
 
 
 def read_metrics(endpoint: Endpoint, flags: GlobalFlags, timeout_s: float) -> dict[str, float]:
@@ -70,7 +91,7 @@ def _connect(endpoint: Endpoint, flags: GlobalFlags, timeout_s: float) -> HTTPCo
                 context.wrap_socket(sock, server_hostname="localhost") if context else sock.dup()
             )
         return local
-    proxy = urlsplit(proxy_for(endpoint, os.environ))
+    proxy = urlsplit(proxy_for(address, os.environ))
     host, port = (
         (proxy.hostname, proxy.port or 80) if proxy.hostname else (address.host, address.port)
     )

@@ -18,6 +18,7 @@ from pykvd.client.log import logger
 from pykvd.client.retry import Verdict
 from pykvd.client.sharing import Watches
 from pykvd.client.steps import Open, Pause, Receive, Send, mapped
+from pykvd.client.threads import in_greenlet
 from pykvd.client.transport import CallError, decode
 from pykvd.common.status import Code
 from pykvd.pb import rpc_pb2 as rpc
@@ -75,14 +76,18 @@ class Engine(PerProcess):
         super().__init__()
 
     def _begin(self) -> None:
-        self._watches = Watches(self, self._signal)
+        #: By `in_greenlet`.
+        self._watches: dict[bool, Watches] = {}
         self._logging_in = False
 
     @property
     def watches(self) -> Watches:
         """The watches of this process."""
         self._check_process()
-        return self._watches
+        side = in_greenlet()
+        return self._watches.get(side) or self._watches.setdefault(
+            side, Watches(self, self._signal)
+        )
 
     def deadline(self, timeout: float | None) -> float:
         """The deadline of a call with this timeout; None means the client's timeout."""

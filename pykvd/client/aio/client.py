@@ -7,9 +7,10 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Self, TypeVar, Unpack, overload
 
 from pykvd.client import arguments, calls, formats, leases, requests, settings
-from pykvd.client.aio import recipes, stm
+from pykvd.client.aio import dialing, recipes, stm
 from pykvd.client.aio.admin import Auth, Cluster, Maintenance, Quotas
-from pykvd.client.aio.lease import Lease, LeaseTask
+from pykvd.client.aio.lease import Lease
+from pykvd.client.aio.renewing import Renewer
 from pykvd.client.aio.runner import Runner
 from pykvd.client.aio.starting import AwaitableContext
 from pykvd.client.aio.watch import Watch
@@ -19,7 +20,6 @@ from pykvd.client.recipes.session import Session
 from pykvd.client.recipes.stm import Memory
 from pykvd.client.txn import Draft, commit
 from pykvd.client.watching import Watcher
-from pykvd.client.wire.asynchronous import AsyncioTransport
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping
@@ -33,6 +33,7 @@ if TYPE_CHECKING:
     from pykvd.client.recipes.mirror import OnChange
     from pykvd.client.recipes.stm import Isolation
     from pykvd.client.requests import Skip
+    from pykvd.client.steps import Plan
     from pykvd.client.transport import AsyncTransport
     from pykvd.client.values import DeleteResult, KeyValue, PutResult, RangeResult, TxnResult
     from pykvd.client.wire.limits import Times
@@ -80,7 +81,8 @@ class AsyncClient:
             transport: carries the calls instead of sockets (see `pykvd.client.transport`).
 
         """
-        names = [settings.IN_PROCESS] if transport else settings.parse_endpoints(endpoints)
+        single = dialing.is_single(transport)
+        names = [settings.IN_PROCESS] if single else settings.parse_endpoints(endpoints)
         settings.check_tls(tls)
         self._engine = settings.make_engine(
             names,
@@ -92,12 +94,9 @@ class AsyncClient:
             wait_for_server=wait_for_server,
             signal=asyncio.Event,
         )
-
-        def dial(endpoint: str) -> AsyncTransport:
-            return transport or AsyncioTransport(*settings.locate(endpoint, tls), times)
-
+        dial = partial(dialing.dial, transport, tls, times)
         self._runner = Runner(dial, redials=transport is None)
-        self._leases = LeaseTask(self._runner, leases.Keeper(self._engine))
+        self._leases = Renewer(self._runner, leases.Keeper(self._engine))
         self.cluster = Cluster(self._runner, self._engine)
         self.maintenance = Maintenance(self._runner, self._engine)
         self.quotas = Quotas(self._runner, self._engine)
@@ -237,7 +236,8 @@ class AsyncClient:
             serializable=serializable,
             count_only=True,
         )
-        return (await self._runner.run(calls.range_(self._engine, request, timeout))).count
+        result = await self._runner.run(calls.range_(self._engine, request, timeout))
+        return result.count
 
     def scan(
         self,
@@ -391,9 +391,8 @@ class AsyncClient:
             skip=skip,
         )
         watcher = Watcher(self._engine, request, patience)
-        return AwaitableContext(
-            partial(Watch.start, self._runner, watcher, self._engine.deadline(timeout))
-        )
+        deadline = self._engine.deadline(timeout)
+        return AwaitableContext(lambda: Watch.start(self._runner, watcher, deadline))
 
     def lease(
         self,
@@ -407,11 +406,10 @@ class AsyncClient:
         In a `with` block it is renewed, and revoked at the end.
         """
         plan = leases.grant(self._engine, ttl, id, timeout)
+        return AwaitableContext(lambda: self._grant(plan))
 
-        async def start() -> Lease:
-            return self._lease(*await self._runner.run(plan))
-
-        return AwaitableContext(start)
+    async def _grant(self, plan: Plan[tuple[int, int]]) -> Lease:
+        return self._lease(*await self._runner.run(plan))
 
     async def existing_lease(self, id: int, *, timeout: float | None = None) -> Lease:  # noqa: A002
         """A lease that another client granted; raises LeaseNotFound."""
@@ -484,9 +482,9 @@ class AsyncClient:
     ) -> T:
         """Run `work` while this program leads the election `name`, and campaign again after a loss.
 
-        The work is cancelled at once when leadership is lost, and `grace` seconds before its lease
-        can expire on the servers. If the work returns while it leads, or raises, this resigns and
-        passes on the result or the exception.
+        The work is cancelled at once when leadership is lost, and `grace` seconds
+        before its lease can expire on the servers. If the work returns while it leads, or raises,
+        this resigns and passes on the result or the exception.
 
         Args:
             name: of the election.
@@ -514,7 +512,7 @@ class AsyncClient:
         from pykvd.client.aio.live import Registration  # noqa: PLC0415 - starts sooner
 
         registration = Registration(self._runner, key, value, self._session(ttl))
-        return AwaitableContext(partial(registration.start, timeout))
+        return AwaitableContext(lambda: registration.start(timeout))
 
     @overload
     def mirror(
@@ -559,7 +557,7 @@ class AsyncClient:
         from pykvd.client.recipes.mirror import Replica  # noqa: PLC0415
 
         mirror = Mirror(self._runner, Replica(self._engine, prefix, decode, on_change, max_bytes))
-        return AwaitableContext(partial(mirror.start, timeout))
+        return AwaitableContext(lambda: mirror.start(timeout))
 
     def barrier(self, name: Data) -> recipes.Barrier:
         """A barrier on the key `name`."""

@@ -30,7 +30,7 @@ async def lead(
         stop = partial(leadership.stop, term.lease)
         try:
             runner.spawn(leadership.watch_time(term.lease), stop)
-            runner.spawn(leadership.watch_key(term.lease), stop)
+            runner.spawn(leadership.watch_key(), stop)
             working = asyncio.ensure_future(work(term))
             await _until_lost(working, term.lease)
             # Raise the work's exception even after the term has ended.

@@ -2,77 +2,18 @@
 
 from __future__ import annotations
 
-import asyncio
 import contextlib
 from typing import TYPE_CHECKING, Self
-from weakref import WeakValueDictionary
 
 from pykvd.client import leases
-from pykvd.client.errors import ClientClosed, LeaseNotFound
-from pykvd.client.forking import Owner, PerProcess
+from pykvd.client.errors import LeaseNotFound
+from pykvd.client.forking import Owner
 
 if TYPE_CHECKING:
+    from pykvd.client.aio.renewing import Renewer
     from pykvd.client.aio.runner import Runner
     from pykvd.client.engine import Engine
-    from pykvd.client.leases import Keeper
     from pykvd.client.values import LeaseInfo
-
-
-class LeaseTask(PerProcess):
-    """Renews the leases of a client. The task runs only while there is a lease to renew."""
-
-    def __init__(self, runner: Runner, keeper: Keeper) -> None:
-        self._runner = runner
-        self._keeper = keeper
-        self.renewed_until = keeper.renewed_until
-        super().__init__()
-
-    def _begin(self) -> None:
-        self._keeper.clear()
-        self._lost: WeakValueDictionary[int, asyncio.Event] = WeakValueDictionary()
-        self._changed = asyncio.Event()
-        self._task: asyncio.Task[None] | None = None
-
-    def lost_event(self, lease_id: int) -> asyncio.Event:
-        """The `lost` event, which all `Lease` objects with this id share."""
-        self._check_process()
-        event = self._lost.setdefault(lease_id, asyncio.Event())
-        if event.is_set():  # this is a new lease with the same id
-            event = self._lost[lease_id] = asyncio.Event()
-        return event
-
-    def keep(self, lease: Lease) -> None:
-        """Renew a lease from now on."""
-        self._keeper.add(lease.id, lease.ttl, lease.lost.set)
-        self._changed.set()
-        if self._task is None:
-            self._task = asyncio.get_running_loop().create_task(self._run(), name="pykvd-leases")
-
-    def forget(self, lease: Lease) -> None:
-        """Stop renewing a lease."""
-        self._keeper.remove(lease.id)
-        self._changed.set()
-
-    async def close(self) -> None:
-        """Stop the task."""
-        self._check_process()
-        task = self._task
-        if task is not None:
-            task.cancel()
-            await asyncio.wait([task])
-
-    async def _run(self) -> None:
-        try:
-            while (seconds := self._keeper.wait_seconds()) is not None:
-                self._changed.clear()
-                with contextlib.suppress(TimeoutError):
-                    async with asyncio.timeout(seconds):
-                        await self._changed.wait()
-                await self._runner.run(self._keeper.renew_due())
-        except ClientClosed:
-            pass
-        finally:
-            self._task = None
 
 
 class Lease:
@@ -82,16 +23,16 @@ class Lease:
     """
 
     def __init__(
-        self, runner: Runner, engine: Engine, task: LeaseTask, lease_id: int, ttl: int
+        self, runner: Runner, engine: Engine, renewer: Renewer, lease_id: int, ttl: int
     ) -> None:
         self._runner = runner
         self._engine = engine
-        self._task = task
+        self._renewer = renewer
         self.id = lease_id
         self.ttl = ttl
         """The time to live after each renewal, in seconds."""
         self._owner = Owner()
-        self.lost = task.lost_event(lease_id)
+        self.lost = renewer.lost_event(lease_id)
         """Set once the lease has ended: revoked, missing on the server, or not renewed in time."""
 
     def __repr__(self) -> str:
@@ -111,7 +52,7 @@ class Lease:
         """Renew it in the background until it is revoked or the client is closed."""
         self._owner.check("lease")
         self._runner.check()
-        self._task.keep(self)
+        self._renewer.keep(self)
 
     async def refresh(self, *, timeout: float | None = None) -> int:
         """Renew it once; returns its new time to live. Raises LeaseNotFound."""
@@ -130,7 +71,7 @@ class Lease:
     def let_go(self) -> None:
         """Stop renewing it; it counts as lost. Its keys stay until it expires."""
         if not self.inherited:
-            self._task.forget(self)
+            self._renewer.forget(self)
             self.lost.set()
 
     async def revoke(self, *, timeout: float | None = None) -> None:

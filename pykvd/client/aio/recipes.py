@@ -44,9 +44,9 @@ class Lock:
 
     @property
     def locked(self) -> bool:
-        """Whether this object has the lock, as far as the client knows: its lease may be lost."""
-        lease = self._session.lease
-        return self._mutex.acquired and lease is not None and lease.alive
+        """Whether this object has the lock, as far as the client knows."""
+        hold = self._mutex.hold
+        return self._mutex.acquired and hold is not None and hold.lasts
 
     @property
     def key(self) -> bytes:
@@ -75,7 +75,10 @@ class Lock:
 
         """
         deadline = arguments.deadline(timeout)
-        return await self._runner.settle(self._mutex.acquire(deadline, blocking=blocking))
+        acquired = await self._runner.settle(self._mutex.acquire(deadline, blocking=blocking))
+        if acquired and (hold := self._mutex.hold):
+            self._runner.spawn(hold.watch(), hold.stop)
+        return acquired
 
     async def release(self) -> None:
         """Release the lock."""
@@ -91,7 +94,7 @@ class Lock:
             return
         kept = self.locked
         try:
-            kept &= await self._runner.settle(self._mutex.release())
+            kept &= await self._runner.settle(self._mutex.release(check=kept))
         finally:
             if not kept:
                 self._block.lost(failed=any(error))
@@ -118,9 +121,9 @@ class Election:
 
     @property
     def leading(self) -> bool:
-        """Whether this candidate leads, as far as the client knows: its lease may be lost."""
-        lease = self._session.lease
-        return self._candidacy.elected and lease is not None and lease.alive
+        """Whether this candidate leads, as far as the client knows."""
+        hold = self._candidacy.hold
+        return hold is not None and hold.lasts
 
     @property
     def key(self) -> bytes:
@@ -145,7 +148,11 @@ class Election:
         """Wait until elected; returns False, after withdrawing, if that takes too long."""
         data = arguments.data("value", value)
         deadline = arguments.deadline(timeout)
-        return await self._runner.settle(self._candidacy.campaign(data, deadline))
+        before = self._candidacy.hold
+        elected = await self._runner.settle(self._candidacy.campaign(data, deadline))
+        if (hold := self._candidacy.hold) and hold is not before:
+            self._runner.spawn(hold.watch(), hold.stop)
+        return elected
 
     async def proclaim(self, value: Data) -> None:
         """Announce another value; raises ElectionNotLeader."""
@@ -173,7 +180,7 @@ class Election:
             return
         kept = self.leading or not self._candidacy.elected  # it may have resigned
         try:
-            kept &= await self._runner.settle(self._candidacy.resign())
+            kept &= await self._runner.settle(self._candidacy.resign(check=kept))
         finally:
             if not kept:
                 self._block.lost(failed=any(error))

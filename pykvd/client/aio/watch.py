@@ -17,9 +17,9 @@ if TYPE_CHECKING:
 class Watch:
     """All changes of keys, in order and each once; made by `AsyncClient.watch`.
 
-    Iterating waits until there is an event and ends when the watch is closed, also by another task.
-    A watch survives lost connections and servers; it raises Compacted if the history from which it
-    would continue is compacted, and Unavailable if it finds no server for too long.
+    Iterating waits until there is an event and ends when the watch is closed, also by another
+    task. A watch survives lost connections and servers; it raises Compacted if the history from
+    which it would continue is compacted, and Unavailable if it finds no server for too long.
     """
 
     def __init__(self, runner: Runner, watcher: Watcher) -> None:
@@ -29,7 +29,7 @@ class Watch:
 
     @classmethod
     async def start(cls, runner: Runner, watcher: Watcher, deadline: float) -> Self:
-        """Start a watch and wait until the server has confirmed it."""
+        """Start a watch and wait until the server has confirmed it; called by the client."""
         watch = cls(runner, watcher)
         try:
             await runner.run(watcher.start(deadline))

@@ -1,4 +1,4 @@
-"""What a `with` block of a lock or an election does if it cannot begin, or has lost its lease."""
+"""What a `with` block of a lock or an election does if it cannot begin, or has lost it."""
 
 from __future__ import annotations
 

@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING, Generic
 
 from pykvd.client import errors
 from pykvd.client.recipes.contender import ContenderKey
+from pykvd.client.recipes.holding import Hold
 from pykvd.client.recipes.session import L
 from pykvd.client.recipes.waiting import first_created, only, read, turn
 from pykvd.client.requests import watch_request
@@ -31,10 +32,15 @@ class Candidacy(Generic[L]):
         self._session = session
         self._entry: ContenderKey | None = None
         """The key of this candidate, once there is one."""
-        self.elected = False
-        """Whether this candidate was elected and has not resigned since."""
+        self.hold: Hold[L] | None = None
+        """Its lead, from being elected until it resigns."""
         self.revision = 0
         """The revision at which our key was created."""
+
+    @property
+    def elected(self) -> bool:
+        """Whether this candidate was elected and has not resigned since."""
+        return self.hold is not None
 
     @property
     def key(self) -> bytes:
@@ -44,7 +50,7 @@ class Candidacy(Generic[L]):
     def campaign(self, value: bytes, deadline: float | None) -> Plan[bool]:
         """Be a candidate until elected; withdraws and returns False at the deadline."""
         if self._session.inherited:
-            self._entry, self.elected = None, False
+            self._step_down()
         if self.elected:
             try:
                 yield from self.proclaim(value)
@@ -53,7 +59,7 @@ class Candidacy(Generic[L]):
             else:
                 return True
         try:
-            yield from self._stand(value, deadline)
+            self.hold = Hold(self._session, (yield from self._stand(value, deadline)))
         except GeneratorExit:
             raise
         except BaseException as failure:
@@ -65,7 +71,6 @@ class Candidacy(Generic[L]):
             if type(failure) is TimeoutError:
                 return False
             raise
-        self.elected = True
         return True
 
     def proclaim(self, value: bytes) -> Plan[None]:
@@ -74,14 +79,15 @@ class Candidacy(Generic[L]):
         if entry is None or not self.elected or self._session.inherited:
             raise errors.ElectionNotLeader
         if not (yield from entry.change(value)):
-            self._entry, self.elected = None, False
+            self._step_down()
             raise errors.ElectionNotLeader
 
-    def resign(self) -> Plan[bool]:
-        """Withdraw the candidate; False if the servers say that its key was gone before."""
-        entry, self._entry, self.elected = self._entry, None, False
+    def resign(self, *, check: bool = False) -> Plan[bool]:
+        """Withdraw the candidate; the result and `check` are those of `Mutex.release`."""
+        entry, hold = self._entry, self.hold
+        self._step_down()
         if not self._session.given:
-            return (yield from self._session.end())
+            return (yield from hold.revoke() if hold and check else self._session.end())
         if entry is None or self._session.inherited:
             return True
         yield from finished(self._engine, entry.leave(None), entry.leave)
@@ -99,7 +105,12 @@ class Candidacy(Generic[L]):
             raise errors.ElectionNoLeader
         return found
 
-    def _stand(self, value: bytes, deadline: float | None) -> Plan[None]:
+    def _step_down(self) -> None:
+        hold, self.hold, self._entry = self.hold, None, None
+        if hold:
+            hold.stop()
+
+    def _stand(self, value: bytes, deadline: float | None) -> Plan[ContenderKey]:
         lease = yield from self._session.begin(deadline)
         key = self._prefix + b"%x" % lease.id
         shared = self._session.given
@@ -108,6 +119,7 @@ class Candidacy(Generic[L]):
         self._entry, self.revision = entry, entry.revision
         if (yield from turn(self._engine, self._prefix, entry.revision, deadline)):
             yield from entry.check(deadline)
+        return entry
 
 
 class Observation:

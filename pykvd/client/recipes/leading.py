@@ -12,10 +12,7 @@ from pykvd.client import arguments, errors, retry
 from pykvd.client.log import logger
 from pykvd.client.recipes.election import Candidacy
 from pykvd.client.recipes.session import L
-from pykvd.client.recipes.waiting import read
-from pykvd.client.requests import range_request, watch_request
 from pykvd.client.steps import Await, Pause
-from pykvd.client.watching import Watcher
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -73,8 +70,6 @@ class Leadership(Generic[L]):
         self._grace = _checked_grace(grace, session.ttl)
         self._renewed_until = renewed_until
         self._candidacy = Candidacy(self._name, session)
-        #: By lease: the plan of an earlier term may not have ended yet.
-        self._watchers: dict[int, Watcher] = {}
 
     def win(self) -> Plan[tuple[Candidacy[L], L]]:
         """Campaign until elected, through any outage; raises only permanent errors."""
@@ -107,29 +102,10 @@ class Leadership(Generic[L]):
             logger().warning("no longer leading %r: its lease was not renewed in time", self._name)
             lease.let_go()
 
-    def watch_key(self, lease: L) -> Plan[None]:
+    def watch_key(self) -> Plan[None]:
         """End the term when its key is deleted; `stop` ends this plan."""
-        return self._until_deleted(lease, self._candidacy.key, self._candidacy.revision)
-
-    def _until_deleted(self, lease: L, key: bytes, created: int) -> Plan[None]:
-        revision = created
-        try:
-            while True:
-                request = watch_request(key, start_revision=revision + 1, skip="put")
-                self._watchers[lease.id] = watcher = Watcher(self._engine, request, None)
-                # `stop` closes the watcher or, if it ran before the watcher existed, has set
-                # `lost`.
-                with contextlib.closing(watcher), contextlib.suppress(errors.Compacted):
-                    if lease.alive:
-                        yield from watcher.fill()
-                    return
-                found = yield from read(self._engine, range_request(key))
-                if not found.kvs or found.kvs[0].create_revision != created:
-                    return
-                revision = found.revision
-        finally:
-            self._watchers.pop(lease.id, None)
-            lease.let_go()
+        assert self._candidacy.hold
+        return self._candidacy.hold.watch(0)
 
     def end(self) -> Plan[None]:
         """Resign: at once if servers answer, else in the background."""
@@ -138,5 +114,5 @@ class Leadership(Generic[L]):
     def stop(self, lease: L) -> None:
         """End the term and its plans."""
         lease.let_go()
-        if watcher := self._watchers.get(lease.id):
-            watcher.close()
+        if hold := self._candidacy.hold:
+            hold.stop()

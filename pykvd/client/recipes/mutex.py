@@ -11,6 +11,7 @@ import socket
 from typing import TYPE_CHECKING, Generic
 
 from pykvd.client.recipes.contender import ContenderKey, new_token
+from pykvd.client.recipes.holding import Hold
 from pykvd.client.recipes.session import L
 from pykvd.client.recipes.waiting import only, turn
 from pykvd.client.txn import get, never
@@ -38,6 +39,8 @@ class Mutex(Generic[L]):
         self._session = session
         self._entry: ContenderKey | None = None
         """The key of this contender while it has the lock."""
+        self.hold: Hold[L] | None = None
+        """The last time that it had the lock."""
         self.revision = 0
         """The revision at which our key was created: a fencing token, higher for each holder."""
 
@@ -82,17 +85,22 @@ class Mutex(Generic[L]):
                 return False
             raise
         self._entry, self.revision = entry, entry.revision
+        self.hold = Hold(self._session, entry)
         return True
 
-    def release(self) -> Plan[bool]:
-        """Release the lock; False if the servers say that it was lost before."""
+    def release(self, *, check: bool = False) -> Plan[bool]:
+        """Release the lock; False if the servers say that it was lost before.
+
+        Under its own lease that takes `check`, which costs a read, to cover a deleted key.
+        """
         entry, self._entry = self._entry, None
-        if entry is None:
+        if entry is None or self.hold is None:
             raise RuntimeError("the lock is not held")
+        self.hold.stop()
         if self._session.inherited:
             return True
         if not self._session.given:
-            return (yield from self._session.end())
+            return (yield from self.hold.revoke() if check else self._session.end())
         yield from finished(self._engine, entry.leave(None), entry.leave)
         return not entry.vanished
 

@@ -101,7 +101,8 @@ class Queue:
     """First in, first out. Items are the values of `<name>/<time>`."""
 
     def __init__(self, engine: Engine, name: bytes) -> None:
-        self.items = Items(engine, name, "mod_revision")
+        # With the slash, since etcd's recipe lets the queue `jobs` consume `jobs-config` too.
+        self.items = Items(engine, name.removesuffix(b"/") + b"/", "mod_revision")
         self._engine = engine
         self._name = name
 

@@ -83,8 +83,10 @@ class Registrar(Generic[L]):
             return
         found = yield from calls.get(self._engine, range_request(self.key), None)
         if found is not None and lease.id == self._under:
-            # Two programs with one key would overwrite each other for ever.
-            if found.lease != lease.id or found.value == self.value:
+            # Two programs with one key would overwrite each other for ever. A key without a lease
+            # is no program's, and would outlive this one.
+            is_theirs = found.lease not in (0, lease.id)
+            if is_theirs or (found.lease, found.value) == (lease.id, self.value):
                 return
         else:
             self._under = 0

@@ -1,8 +1,11 @@
-"""The blocking client."""
+"""The client with blocking calls."""
+
+# Written by `make twins` from pykvd/client/aio/client.py: change that one.
 
 from __future__ import annotations
 
 import threading
+from functools import partial
 from typing import TYPE_CHECKING, Any, Self, TypeVar, Unpack, overload
 
 from pykvd.client import arguments, calls, formats, leases, requests, settings
@@ -10,9 +13,10 @@ from pykvd.client.engine import DEFAULT_TIMEOUT
 from pykvd.client.errors import LeaseNotFound
 from pykvd.client.recipes.session import Session
 from pykvd.client.recipes.stm import Memory
-from pykvd.client.sync import recipes, stm
+from pykvd.client.sync import dialing, recipes, stm
 from pykvd.client.sync.admin import Auth, Cluster, Maintenance, Quotas
-from pykvd.client.sync.lease import Lease, LeaseThread
+from pykvd.client.sync.lease import Lease
+from pykvd.client.sync.renewing import Renewer
 from pykvd.client.sync.runner import Runner
 from pykvd.client.sync.watch import Watch
 from pykvd.client.txn import Draft, commit
@@ -28,6 +32,7 @@ if TYPE_CHECKING:
     from pykvd.client.recipes.mirror import OnChange
     from pykvd.client.recipes.stm import Isolation
     from pykvd.client.requests import Skip
+    from pykvd.client.steps import Plan
     from pykvd.client.sync.leading import Term
     from pykvd.client.sync.live import Mirror, Registration
     from pykvd.client.transport import Transport
@@ -78,7 +83,7 @@ class Client:
                 class such as `GrpcioTransport`, called with each endpoint, `tls` and `times`.
 
         """
-        single = transport is not None and not callable(transport)
+        single = dialing.is_single(transport)
         names = [settings.IN_PROCESS] if single else settings.parse_endpoints(endpoints)
         settings.check_tls(tls)
         self._engine = settings.make_engine(
@@ -91,18 +96,9 @@ class Client:
             wait_for_server=wait_for_server,
             signal=threading.Event,
         )
-
-        def dial(endpoint: str) -> Transport:
-            if callable(transport):
-                return transport(*settings.locate(endpoint, tls), times)
-            if transport is not None:
-                return transport
-            from pykvd.client.wire.blocking import BlockingTransport  # noqa: PLC0415 - in-process
-
-            return BlockingTransport(*settings.locate(endpoint, tls), times)
-
+        dial = partial(dialing.dial, transport, tls, times)
         self._runner = Runner(dial, redials=transport is None)
-        self._leases = LeaseThread(self._runner, leases.Keeper(self._engine))
+        self._leases = Renewer(self._runner, leases.Keeper(self._engine))
         self.cluster = Cluster(self._runner, self._engine)
         self.maintenance = Maintenance(self._runner, self._engine)
         self.quotas = Quotas(self._runner, self._engine)
@@ -240,7 +236,8 @@ class Client:
             serializable=serializable,
             count_only=True,
         )
-        return self._runner.run(calls.range_(self._engine, request, timeout)).count
+        result = self._runner.run(calls.range_(self._engine, request, timeout))
+        return result.count
 
     def scan(
         self,
@@ -387,14 +384,24 @@ class Client:
             skip=skip,
         )
         watcher = Watcher(self._engine, request, patience)
-        return Watch(self._runner, watcher, self._engine.deadline(timeout))
+        deadline = self._engine.deadline(timeout)
+        return Watch.start(self._runner, watcher, deadline)
 
-    def lease(self, ttl: int, *, id: int = 0, timeout: float | None = None) -> Lease:  # noqa: A002
+    def lease(
+        self,
+        ttl: int,
+        *,
+        id: int = 0,  # noqa: A002
+        timeout: float | None = None,
+    ) -> Lease:
         """Grant a lease of `ttl` seconds (or the server's minimum), with an id if given.
 
         In a `with` block it is renewed, and revoked at the end.
         """
         plan = leases.grant(self._engine, ttl, id, timeout)
+        return self._grant(plan)
+
+    def _grant(self, plan: Plan[tuple[int, int]]) -> Lease:
         return self._lease(*self._runner.run(plan))
 
     def existing_lease(self, id: int, *, timeout: float | None = None) -> Lease:  # noqa: A002

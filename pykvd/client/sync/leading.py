@@ -33,7 +33,7 @@ def lead(runner: Runner, leadership: leading.Leadership[Lease], work: Callable[[
         stop = partial(leadership.stop, term.lease)
         try:
             runner.spawn(leadership.watch_time(term.lease), stop)
-            runner.spawn(leadership.watch_key(term.lease), stop)
+            runner.spawn(leadership.watch_key(), stop)
             result = work(term)
             if term.leading or owner.inherited:
                 return result

@@ -46,9 +46,9 @@ class Lock:
 
     @property
     def locked(self) -> bool:
-        """Whether this object has the lock, as far as the client knows: its lease may be lost."""
-        lease = self._session.lease
-        return self._mutex.acquired and lease is not None and lease.alive
+        """Whether this object has the lock, as far as the client knows."""
+        hold = self._mutex.hold
+        return self._mutex.acquired and hold is not None and hold.lasts
 
     @property
     def key(self) -> bytes:
@@ -77,7 +77,10 @@ class Lock:
 
         """
         deadline = arguments.deadline(timeout)
-        return self._runner.settle(self._mutex.acquire(deadline, blocking=blocking))
+        acquired = self._runner.settle(self._mutex.acquire(deadline, blocking=blocking))
+        if acquired and (hold := self._mutex.hold):
+            self._runner.spawn(hold.watch(), hold.stop)
+        return acquired
 
     def release(self) -> None:
         """Release the lock."""
@@ -93,7 +96,7 @@ class Lock:
             return
         kept = self.locked
         try:
-            kept &= self._runner.settle(self._mutex.release())
+            kept &= self._runner.settle(self._mutex.release(check=kept))
         finally:
             if not kept:
                 self._block.lost(failed=any(error))
@@ -120,9 +123,9 @@ class Election:
 
     @property
     def leading(self) -> bool:
-        """Whether this candidate leads, as far as the client knows: its lease may be lost."""
-        lease = self._session.lease
-        return self._candidacy.elected and lease is not None and lease.alive
+        """Whether this candidate leads, as far as the client knows."""
+        hold = self._candidacy.hold
+        return hold is not None and hold.lasts
 
     @property
     def key(self) -> bytes:
@@ -147,7 +150,11 @@ class Election:
         """Wait until elected; returns False, after withdrawing, if that takes too long."""
         data = arguments.data("value", value)
         deadline = arguments.deadline(timeout)
-        return self._runner.settle(self._candidacy.campaign(data, deadline))
+        before = self._candidacy.hold
+        elected = self._runner.settle(self._candidacy.campaign(data, deadline))
+        if (hold := self._candidacy.hold) and hold is not before:
+            self._runner.spawn(hold.watch(), hold.stop)
+        return elected
 
     def proclaim(self, value: Data) -> None:
         """Announce another value; raises ElectionNotLeader."""
@@ -175,7 +182,7 @@ class Election:
             return
         kept = self.leading or not self._candidacy.elected  # it may have resigned
         try:
-            kept &= self._runner.settle(self._candidacy.resign())
+            kept &= self._runner.settle(self._candidacy.resign(check=kept))
         finally:
             if not kept:
                 self._block.lost(failed=any(error))

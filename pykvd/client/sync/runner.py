@@ -21,6 +21,7 @@ from pykvd.client.steps import (
     Send,
     Step,
 )
+from pykvd.client.threads import in_greenlet, make_thread
 from pykvd.client.transport import CallError, Stream
 from pykvd.client.undoing import CLOSE_TIMEOUT
 
@@ -47,7 +48,8 @@ class Runner(PerProcess):
         super().__init__()
 
     def _begin(self) -> None:
-        self._transports: dict[str, Transport] = {}
+        self._transports: dict[tuple[str, bool], Transport] = {}
+        """By endpoint and `in_greenlet`."""
         self._lock = threading.Lock()
         self._ended = threading.Event()
         """Set when the transports are closed."""
@@ -113,7 +115,7 @@ class Runner(PerProcess):
                 self._spawned.pop(thread)
 
         self.check()
-        thread = threading.Thread(target=work, name="pykvd-client", daemon=True)
+        thread = make_thread(work)
         self._spawned[thread] = stop
         thread.start()
 
@@ -129,8 +131,9 @@ class Runner(PerProcess):
             self._settled.wait_for(lambda: not self._unsettled, CLOSE_TIMEOUT)
         self._ended.set()
         with self._lock:
-            for transport in self._transports.values():
-                transport.close()
+            transports = list(self._transports.values())
+        for transport in transports:
+            transport.close()
         with self._settled:
             self._settled.wait_for(lambda: not self._unsettled, CLOSE_TIMEOUT)
         for thread in spawned.keys() - {threading.current_thread()}:
@@ -179,7 +182,7 @@ class Runner(PerProcess):
 
         with self._settled:
             self._unsettled += 1
-        threading.Thread(target=work, name="pykvd-client", daemon=True).start()
+        make_thread(work).start()
         return done.result(max(0.0, deadline - time.monotonic()))
 
     def _detach(self, plan: Plan[None]) -> None:
@@ -189,7 +192,7 @@ class Runner(PerProcess):
                 return
             self._helpers += 1
             self._unsettled += 1
-        threading.Thread(target=self._help, name="pykvd-client", daemon=True).start()
+        make_thread(self._help).start()
 
     def _help(self) -> None:
         """Run detached plans until there is none."""
@@ -217,11 +220,12 @@ class Runner(PerProcess):
         return failure
 
     def _transport(self, endpoint: str) -> Transport:
-        transport = self._transports.get(endpoint)
+        key = endpoint, in_greenlet()
+        transport = self._transports.get(key)
         if transport is None:
             with self._lock:
                 if self._ended.is_set():
                     raise ClientClosed
-                transport = self._transports.get(endpoint) or self._dial(endpoint)
-                self._transports[endpoint] = transport
+                transport = self._transports.get(key) or self._dial(endpoint)
+                self._transports[key] = transport
         return transport

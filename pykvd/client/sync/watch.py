@@ -1,5 +1,7 @@
 """A watch that is iterated."""
 
+# Written by `make twins` from pykvd/client/aio/watch.py: change that one.
+
 from __future__ import annotations
 
 from collections import deque
@@ -17,20 +19,26 @@ if TYPE_CHECKING:
 class Watch:
     """All changes of keys, in order and each once; made by `Client.watch`.
 
-    Iterating blocks until there is an event and ends when the watch is closed, also by another
+    Iterating waits until there is an event and ends when the watch is closed, also by another
     thread. A watch survives lost connections and servers; it raises Compacted if the history from
     which it would continue is compacted, and Unavailable if it finds no server for too long.
     """
 
-    def __init__(self, runner: Runner, watcher: Watcher, deadline: float) -> None:
+    def __init__(self, runner: Runner, watcher: Watcher) -> None:
         self._runner = runner
         self._watcher = watcher
         self._events: deque[Event] = deque()
+
+    @classmethod
+    def start(cls, runner: Runner, watcher: Watcher, deadline: float) -> Self:
+        """Start a watch and wait until the server has confirmed it; called by the client."""
+        watch = cls(runner, watcher)
         try:
             runner.run(watcher.start(deadline))
         except BaseException:
             watcher.close()
             raise
+        return watch
 
     @property
     def revision(self) -> int:

@@ -1,15 +1,11 @@
-"""Connections for an event loop: one `asyncio.Protocol` each, no task.
-
-The calls of one loop iteration are sent in one write at its end.
-"""
+"""The transport for an event loop: dials a `ClientDriver`, and waits for its calls."""
 
 from __future__ import annotations
 
 import asyncio
-import socket
 import ssl
 import time
-from typing import TYPE_CHECKING, cast
+from typing import TYPE_CHECKING
 
 from pykvd.client.transport import CallError
 from pykvd.client.wire.endpoint import nothing_listens
@@ -17,16 +13,18 @@ from pykvd.client.wire.limits import (
     CLOSED,
     DEADLINE,
     DOUBT_AFTER,
+    GONE,
     KEEPALIVE_PAUSE,
     SILENT,
     Times,
 )
 from pykvd.client.wire.reasons import dial_reason, reason
+from pykvd.common.dialling import open_socket
 from pykvd.common.shield import shield
 from pykvd.common.status import Code
 from pykvd.net.transport.client_call import Call, no_listener, timeout_text
 from pykvd.net.transport.client_connection import DEFAULT_LIMITS, ClientConnection
-from pykvd.net.transport.keepalive import Action
+from pykvd.net.transport.client_driver import ClientDriver
 
 if TYPE_CHECKING:
     from pykvd.client.transport import Metadata
@@ -49,25 +47,27 @@ class AsyncioTransport:
         self._tls = tls
         self._times = times or Times()
         self._limits = limits
-        self._connection: Connection | None = None
-        self._connections: set[Connection] = set()
+        self._connection: ClientDriver | None = None
+        self._connections: set[ClientDriver] = set()
         """All open connections, also those that take no new calls but may still answer some."""
-        self._dialling: asyncio.Future[Connection] | None = None
+        self._dialling: asyncio.Future[ClientDriver] | None = None
         self._closed = False
 
     async def unary(self, path: str, request: bytes, deadline: float, metadata: Metadata) -> bytes:
         """See `pykvd.client.transport.AsyncTransport`."""
         connection = self._connection
-        if connection is None or not connection.usable:
+        if connection is None or connection.lost:
             connection = await self._dial(deadline)
-        call = connection.start(path, deadline, metadata, request)
+        call = connection.start(path, metadata, timeout_text(deadline - time.monotonic()))
+        connection.send(call, request, last=True)
         started = time.monotonic()
         try:
             while call.code is None:
-                await connection.wait(call, deadline)
+                await _wait(connection, call, deadline)
         except TimeoutError:
             connection.cancel(call)
-            connection.doubt(started)
+            if started < time.monotonic() - DOUBT_AFTER:
+                connection.doubt(started)
             raise CallError(Code.DEADLINE_EXCEEDED, DEADLINE, sent=call.opened) from None
         except BaseException:  # the caller was cancelled
             connection.cancel(call)
@@ -80,12 +80,12 @@ class AsyncioTransport:
     async def stream(self, path: str, deadline: float, metadata: Metadata) -> AsyncioStream:
         """See `pykvd.client.transport.AsyncTransport`."""
         connection = self._connection
-        if connection is None or not connection.usable:
+        if connection is None or connection.lost:
             connection = await self._dial(deadline)
-        call = connection.start(path, deadline, metadata, None)
+        call = connection.start(path, metadata)
         try:
             while not call.opened and call.code is None:
-                await connection.wait(call, deadline)
+                await _wait(connection, call, deadline)
         except TimeoutError:
             connection.cancel(call)
             raise CallError(Code.DEADLINE_EXCEEDED, DEADLINE, sent=False) from None
@@ -100,10 +100,10 @@ class AsyncioTransport:
         if self._dialling is not None:
             self._dialling.cancel()
         for connection in list(self._connections):
-            connection.close(CLOSED)
+            connection.abort(CLOSED)
             await asyncio.wait([connection.gone])
 
-    async def _dial(self, deadline: float) -> Connection:
+    async def _dial(self, deadline: float) -> ClientDriver:
         """A new connection, made once for all that wait for it; raises CallError."""
         if self._closed:
             raise CallError(Code.CANCELLED, CLOSED, sent=False)
@@ -126,7 +126,7 @@ class AsyncioTransport:
         self._connection = connection
         return connection
 
-    async def _connect(self) -> Connection:
+    async def _connect(self) -> ClientDriver:
         connection = await dial(self._endpoint, self._tls, self._times, self._limits)
         self._connections.add(connection)
         connection.gone.add_done_callback(lambda _: self._connections.discard(connection))
@@ -136,7 +136,7 @@ class AsyncioTransport:
 class AsyncioStream:
     """See `pykvd.client.transport.AsyncStream`."""
 
-    def __init__(self, connection: Connection, call: Call) -> None:
+    def __init__(self, connection: ClientDriver, call: Call) -> None:
         self._connection = connection
         self._call = call
         self._interrupted = False
@@ -149,7 +149,7 @@ class AsyncioStream:
         """The next message, None at the end; raises CallError or TimeoutError."""
         call = self._call
         while call.code is None and not call.messages and not self._interrupted:
-            await self._connection.wait(call, deadline)
+            await _wait(self._connection, call, deadline)
         if call.messages:
             return self._connection.take(call)
         if self._interrupted:
@@ -169,177 +169,60 @@ class AsyncioStream:
         self._connection.cancel(self._call)
 
 
-class Connection(asyncio.Protocol):
-    """A socket of the running loop and the `ClientConnection` on it."""
+async def _wait(connection: ClientDriver, call: Call, deadline: float | None) -> None:
+    """Wait until the call has changed; raises TimeoutError."""
+    changed = connection.loop.create_future()
 
-    def __init__(self, authority: str, times: Times, limits: ClientLimits, *, secure: bool) -> None:
-        self._loop = asyncio.get_running_loop()
-        self._core = ClientConnection(authority, secure=secure, limits=limits)
-        self._transport: asyncio.Transport
-        self._keepalive = times.keepalive()
-        self._last_received = self._expecting_since = time.monotonic()
-        self._timer: asyncio.TimerHandle | None = None
-        self._flushing = False
-        self.handshake: asyncio.Future[None] = self._loop.create_future()
-        """Done when the server has shown that it speaks HTTP/2, or is gone."""
-        self.gone: asyncio.Future[None] = self._loop.create_future()
-        """Done when the socket is closed."""
+    def wake() -> None:
+        if not changed.done():
+            changed.set_result(None)
 
-    @property
-    def usable(self) -> bool:
-        """Whether calls can be started."""
-        return not self._core.lost
+    def expire() -> None:
+        if not changed.done():
+            changed.set_exception(TimeoutError(DEADLINE))
 
-    @property
-    def lost(self) -> str:
-        """Why no calls can be started."""
-        return self._core.lost
+    call.changed = wake
+    timer = None
+    if deadline is not None:
+        timer = connection.loop.call_later(max(0.0, deadline - time.monotonic()), expire)
+    try:
+        await changed
+    finally:
+        call.changed = no_listener
+        if timer is not None:
+            timer.cancel()
 
-    def start(self, path: str, deadline: float, metadata: Metadata, request: bytes | None) -> Call:
-        """Start a call on a usable connection, unary if there is a request."""
-        timeout = timeout_text(deadline - time.monotonic()) if request is not None else ""
-        call = self._core.start(path, metadata, timeout)
-        if request is not None:
-            self._core.send(call, request, last=True)
-        self._flush_soon()
-        return call
 
-    def send(self, call: Call, message: bytes, *, last: bool) -> None:
-        """Queue a message of a call."""
-        self._core.send(call, message, last=last)
-        self._flush_soon()
-
-    def take(self, call: Call) -> bytes:
-        """The oldest message of a call."""
-        message = self._core.take(call)
-        self._flush_soon()
-        return message
-
-    def cancel(self, call: Call) -> None:
-        """End a call."""
-        self._core.cancel(call)
-        self._flush_soon()
-
-    def doubt(self, since: float) -> None:
-        """Start no more calls on this connection if nothing was received after `since`."""
-        if self._last_received < since < time.monotonic() - DOUBT_AFTER:
-            self._core.retire(SILENT)
-            self._flush_soon()
-
-    def close(self, reason: str) -> None:
-        """End all calls as CANCELLED and close; `gone` follows."""
-        self._core.cancel_all(reason)
-        self._flush()
-        self._core.close(reason)
-        self._transport.abort()
-
-    async def wait(self, call: Call, deadline: float | None) -> None:
-        """Wait until the call has changed; raises TimeoutError."""
-        changed = self._loop.create_future()
-
-        def wake() -> None:
-            if not changed.done():
-                changed.set_result(None)
-
-        def expire() -> None:
-            if not changed.done():
-                changed.set_exception(TimeoutError(DEADLINE))
-
-        call.changed = wake
-        timer = None
-        if deadline is not None:
-            timer = self._loop.call_later(max(0.0, deadline - time.monotonic()), expire)
-        try:
-            await changed
-        finally:
-            call.changed = no_listener
-            if timer is not None:
-                timer.cancel()
-
-    def _flush_soon(self) -> None:
-        if not self._flushing:
-            self._flushing = True
-            self._loop.call_soon(self._flush)
-
-    def _flush(self) -> None:
-        self._flushing = False
-        out = self._core.take_output()
-        if out and not self._transport.is_closing():
-            self._transport.write(b"".join(out))
-        if self._core.lost and not self._core.calls:
-            self._transport.close()
-
-    # asyncio.Protocol.
-
-    def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """Send the HTTP/2 preface."""
-        self._transport = cast(asyncio.Transport, transport)
-        sock: socket.socket | None = transport.get_extra_info("socket")
-        if sock is not None and sock.family != socket.AF_UNIX:
-            sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-        self._flush()
-        self._tick()
-
-    def data_received(self, data: bytes) -> None:
-        """Pass received bytes to the HTTP/2 connection."""
-        self._last_received = time.monotonic()
-        self._core.receive(data)
-        if not self.handshake.done() and (self._core.greeted or self._core.lost):
-            self.handshake.set_result(None)
-        self._flush()
-
-    def connection_lost(self, exc: Exception | None) -> None:
-        """End all calls."""
-        if self._timer is not None:
-            self._timer.cancel()
-        lost = f"the connection was lost: {exc}" if exc else "the connection was lost"
-        self._core.close(reason(exc) if isinstance(exc, ssl.SSLError) else lost)
-        for future in (self.handshake, self.gone):
-            if not future.done():
-                future.set_result(None)
-
-    def _tick(self) -> None:
-        self._timer = self._loop.call_later(KEEPALIVE_PAUSE, self._tick)
-        if not self._core.calls:
-            self._expecting_since = time.monotonic()
-            return
-        heard = max(self._last_received, self._expecting_since)
-        action = self._keepalive.tick(time.monotonic(), heard)
-        if action is Action.SEND_PING:
-            self._core.ping()
-            self._flush()
-        elif action is Action.CUT:
-            self._core.close(SILENT)
-            self._transport.abort()
+def _explain_loss(error: Exception | None) -> str:
+    if isinstance(error, ssl.SSLError):
+        return reason(error)
+    return f"{GONE}: {error}" if error else GONE
 
 
 async def dial(
     endpoint: Endpoint, tls: TLS | None, times: Times, limits: ClientLimits
-) -> Connection:
+) -> ClientDriver:
     """Connect and await the handshake; raises OSError (also TimeoutError, ssl.SSLError)."""
-    loop = asyncio.get_running_loop()
     context = tls.context if tls is not None else None
     name = None
     if tls is not None:
         name = tls.server_name or endpoint.host or "localhost"
-
-    def make() -> Connection:
-        return Connection(endpoint.authority, times, limits, secure=tls is not None)
-
+    connection = ClientDriver(
+        ClientConnection(endpoint.authority, secure=tls is not None, limits=limits),
+        times.keepalive(),
+        pause=KEEPALIVE_PAUSE,
+        clock=time.monotonic,
+        silent=SILENT,
+        explain_loss=_explain_loss,
+    )
+    place = endpoint.path or (endpoint.host, endpoint.port)
     async with asyncio.timeout(times.dial):
-        if endpoint.path:
-            _, connection = await loop.create_unix_connection(
-                make, endpoint.path, ssl=context, server_hostname=name
-            )
-        else:
-            _, connection = await loop.create_connection(
-                make, endpoint.host, endpoint.port, ssl=context, server_hostname=name
-            )
+        await open_socket(connection, place, ssl=context, server_hostname=name)
         try:
             await shield(connection.handshake)
         except BaseException:
-            connection.close("the server sent no HTTP/2 preface")
+            connection.abort("the server sent no HTTP/2 preface")
             raise
-    if not connection.usable:
+    if connection.lost:
         raise OSError(connection.lost)
     return connection

@@ -247,7 +247,7 @@ class Connection:
             self._waiters[0].set()
 
     def _read_once(self, deadline: float | None) -> None:
-        """Wait for the socket and handle what comes; the leader's work."""
+        """Wait for the socket and handle what comes; run by the one thread that reads for all."""
         left = KEEPALIVE_PAUSE
         if deadline is not None:
             left = min(left, max(0.0, deadline - time.monotonic()))

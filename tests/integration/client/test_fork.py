@@ -1,5 +1,6 @@
 """A child process connects anew, and leaves alone what belongs to its parent."""
 
+import importlib.util
 import subprocess
 import sys
 import textwrap
@@ -119,4 +120,32 @@ def test_the_client_for_asyncio_connects_anew_on_the_loop_of_the_child(run):
             in_child(lambda: asyncio.run(child()))
             assert runner.run(client.get_text(name)) == "child"
             runner.run(client.close())
+    """)
+
+
+@pytest.mark.skipif(not importlib.util.find_spec("gevent"), reason="gevent is not installed")
+@pytest.mark.parametrize("connected", [False, True], ids=["at once", "connected"])
+def test_gevent_patches_a_child_whose_mirrors_follow_already(run, connected):
+    """As `gunicorn --preload -k gevent` does."""
+    run(f"""
+        import signal
+        with Client(endpoint) as client, client.mirror(name) as one, client.mirror(name) as two:
+
+            def job(number):
+                with client.lock(name + "lock", timeout=40):
+                    written = client.put(name + "k", str(number))
+                    for mirror in (one, two):
+                        mirror.wait(written, timeout=40)
+                        assert int(mirror["k"]) == number
+
+            def work():
+                signal.alarm(50)
+                if {connected}:
+                    job(0)
+                import gevent.monkey
+                gevent.monkey.patch_all()
+                gevent.joinall([gevent.spawn(job, n) for n in range(12)], raise_error=True)
+                client.close()
+
+            in_child(work)
     """)

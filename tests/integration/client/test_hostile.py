@@ -71,7 +71,8 @@ assert os.waitstatus_to_exitcode(os.wait()[1]) == 0
 assert watch.get(timeout=10).value == b"1"
 client.put("fork", "2")
 assert watch.get(timeout=10).value == b"2"
-connection = client._runner._transports[sys.argv[1]]._connection
+(transport,) = client._runner._transports.values()
+connection = transport._connection
 assert connection.usable, "the parent's connection was ended"
 lease.revoke()
 client.close()

@@ -160,6 +160,8 @@ def test_a_registration_comes_back(make, server, name):
         assert other.get(name).lease != revoked
         other.delete(name)
         wait_until(lambda: other.get(name) and registration.registered, "the deleted key")
+        other.put(name, "without a lease")
+        wait_until(lambda: other.get(name).lease, "the key to have a lease again")
     wait_until(lambda: other.get(name) is None, "its end")
     assert not registration.registered
 

@@ -91,7 +91,7 @@ def test_locks_of_the_dead_become_free(make: Making, server: Server, name: str) 
 
 
 def test_a_lease_that_ends_while_waiting(client: Client, name: str) -> None:
-    with client.lock(name), client.lease(30) as lease:
+    with client.lock(name, on_lost="ignore"), client.lease(30) as lease:
         waiting = client.lock(name, lease=lease)
         with ThreadPoolExecutor(1) as pool:
             outcome = pool.submit(waiting.acquire)
@@ -277,3 +277,15 @@ def test_waiting_can_be_ended_by_closing_the_client(
                 waiting.result(30)
         assert waiters(client, name) == 1
         assert len(client.leases()) == leases
+
+
+def test_a_queue_takes_no_keys_of_its_neighbours(client: Client, name: str) -> None:
+    client.put(f"{name}jobs-config", "kept")
+    client.queue(f"{name}jobs2").put("theirs")
+    queue = client.queue(f"{name}jobs")
+    queue.put("one")
+    queue.put("two")
+    with queue.claim(timeout=30) as item:
+        assert item == b"one"
+    assert queue.get(timeout=30) == b"two"
+    assert [kv.value for kv in client.range(name, prefix=True)] == [b"kept", b"theirs"]

@@ -128,7 +128,7 @@ async def test_no_task_is_left(server: Server, name: str) -> None:
         await client.put(name, "")
         async with client.watch(name), client.lease(30), client.lock(name):
             assert await client.get(name)
-            assert len(asyncio.all_tasks()) == 2
+            assert len(asyncio.all_tasks()) == 3  # this one, renewals, the lock's key
     assert len(asyncio.all_tasks()) == 1
     await asyncio.sleep(0)
     assert sockets() == before

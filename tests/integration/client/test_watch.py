@@ -55,9 +55,11 @@ def test_filters(client: Client, name: str) -> None:
 def test_iteration_ends_when_another_closes_the_watch(client: Client, name: str) -> None:
     watch = client.watch(name)
     client.put(name, "1")
-    closer = threading.Timer(0.2, watch.close)
-    closer.start()
-    assert [event.value for event in watch] == [b"1"]
+    closer, values = threading.Timer(0.2, watch.close), []
+    for event in watch:
+        values.append(event.value)
+        closer.start()
+    assert values == [b"1"]
     closer.join()
     with pytest.raises(ClientClosed, match="watch is closed"):
         watch.get()

@@ -7,13 +7,13 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import secrets
 from typing import TYPE_CHECKING, Any
 
 import pytest
 
 from pykvd.client import EtcdError, LeaseLost, Unavailable, put
 from pykvd.client.undoing import GRACE
+from tests.harness.models import new_seed
 from tests.unit.client.simulated.network import Faults
 from tests.unit.client.simulated.world import MEMBERS, Interrupted, World
 
@@ -38,7 +38,7 @@ GIVING_UP = (EtcdError, TimeoutError)
     ]
 )
 def world(request: pytest.FixtureRequest) -> World:
-    seed = secrets.randbits(32) if request.param is None else request.param
+    seed = new_seed() if request.param is None else request.param
     print(f"seed {seed}")  # shown if the test fails
     return World(seed)
 

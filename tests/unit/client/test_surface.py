@@ -67,8 +67,6 @@ def public(kind: type) -> dict[str, object]:
 @pytest.mark.parametrize(("plain", "asynchronous"), PAIRS)
 def test_the_same_names_with_the_same_arguments(plain: type, asynchronous: type) -> None:
     mine, theirs = public(plain), public(asynchronous)
-    if plain is watch.Watch:
-        del theirs["start"]  # makes a watch of a confirmed one
     assert list(mine) == list(theirs)
     for name, value in mine.items():
         if inspect.isfunction(value):

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 import pytest
 
 from pykvd.client import AsyncClient
-from pykvd.client.aio import client as client_module
+from pykvd.client.aio import dialing
 from tests.simulation.simulator.loop import ProcessLoop, Scheduler
 from tests.unit.client.simulated.network import Network, SimulatedTransport
 
@@ -70,7 +70,7 @@ class World:
             patch.setattr(time, "monotonic", self.loop.time)
             patch.setattr(time, "time_ns", self.time_ns)
             patch.setattr(os, "urandom", self.rng.randbytes)
-            patch.setattr(client_module, "AsyncioTransport", dial)
+            patch.setattr(dialing, "AsyncioTransport", dial)
             yield
 
 

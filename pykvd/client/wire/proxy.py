@@ -2,17 +2,13 @@
 
 from collections.abc import Mapping
 
-from pykvctl.connection.endpoints import Endpoint
+from pykvd.client.wire.endpoint import Endpoint
 
 
-def proxy_for(endpoint: Endpoint, environ: Mapping[str, str]) -> str:
+def proxy_for(address: Endpoint, environ: Mapping[str, str]) -> str:
     """The URL in HTTPS_PROXY; empty for sockets, loopback addresses and hosts in NO_PROXY."""
     proxy = environ.get("HTTPS_PROXY") or environ.get("https_proxy")
     if not proxy:
-        return ""
-    try:
-        address = endpoint.locate()
-    except ValueError:
         return ""
     listed = environ.get("NO_PROXY") or environ.get("no_proxy") or ""
     rules = ["localhost", "127.0.0.0/8", "::1", *listed.lower().replace(",", " ").split()]

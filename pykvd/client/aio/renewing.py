@@ -1,0 +1,73 @@
+"""The task that renews leases."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from typing import TYPE_CHECKING
+from weakref import WeakValueDictionary
+
+from pykvd.client.errors import ClientClosed
+from pykvd.client.forking import PerProcess
+
+if TYPE_CHECKING:
+    from pykvd.client.aio.lease import Lease
+    from pykvd.client.aio.runner import Runner
+    from pykvd.client.leases import Keeper
+
+
+class Renewer(PerProcess):
+    """Renews the leases of a client. The task runs only while there is a lease to renew."""
+
+    def __init__(self, runner: Runner, keeper: Keeper) -> None:
+        self._runner = runner
+        self._keeper = keeper
+        self.renewed_until = keeper.renewed_until
+        super().__init__()
+
+    def _begin(self) -> None:
+        self._keeper.clear()
+        self._lost: WeakValueDictionary[int, asyncio.Event] = WeakValueDictionary()
+        self._changed = asyncio.Event()
+        self._task: asyncio.Task[None] | None = None
+
+    def lost_event(self, lease_id: int) -> asyncio.Event:
+        """The `lost` event, which all `Lease` objects with this id share."""
+        self._check_process()
+        event = self._lost.setdefault(lease_id, asyncio.Event())
+        if event.is_set():  # this is a new lease with the same id
+            event = self._lost[lease_id] = asyncio.Event()
+        return event
+
+    def keep(self, lease: Lease) -> None:
+        """Renew a lease from now on."""
+        self._keeper.add(lease.id, lease.ttl, lease.lost.set)
+        self._changed.set()
+        if self._task is None:
+            self._task = asyncio.get_running_loop().create_task(self._run(), name="pykvd-leases")
+
+    def forget(self, lease: Lease) -> None:
+        """Stop renewing a lease."""
+        self._keeper.remove(lease.id)
+        self._changed.set()
+
+    async def close(self) -> None:
+        """Stop the task."""
+        self._check_process()
+        task = self._task
+        if task is not None:
+            task.cancel()
+            await asyncio.wait([task])
+
+    async def _run(self) -> None:
+        try:
+            while (seconds := self._keeper.wait_seconds()) is not None:
+                self._changed.clear()
+                with contextlib.suppress(TimeoutError):
+                    async with asyncio.timeout(seconds):
+                        await self._changed.wait()
+                await self._runner.run(self._keeper.renew_due())
+        except ClientClosed:
+            pass
+        finally:
+            self._task = None

@@ -1,0 +1,94 @@
+"""Notices that the key of a lock's holder or of a leader is deleted, which frees it for others."""
+
+from __future__ import annotations
+
+import contextlib
+from typing import TYPE_CHECKING, Final, Generic
+
+from pykvd.client import errors, retry
+from pykvd.client.log import logger
+from pykvd.client.recipes.session import L
+from pykvd.client.recipes.waiting import read
+from pykvd.client.requests import range_request, watch_request
+from pykvd.client.steps import Await
+from pykvd.client.watching import Watcher
+
+if TYPE_CHECKING:
+    from pykvd.client.recipes.contender import ContenderKey
+    from pykvd.client.recipes.session import Session
+    from pykvd.client.steps import Plan
+
+SHORT_HOLD: Final = 0.1
+"""Seconds before a lock's key is watched: most locks are released sooner, and cost no watch."""
+
+
+class Hold(Generic[L]):
+    """The time from winning to releasing. A deletion ends the recipe's own lease too."""
+
+    def __init__(self, session: Session[L], entry: ContenderKey) -> None:
+        self._session = session
+        self._engine = session.engine
+        self._lease = session.lease
+        self._key, self._created = entry.key, entry.revision
+        self._deleted = self._stopped = False
+        self._stopping = self._engine.watches.signal()
+        self._watcher: Watcher | None = None
+
+    @property
+    def lasts(self) -> bool:
+        """Whether the key is still there, as far as the client knows."""
+        return not self._deleted and bool(self._lease and self._lease.alive)
+
+    def watch(self, pause: float = SHORT_HOLD) -> Plan[None]:
+        """Wait for the deletion, beginning after `pause` seconds; `stop` ends this plan."""
+        failures = 0
+        while True:
+            with contextlib.suppress(TimeoutError):
+                yield Await(self._stopping, self._engine.clock() + pause)
+            try:
+                if self.lasts and not self._stopped:
+                    yield from self._until_deleted()
+                break
+            except errors.ClientClosed:
+                return
+            except errors.EtcdError:  # such as Compacted; each round reads the key again
+                failures += 1
+                pause = retry.pause(failures, 1)
+        if self.lasts and not self._stopped:
+            logger().warning("no longer holding %r: the key was deleted", self._key)
+            if self._lease and not self._session.given:
+                self._lease.let_go()
+            self._deleted = True
+
+    def stop(self) -> None:
+        """End `watch`; the key stays."""
+        self._stopped = True
+        if not self._session.inherited:
+            self._stopping.set()
+            if watcher := self._watcher:
+                watcher.close()
+
+    def revoke(self) -> Plan[bool]:
+        """Revoke the recipe's own lease; False if the key was gone, which `watch` may not know."""
+        deadline = self._engine.deadline(None)
+        try:
+            revision = yield from self._seen(deadline)
+        except GeneratorExit:
+            raise
+        except BaseException as failure:
+            yield from self._session.give_up(failure, deadline)
+            raise
+        return (yield from self._session.end(deadline)) and bool(revision)
+
+    def _seen(self, deadline: float | None) -> Plan[int]:
+        """The present revision if the key is there, else 0."""
+        found = yield from read(self._engine, range_request(self._key), deadline)
+        return found.revision if found.kvs and found[0].create_revision == self._created else 0
+
+    def _until_deleted(self) -> Plan[None]:
+        if revision := (yield from self._seen(None)):
+            request = watch_request(self._key, start_revision=revision + 1, skip="put")
+            self._watcher = watcher = Watcher(self._engine, request, None)
+            with contextlib.closing(watcher):
+                if not self._stopped:  # else `stop` ran before there was a watcher to close
+                    yield from watcher.fill()

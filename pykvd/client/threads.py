@@ -1,0 +1,45 @@
+"""The client's own threads, also in a process that gevent patches after they have started.
+
+`gunicorn --preload -k gevent` patches after the fork, when a mirror follows in a real thread
+already. A real lock or socket blocks all greenlets, so the two sides share no connection and no
+watch stream.
+"""
+
+from __future__ import annotations
+
+import sys
+import threading
+from typing import TYPE_CHECKING
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+_real_threads: set[int] = set()
+
+
+def _is_patched() -> bool:
+    ask = getattr(sys.modules.get("gevent.monkey"), "is_module_patched", None)
+    return bool(ask and ask("select"))
+
+
+def in_greenlet() -> bool:
+    """Whether the caller is on the side of gevent."""
+    return _is_patched() and threading.get_native_id() not in _real_threads
+
+
+def make_thread(work: Callable[[], None], name: str = "pykvd-client") -> threading.Thread:
+    """A daemon thread that is not started yet."""
+
+    def run() -> None:
+        _real_threads.add(threading.get_native_id())
+        ident = threading.get_ident()
+        try:
+            work()
+        finally:
+            _real_threads.discard(threading.get_native_id())
+            # Patching changes the ident, under which `threading` then fails to find the thread.
+            active = vars(threading).get("_active", {})
+            if threading.get_ident() != ident and ident in active:
+                active[threading.get_ident()] = active.pop(ident)
+
+    return threading.Thread(target=work if _is_patched() else run, name=name, daemon=True)
