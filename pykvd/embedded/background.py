@@ -10,9 +10,8 @@ import warnings
 from functools import partial
 from typing import TYPE_CHECKING, Self, TypeAlias
 
-import uvloop
-
 from pykvd.api.v3.in_process import ForkedError
+from pykvd.common.logs.unhandled import new_event_loop
 from pykvd.server.member import Server
 
 if TYPE_CHECKING:
@@ -28,6 +27,8 @@ if TYPE_CHECKING:
 Ending: TypeAlias = "Callable[[], Coroutine[None, None, None]]"
 #: Seconds that calls of other processes may take to end when the server stops; watches are ended.
 GRACE = 0.5
+#: The name of a server's thread, before that of its member.
+THREAD = "pykvd-server"
 
 
 class BackgroundServer:
@@ -191,8 +192,10 @@ class _Life:
         self._start_error: BaseException | None = None
         self._ending: Ending = partial(server.stop, 0)
         self._asked = asyncio.Event()
-        self._loop = uvloop.new_event_loop()
-        self.thread = threading.Thread(target=self._run, name="pykvd-server", daemon=True)
+        self._loop = new_event_loop()
+        self.thread = threading.Thread(
+            target=self._run, name=f"{THREAD} {server.config.name}", daemon=True
+        )
         self.thread.start()
 
     def wait_started(self) -> None:

@@ -16,11 +16,13 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Self, TypeAlias
 
 from pykvd.config.config import Config
+from pykvd.config.urls import URL
 from pykvd.embedded.background import BackgroundServer
 from pykvd.embedded.network import CuttableNetwork
 from pykvd.server.bootstrap import new_cluster
 from pykvd.server.member import Server
 from pykvd.server.settings import (
+    LOOPBACK,
     PathLike,
     ReservedPort,
     check_arguments,
@@ -124,17 +126,29 @@ class BackgroundCluster:
     restarted.
     """
 
-    def __init__(self, size: int, config: Config | None, data_dir: PathLike | None) -> None:
+    def __init__(
+        self,
+        size: int,
+        config: Config | None,
+        data_dir: PathLike | None,
+        *,
+        ports: Sequence[tuple[int, int]] = (),
+    ) -> None:
+        """`ports` has each member's ports for clients and for peers; by default free ones."""
         self._remove: Callable[[], object] | None = None
         home = data_dir
         if home is None:
             self._remove, home = temporary_directory(self)
         if config is None:
             config = quick(Config(unsafe_no_fsync=data_dir is None))
-        ports = _reserve(Path(home), size)
+        reserved: Sequence[Sequence[ReservedPort]] = [()] * size
+        if not ports:
+            reserved = _reserve(Path(home), size)
+            ports = [(client.number, peer.number) for client, peer in reserved]
+            config = replace(config, socket_reuse_port=True)
         self.members = tuple(
             ClusterMember(each, pair)
-            for each, pair in zip(_configs(config, Path(home), ports), ports, strict=True)
+            for each, pair in zip(_configs(config, Path(home), ports), reserved, strict=True)
         )
 
     def __enter__(self) -> Self:
@@ -179,6 +193,9 @@ class BackgroundCluster:
         while not all(member.ready for member in self.members):
             if time.monotonic() > deadline:
                 raise TimeoutError(f"the members elected no leader in {LEADER_TIMEOUT:g} s")
+            for member in self.members:
+                if member.ready and member.failure:
+                    member.start()  # raises now: the others may never get a majority without it
             # All are new, so no election timeout has to pass first.
             self.members[0].campaign()
             time.sleep(POLL_INTERVAL)
@@ -258,20 +275,20 @@ def quick(config: Config) -> Config:
     return replace(config, heartbeat_interval=HEARTBEAT_INTERVAL, election_timeout=ELECTION_TIMEOUT)
 
 
-def _configs(config: Config, home: Path, ports: Ports) -> Iterator[Config]:
+def _configs(config: Config, home: Path, ports: Sequence[tuple[int, int]]) -> Iterator[Config]:
     names = [f"n{number + 1}" for number in range(len(ports))]
-    cluster = ",".join(f"{name}={peer.url}" for name, (_, peer) in zip(names, ports, strict=True))
-    for name, (client, peer) in zip(names, ports, strict=True):
+    urls = [[URL.parse(f"http://{LOOPBACK}:{port}") for port in pair] for pair in ports]
+    cluster = ",".join(f"{name}={peer}" for name, (_, peer) in zip(names, urls, strict=True))
+    for name, (client, peer) in zip(names, urls, strict=True):
         yield replace(
             config,
             name=name,
             data_dir=str(home / name),
-            listen_client_urls=(client.url,),
-            advertise_client_urls=(client.url,),
-            listen_peer_urls=(peer.url,),
-            initial_advertise_peer_urls=(peer.url,),
+            listen_client_urls=(client,),
+            advertise_client_urls=(client,),
+            listen_peer_urls=(peer,),
+            initial_advertise_peer_urls=(peer,),
             initial_cluster=cluster,
-            socket_reuse_port=True,
         )
 
 

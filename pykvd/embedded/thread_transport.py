@@ -15,10 +15,9 @@ from queue import Empty, SimpleQueue
 from typing import TYPE_CHECKING
 
 from pykvd.api.v3.calls import LOW_WATER
-from pykvd.api.v3.in_process import new_peer
 from pykvd.client.transport import CallError
 from pykvd.common.status import Code, RpcError
-from pykvd.server.loop_transport import CLOSED, DEADLINE, NOT_RUNNING, services_of
+from pykvd.server.loop_transport import CLOSED, DEADLINE, NOT_RUNNING, InProcessTransport
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -31,19 +30,12 @@ _NEVER_RAN = RpcError(Code.UNAVAILABLE, NOT_RUNNING)
 _INTERRUPTED = RpcError(Code.CANCELLED, "interrupted")
 
 
-class ThreadTransport:
-    """A `Transport`; `host` is the server.
-
-    It outlives a restart of the server. Raises RuntimeError on the server's own thread, which would
-    wait for itself, and ForkedError after a fork.
-    """
+class ThreadTransport(InProcessTransport):
+    """A `Transport`. Raises RuntimeError on the server's thread, which would wait for itself."""
 
     def __init__(self, host: Host) -> None:
-        self._host = host
-        self._peer = new_peer()
-        self._owner = os.getpid()
+        super().__init__(host)
         self._lock = threading.Lock()
-        self._closed = False
         self._waiting: dict[_Waiting, None] = {}
 
     def unary(self, path: str, request: bytes, deadline: float, metadata: Metadata) -> bytes:
@@ -74,13 +66,9 @@ class ThreadTransport:
         for each in waiting:
             each.close()
 
-    def _enter(self, deadline: float) -> InProcessServices:
-        services = services_of(self._host, self._owner, closed=self._closed)
+    def _check_caller(self, services: InProcessServices) -> None:
         if services.thread == threading.get_ident():
             raise RuntimeError("a blocking client on its server's own thread would wait for itself")
-        if deadline <= time.monotonic():
-            raise CallError(Code.DEADLINE_EXCEEDED, DEADLINE, sent=False)
-        return services
 
     def _add(self, waiting: _Waiting) -> None:
         with self._lock:

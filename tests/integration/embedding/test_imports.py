@@ -23,6 +23,7 @@ LATE = (
     "pykvd.api.v3.lock_recipe",  # locks, elections
     "pykvd.api.v3.health",
     "pykvd.api.v3.reflection",
+    "click",  # command lines
     "pykvd.config.commandline",
     "pykvd.config.file",
     "encodings.idna",  # host names
@@ -32,13 +33,13 @@ LATE = (
     "pykvd.api.pages.servers",
     "pykvd.api.gateway",
     "pykvd.net.http",
-    "pykvd.server.offline",
+    "pykvd.offline",
     "pykvd.pb.health_pb2",
     "pykvd.pb.reflection_pb2",
     "pykvd.pb.v3election_pb2",
     "pykvd.pb.v3lock_pb2",
     "pykvd.cluster.peer",  # other members
-    "pykvd.server.offline.restore",
+    "pykvd.offline.restore",
     "pykvd.client.wire.blocking",  # servers elsewhere
     "pykvd.net.tls",
     "pykvd.api.v3.tracing",

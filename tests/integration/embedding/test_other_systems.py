@@ -6,7 +6,7 @@ import sys
 import pytest
 
 import pykvd
-from pykvd.server.offline.restore import snapshot_status
+from pykvd.offline.restore import snapshot_status
 
 AS_ON_MACOS = """
 import fcntl, os, socket, sys
@@ -27,7 +27,7 @@ fcntl.fcntl = full_fsync
 
 import pykvd
 from pykvd.store.datadir.disk_errors import _room
-from pykvd.server.systemd import READY, notify
+from pykvd.common.systemd import READY, notify
 
 with pykvd.serve(data_dir="data") as server, server.client() as client:
     synced.clear()

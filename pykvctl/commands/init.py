@@ -1,0 +1,181 @@
+"""init: writes the files of a cluster, and later renews and adds to them."""
+
+import shlex
+from collections.abc import Iterator
+from contextlib import contextmanager
+from functools import partial
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+from pykvctl.errors import BadArgumentsError, CommandError
+from pykvctl.options.command import command, flag
+from pykvctl.session import Session
+from pykvctl.site.hosts import check_user, parse_hosts, shared_settings, url
+from pykvctl.terminal.prompt import read_password
+from pykvd.common.flags.values import BOOL, INT, STRING
+from pykvd.common.oserrors import opening
+
+if TYPE_CHECKING:
+    from pykvctl.site.authority import Authority
+    from pykvctl.site.folder import ClusterFolder
+
+DAYS, MAX_DAYS = 365, 36500
+DIRECTORY = "pykvd-cluster"
+
+
+@command(
+    "init",
+    usage="init [options] [<host>...]",
+    short_help="Writes certificates and settings for the hosts of a cluster",
+    help="Hosts are names or IP addresses. Each gets a folder with all that its member needs, and\n"
+    "the administrator one with the CA. No connection is opened and nothing is overwritten:\n"
+    "files that --renew and a rotation replace are kept in the folder `replaced`.",
+)
+@flag("--dir", "directory", type=STRING, default=DIRECTORY, help="The cluster's folder")
+@flag("--backup-to", type=STRING, default=None, help="Object store or shared directory for backups")
+@flag("--ca-cert", type=STRING, default=None, help="Certificate of an existing CA to use")
+@flag("--ca-key", type=STRING, default=None, help="Key of that CA; it is copied")
+@flag("--days", type=INT, default=DAYS, help="Days for which new certificates are valid")
+@flag("--add", type=BOOL, default=False, help="Add the hosts to the cluster")
+@flag("--user-cert", type=STRING, default=None, help="Issue a certificate for this user")
+@flag("--renew", type=BOOL, default=False, help="Renew the certificates of all hosts and users")
+@flag("--rotate-ca", type=BOOL, default=False, help="Trust a new CA, too, and sign with it")
+@flag("--drop-old-ca", type=BOOL, default=False, help="Trust only the new CA, after --renew")
+def init(
+    session: Session,
+    args: list[str],
+    directory: str,
+    backup_to: str | None,
+    ca_cert: str | None,
+    ca_key: str | None,
+    days: int,
+    add: bool,
+    user_cert: str | None,
+    renew: bool,
+    rotate_ca: bool,
+    drop_old_ca: bool,
+) -> None:
+    """Do one of the jobs, and print the next steps."""
+    jobs = [add, user_cert is not None, renew, rotate_ca, drop_old_ca]
+    is_new = not any(jobs)
+    if sum(jobs) > 1:
+        raise BadArgumentsError(
+            "give only one of --add, --user-cert, --renew, --rotate-ca and --drop-old-ca"
+        )
+    if (is_new or add) != bool(args):
+        raise BadArgumentsError(
+            "hosts are for a new cluster and for --add"
+            if args
+            else "init needs the names or addresses of the hosts"
+        )
+    if backup_to is not None and not is_new:
+        raise BadArgumentsError("--backup-to is for a new cluster: later, edit pykvd.conf")
+    if (ca_cert, ca_key) != (None, None) and not (ca_cert and ca_key and (is_new or rotate_ca)):
+        raise BadArgumentsError("give both --ca-cert and --ca-key, to a new cluster or --rotate-ca")
+    if not 1 <= days <= MAX_DAYS:
+        raise BadArgumentsError(f"--days must be from 1 to {MAX_DAYS}")
+    if not directory:
+        raise BadArgumentsError("--dir is empty")
+    hosts = parse_hosts(args)
+
+    with cluster_folder(session, Path(directory), days) as folder:
+        if is_new:
+            shared = shared_settings(backup_to or "")
+            folder.create(hosts, shared, _authority(session, ca_cert, ca_key))
+            text = _created(folder)
+        elif not (folder.admin / "ca.crt").exists():
+            raise CommandError(f"{directory} is not a folder that init has written: see --dir")
+        elif add:
+            folder.add_hosts(hosts)
+            text = _added(folder, hosts)
+        elif user_cert is not None:
+            text = _certify(folder, user_cert)
+        elif renew:
+            text = _changed(folder, f"Renewed {len(folder.renew())} certificates.")
+        elif rotate_ca:
+            folder.begin_rotation(_authority(session, ca_cert, ca_key))
+            text = _changed(folder, "Each ca.crt now has the old CA and a new one.", "--renew")
+        else:
+            folder.end_rotation()
+            text = _changed(folder, "Each ca.crt now has only the new CA.")
+            text += "\nThen restart the members in turn, to end connections of the old CA."
+        session.streams.line(text)
+        if hosts and (size := len(folder.hosts)) % 2 == 0:
+            session.warn(f"{size} members tolerate no more failures than {size - 1}")
+    if is_new and not backup_to:
+        session.warn("no backups are made until ETCD_BACKUP_TO is set in each host's pykvd.conf")
+
+
+@contextmanager
+def cluster_folder(session: Session, path: Path, days: int = DAYS) -> Iterator["ClusterFolder"]:
+    """The folder of a cluster; in the block, errors of the system name their file."""
+    from pykvctl.site.folder import ClusterFolder  # noqa: PLC0415  # slow to import
+
+    try:
+        yield ClusterFolder(path, partial(read_password, session.streams), days)
+    except BrokenPipeError:
+        raise
+    except OSError as error:
+        raise CommandError(opening(error)) from None
+
+
+def _authority(session: Session, certificate: str | None, key: str | None) -> "Authority":
+    from pykvctl.site.authority import Authority  # noqa: PLC0415  # slow to import
+
+    if certificate and key:
+        return Authority.load(Path(certificate), Path(key), partial(read_password, session.streams))
+    return Authority.new()
+
+
+def _deploy(folder: "ClusterFolder", *hosts: str) -> str:
+    return shlex.join(["sh", str(folder.path / "deploy.sh"), *hosts])
+
+
+def _created(folder: "ClusterFolder") -> str:
+    return f"""\
+Wrote a folder for each host in {folder.path / "hosts"}, and yours in {folder.admin}.
+Keep them secret, and keep a copy: yours has the CA and the key of the backups.
+
+Next, with pykvd installed in /opt/pykvd on each host, start the members. This takes ssh and sudo;
+without ssh, copy each folder to its host and run its install.sh as root.
+  {_deploy(folder)}
+Create root and enable auth:
+  . {shlex.quote(str(folder.admin / "env"))}
+  pykvctl auth init
+Give each application a user and a prefix, and check the cluster:
+  pykvctl auth app shop /shop/
+  pykvctl doctor"""
+
+
+def _added(folder: "ClusterFolder", hosts: list[str]) -> str:
+    return f"""\
+Wrote a folder for each new host in {folder.path / "hosts"}.
+
+Next, with pykvd installed in /opt/pykvd there, start them. They join the cluster by themselves:
+  {_deploy(folder, *hosts)}
+Add to the endpoints of clients, and in {folder.admin / "env"}:
+  {",".join(url(host, 2379) for host in hosts)}"""
+
+
+def _certify(folder: "ClusterFolder", name: str) -> str:
+    check_user(name)
+    if (known := folder.path / "users" / name).exists():
+        raise CommandError(f"{known} exists: --renew renews it")
+    return f"""\
+Wrote {folder.add_user(name)}. Its file env has the variables for clients.
+While auth is off its holder may do everything. With auth on, give the user its roles:
+  pykvctl user add {name} --no-password
+  pykvctl user grant-role {name} ROLE"""
+
+
+def _changed(folder: "ClusterFolder", what: str, then: str = "") -> str:
+    if not then and folder.is_rotating:
+        then = "--drop-old-ca"
+    again = ["pykvctl", "init", then]
+    if folder.path != Path(DIRECTORY):
+        again += ["--dir", str(folder.path)]
+    return f"""\
+{what} The files before that are in {folder.path / "replaced"}.
+
+Next, give each user its folder in {folder.path / "users"}, and the members theirs:
+  {_deploy(folder)}""" + (f"\nOnly when all have them:\n  {shlex.join(again)}" if then else "")

@@ -1,0 +1,119 @@
+"""The cluster's certificate authority: a new or an existing one, and what it signs."""
+
+import secrets
+from collections.abc import Callable, Sequence
+from datetime import UTC, datetime, timedelta
+from pathlib import Path
+from typing import NamedTuple, Self
+
+from cryptography import x509
+from cryptography.exceptions import InvalidSignature, UnsupportedAlgorithm
+from cryptography.hazmat.primitives import hashes
+from cryptography.hazmat.primitives.asymmetric import ec, rsa
+from cryptography.hazmat.primitives.serialization import load_pem_private_key
+from cryptography.x509.oid import ExtendedKeyUsageOID
+
+from pykvctl.errors import CommandError
+from pykvd.net.tls.issuing import certificate_pem, draft, key_pem, new_key
+
+CA_LIFE = timedelta(days=3650)
+#: Certificates begin in the past, for machines whose clocks are behind.
+BACKDATE = timedelta(hours=1)
+#: Members refuse smaller keys.
+MIN_RSA_BITS = 2048
+
+
+class Authority(NamedTuple):
+    """A CA. `key_file` is its key as it is stored: an encrypted one stays so."""
+
+    certificate: x509.Certificate
+    key: ec.EllipticCurvePrivateKey | rsa.RSAPrivateKey
+    key_file: bytes
+
+    @classmethod
+    def new(cls) -> Self:
+        """A new CA, with a name of its own: during a rotation two share a file."""
+        key, now = new_key(), datetime.now(UTC)
+        name = _name(f"pykvd-ca-{secrets.token_hex(4)}")
+        unsigned = draft(key, name, (now - BACKDATE, now + CA_LIFE), []).issuer_name(name)
+        return cls(unsigned.sign(key, hashes.SHA256()), key, key_pem(key))
+
+    @classmethod
+    def load(cls, certificates: Path, key: Path, ask: Callable[[str], str]) -> Self:
+        """The CA in a file that belongs to `key`; `ask` prompts for a passphrase.
+
+        Raises CommandError, OSError.
+        """
+        known, stored = read_certificates(certificates), key.read_bytes()
+        passphrase = ask(f"Passphrase of {key}: ") if b"ENCRYPTED" in stored else None
+        try:
+            private = load_pem_private_key(stored, passphrase.encode() if passphrase else None)
+        except (ValueError, TypeError, UnsupportedAlgorithm):
+            fault = "has no private key in PEM" if passphrase is None else "has another passphrase"
+            raise CommandError(f"{key} {fault}") from None
+        if not isinstance(private, ec.EllipticCurvePrivateKey | rsa.RSAPrivateKey) or (
+            isinstance(private, rsa.RSAPrivateKey) and private.key_size < MIN_RSA_BITS
+        ):
+            raise CommandError(f"{key} must be an ECDSA key, or RSA of {MIN_RSA_BITS} bits or more")
+        own = [each for each in known if each.public_key() == private.public_key()]
+        if not own:
+            raise CommandError(f"{key} is not the key of a certificate in {certificates}")
+        certificate = max(own, key=lambda each: each.not_valid_after_utc)
+        if fault := _fault(certificate):
+            raise CommandError(f"{certificates} {fault}")
+        return cls(certificate, private, stored)
+
+    def issue(self, name: str, hosts: Sequence[str], days: int) -> dict[str, bytes]:
+        """The files of a new key and its certificate, which ends with the CA at the latest.
+
+        `name` is the Common Name. Without `hosts` it is for a client only.
+        """
+        key, now = new_key(), datetime.now(UTC)
+        end = min(now + timedelta(days=days), self.certificate.not_valid_after_utc)
+        purposes = [x509.OID_CLIENT_AUTH, *([x509.OID_SERVER_AUTH] if hosts else [])]
+        unsigned = draft(key, _name(name), (now - BACKDATE, end), purposes, hosts)
+        for each in self.certificate.extensions:
+            if isinstance(each.value, x509.SubjectKeyIdentifier):
+                issuer = x509.AuthorityKeyIdentifier.from_issuer_subject_key_identifier(each.value)
+                unsigned = unsigned.add_extension(issuer, critical=False)
+        signed = unsigned.issuer_name(self.certificate.subject).sign(self.key, hashes.SHA256())
+        return {"tls.key": key_pem(key), "tls.crt": certificate_pem(signed)}
+
+    def has_issued(self, certificate: x509.Certificate) -> bool:
+        """Whether it has signed this certificate."""
+        try:
+            certificate.verify_directly_issued_by(self.certificate)
+        except (ValueError, TypeError, InvalidSignature):
+            return False
+        return True
+
+
+def read_certificates(path: Path) -> list[x509.Certificate]:
+    """The certificates in a file, one at least. Raises CommandError, OSError."""
+    try:
+        return x509.load_pem_x509_certificates(path.read_bytes())
+    except ValueError:
+        raise CommandError(f"{path} has no certificate in PEM") from None
+
+
+def _fault(certificate: x509.Certificate) -> str:
+    """Why members would refuse what this certificate signs; empty if they would not."""
+    values = [each.value for each in certificate.extensions]
+    if not any(isinstance(each, x509.BasicConstraints) and each.ca for each in values) or any(
+        isinstance(each, x509.KeyUsage) and not each.key_cert_sign for each in values
+    ):
+        return "is not the certificate of a CA"
+    for each in values:
+        if isinstance(each, x509.ExtendedKeyUsage) and not (
+            {x509.OID_SERVER_AUTH, x509.OID_CLIENT_AUTH} <= set(each)
+            or ExtendedKeyUsageOID.ANY_EXTENDED_KEY_USAGE in each
+        ):
+            return "must allow both serverAuth and clientAuth"
+    begin, end = certificate.not_valid_before_utc, certificate.not_valid_after_utc
+    if not begin <= datetime.now(UTC) < end:
+        return f"is valid only from {begin:%Y-%m-%d %H:%M} to {end:%Y-%m-%d %H:%M} UTC"
+    return ""
+
+
+def _name(common_name: str) -> x509.Name:
+    return x509.Name([x509.NameAttribute(x509.NameOID.COMMON_NAME, common_name)])

@@ -1,0 +1,126 @@
+"""The names of hosts and users, and the settings of a member."""
+
+import re
+from collections.abc import Sequence
+from ipaddress import ip_address
+
+from pykvctl.errors import BadArgumentsError
+from pykvd.common.gotext.quoting import quote
+
+#: The Common Name of members' certificates; the peer port accepts no other.
+MEMBER = "pykvd-member"
+
+_LABEL = r"(?!-)[a-z0-9-]{1,63}(?<!-)"
+# A last label of digits is a mistyped address.
+_DNS_NAME = re.compile(rf"(?=.{{1,253}}$)({_LABEL}\.)*(?!\d+$){_LABEL}")
+# A Common Name has 64 characters at most, and the name is also that of a folder.
+_USER = re.compile(r"\w[\w.@-]{0,63}", re.ASCII)
+# Nothing that systemd or a shell would read as more than text.
+_PLACE = re.compile(r"(/|(s3|gs|az)://)[\w.+=@/-]+", re.ASCII)
+
+_SHARED = f"""\
+ETCD_DATA_DIR=/var/lib/pykvd/default.etcd
+
+# Only holders of a certificate get in. For clients its Common Name is the user.
+ETCD_CERT_FILE=/etc/pykvd/tls.crt
+ETCD_KEY_FILE=/etc/pykvd/tls.key
+ETCD_TRUSTED_CA_FILE=/etc/pykvd/ca.crt
+ETCD_CLIENT_CERT_AUTH=true
+ETCD_PEER_CERT_FILE=/etc/pykvd/tls.crt
+ETCD_PEER_KEY_FILE=/etc/pykvd/tls.key
+ETCD_PEER_TRUSTED_CA_FILE=/etc/pykvd/ca.crt
+ETCD_PEER_CLIENT_CERT_AUTH=true
+ETCD_PEER_CERT_ALLOWED_CN={MEMBER}
+
+# Milliseconds. Raise both for distant sites or slow disks.
+ETCD_HEARTBEAT_INTERVAL=100
+ETCD_ELECTION_TIMEOUT=1000
+
+# Without it the history grows until the quota stops all writes.
+ETCD_AUTO_COMPACTION_RETENTION=1h
+
+# An object store, whose credentials also go here, or a directory that all members share.
+ETCD_BACKUP_KEY_FILE=/etc/pykvd/backup.key
+"""
+_SHARED_MARK = "# The same on all members.\n"
+
+
+def parse_hosts(words: Sequence[str]) -> list[str]:
+    """Names and IP addresses, each in one spelling. Raises BadArgumentsError."""
+    hosts = [_parse_host(word) for word in words]
+    for host in hosts:
+        if hosts.count(host) > 1:
+            raise BadArgumentsError(f"{host} is named twice")
+    return hosts
+
+
+def _parse_host(word: str) -> str:
+    try:
+        address = ip_address(word.removeprefix("[").removesuffix("]"))
+    except ValueError:
+        name = word.lower().removesuffix(".")
+        if _DNS_NAME.fullmatch(name):
+            return name
+    else:
+        if not (address.is_unspecified or address.is_multicast or "%" in word):
+            return str(getattr(address, "ipv4_mapped", None) or address)
+    raise BadArgumentsError(
+        f"{quote(word)} is not the name or IP address of one host (without scheme and port)"
+    )
+
+
+def check_user(name: str) -> None:
+    """Raise BadArgumentsError unless a user's certificate can have this name."""
+    if not _USER.fullmatch(name):
+        raise BadArgumentsError(
+            f"{quote(name)} cannot be a user: expected up to 64 letters, digits and _ . @ -"
+        )
+    if name == MEMBER:
+        raise BadArgumentsError(f"{MEMBER} cannot be a user: that name opens the peer port")
+
+
+def url(host: str, port: int, scheme: str = "https") -> str:
+    """The URL of a port."""
+    return f"{scheme}://[{host}]:{port}" if ":" in host else f"{scheme}://{host}:{port}"
+
+
+def shared_settings(backup_to: str) -> str:
+    """The part of pykvd.conf that all members have. Raises BadArgumentsError."""
+    if not backup_to:
+        return f"{_SHARED}#ETCD_BACKUP_TO=s3://bucket/path\n"
+    if not _PLACE.fullmatch(backup_to):
+        raise BadArgumentsError(
+            f"--backup-to is {quote(backup_to)}: expected an absolute path, or s3://, gs:// or "
+            "az:// with a bucket, of letters, digits and _ . + = @ / -"
+        )
+    return f"{_SHARED}ETCD_BACKUP_TO={backup_to}\n"
+
+
+def shared_part(text: str) -> str:
+    """What all members have of one member's pykvd.conf; empty if that cannot be told."""
+    return text.partition(_SHARED_MARK)[2]
+
+
+def settings(host: str, hosts: Sequence[str], shared: str, *, bootstraps: bool) -> str:
+    """The pykvd.conf of one of `hosts`. Unless it `bootstraps` it only joins a running cluster."""
+    # A name may stand for 127.0.1.1 on its own machine, so members listen on all addresses.
+    # Those on loopback share a machine, and each keeps to its own.
+    is_loopback = re.fullmatch(r"127[\d.]+|::1", host)
+    listen, local = (host, host) if is_loopback else ("0.0.0.0", "127.0.0.1")  # noqa: S104
+    expect = f"ETCD_BOOTSTRAP_EXPECT={len(hosts)}\n" if bootstraps else ""
+    return f"""\
+# /etc/pykvd/pykvd.conf of {host}. After a change: systemctl restart pykvd
+# Each variable is a flag of `pykvd --help`: ETCD_CERT_FILE is --cert-file.
+
+ETCD_NAME={host}
+ETCD_ADVERTISE_CLIENT_URLS={url(host, 2379)}
+ETCD_INITIAL_ADVERTISE_PEER_URLS={url(host, 2380)}
+ETCD_LISTEN_CLIENT_URLS={url(listen, 2379)}
+ETCD_LISTEN_PEER_URLS={url(listen, 2380)}
+# Metrics and probes, without TLS or login.
+ETCD_LISTEN_METRICS_URLS={url(local, 2381, "http")}
+
+# Members find each other, in any order, also after one has lost its disk.
+ETCD_JOIN={",".join(url(each, 2380) for each in hosts)}
+{expect}
+{_SHARED_MARK}{shared}"""

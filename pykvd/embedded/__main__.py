@@ -1,0 +1,96 @@
+"""`python -m pykvd.embedded`, which is `make cluster`: three members in one process."""
+
+import logging
+import signal
+import sys
+import time
+from pathlib import Path
+
+import click
+
+from pykvd.common.corruption import DamagedError
+from pykvd.common.errors import RpcError
+from pykvd.common.formats import NewerFormatError
+from pykvd.common.logs import LEVELS, ROOT, Event, open_log
+from pykvd.common.oserrors import opening
+from pykvd.config import Config
+from pykvd.embedded.background import THREAD
+from pykvd.embedded.cluster import BackgroundCluster
+from pykvd.server.bootstrap import BootstrapError
+from pykvd.store.wal import WalError
+
+#: For clients and for peers, of each member.
+PORTS = (2379, 2380, 22379, 22380, 32379, 32380)
+#: Seconds between looks for members that have ended by themselves.
+INTERVAL = 0.5
+
+
+@click.command()
+@click.option("--data-dir", default="cluster.etcd", show_default=True, help="Where data are kept.")
+@click.option(
+    "--ports",
+    nargs=len(PORTS),
+    type=click.IntRange(1, 65535),
+    default=PORTS,
+    show_default=True,
+    help="The ports for clients and for peers of n1, n2 and n3, on 127.0.0.1.",
+)
+@click.option("--log-level", type=click.Choice(list(LEVELS)), default="info", show_default=True)
+def main(data_dir: str, ports: tuple[int, ...], log_level: str) -> None:
+    """Run three members on this machine, without TLS or users. Ctrl-C ends them."""
+    if len(set(ports)) < len(ports) or not data_dir:
+        raise click.UsageError("the ports must differ, and --data-dir must not be empty")
+    for number in (signal.SIGINT, signal.SIGTERM):
+        signal.signal(number, signal.default_int_handler)
+    pairs = list(zip(ports[::2], ports[1::2], strict=True))
+    cluster = BackgroundCluster(len(pairs), Config(), Path(data_dir), ports=pairs)
+    try:
+        # The log ends first: members that are ended together would complain of each other.
+        with open_log(log_level, "console"):
+            for handler in logging.getLogger(ROOT).handlers:
+                handler.addFilter(_name_member)
+            cluster.start()
+            click.echo(_welcome(cluster, data_dir))
+            _wait(cluster)
+    except KeyboardInterrupt:
+        pass
+    except OSError as error:
+        raise click.ClickException(opening(error)) from None
+    except (WalError, DamagedError, NewerFormatError, BootstrapError, RpcError) as error:
+        raise click.ClickException(str(error)) from None
+    finally:
+        signal.signal(signal.SIGINT, signal.SIG_IGN)
+        cluster.close()
+
+
+def _name_member(record: logging.LogRecord) -> bool:
+    """Begin a line's text with the member whose thread writes it."""
+    thread, _, name = (record.threadName or "").partition(" ")
+    if thread == THREAD and isinstance(record.msg, Event):
+        record.msg = Event(f"{name}: {record.msg.text}", record.msg.fields)
+    return True
+
+
+def _welcome(cluster: BackgroundCluster, data_dir: str) -> str:
+    pykvctl = Path(sys.executable).with_name("pykvctl")
+    return f"""
+Three members are running, with their data in {data_dir}. In another terminal:
+  {pykvctl} --endpoints {",".join(cluster.endpoints)} member list -w table
+The console is at http://{cluster.endpoints[0]}/ui
+Ctrl-C ends them.
+"""
+
+
+def _wait(cluster: BackgroundCluster) -> None:
+    """Report members that end by themselves, until none is left."""
+    running = list(cluster)
+    while running:
+        time.sleep(INTERVAL)
+        for member in [each for each in running if not each.running]:
+            running.remove(member)
+            click.echo(f"{member.name} has ended: {member.failure}", err=True)
+    raise click.ClickException("no member is left")
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,70 @@
+"""The README's three members: `make cluster`, and the loop with --join."""
+
+import re
+import signal
+import socket
+import subprocess
+import sys
+from pathlib import Path
+from urllib.request import ProxyHandler, build_opener
+
+import pytest
+
+from pykvd import Client
+from tests.harness.ports import free_port
+from tests.harness.wait import wait_until
+from tests.integration.docs.samples import ROOT, samples
+
+
+def command(ports: list[int]) -> list[str]:
+    (module,) = re.findall(r"\ncluster:.*\n.* -m (\S+)", (ROOT / "Makefile").read_text())
+    return [sys.executable, "-m", module, "--ports", *map(str, ports)]
+
+
+def test_three_members_with_one_log_until_ctrl_c(tmp_path: Path) -> None:
+    ports, log = [free_port() for _ in range(6)], tmp_path / "log"
+    for run, ending in enumerate((signal.SIGINT, signal.SIGTERM)):
+        with (
+            log.open("w") as file,
+            subprocess.Popen(command(ports), cwd=tmp_path, stdout=file, stderr=file) as process,
+        ):
+            try:
+                wait_until(lambda: "Ctrl-C" in log.read_text(), "the cluster", pause=0.05)
+                (console,) = re.findall(r"console is at (\S+)", log.read_text())
+                with build_opener(ProxyHandler({})).open(console) as page:
+                    assert b"<html" in page.read()
+                with Client(f"127.0.0.1:{ports[4]}", timeout=60) as client:
+                    assert len(client.cluster.members()) == 3
+                    client.put(f"run/{run}", "x")
+                    assert client.count("run/", prefix=True) == run + 1
+                process.send_signal(ending)
+                assert process.wait(60) == 0
+            finally:
+                process.kill()
+        assert set(re.findall(r"\t(n\d): ", log.read_text())) == {"n1", "n2", "n3"}
+        assert "Traceback" not in log.read_text()
+
+
+def test_a_port_in_use_is_named(tmp_path: Path) -> None:
+    ports = [free_port() for _ in range(6)]
+    with socket.create_server(("127.0.0.1", ports[0])):
+        done = subprocess.run(
+            command(ports), cwd=tmp_path, capture_output=True, text=True, check=False
+        )
+    assert done.returncode == 1
+    assert re.search(rf"^Error: .*{ports[0]}.*in use", done.stderr, re.MULTILINE)
+    assert "Traceback" not in done.stderr
+
+
+@pytest.mark.long
+def test_the_loop_with_join_can_be_pasted(tmp_path: Path) -> None:
+    (script,) = (each.text for each in samples(ROOT / "README.md") if "--join" in each.text)
+    (tmp_path / ".venv").mkdir()
+    (tmp_path / ".venv/bin").symlink_to(Path(sys.executable).parent)
+    ports = {f"{n}{port}": free_port() for n in "123" for port in (2379, 2380)}
+    script = re.sub(r":(\d{5})", lambda match: f":{ports[match[1]]}", script)
+    script = re.sub(r"\$\{n\}(\d+)", r"${ports[${n}\1]}", script)
+    table = " ".join(f"[{written}]={free}" for written, free in ports.items())
+    script = f"ports=({table}); trap 'kill $(jobs -p); wait' EXIT\n{script}"
+    printed = subprocess.check_output(["bash", "-ec", script], cwd=tmp_path, text=True)
+    assert printed == "OK\ngreeting\nhello\n"

@@ -1,0 +1,104 @@
+"""`auth init` and `auth app`, with the certificates of `init` and with passwords."""
+
+import os
+import subprocess
+from pathlib import Path
+
+import pytest
+
+import pykvd
+from pykvd.client import Client, errors
+from pykvd.config.urls import URL
+from tests.harness.ports import free_port
+from tests.integration.pykvctl.runner import run_cli
+
+
+@pytest.fixture(autouse=True)
+def _in_empty_directory(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.chdir(tmp_path)
+
+
+def ctl(environ: dict[str, str], *words: str, status: int = 0) -> tuple[str, str]:
+    out, err, ended = run_cli([*words, "--command-timeout=60s", "--dial-timeout=60s"], environ)
+    assert ended == status, err
+    return out.decode(), err.decode()
+
+
+def exported(script: str) -> dict[str, str]:
+    """The variables that a shell has after a script."""
+    command = ["sh", "-ec", f"{script}\nenv"]
+    lines = subprocess.check_output(command, env={"PATH": os.defpath}, text=True).splitlines()
+    return dict(line.split("=", 1) for line in lines if line.startswith("ETCDCTL_"))
+
+
+def assert_confined(environ: dict[str, str]) -> None:
+    with Client.from_env(environ, timeout=60) as shop:
+        shop.put("/shop/a", "1")
+        assert shop.get_text("/shop/a") == "1"
+        with pytest.raises(errors.PermissionDenied):
+            shop.get("/shopping")
+
+
+def test_with_certificates() -> None:
+    ctl({}, "init", "127.0.0.1", "--dir", "a folder's name")
+    home, url = Path("a folder's name"), f"https://127.0.0.1:{free_port()}"
+    config = pykvd.Config(
+        listen_client_urls=(URL.parse(url),),
+        advertise_client_urls=(URL.parse(url),),
+        listen_peer_urls=(),
+        cert_file=f"{home}/hosts/127.0.0.1/tls.crt",
+        key_file=f"{home}/hosts/127.0.0.1/tls.key",
+        trusted_ca_file=f"{home}/hosts/127.0.0.1/ca.crt",
+        client_cert_auth=True,
+        bcrypt_cost=4,
+    )
+    here = {"ETCDCTL_ENDPOINTS": url}
+    root = exported((home / "admin/env").read_text()) | here
+    with pykvd.serve(config, data_dir="data"):
+        assert "auth is off" in ctl(root, "auth", "app", "shop", "/shop/")[1]
+        ctl(root, "auth", "init")
+        assert (home / "admin/root.password").stat().st_mode & 0o777 == 0o600
+        printed = ctl(root, "auth", "app", "shop", "/shop/")
+        assert_confined(exported(printed[0]) | here)
+
+        status, key = ctl(root, "auth", "status"), (home / "users/shop/tls.key").read_bytes()
+        assert "already" in ctl(root, "auth", "init")[0]
+        assert ctl(root, "auth", "app", "shop", "/shop/") == printed
+        assert ctl(root, "auth", "status") == status
+        assert (home / "users/shop/tls.key").read_bytes() == key
+
+        warnings = ctl(root, "auth", "app", "shop", "/cart")[1]
+        assert "further permissions" in warnings
+        assert '"/cart-other/key"' in warnings
+        shop = exported(printed[0]) | here
+        assert "permission denied" in ctl(shop, "auth", "app", "other", "/o/", status=1)[1]
+        assert not (home / "users/other").exists()
+
+
+def test_with_passwords_and_after_an_interrupted_run() -> None:
+    config = pykvd.Config(bcrypt_cost=4)
+    with pykvd.serve(config, data_dir="data", port=0) as server:
+        guest = {"ETCDCTL_ENDPOINTS": server.endpoint}
+        Path("root.password").write_text("written before\n")
+        ctl(guest, "role", "add", "root")
+        ctl(guest, "auth", "init")
+        assert "already" in ctl(guest, "auth", "init")[0]
+
+        root = guest | {"ETCDCTL_USER": "root", "ETCDCTL_PASSWORD": "written before"}
+        printed = ctl(root, "auth", "app", "shop", "/shop/")
+        assert ctl(root, "auth", "app", "shop", "/shop/") == printed
+        assert Path("shop.password").read_text().strip() not in printed[0]
+        assert_confined(exported(printed[0]))
+
+        ctl(root, "auth", "disable")
+        Path("root.password").unlink()
+        assert "keeps its password" in ctl(guest, "auth", "init")[0]
+        assert not Path("root.password").exists()
+        ctl(root, "user", "list")
+
+
+@pytest.mark.parametrize(
+    "words", [("shop",), ("shop", ""), ("root", "/a/"), ("pykvd-member", "/a/"), ("../x", "/a/")]
+)
+def test_bad_applications_are_refused_without_a_server(words: tuple[str, ...]) -> None:
+    ctl({"ETCDCTL_ENDPOINTS": f"127.0.0.1:{free_port()}"}, "auth", "app", *words, status=128)
