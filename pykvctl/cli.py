@@ -22,7 +22,12 @@ def main() -> NoReturn:
     signal.signal(signal.SIGINT, signal.SIG_DFL)
     # Imported objects are permanent: scanning them for garbage repeatedly is 5 % of a short run.
     gc.set_threshold(50_000)
-    from pykvctl.dispatch import run  # noqa: PLC0415
+    try:
+        from pykvctl.dispatch import run  # noqa: PLC0415
+    except ModuleNotFoundError as error:
+        from pykvctl.errors import needs_package  # noqa: PLC0415
+
+        sys.exit(f"Error: {needs_package(error)}")
     from pykvctl.terminal.interrupts import end_after_signals  # noqa: PLC0415
     from pykvctl.terminal.streams import standard_streams  # noqa: PLC0415
 

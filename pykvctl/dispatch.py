@@ -5,19 +5,13 @@ from collections.abc import Mapping, Sequence
 from functools import partial
 
 from pykvctl.commands import API_VERSION, ROOT
-from pykvctl.errors import (
-    CommandError,
-    ExitCode,
-    FlagError,
-    ReportedError,
-    RequestError,
-    UnknownCommandError,
-)
-from pykvctl.options.command import Command, Group, Line, find
-from pykvctl.options.parser import similar_flags
+from pykvctl.errors import CommandError, ExitCode, ReportedError, RequestError, needs_package
+from pykvctl.options.command import Group
+from pykvctl.options.global_flags import given_globally
 from pykvctl.session import Session
 from pykvctl.terminal.hints import hint_flags
 from pykvctl.terminal.streams import Streams, encode
+from pykvd.common.flags.commands import FlagError, Line
 
 #: The hidden first word by which shells ask for completions.
 COMPLETE = "__complete"
@@ -50,25 +44,21 @@ def _dispatch(words: Sequence[str], streams: Streams, environ: Mapping[str, str]
     if list(words) in (["--version"], ["-v"]):
         words = ["version"]
     try:
-        path, node, rest = find(ROOT, list(words))
-    except UnknownCommandError as error:
-        streams.error_line(f"Error: {error}")
-        streams.error_line(f"Run '{ROOT.name} --help' for usage.")
-        return ExitCode.ERROR
-    try:
-        line = node.read(rest)
+        line = ROOT.read(list(words))
     except CommandError as error:
         streams.error_line(f"Error: {error}")
         return error.exit_code
     except FlagError as error:
-        streams.error_line(f"Error: {error}{similar_flags(node.flag_set(), str(error))}")
-        streams.error_line(f"Run '{' '.join([ROOT.name, *path])} --help' for usage.")
-        hint_flags(streams, rest)
+        path = error.ctx.command_path if error.ctx else ROOT.name
+        similar = f"\n\nDid you mean this?\n\t--{error.similar}\n" if error.similar else ""
+        streams.error_line(f"Error: {error}{similar}")
+        streams.error_line(f"Run '{path} --help' for usage.")
+        hint_flags(streams, words)
         return ExitCode.ERROR
-    if line.help or isinstance(node, Group):
-        show_usage(streams, environ, path, node)
+    if line.params["help"] or isinstance(line.command, Group):
+        show_usage(streams, environ, line)
         return ExitCode.SUCCESS
-    return _run_command(node, line, Session(streams, environ, line.global_values))
+    return _run_command(line, Session(streams, environ, given_globally(line)))
 
 
 def _complete(words: Sequence[str], streams: Streams, environ: Mapping[str, str]) -> int:
@@ -81,10 +71,10 @@ def _complete(words: Sequence[str], streams: Streams, environ: Mapping[str, str]
     return ExitCode.SUCCESS
 
 
-def _run_command(command: Command, line: Line, session: Session) -> int:
-    session.dash = line.dash
+def _run_command(line: Line, session: Session) -> int:
+    line.obj, session.dash = session, line.dash
     try:
-        return _run_and_explain(command, line, session)
+        return _run_and_explain(line, session)
     except UnicodeEncodeError:
         # A name that is not valid UTF-8; keys and values may have any bytes.
         session.streams.error_line(f"Error: {NOT_UTF8}")
@@ -95,10 +85,10 @@ def _run_command(command: Command, line: Line, session: Session) -> int:
         session.close()
 
 
-def _run_and_explain(command: Command, line: Line, session: Session) -> int:
+def _run_and_explain(line: Line, session: Session) -> int:
     """Run the command; after the error of a call without an answer print the reason."""
     try:
-        command.run(session, line)
+        line.command.invoke(line)
     except CommandError as error:
         session.streams.error_line(f"Error: {error}")
         status = error.exit_code
@@ -117,20 +107,11 @@ def _run_and_explain(command: Command, line: Line, session: Session) -> int:
     return status
 
 
-def needs_package(error: ModuleNotFoundError) -> str:
-    """The error text for a command that needs a module which `pykvd-client` lacks."""
-    if not (error.name or "").startswith("pykvd"):
-        return f"{error}: install pykvd-client with its extra `pykvctl`"
-    return f"this command needs the whole package, pykvd, in place of pykvd-client: {error}"
-
-
-def show_usage(
-    streams: Streams, environ: Mapping[str, str], path: list[str], node: Command | Group
-) -> None:
+def show_usage(streams: Streams, environ: Mapping[str, str], line: Line) -> None:
     """Write the usage text of a command to standard output, coloured on a terminal."""
     from pykvctl.options.usage import usage_text  # noqa: PLC0415
 
-    text = usage_text(ROOT, path, node, API_VERSION)
+    text = usage_text(line, API_VERSION)
     if streams.stdout.isatty():
         from pykvctl.terminal.fancy import print_usage  # noqa: PLC0415
 

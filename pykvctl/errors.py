@@ -44,14 +44,6 @@ class ReportedError(Exception):
         self.exit_code = exit_code
 
 
-class FlagError(Exception):
-    """The command line cannot be parsed; shown together with the usage text."""
-
-
-class UnknownCommandError(Exception):
-    """The first word names no command; the text includes suggestions."""
-
-
 class RequestError(Exception):
     """A request that failed: `code` is the gRPC code in CamelCase, `details` its description.
 
@@ -75,6 +67,13 @@ class RequestError(Exception):
     def grpc_text(self) -> str:
         """The complete form with code and description."""
         return f"rpc error: code = {self.code} desc = {visible(self.details)}"
+
+
+def needs_package(error: ModuleNotFoundError) -> str:
+    """The error text for a command that needs a module which `pykvd-client` lacks."""
+    if not (error.name or "").startswith("pykvd"):
+        return f"{error}: install pykvd-client with its extra `pykvctl`"
+    return f"this command needs the whole package, pykvd, in place of pykvd-client: {error}"
 
 
 # Texts of the API that its reference client has no typed error for.

@@ -203,6 +203,15 @@ class Session:
             hint(self.streams, f"no answer from {_listed(reasons)}")
             hint_tls(self.streams, reasons.values())
 
+    def hint_at_endpoints(self, whom: str, example: str = "URL") -> None:
+        """Say how to name another endpoint: the flag is refused while its variable is set."""
+        how = f"--endpoints={example}"
+        if self.environ.get("ETCDCTL_ENDPOINTS"):
+            how = f"put ETCDCTL_ENDPOINTS={example} before the command"
+        if self.flags.discovery_srv:
+            how += ", without --discovery-srv"
+        hint(self.streams, f"name {whom}: {visible(how)}")
+
     def name_full_prefixes(self) -> None:
         """After a write that was refused for lack of space, print the quotas that explain it."""
         for client in self._clients:

@@ -7,8 +7,11 @@ import os
 import signal
 import sys
 from dataclasses import replace
-from typing import TYPE_CHECKING, NoReturn
+from typing import TYPE_CHECKING, Any, NoReturn
 
+import click
+
+from pykvd.common.flags.commands import HELP, Group, Line
 from pykvd.common.logs import STREAMS, get_logger, open_log
 from pykvd.common.oserrors import opening, reason
 from pykvd.common.version import API_VERSION, VERSION, build
@@ -19,7 +22,8 @@ from pykvd.config import (
     ShadowedVariableError,
     UsageError,
 )
-from pykvd.config.commandline import parse_arguments
+from pykvd.config.commandline import ServerCommand
+from pykvd.config.config import configure
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -29,9 +33,38 @@ if TYPE_CHECKING:
 #: all in the middle of a request. One of the middle generation visits 200 000 at most.
 GC_THRESHOLDS = (50_000, 2, 5000)
 
-PROXIES = ("gateway", "grpc-proxy")
-
 _log = get_logger()
+
+
+@click.command("", cls=ServerCommand)
+def server(**given: object) -> int:
+    """Run a server."""
+    return _start(given)
+
+
+@click.command(cls=ServerCommand)
+def discovery(**given: object) -> int:
+    """Run a server that also hands out tokens for --discovery."""
+    return _start(given, discovery_service=True, enable_v2=False)
+
+
+class _Program(Group):
+    def find(self, line: Line, words: list[str]) -> tuple[click.Command, list[str]]:  # noqa: ARG002
+        """Only the first word can name a command; without one the line is the server's."""
+        if words and words[0] in self.names():
+            return self.load(words[0]), words[1:]
+        return server, words
+
+
+_PROGRAM = _Program(
+    "pykvd",
+    params=[HELP],
+    commands=[discovery],
+    lazy={
+        "gateway": "pykvd.proxy.commands:gateway",
+        "grpc-proxy": "pykvd.proxy.commands:grpc_proxy",
+    },
+)
 
 
 def main(argv: Sequence[str] | None = None) -> int:
@@ -42,26 +75,32 @@ def main(argv: Sequence[str] | None = None) -> int:
     """
     for number in (signal.SIGTERM, signal.SIGINT):
         signal.signal(number, _end)
-    arguments = list(sys.argv[1:] if argv is None else argv)
-    if discovery := arguments[:1] == ["discovery"]:
-        del arguments[0]
-    elif arguments and arguments[0] in PROXIES:
-        from pykvd.proxy.commands import run  # noqa: PLC0415 - servers start without
+    return run(sys.argv[1:] if argv is None else argv)
 
-        return run(arguments)
+
+def run(arguments: Sequence[str]) -> int:
+    """Run a command line; returns the exit code."""
     try:
-        if parse_arguments(arguments).get("version"):
-            return _print(version_text())
-        with open_log():
-            config = Config.from_args(arguments)
+        return int(_PROGRAM.main(arguments, "pykvd", standalone_mode=False))
     except HelpRequested:
         from pykvd.config.usage import usage  # noqa: PLC0415 - a start does without
 
         return _print(usage())
     except ConfigError as error:
         _report(error)
-        return 1
-    return _run(replace(config, discovery_service=True, enable_v2=False) if discovery else config)
+    except click.ClickException as error:
+        error.show()
+    except click.Abort:
+        return 128 + signal.SIGINT
+    return 1
+
+
+def _start(given: dict[str, object], **fixed: Any) -> int:
+    if given.get("version"):
+        return _print(version_text())
+    with open_log():
+        config = configure(Config, given, os.environ)
+    return _serve(replace(config, **fixed) if fixed else config)
 
 
 def _end(number: int, _: FrameType | None) -> NoReturn:
@@ -86,7 +125,7 @@ def _print(text: str) -> int:
     return 0
 
 
-def _run(config: Config) -> int:
+def _serve(config: Config) -> int:
     rotation = None
     if config.enable_log_rotation:
         from pykvd.common.logs.rotation import RotationConfig  # noqa: PLC0415 - few ask for it
@@ -106,9 +145,9 @@ def _run(config: Config) -> int:
     gc.set_threshold(*GC_THRESHOLDS)
     with log:
         # Import only now: --help and errors should not wait for the server's modules.
-        from pykvd.server.process import run  # noqa: PLC0415
+        from pykvd.server import process  # noqa: PLC0415
 
-        return run(config, on_hangup=log.reopen if to_files else None)
+        return process.run(config, on_hangup=log.reopen if to_files else None)
 
 
 def _report(error: ConfigError) -> None:

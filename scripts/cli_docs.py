@@ -1,43 +1,118 @@
-"""Writes the table of all commands into docs/cli.md, from the commands themselves.
+"""Writes the reference pages of all flags and commands, from the programs themselves.
 
     python scripts/cli_docs.py
 
-A test compares the two, so that the table is always that of the program.
+A test compares the pages with this output, so that they are always those of the programs.
 """
 
+import io
+import re
+from collections.abc import Iterable, Iterator
 from pathlib import Path
 
 from pykvctl.commands import ROOT
+from pykvctl.dispatch import run
 from pykvctl.options.catalog import CATALOG, TOPICS
 from pykvctl.options.usage import leaves
+from pykvctl.terminal.streams import Streams
+from pykvd.common.flags.values import Option
+from pykvd.config.catalog import FLAGS, GROUPS, IGNORED_FLAGS
+from pykvd.config.support import NO_EFFECT, REFUSED
+from pykvd.proxy.commands import gateway, grpc_proxy
 
-PAGE = Path(__file__).parent.parent / "docs" / "cli.md"
-BEGIN, END = "<!-- commands: begin -->\n", "<!-- commands: end -->\n"
+REFERENCE = Path(__file__).parent.parent / "docs" / "reference"
+GENERATED = "<!-- Written by scripts/cli_docs.py; do not edit. -->"
+FLAG_COLUMNS = ("flag", "default", "meaning")
+#: A flag in the help of pykvctl: its names, the default of a switch or of another flag, its text.
+HELP_ROW = re.compile(r"^ +((?:-\w, )?--[\w-]+)(?:\[=(\w+)\]|=(.*?))\t+(.*)$", re.MULTILINE)
 
 
-def tables() -> str:
-    """A heading and a table for each topic."""
+def table(head: tuple[str, ...], rows: Iterable[tuple[str, ...]]) -> str:
+    """A Markdown table."""
+    lines = [head, ("---",) * len(head), *rows]
+    return "\n".join(
+        "| " + " | ".join(cell.replace("|", r"\|") for cell in line) + " |" for line in lines
+    )
+
+
+def prose(text: str) -> str:
+    """Help text that Markdown does not take for markup."""
+    return re.sub(r"([<*])", r"\\\1", text).replace(r"\<", "&lt;")
+
+
+def flag_row(names: str, default: str, text: str) -> tuple[str, ...]:
+    """A row under FLAG_COLUMNS."""
+    default = default.strip('"[]')
+    return f"`{names}`", default and f"`{default}`", prose(text)
+
+
+def server_flags() -> Iterator[str]:
+    """The paragraphs of flags.md."""
+    yield "# Server flags"
+    yield (
+        "These are the flags of `pykvd` and `pykvd discovery`; the proxies' come last. A server "
+        "flag has a variable: `--data-dir` is `ETCD_DATA_DIR`.\nDurations are written `300ms` or "
+        "`1h30m`, and `--flag=false` turns a switch off. "
+        "[Installing](../installing.md#configuring-the-server) covers the configuration file."
+    )
+    notes = dict.fromkeys(NO_EFFECT, " No effect.") | dict.fromkeys(REFUSED, " Refused.")
+    for title, options in GROUPS.items():
+        yield f"## {title}"
+        rows = (
+            flag_row(f"--{o.flag}", o.kind.show(o.default), o.help + notes.get(o.flag, ""))
+            for o in options
+        )
+        yield table(FLAG_COLUMNS, rows)
+    yield "## Older names"
+    older = [(f"`--{f.name}`", f"`{f.replacement}`") for f in FLAGS.values() if f.replacement]
+    yield table(("flag", "now"), older)
+    ignored = ", ".join(f"`--{name}`" for name in sorted(IGNORED_FLAGS))
+    yield f"As etcd does, the server ignores {ignored}."
+    for group in (gateway, grpc_proxy):
+        yield f"## pykvd {group.name} start"
+        shown = [o for o in group.commands["start"].params if isinstance(o, Option)]
+        rows = (
+            flag_row(o.long, o.type.text(o.default), o.help or "") for o in shown if not o.hidden
+        )
+        yield table(FLAG_COLUMNS, rows)
+
+
+def help_rows(*command: str) -> list[tuple[str, ...]]:
+    """The flags that the help of a command of pykvctl lists as its own."""
+    out = io.BytesIO()
+    run([*command, "--help"], Streams(io.BytesIO(), out, io.BytesIO()), {})
+    own = out.getvalue().decode().partition("\nOPTIONS:")[2].partition("\nGLOBAL OPTIONS:")[0]
+    found = HELP_ROW.findall(own)
+    return [flag_row(n, on or default, text) for n, on, default, text in found if n != "-h, --help"]
+
+
+def commands() -> Iterator[str]:
+    """The paragraphs of commands.md."""
+    yield "# Commands"
+    yield "These are all commands of `pykvctl`. [Command line](../cli.md) shows them at work."
+    yield "## Flags of all commands"
+    yield "Each has a variable: `--endpoints` is `ETCDCTL_ENDPOINTS`."
+    yield table(FLAG_COLUMNS, help_rows())
     summaries = dict(leaves(ROOT))
-    parts = []
     for topic in TOPICS:
-        names = sorted(name for name in summaries if CATALOG[name].topic == topic)
-        rows = [_row(name, summaries[name], CATALOG[name].example) for name in names]
-        head = ["| command | what it does | example |", "| --- | --- | --- |"]
-        parts.append("\n".join([f"### {topic}", "", *head, *rows, ""]))
-    return "\n".join(parts)
+        yield f"## {topic}"
+        for name in sorted(name for name in summaries if CATALOG[name].topic == topic):
+            yield f"### {name}"
+            yield prose(summaries[name])
+            yield f"    {CATALOG[name].example}"
+            if rows := help_rows(*name.split()):
+                yield table(FLAG_COLUMNS, rows)
 
 
-def _row(name: str, summary: str, example: str) -> str:
-    cells = [f"`{name}`", summary, f"`` {example} ``"]
-    return f"| {' | '.join(cell.replace('|', chr(92) + '|') for cell in cells)} |"
-
-
-def page(text: str) -> str:
-    """The page with the tables of today between its two marks."""
-    before, _, rest = text.partition(BEGIN)
-    _, _, after = rest.partition(END)
-    return f"{before}{BEGIN}\n{tables()}\n{END}{after}"
+def pages() -> dict[Path, str]:
+    """Each page with its text."""
+    parts = {"flags.md": server_flags(), "commands.md": commands()}
+    return {
+        REFERENCE / name: "\n\n".join([GENERATED, *paragraphs]) + "\n"
+        for name, paragraphs in parts.items()
+    }
 
 
 if __name__ == "__main__":
-    PAGE.write_text(page(PAGE.read_text()))
+    for path, text in pages().items():
+        path.write_text(text)

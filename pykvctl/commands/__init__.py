@@ -1,6 +1,8 @@
 """The commands, one subject per file; `ROOT` names them and imports them when they are called."""
 
 from pykvctl.options.command import Group
+from pykvctl.options.global_flags import GLOBAL_OPTIONS
+from pykvd.common.flags.commands import HELP
 from pykvd.common.version import API_VERSION as _LEVEL
 
 API_VERSION = ".".join(_LEVEL.split(".")[:2])
@@ -10,6 +12,7 @@ _PACKAGE = "pykvctl.commands"
 ROOT = Group(
     "pykvctl",
     short_help="A command line client of the etcd v3 API.",
+    params=[*GLOBAL_OPTIONS, HELP],
     # The order is that of suggestions for unknown words.
     lazy={
         "get": f"{_PACKAGE}.get:get",
@@ -45,6 +48,7 @@ ROOT = Group(
         "export": f"{_PACKAGE}.transfer:export",
         "import": f"{_PACKAGE}.transfer:import_",
         "tree": f"{_PACKAGE}.tree:tree",
+        "init": f"{_PACKAGE}.init:init",
         "doctor": f"{_PACKAGE}.doctor:doctor",
         "top": f"{_PACKAGE}.top:top",
         "quota": f"{_PACKAGE}.quota:quota",

@@ -9,7 +9,7 @@ from pykvd.pb import rpc_pb2 as rpc
 alarm = Group("alarm", short_help="Alarm related commands")
 
 
-@alarm.subcommand("list", usage="list", short_help="Lists all alarms")
+@alarm.command("list", usage="list", short_help="Lists all alarms")
 def list_alarms(session: Session, args: list[str]) -> None:
     """Print the active alarms."""
     if args:
@@ -19,7 +19,7 @@ def list_alarms(session: Session, args: list[str]) -> None:
     session.printer.alarm(client.unary(ALARM, rpc.AlarmRequest(), session.timeout_s))
 
 
-@alarm.subcommand("disarm", usage="disarm", short_help="Disarms all alarms")
+@alarm.command("disarm", usage="disarm", short_help="Disarms all alarms")
 def disarm(session: Session, args: list[str]) -> None:
     """Disarm the active alarms one by one and print them together."""
     if args:

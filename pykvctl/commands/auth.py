@@ -1,5 +1,6 @@
 """auth: turns authentication on and off."""
 
+from pykvctl.commands.auth_setup import app, init
 from pykvctl.errors import BadArgumentsError, RequestError
 from pykvctl.options.command import Group
 from pykvctl.session import Session
@@ -9,6 +10,8 @@ from pykvd.pb import rpc_pb2 as rpc
 ROOT_ROLE_MISSING = "etcdserver: root user does not have root role"
 
 auth = Group("auth", short_help="Enable or disable authentication")
+auth.add_command(init)
+auth.add_command(app)
 
 
 def _no_arguments(name: str, args: list[str]) -> None:
@@ -16,7 +19,7 @@ def _no_arguments(name: str, args: list[str]) -> None:
         raise BadArgumentsError(f"auth {name} command does not accept any arguments")
 
 
-@auth.subcommand(
+@auth.command(
     "enable",
     usage="enable",
     short_help="Enables authentication",
@@ -39,7 +42,7 @@ def enable(session: Session, args: list[str]) -> None:
     session.streams.line("Authentication Enabled")
 
 
-@auth.subcommand("disable", usage="disable", short_help="Disables authentication")
+@auth.command("disable", usage="disable", short_help="Disables authentication")
 def disable(session: Session, args: list[str]) -> None:
     """Disable authentication."""
     _no_arguments("disable", args)
@@ -49,7 +52,7 @@ def disable(session: Session, args: list[str]) -> None:
     session.streams.line("Authentication Disabled")
 
 
-@auth.subcommand("status", usage="status", short_help="Returns authentication status")
+@auth.command("status", usage="status", short_help="Returns authentication status")
 def status(session: Session, args: list[str]) -> None:
     """Print whether it is on, and the revision of users and roles."""
     _no_arguments("status", args)

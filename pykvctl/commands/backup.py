@@ -6,16 +6,16 @@ from typing import TYPE_CHECKING, Any
 
 from pykvctl.errors import BadArgumentsError, CommandError, ReportedError
 from pykvctl.options.command import Group, flag
-from pykvctl.options.values import BOOL, STRING
 from pykvctl.session import Session
 from pykvctl.tasks.timeline import format_time
 from pykvctl.terminal.fancy import present
+from pykvd.common.flags.values import BOOL, STRING
 from pykvd.common.gotext.numbers import human_bytes
 
 if TYPE_CHECKING:
     from rich.console import Console
 
-    from pykvd.store.archive.history import Stretch
+    from pykvd.backup import Restored, Stretch
 
 backup = Group(
     "backup",
@@ -31,13 +31,19 @@ _HEADS = ("FROM", "TO", "REVISIONS", "SIZE", "WHAT")
 def explained() -> Iterator[None]:
     """Turn the errors of an unusable archive into a CommandError."""
     # The server's parts take a while to import.
-    from pykvd.server.offline.snapshot_file import RestoreError  # noqa: PLC0415
+    from pykvd.offline.snapshot_file import RestoreError  # noqa: PLC0415
     from pykvd.store.archive import ArchiveError  # noqa: PLC0415
 
     try:
         yield
     except (ArchiveError, RestoreError) as error:
         raise CommandError(str(error)) from None
+
+
+def describe(restored: "Restored") -> str:
+    """The revision of a restored state, and its label."""
+    how = "written at" if restored.time_ns else "labelled"
+    return f"revision {restored.revision}, {how} {format_time(restored.label_ns)}"
 
 
 def archive_argument(args: list[str], command: str) -> str:
@@ -47,7 +53,7 @@ def archive_argument(args: list[str], command: str) -> str:
     return args[0]
 
 
-@backup.subcommand(
+@backup.command(
     "list",
     usage="list <url>",
     short_help="Shows what can be restored, and the gaps",
@@ -107,7 +113,7 @@ def _draw(console: "Console", found: "list[Stretch]") -> None:
     console.print(table)
 
 
-@backup.subcommand(
+@backup.command(
     "verify",
     usage="verify [options] <url>",
     short_help="Reads everything back and restores it to a temporary directory",
@@ -141,7 +147,7 @@ def verify(session: Session, args: list[str], key_file: str) -> None:
     )
 
 
-@backup.subcommand(
+@backup.command(
     "prune",
     usage="prune [options] <url>",
     short_help="Removes what a retention does not keep",

@@ -3,9 +3,9 @@
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import replace
 
-from pykvctl.commands.backup import explained, progress_of_objects
+from pykvctl.commands.backup import describe, explained, progress_of_objects
 from pykvctl.connection.endpoints import parse_endpoints
-from pykvctl.connection.ranges import key_range
+from pykvctl.connection.ranges import is_beside, key_range
 from pykvctl.errors import CommandError, RequestError
 from pykvctl.output.differences import Difference, show_differences
 from pykvctl.session import Session
@@ -29,8 +29,17 @@ class WriteBack:
     """Compares selected keys of a cluster with archived ones, and writes the differences."""
 
     def __init__(
-        self, session: Session, into: str, selection: Selection, *, only_missing: bool
+        self,
+        session: Session,
+        into: str,
+        selection: Selection,
+        folders: Sequence[bytes],
+        *,
+        only_missing: bool,
     ) -> None:
+        """Keys that exist beside `folders`, and below none of them, are left alone."""
+        self._folders = folders
+        self._neighbour = b""
         self._session = session
         self._selection = selection
         self._only_missing = only_missing
@@ -38,7 +47,7 @@ class WriteBack:
         self._client = session.connect(endpoints, session.flags, prompt="Password: ")
         key, _ = key_range(selection.prefixes[0], prefix=True)
         self._start = self._range(rpc.RangeRequest(key=key, count_only=True)).header
-        self._written = self._skipped = self._refused = self._leased = 0
+        self._written = self._skipped = self._refused = self._leased = self._neighbours = 0
 
     def run(
         self, url: str, moment: Moment, key_file: str, *, dry_run: bool, keys_only: bool
@@ -53,6 +62,7 @@ class WriteBack:
         ):
             restored, archived = found
             progress(0, 0)
+            session.streams.error_line(f"Read {describe(restored)}")
             for warning in restored.warnings:
                 self._warn(warning)
             if restored.history and restored.history.cluster_id != cluster_id:
@@ -78,6 +88,11 @@ class WriteBack:
             )
         if self._refused:
             raise CommandError(f"the cluster refused {self._refused} keys")
+        if self._neighbours:
+            raise CommandError(
+                f"{self._neighbours} keys such as {quote(self._neighbour)} only begin like the "
+                "--prefix and were left alone: end it with /, or add --any-prefix to change them"
+            )
 
     def _warn(self, text: str) -> None:
         self._session.streams.error_line(f"Warning: {text}")
@@ -107,10 +122,17 @@ class WriteBack:
                 continue
             if change.is_leased:
                 self._leased += 1
+            elif change.present and self._is_neighbour(change.key):
+                self._neighbours += 1
+                self._neighbour = self._neighbour or change.key
             elif change.present and change.present.mod_revision > self._start.revision:
                 self._skip(change)
             else:
                 yield change
+
+    def _is_neighbour(self, key: bytes) -> bool:
+        beside = [is_beside(key, each) for each in self._folders if key.startswith(each)]
+        return bool(beside) and all(beside)
 
     def _skip(self, change: Change) -> None:
         self._skipped += 1

@@ -6,13 +6,13 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 
-from pykvctl.commands.backup import archive_argument, explained, progress_of_objects
+from pykvctl.commands.backup import archive_argument, describe, explained, progress_of_objects
 from pykvctl.errors import BadArgumentsError
 from pykvctl.options.command import command, flag
 from pykvctl.options.new_member import new_member
-from pykvctl.options.values import BOOL, STRING, UINT, ListType
 from pykvctl.session import Session
-from pykvctl.tasks.timeline import format_time, parse_time
+from pykvctl.tasks.timeline import parse_time
+from pykvd.common.flags.values import BOOL, STRING, UINT, ListType
 
 _CALLER = "pykvctl/commands/backup_restore.py"
 
@@ -47,6 +47,7 @@ class _Repeated(ListType):
 @flag("--prefix", type=_Repeated(), default="", help="With --into: keys to bring back; repeatable")
 @flag("--match", type=_Repeated(), default=[], help="With --into: a glob for keys; repeatable")
 @flag("--only-missing", type=BOOL, default=False, help="With --into: change no key that exists")
+@flag("--any-prefix", type=BOOL, default=False, help="With --into: let /app change /app-prod/ too")
 @flag("--keys-only", type=BOOL, default=False, help="With --into: show no values")
 @flag("--dry-run", type=BOOL, default=False, help="With --into: only show what would change")
 @flag("--exact", type=BOOL, default=False, help="Keep the revision and the past as they were")
@@ -68,6 +69,7 @@ def restore(
     prefix: Sequence[str],
     match: list[str],
     only_missing: bool,
+    any_prefix: bool,
     keys_only: bool,
     dry_run: bool,
     exact: bool,
@@ -92,13 +94,17 @@ def restore(
         from pykvd.backup.moments import Moment  # noqa: PLC0415
         from pykvd.backup.selection import Selection  # noqa: PLC0415
 
-        selection = Selection([*map(os.fsencode, prefix)], [*map(os.fsencode, match)])
+        prefixes = [*map(os.fsencode, prefix)]
+        selection = Selection(prefixes, [*map(os.fsencode, match)])
         chosen = Moment(revision or None, time_ns, history)
-        work = WriteBack(session, into, selection, only_missing=only_missing)
+        folders = [] if any_prefix else prefixes
+        work = WriteBack(session, into, selection, folders, only_missing=only_missing)
         work.run(url, chosen, key_file, dry_run=dry_run, keys_only=keys_only)
         return
     if any(prefix) or dry_run:
         raise BadArgumentsError("--prefix and --dry-run need --into")
+    if any_prefix:
+        raise BadArgumentsError("--any-prefix needs --into")
     if match or only_missing or keys_only:
         raise BadArgumentsError("--match, --only-missing and --keys-only need --into")
     from pykvd.backup import Target  # noqa: PLC0415
@@ -125,8 +131,7 @@ def restore(
         )
     for warning in done.warnings:
         session.streams.error_line(f"Warning: {warning}")
-    written = f", written at {format_time(done.time_ns)}" if done.time_ns else ""
-    session.streams.line(f"Restored revision {done.revision}{written}, to {directory}")
+    session.streams.line(f"Restored {describe(done)}, to {directory}")
     if done.bumped_to > done.revision:
         beyond = "" if bump_revision else ", beyond all in the archive"
         session.streams.line(

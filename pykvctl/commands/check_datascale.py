@@ -4,11 +4,11 @@ from typing import TYPE_CHECKING
 
 from pykvctl.errors import ReportedError
 from pykvctl.options.command import command, flag
-from pykvctl.options.values import BOOL, STRING
 from pykvctl.session import Session
 from pykvctl.tasks.checking import delete_keys, load_name, reclaim, refuse_keys, show_errors
 from pykvctl.tasks.checking import wait_until as wait_with_bar
 from pykvctl.terminal.interrupts import interruptible, uninterrupted
+from pykvd.common.flags.values import BOOL, STRING
 from pykvd.common.gotext.durations import SECOND
 
 if TYPE_CHECKING:

@@ -8,8 +8,8 @@ from pykvctl.connection.dialing import reason_of
 from pykvctl.connection.endpoints import parse_endpoint
 from pykvctl.errors import ExitCode, ReportedError, RequestError
 from pykvctl.options.command import command, flag
-from pykvctl.options.values import BOOL
 from pykvctl.session import Session
+from pykvd.common.flags.values import BOOL
 from pykvd.common.methods import ALARM, MEMBER_LIST, RANGE
 from pykvd.pb import rpc_pb2 as rpc
 
@@ -25,7 +25,7 @@ LIST_FAILED = ExitCode.BAD_FEATURE
     usage="cluster-health [options]",
     short_help="v2: checks the health of all members",
     help="`endpoint health --cluster` and `endpoint status --cluster` show more.",
-    inherited=[PEERS],
+    params=[PEERS],
 )
 @flag("-f", "--forever", type=BOOL, default=False, help="Check every 10 seconds until interrupted")
 def cluster_health(session: Session, args: list[str], forever: bool, peers: list[str]) -> None:

@@ -2,8 +2,8 @@
 
 from pykvctl.errors import BadArgumentsError, CommandError
 from pykvctl.options.command import command, flag
-from pykvctl.options.values import BOOL
 from pykvctl.session import Session
+from pykvd.common.flags.values import BOOL
 from pykvd.common.gotext.numbers import parse_int
 from pykvd.common.methods import COMPACT
 from pykvd.pb import rpc_pb2 as rpc

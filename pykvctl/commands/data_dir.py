@@ -11,16 +11,16 @@ from typing import TYPE_CHECKING
 from pykvctl.commands.snapshot_input import snapshot_input, unpack_limit
 from pykvctl.errors import BadArgumentsError, CommandError, ReportedError
 from pykvctl.options.command import command, flag
-from pykvctl.options.values import BOOL, INT, STRING
 from pykvctl.output import Printer
 from pykvctl.session import Session
+from pykvd.common.flags.values import BOOL, INT, STRING
 from pykvd.common.gotext.durations import format_duration
 from pykvd.common.gotext.numbers import human_bytes
 from pykvd.common.gotext.quoting import quote
 from pykvd.common.version import STORAGE_VERSION
 
 if TYPE_CHECKING:
-    from pykvd.server.offline.verify import Verification
+    from pykvd.offline.verify import Verification
 
 _CALLER = "pykvctl/commands/data_dir.py"
 MINIMAL_VERSION = (3, 5)
@@ -35,7 +35,7 @@ def require_flags(**values: str) -> None:
 
 def defragment_directory(session: Session, data_dir: str) -> None:
     """Rewrite the data file of a stopped member; reports progress on standard error."""
-    from pykvd.server.offline.directory import OfflineError, defragment, stopped_member  # noqa: PLC0415
+    from pykvd.offline.directory import OfflineError, defragment, stopped_member  # noqa: PLC0415
 
     def started(file: Path, size: int, used: int) -> None:
         session.log(
@@ -84,8 +84,8 @@ def verify(session: Session, args: list[str], data_dir: str, wal_dir: str) -> No
         raise BadArgumentsError("verify command accepts no arguments")
     require_flags(data_dir=data_dir)
     printer = session.printer
-    from pykvd.server.offline.directory import OfflineError, stopped_member  # noqa: PLC0415
-    from pykvd.server.offline.verify import verify as check  # noqa: PLC0415
+    from pykvd.offline.directory import OfflineError, stopped_member  # noqa: PLC0415
+    from pykvd.offline.verify import verify as check  # noqa: PLC0415
 
     try:
         with stopped_member(Path(data_dir), Path(wal_dir) if wal_dir else None) as member:
@@ -188,7 +188,7 @@ def hashkv(session: Session, args: list[str], rev: int, max_unpacked_bytes: int)
     if len(args) != 1:
         raise CommandError(f"accepts 1 arg(s), received {len(args)}")
     printer = session.printer
-    from pykvd.server.offline.snapshot_file import snapshot_hash  # noqa: PLC0415
+    from pykvd.offline.snapshot_file import snapshot_hash  # noqa: PLC0415
 
     with snapshot_input(session, args[0], max_unpacked_bytes) as file:
         answer = snapshot_hash(file, rev)
@@ -214,7 +214,7 @@ def migrate(
     """Check that the storage has the requested version."""
     require_flags(data_dir=data_dir, target_version=target_version)
     target = read_target(target_version)
-    from pykvd.server.offline.directory import OfflineError, stopped_member  # noqa: PLC0415
+    from pykvd.offline.directory import OfflineError, stopped_member  # noqa: PLC0415
 
     try:
         with stopped_member(Path(data_dir)):

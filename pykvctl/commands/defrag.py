@@ -6,8 +6,8 @@ from pykvctl.commands.data_dir import defragment_directory
 from pykvctl.connection.cluster import CLUSTER, addressed_endpoints
 from pykvctl.errors import ReportedError, RequestError
 from pykvctl.options.command import command, flag
-from pykvctl.options.values import STRING
 from pykvctl.session import Session
+from pykvd.common.flags.values import STRING
 from pykvd.common.gotext.durations import format_duration
 from pykvd.common.methods import DEFRAGMENT
 from pykvd.pb import rpc_pb2 as rpc
@@ -18,7 +18,7 @@ from pykvd.pb import rpc_pb2 as rpc
     usage="defrag",
     short_help="Defragments the storage of the etcd members with given endpoints",
     help="With --data-dir it works on the directory of a member that does not run.",
-    inherited=[CLUSTER],
+    params=[CLUSTER],
 )
 @flag("--data-dir", type=STRING, default="", help="Data directory of a stopped member")
 def defrag(session: Session, args: list[str], cluster: bool, data_dir: str) -> None:  # noqa: ARG001

@@ -7,8 +7,8 @@ from pykvctl.commands.get import check_range_flags
 from pykvctl.connection.ranges import key_range
 from pykvctl.errors import BadArgumentsError
 from pykvctl.options.command import command, flag
-from pykvctl.options.values import BOOL
 from pykvctl.session import Session
+from pykvd.common.flags.values import BOOL
 from pykvd.common.gotext.quoting import quote
 from pykvd.common.methods import DELETE_RANGE
 from pykvd.pb import rpc_pb2 as rpc

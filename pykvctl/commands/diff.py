@@ -7,9 +7,9 @@ from pykvctl.connection.paging import Pages
 from pykvctl.connection.ranges import key_range
 from pykvctl.errors import BadArgumentsError
 from pykvctl.options.command import command, flag
-from pykvctl.options.values import BOOL
 from pykvctl.output.differences import Difference, show_differences
 from pykvctl.session import Session
+from pykvd.common.flags.values import BOOL
 from pykvd.common.gotext.numbers import parse_int
 from pykvd.pb import kv_pb2 as kvpb
 

@@ -4,14 +4,17 @@ from collections.abc import Iterator
 from typing import TYPE_CHECKING
 
 from pykvctl.errors import BadArgumentsError, ExitCode, ReportedError
-from pykvctl.options.command import command
+from pykvctl.options.command import command, flag
 from pykvctl.session import Session
 from pykvctl.tasks.examination import Examination
 from pykvctl.terminal.fancy import present
 from pykvctl.terminal.hints import hint_tls
-from pykvd.common.doctor.checks import Severity
-from pykvd.common.doctor.verdict import Verdict, judge
+from pykvd.common.flags.values import DURATION
+from pykvd.common.gotext.durations import SECOND
 from pykvd.common.gotext.quoting import visible
+from pykvd.doctor.findings import Severity
+from pykvd.doctor.verdict import Verdict, judge
+from pykvd.doctor.windows import WINDOW_S
 
 if TYPE_CHECKING:
     from rich.console import Console
@@ -33,11 +36,19 @@ STATUSES = {Severity.WARNING: ExitCode.ERROR, Severity.CRITICAL: ExitCode.BAD_CO
     help="Works without a leader, and as far as /health and /metrics allow without a login. The\n"
     "exit status is 0 if all is well, 1 with warnings, and 2 if something is critical.",
 )
-def doctor(session: Session, args: list[str]) -> None:
+@flag(
+    "--window",
+    type=DURATION,
+    default=int(WINDOW_S * SECOND),
+    help="Judge latencies and failures of this time, and elections of three times as much",
+)
+def doctor(session: Session, args: list[str], window: int) -> None:
     """Examine all members and print the verdict."""
     if args:
         raise BadArgumentsError("doctor command accepts no arguments")
-    examination = Examination(session.anonymous_client, session.flags)
+    if not SECOND <= window <= WINDOW_S * SECOND:
+        raise BadArgumentsError("--window must be between 1s and 5m")
+    examination = Examination(session.anonymous_client, session.flags, window_s=window / SECOND)
     verdict = judge(examination.collect(session.credentials))
     present(
         session,

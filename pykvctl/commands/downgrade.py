@@ -33,7 +33,7 @@ def _ask(session: Session, action: str, version: str = "") -> None:
     session.printer.downgrade(action, client.unary(DOWNGRADE, request, session.full_timeout_s))
 
 
-@downgrade.subcommand(
+@downgrade.command(
     "validate",
     usage="validate <TARGET_VERSION>",
     short_help="Validate downgrade capability before starting downgrade",
@@ -43,7 +43,7 @@ def validate(session: Session, args: list[str]) -> None:
     _ask(session, "validate", _target(args))
 
 
-@downgrade.subcommand(
+@downgrade.command(
     "enable", usage="enable <TARGET_VERSION>", short_help="Start a downgrade action to cluster"
 )
 def enable(session: Session, args: list[str]) -> None:
@@ -51,7 +51,7 @@ def enable(session: Session, args: list[str]) -> None:
     _ask(session, "enable", _target(args))
 
 
-@downgrade.subcommand(
+@downgrade.command(
     "cancel", usage="cancel", short_help="Cancel the ongoing downgrade action to cluster"
 )
 def cancel(session: Session, args: list[str]) -> None:  # noqa: ARG001

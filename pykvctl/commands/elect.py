@@ -5,9 +5,9 @@ from typing import TYPE_CHECKING
 
 from pykvctl.errors import BadArgumentsError, CommandError, RequestError
 from pykvctl.options.command import command, flag
-from pykvctl.options.values import BOOL
 from pykvctl.session import Session
 from pykvctl.terminal.interrupts import interruptible
+from pykvd.common.flags.values import BOOL
 
 if TYPE_CHECKING:
     from pykvctl.tasks.locking import Held

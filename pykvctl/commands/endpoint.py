@@ -8,21 +8,21 @@ from pykvctl.connection.cluster import CLUSTER, addressed_endpoints
 from pykvctl.connection.endpoints import Endpoint
 from pykvctl.errors import CommandError, ReportedError, RequestError
 from pykvctl.options.command import Group, flag
-from pykvctl.options.values import INT
 from pykvctl.output.printer import EndpointHash, EndpointHealth, EndpointStatus
 from pykvctl.output.rows import alarm_name
 from pykvctl.session import Session
 from pykvctl.terminal.hints import hint_alarms
+from pykvd.common.flags.values import INT
 from pykvd.common.methods import ALARM, HASH_KV, RANGE, STATUS
 from pykvd.pb import rpc_pb2 as rpc
 
-endpoint = Group("endpoint", short_help="Endpoint related commands", persistent=[CLUSTER])
+endpoint = Group("endpoint", short_help="Endpoint related commands", params=[CLUSTER])
 
 # Health checks run at once; more than this many at a time gain nothing.
 PARALLEL_CHECKS = 32
 
 
-@endpoint.subcommand(
+@endpoint.command(
     "health",
     usage="health",
     short_help="Checks the healthiness of endpoints specified in `--endpoints` flag",
@@ -69,7 +69,7 @@ def _alarms(client: Client, timeout_s: float) -> str:
     return "Active Alarm(s): " + "".join(f"{alarm_name(item.alarm)} " for item in answer.alarms)
 
 
-@endpoint.subcommand(
+@endpoint.command(
     "status",
     usage="status",
     short_help="Prints out the status of endpoints specified in `--endpoints` flag",
@@ -95,7 +95,7 @@ def status(session: Session, args: list[str], cluster: bool) -> None:  # noqa: A
         raise ReportedError
 
 
-@endpoint.subcommand(
+@endpoint.command(
     "hashkv",
     usage="hashkv",
     short_help="Prints the KV history hash for each endpoint in --endpoints",

@@ -6,8 +6,8 @@ import time
 from pykvctl.connection.ranges import key_range
 from pykvctl.errors import BadArgumentsError, CommandError, ExitCode
 from pykvctl.options.command import command, flag
-from pykvctl.options.values import BOOL, INT, STRING
 from pykvctl.session import Session
+from pykvd.common.flags.values import BOOL, INT, STRING
 from pykvd.common.gotext.quoting import quote
 from pykvd.common.methods import RANGE, RANGE_STREAM
 from pykvd.pb import rpc_pb2 as rpc

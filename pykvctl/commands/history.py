@@ -7,7 +7,6 @@ from typing import TYPE_CHECKING
 
 from pykvctl.errors import BadArgumentsError
 from pykvctl.options.command import command, flag
-from pykvctl.options.values import BOOL, INT
 from pykvctl.output.differences import INDENT, STYLES
 from pykvctl.output.json import base64, to_json
 from pykvctl.output.values import described, readable
@@ -15,6 +14,7 @@ from pykvctl.session import Session
 from pykvctl.tasks.history import Change, History, history_of
 from pykvctl.tasks.timeline import format_time, times_of
 from pykvctl.terminal.fancy import present
+from pykvd.common.flags.values import BOOL, INT
 from pykvd.common.gotext.quoting import quote
 from pykvd.pb import kv_pb2 as kvpb
 

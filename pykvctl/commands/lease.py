@@ -4,8 +4,8 @@ import time
 
 from pykvctl.errors import BadArgumentsError, CommandError, ExitCode, RequestError
 from pykvctl.options.command import Group, flag
-from pykvctl.options.values import BOOL
 from pykvctl.session import Session
+from pykvd.common.flags.values import BOOL
 from pykvd.common.gotext.numbers import parse_int
 from pykvd.common.methods import LEASE_GRANT, LEASE_LEASES, LEASE_REVOKE, LEASE_TIME_TO_LIVE
 from pykvd.pb import rpc_pb2 as rpc
@@ -26,7 +26,7 @@ def _one_lease(args: list[str], complaint: str) -> int:
         raise BadArgumentsError(f"bad lease ID arg ({error}), expecting ID in Hex") from None
 
 
-@lease.subcommand("grant", usage="grant <ttl>", short_help="Creates leases")
+@lease.command("grant", usage="grant <ttl>", short_help="Creates leases")
 def grant(session: Session, args: list[str]) -> None:
     """Create a lease with a time to live in seconds."""
     if len(args) != 1:
@@ -44,7 +44,7 @@ def grant(session: Session, args: list[str]) -> None:
     session.printer.lease_grant(answer)
 
 
-@lease.subcommand("revoke", usage="revoke <leaseID>", short_help="Revokes leases")
+@lease.command("revoke", usage="revoke <leaseID>", short_help="Revokes leases")
 def revoke(session: Session, args: list[str]) -> None:
     """Remove a lease with its keys."""
     lease_id = _one_lease(args, "lease revoke command needs 1 argument")
@@ -57,7 +57,7 @@ def revoke(session: Session, args: list[str]) -> None:
     session.printer.lease_revoke(lease_id, answer)
 
 
-@lease.subcommand(
+@lease.command(
     "timetolive", usage="timetolive <leaseID> [options]", short_help="Get lease information"
 )
 @flag("--keys", type=BOOL, default=False, help="Get keys attached to this lease")
@@ -74,7 +74,7 @@ def timetolive(session: Session, args: list[str], keys: bool) -> None:
     session.printer.lease_time_to_live(answer, keys=keys)
 
 
-@lease.subcommand("list", usage="list", short_help="List all active leases")
+@lease.command("list", usage="list", short_help="List all active leases")
 def list_leases(session: Session, args: list[str]) -> None:  # noqa: ARG001
     """Print all leases."""
     client = session.client
@@ -86,7 +86,7 @@ def list_leases(session: Session, args: list[str]) -> None:  # noqa: ARG001
     session.printer.lease_list(answer)
 
 
-@lease.subcommand(
+@lease.command(
     "keep-alive", usage="keep-alive [options] <leaseID>", short_help="Keeps leases alive (renew)"
 )
 @flag("--once", type=BOOL, default=False, help="Renew once and exit")

@@ -7,13 +7,13 @@ from typing import Literal
 
 from pykvctl.errors import BadArgumentsError, CommandError, RequestError
 from pykvctl.options.command import command, flag
-from pykvctl.options.values import INT
 from pykvctl.output.table import draw_table
 from pykvctl.session import Session
 from pykvctl.tasks.timeline import format_time
 from pykvctl.terminal.fancy import console_on, is_fancy
 from pykvctl.terminal.interrupts import interruptible
 from pykvd.common import methods
+from pykvd.common.flags.values import INT
 from pykvd.common.gotext.durations import MILLISECOND, SECOND
 from pykvd.common.gotext.numbers import human_bytes
 from pykvd.common.gotext.quoting import visible

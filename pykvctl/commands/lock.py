@@ -5,10 +5,10 @@ from typing import TYPE_CHECKING
 
 from pykvctl.errors import BadArgumentsError, CommandError
 from pykvctl.options.command import command, flag
-from pykvctl.options.values import INT
 from pykvctl.session import Session
 from pykvctl.terminal.interrupts import uninterrupted
 from pykvctl.terminal.programs import run_program
+from pykvd.common.flags.values import INT
 
 if TYPE_CHECKING:
     from pykvctl.tasks.locking import Held

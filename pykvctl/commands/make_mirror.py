@@ -10,8 +10,8 @@ from pykvctl.connection.endpoints import parse_endpoint
 from pykvctl.errors import BadArgumentsError
 from pykvctl.options.command import command, flag
 from pykvctl.options.global_flags import GlobalFlags
-from pykvctl.options.values import BOOL, INT, STRING, UINT
 from pykvctl.session import Session
+from pykvd.common.flags.values import BOOL, INT, STRING, UINT
 
 if TYPE_CHECKING:
     from pykvctl.tasks.mirror import Mirror

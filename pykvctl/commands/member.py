@@ -3,8 +3,8 @@
 from pykvctl.connection.cluster import fall_back
 from pykvctl.errors import CommandError, ExitCode, ReportedError, RequestError
 from pykvctl.options.command import Group, flag
-from pykvctl.options.values import STRING
 from pykvctl.session import Session
+from pykvd.common.flags.values import STRING
 from pykvd.common.gotext.quoting import quote
 from pykvd.common.methods import MEMBER_LIST
 from pykvd.pb import rpc_pb2 as rpc
@@ -19,7 +19,7 @@ member = Group(
 )
 
 
-@member.subcommand("list", usage="list", short_help="Lists all members in the cluster")
+@member.command("list", usage="list", short_help="Lists all members in the cluster")
 @flag("--consistency", type=STRING, default="l", help="Linearizable(l) or Serializable(s)")
 def list_members(session: Session, args: list[str], consistency: str) -> None:  # noqa: ARG001
     """Print the members in the order of their IDs."""

@@ -3,8 +3,8 @@
 from pykvctl.connection.members import find_member
 from pykvctl.errors import BadArgumentsError, CommandError
 from pykvctl.options.command import command, flag
-from pykvctl.options.values import BOOL, STRING
 from pykvctl.session import Session
+from pykvd.common.flags.values import BOOL, STRING
 from pykvd.common.methods import (
     MEMBER_ADD,
     MEMBER_LIST,
@@ -52,6 +52,7 @@ def leave(session: Session, args: list[str]) -> None:
         raise BadArgumentsError("leave takes no arguments: it is for the member at --endpoints")
     client = session.client
     if len(client.endpoints) != 1:
+        session.hint_at_endpoints("the member")
         raise BadArgumentsError("leave needs the one endpoint of the member that is to leave")
 
     status = client.unary(STATUS, rpc.StatusRequest(), session.timeout_s)

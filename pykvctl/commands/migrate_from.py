@@ -16,10 +16,10 @@ from pykvctl.errors import BadArgumentsError, CommandError
 from pykvctl.options.command import command, flag
 from pykvctl.options.global_flags import GlobalFlags
 from pykvctl.options.new_member import new_member
-from pykvctl.options.values import BOOL, STRING, UINT
 from pykvctl.session import Session
 from pykvctl.terminal.fancy import progress_of_bytes
 from pykvctl.terminal.interrupts import interruptible
+from pykvd.common.flags.values import BOOL, STRING, UINT
 from pykvd.common.keyrange import prefix_end
 from pykvd.common.methods import RANGE
 from pykvd.common.oserrors import opening
@@ -101,8 +101,8 @@ def _has_v2_keys(session: Session, source: Client, flags: GlobalFlags) -> bool:
 
 def _restore(session: Session, source: Client, data_dir: Path, member: dict[str, str]) -> None:
     # The server's parts take a while to import.
-    from pykvd.server.offline.copies import restore_copy  # noqa: PLC0415
-    from pykvd.server.offline.restore import RestoreError, Target  # noqa: PLC0415
+    from pykvd.offline.copies import restore_copy  # noqa: PLC0415
+    from pykvd.offline.restore import RestoreError, Target  # noqa: PLC0415
 
     def report(message: str, **fields: Any) -> None:
         session.log("info", message, caller=_CALLER, **fields)

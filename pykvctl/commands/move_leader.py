@@ -20,6 +20,7 @@ def move_leader(session: Session, args: list[str]) -> None:
     target = find_member(session, args[0])
     client = session.client
 
+    has_leader = False
     for endpoint in session.endpoints:
         member = client.only(endpoint)
         try:
@@ -31,5 +32,8 @@ def move_leader(session: Session, args: list[str]) -> None:
             answer = member.unary(MOVE_LEADER, request, session.full_timeout_s)
             session.printer.move_leader(status.leader, target, answer)
             return
+        has_leader |= bool(status.leader)
+    if has_leader:
+        session.hint_at_endpoints("the leader")
     texts = " ".join(endpoint.text for endpoint in session.endpoints)
     raise BadArgumentsError(f"no leader endpoint given at [{texts}]")

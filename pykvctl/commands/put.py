@@ -5,8 +5,8 @@ from typing import BinaryIO
 
 from pykvctl.errors import BadArgumentsError
 from pykvctl.options.command import command, flag
-from pykvctl.options.values import BOOL, STRING
 from pykvctl.session import Session
+from pykvd.common.flags.values import BOOL, STRING
 from pykvd.common.gotext.numbers import parse_int
 from pykvd.common.methods import PUT
 from pykvd.pb import rpc_pb2 as rpc

@@ -10,10 +10,10 @@ from google.protobuf.message import Message
 
 from pykvctl.errors import BadArgumentsError, CommandError, RequestError
 from pykvctl.options.command import Group, flag
-from pykvctl.options.values import BOOL, INT, FlagType
 from pykvctl.output.quotas import COLUMNS, describe, row
 from pykvctl.output.table import draw_table
 from pykvctl.session import Session
+from pykvd.common.flags.values import BOOL, INT, FlagType
 from pykvd.common.gotext.quoting import quote
 from pykvd.common.methods import QUOTA_DELETE, QUOTA_LIST, QUOTA_SET, Method, Req, Resp
 from pykvd.pb import quota_pb2 as pb
@@ -45,7 +45,7 @@ class _SizeType(FlagType):
 quota = Group("quota", short_help="Limits the keys and bytes below a prefix")
 
 
-@quota.subcommand(
+@quota.command(
     "set",
     usage="set [options] <prefix>",
     short_help="Creates the quota of a prefix, or replaces its limits",
@@ -73,7 +73,7 @@ def set_quota(session: Session, args: list[str], bytes: int, keys: int, warn: bo
     _show(session, answer, [answer.quota])
 
 
-@quota.subcommand(
+@quota.command(
     "list",
     usage="list",
     short_help="Lists the quotas with their use",
@@ -88,7 +88,7 @@ def list_quotas(session: Session, args: list[str]) -> None:
     _show(session, answer, answer.quotas)
 
 
-@quota.subcommand("delete", usage="delete <prefix>", short_help="Removes the quota of a prefix")
+@quota.command("delete", usage="delete <prefix>", short_help="Removes the quota of a prefix")
 def delete_quota(session: Session, args: list[str]) -> None:
     """Remove a quota."""
     prefix = _prefix(args, "delete")

@@ -1,8 +1,9 @@
 """Commands of etcd's v2 client that have no sound meaning on v3: each names what to type."""
 
+import click
+
 from pykvctl.errors import CommandError
-from pykvctl.options.command import Command, Line
-from pykvctl.options.parser import ParsedLine
+from pykvctl.options.command import Command
 
 _FLAT = "v3 has no directories: a key a/b/c needs no a or a/b"
 
@@ -31,16 +32,13 @@ class Retired(Command):
             callback=lambda _session, **_: self.tell(),
         )
 
-    def read(self, words: list[str]) -> Line:
-        """Accept any flags of v2 as arguments, except those for help."""
-        line = ParsedLine()
-        line.values["help"] = not {"-h", "--help"}.isdisjoint(words)
-        line.args = list(words)
-        return Line(line)
+    def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
+        """Ignore any flags of v2, except those for help."""
+        return super().parse_args(ctx, [word for word in args if word in {"-h", "--help"}])
 
     def tell(self) -> None:
         """Raise the error that names the replacement."""
-        raise CommandError(f"{self.name} is a command of etcd v2: {INSTEAD[str(self.name)]}")
+        raise CommandError(f"{self.name} is a command of etcd v2: {INSTEAD[self.name]}")
 
 
 mkdir = Retired("mkdir")

@@ -5,8 +5,8 @@ import os
 from pykvctl.connection.ranges import ZERO, prefix_end
 from pykvctl.errors import BadArgumentsError
 from pykvctl.options.command import Group, flag
-from pykvctl.options.values import BOOL
 from pykvctl.session import Session
+from pykvd.common.flags.values import BOOL
 from pykvd.common.methods import (
     ROLE_ADD,
     ROLE_DELETE,
@@ -44,7 +44,7 @@ def permission_range(args: list[str], *, prefix: bool, from_key: bool) -> tuple[
     return key, os.fsencode(args[1]) if len(args) > 1 else b""
 
 
-@role.subcommand("add", usage="add <role name>", short_help="Adds a new role")
+@role.command("add", usage="add <role name>", short_help="Adds a new role")
 def add(session: Session, args: list[str]) -> None:
     """Make a role."""
     if len(args) != 1:
@@ -55,7 +55,7 @@ def add(session: Session, args: list[str]) -> None:
     session.printer.auth_change(f"Role {args[0]} created", answer)
 
 
-@role.subcommand("delete", usage="delete <role name>", short_help="Deletes a role")
+@role.command("delete", usage="delete <role name>", short_help="Deletes a role")
 def delete(session: Session, args: list[str]) -> None:
     """Remove a role, also from its users."""
     if len(args) != 1:
@@ -68,7 +68,7 @@ def delete(session: Session, args: list[str]) -> None:
     session.printer.auth_change(f"Role {args[0]} deleted", answer)
 
 
-@role.subcommand("get", usage="get <role name>", short_help="Gets detailed information of a role")
+@role.command("get", usage="get <role name>", short_help="Gets detailed information of a role")
 def get(session: Session, args: list[str]) -> None:
     """Print a role's permissions."""
     if len(args) != 1:
@@ -79,7 +79,7 @@ def get(session: Session, args: list[str]) -> None:
     session.printer.role_get(args[0], answer)
 
 
-@role.subcommand("list", usage="list", short_help="Lists all roles")
+@role.command("list", usage="list", short_help="Lists all roles")
 def list_roles(session: Session, args: list[str]) -> None:
     """Print all names."""
     if args:
@@ -91,7 +91,7 @@ def list_roles(session: Session, args: list[str]) -> None:
     )
 
 
-@role.subcommand(
+@role.command(
     "grant-permission",
     usage="grant-permission [options] <role name> <permission type> <key> [endkey]",
     short_help="Grants a key to a role",
@@ -119,7 +119,7 @@ def grant_permission(session: Session, args: list[str], prefix: bool, from_key: 
     session.printer.auth_change(f"Role {name} updated", answer)
 
 
-@role.subcommand(
+@role.command(
     "revoke-permission",
     usage="revoke-permission [options] <role name> <key> [endkey]",
     short_help="Revokes a key from a role",

@@ -1,6 +1,7 @@
 """snapshot: copy the store of a member to a file."""
 
 import os
+import shlex
 import shutil
 import stat
 import tempfile
@@ -13,10 +14,10 @@ from typing import TYPE_CHECKING, BinaryIO
 
 from pykvctl.errors import BadArgumentsError, CommandError, ExitCode, RequestError
 from pykvctl.options.command import Group, flag
-from pykvctl.options.values import STRING
 from pykvctl.session import Session
 from pykvctl.terminal.fancy import progress_of_bytes
 from pykvctl.terminal.interrupts import interruptible
+from pykvd.common.flags.values import STRING
 from pykvd.common.gotext.durations import format_duration
 from pykvd.common.gotext.numbers import human_bytes
 from pykvd.common.gotext.quoting import quote
@@ -38,6 +39,7 @@ snapshot = Group(
         "get": "pykvctl.commands.snapshot_reading:get",
         "hashkv": "pykvctl.commands.data_dir:hashkv",
         "verify": "pykvctl.commands.snapshot_reading:verify",
+        "salvage": "pykvctl.commands.snapshot_reading:salvage",
         "convert": "pykvctl.commands.snapshot_convert:convert",
     },
 )
@@ -49,7 +51,7 @@ DIGEST_BYTES = sha256().digest_size
 SECTOR_BYTES = 512
 
 
-@snapshot.subcommand(
+@snapshot.command(
     "save",
     usage="save <filename>",
     short_help="Stores an etcd node backend snapshot to a given file",
@@ -64,6 +66,7 @@ def save(session: Session, /, args: list[str], format: str) -> None:  # noqa: A0
         raise BadArgumentsError(f"unknown snapshot format {quote(format)}: pykvd or etcd")
     client = session.client
     if len(client.endpoints) != 1:
+        session.hint_at_endpoints("one member", shlex.quote(client.endpoints[0].text))
         texts = " ".join(endpoint.text for endpoint in client.endpoints)
         raise CommandError(
             f"snapshot must be requested to one selected node, not multiple [{texts}]",
@@ -174,8 +177,8 @@ def _worded(text: Callable[[str], str]) -> Iterator[None]:
 def _convert(session: Session, part: str, wanted: str) -> None:
     """Convert the received snapshot to the other format, if requested."""
     # The server's parts take a while to import.
-    from pykvd.server.offline.convert import convert_snapshot, format_of  # noqa: PLC0415
-    from pykvd.server.offline.snapshot_file import RestoreError  # noqa: PLC0415
+    from pykvd.offline.convert import convert_snapshot, format_of  # noqa: PLC0415
+    from pykvd.offline.snapshot_file import RestoreError  # noqa: PLC0415
 
     if format_of(Path(part)) == wanted:
         return

@@ -24,7 +24,7 @@ def convert(session: Session, args: list[str], max_unpacked_bytes: int) -> None:
     """Write FILE in the other format."""
     if len(args) != 2:
         raise BadArgumentsError("snapshot convert expects two arguments <filename> <new filename>")
-    from pykvd.server.offline.convert import convert_snapshot  # noqa: PLC0415
+    from pykvd.offline.convert import convert_snapshot  # noqa: PLC0415
 
     def write(target: Path) -> str:
         with (

@@ -10,9 +10,9 @@ from pykvctl.commands.snapshot_input import snapshot_input, unpack_limit
 from pykvctl.errors import BadArgumentsError
 from pykvctl.options.command import command, flag
 from pykvctl.options.new_member import new_member
-from pykvctl.options.values import BOOL, STRING, UINT
 from pykvctl.session import Session
 from pykvctl.terminal.fancy import progress_of_bytes
+from pykvd.common.flags.values import BOOL, STRING, UINT
 
 _CALLER = "pykvctl/commands/snapshot_file.py"
 
@@ -31,7 +31,7 @@ def status(session: Session, args: list[str], max_unpacked_bytes: int) -> None:
         raise BadArgumentsError("snapshot status requires exactly one argument")
     printer = session.printer
     # The server's parts take a while to import.
-    from pykvd.server.offline.snapshot_file import snapshot_status  # noqa: PLC0415
+    from pykvd.offline.snapshot_file import snapshot_status  # noqa: PLC0415
 
     with snapshot_input(session, args[0], max_unpacked_bytes) as file:
         found = snapshot_status(file)
@@ -89,8 +89,8 @@ def restore(
     if len(args) != (0 if from_data_dir else 1):
         raise BadArgumentsError("snapshot restore requires exactly one argument")
     # The server's parts take a while to import.
-    from pykvd.server.offline.restore import Target, UsageError  # noqa: PLC0415
-    from pykvd.server.offline.restore import restore as make_directory  # noqa: PLC0415
+    from pykvd.offline.restore import Target, UsageError  # noqa: PLC0415
+    from pykvd.offline.restore import restore as make_directory  # noqa: PLC0415
     from pykvd.store.etcdfiles.database import is_etcd  # noqa: PLC0415
 
     def report(message: str, **fields: Any) -> None:

@@ -8,9 +8,9 @@ from typing import IO
 
 from pykvctl.errors import BadArgumentsError, CommandError
 from pykvctl.options.command import flag
-from pykvctl.options.values import UINT
 from pykvctl.session import Session
 from pykvctl.terminal.interrupts import interruptible
+from pykvd.common.flags.values import UINT
 from pykvd.common.oserrors import opening
 
 #: Twice the largest database that etcd recommends.
@@ -33,9 +33,9 @@ def snapshot_input(
     A temporary copy is made on the disk of `near`, or else in the system's temporary directory.
     """
     # The server's parts take a while to import.
-    from pykvd.server.offline.directory import OfflineError, unused  # noqa: PLC0415
-    from pykvd.server.offline.snapshot_file import RestoreError  # noqa: PLC0415
-    from pykvd.server.offline.unpacking import missing_end, unpacked  # noqa: PLC0415
+    from pykvd.offline.directory import OfflineError, unused  # noqa: PLC0415
+    from pykvd.offline.snapshot_file import RestoreError  # noqa: PLC0415
+    from pykvd.offline.unpacking import missing_end, unpacked  # noqa: PLC0415
 
     name = display_name(argument)
     directories = (near.absolute(), *near.absolute().parents) if near else ()

@@ -1,7 +1,8 @@
-"""snapshot get and verify: look into a saved file without a server, whether ours or etcd's."""
+"""snapshot get, verify and salvage: look into a saved file without a server."""
 
 import os
-from dataclasses import replace
+from dataclasses import asdict, replace
+from pathlib import Path
 
 from pykvctl.commands.data_dir import print_verification
 from pykvctl.commands.get import check_range_flags
@@ -9,8 +10,8 @@ from pykvctl.commands.snapshot_input import display_name, snapshot_input, unpack
 from pykvctl.connection.ranges import key_range
 from pykvctl.errors import BadArgumentsError
 from pykvctl.options.command import command, flag
-from pykvctl.options.values import BOOL, INT
 from pykvctl.session import Session
+from pykvd.common.flags.values import BOOL, INT
 from pykvd.pb import rpc_pb2 as rpc
 
 
@@ -53,7 +54,7 @@ def get(
     printer = session.printer
     if print_value_only and printer.name != "simple":
         raise BadArgumentsError("print-value-only is only for `--write-out=simple`")
-    from pykvd.server.offline.snapshot_range import snapshot_range  # noqa: PLC0415
+    from pykvd.offline.snapshot_range import snapshot_range  # noqa: PLC0415
 
     request = rpc.RangeRequest(
         key=key, range_end=end, revision=rev, limit=limit, keys_only=keys_only
@@ -76,10 +77,32 @@ def verify(session: Session, args: list[str], max_unpacked_bytes: int) -> None:
     if len(args) != 1:
         raise BadArgumentsError("snapshot verify requires exactly one argument")
     printer = session.printer
-    from pykvd.server.offline.verify import verify_snapshot  # noqa: PLC0415
+    from pykvd.offline.verify import verify_snapshot  # noqa: PLC0415
 
     with snapshot_input(session, args[0], max_unpacked_bytes) as file:
         found = verify_snapshot(file)
     name = display_name(args[0])
     found.findings = [replace(each, file=name) for each in found.findings]
     print_verification(printer, name, found)
+
+
+@command(
+    "salvage",
+    usage="salvage <filename> <new filename>",
+    short_help="Saves what is intact in a corrupt store, and lists what is not",
+    help="The file is the data file of a stopped member, or a snapshot. The new snapshot has the\n"
+    "newest value of each key, leases, users, roles and quotas; `snapshot restore` takes it.",
+)
+@unpack_limit
+def salvage(session: Session, args: list[str], max_unpacked_bytes: int) -> None:
+    """Write a snapshot, and print what it lacks."""
+    if len(args) != 2:
+        raise BadArgumentsError("snapshot salvage expects two arguments <filename> <new filename>")
+    printer, target = session.printer, Path(args[1])
+    from pykvd.offline.salvage import salvage as save  # noqa: PLC0415
+
+    with snapshot_input(session, args[0], max_unpacked_bytes, near=target.parent) as file:
+        saved = save(file, target)
+    lines = [f"lost: {each}" for each in saved.losses] or ["nothing is lost but earlier revisions"]
+    lines.append(f"Snapshot of {saved.keys} keys at revision {saved.revision} saved at {target}")
+    printer.report(lines, asdict(saved))

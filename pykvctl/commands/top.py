@@ -15,16 +15,16 @@ from pykvctl.connection.members import known_members
 from pykvctl.connection.metrics import fetch_metrics
 from pykvctl.errors import BadArgumentsError, RequestError
 from pykvctl.options.command import command, flag
-from pykvctl.options.values import BOOL, DURATION, INT, STRING
 from pykvctl.output.rows import yes_no
 from pykvctl.session import Session
 from pykvctl.terminal.fancy import console_on, is_fancy
 from pykvctl.terminal.interrupts import interruptible
-from pykvd.common.doctor.samples import Samples
+from pykvd.common.flags.values import BOOL, DURATION, INT, STRING
 from pykvd.common.gotext.durations import SECOND
 from pykvd.common.gotext.numbers import human_bytes
 from pykvd.common.gotext.quoting import visible
 from pykvd.common.methods import STATUS
+from pykvd.doctor.samples import Samples
 from pykvd.pb import rpc_pb2 as rpc
 
 if TYPE_CHECKING:

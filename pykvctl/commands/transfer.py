@@ -5,36 +5,40 @@ import sqlite3
 import stat
 import tempfile
 from collections import Counter
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import closing, contextmanager, nullcontext, suppress
+from functools import partial
 from itertools import chain
 from typing import BinaryIO
+
+import click
 
 from pykvctl.commands.retired import Retired
 from pykvctl.commands.snapshot import is_stream
 from pykvctl.connection.paging import Pages
 from pykvctl.connection.ranges import key_range
 from pykvctl.errors import BadArgumentsError, CommandError, ExitCode, RequestError
-from pykvctl.options.command import Command, Line, command, flag
-from pykvctl.options.values import BOOL, INT, STRING
+from pykvctl.options.command import Command, command, flag
 from pykvctl.output.differences import Difference, show_differences
 from pykvctl.session import Session
-from pykvctl.tasks.importing import Import, Wanted
-from pykvctl.tasks.keyfiles import FORMATS, KeyFileError, Pair, read_pairs, write_pairs
+from pykvctl.tasks.dumps import Dump
+from pykvctl.tasks.filetext import MAX_REQUEST_BYTES, KeyFileError, Pair
+from pykvctl.tasks.importing import Import, Wanted, moved
+from pykvctl.tasks.keyfiles import FORMATS, READ_FORMATS, read_pairs, write_pairs
 from pykvctl.terminal.fancy import progress_of_keys
 from pykvctl.terminal.interrupts import interruptible
+from pykvd.common.flags.values import BOOL, INT, STRING
 from pykvd.common.gotext.quoting import quote
 from pykvd.common.oserrors import reason
 from pykvd.common.system import sync_file
 
-#: What servers accept by default.
-MAX_REQUEST_BYTES = 1536 << 10
 _V2_FLAGS = {"--snap", "-snap", "--hidden", "-c"}
 
 
-def _check_format(form: str) -> None:
-    if form and form not in FORMATS:
-        raise BadArgumentsError(f"unknown format {quote(form)}: json, jsonl or yaml")
+def _check_format(form: str, known: tuple[str, ...]) -> None:
+    if form and form not in known:
+        names = f"{', '.join(known[:-1])} or {known[-1]}"
+        raise BadArgumentsError(f"unknown format {quote(form)}: {names}")
 
 
 @command(
@@ -57,7 +61,7 @@ def export(session: Session, args: list[str], form: str, rev: int, with_leased: 
     """Write a file."""
     if len(args) not in {1, 2}:
         raise BadArgumentsError("export command needs a prefix ('' for all) and an optional file")
-    _check_format(form)
+    _check_format(form, FORMATS)
     name = args[1] if len(args) > 1 else "-"
     suffix = name.rpartition(".")[2].lower()
     form = form or next((f for f in (suffix, session.flags.write_out) if f in FORMATS), "yaml")
@@ -126,31 +130,60 @@ def _named(name: str) -> Iterator[None]:
 
 @flag("--dry-run", type=BOOL, default=False, help="Only print the differences")
 @flag("--prune", type=BOOL, default=False, help="Delete keys with the prefix that the file lacks")
+@flag(
+    "--any-prefix",
+    type=BOOL,
+    default=False,
+    help="Let --prune and --to take a prefix that is empty or does not end with a separator",
+)
+@flag("--to", type=STRING, default=None, help="Write the keys with this in place of the prefix")
+@flag("--with-leased", type=BOOL, default=False, help="Include etcdctl's keys that had a lease")
 @flag("--keys-only", type=BOOL, default=False, help="Print the differences without values")
-@flag("--format", "form", type=STRING, default="", help="json, jsonl or yaml (default: by content)")
+@flag(
+    "--format",
+    "form",
+    type=STRING,
+    default="",
+    help="json, jsonl, yaml, etcdctl or consul (default: by content)",
+)
 def _import(
-    session: Session, args: list[str], dry_run: bool, prune: bool, keys_only: bool, form: str
+    session: Session,
+    args: list[str],
+    dry_run: bool,
+    prune: bool,
+    any_prefix: bool,
+    to: str | None,
+    with_leased: bool,
+    keys_only: bool,
+    form: str,
 ) -> None:
     if len(args) not in {1, 2}:
         raise BadArgumentsError("import command needs a file and an optional prefix")
-    if prune and len(args) < 2:
-        raise BadArgumentsError("--prune needs the prefix below which keys may be deleted")
-    _check_format(form)
+    prefix, target = _prefixes(args, to, prune=prune, any_prefix=any_prefix)
+    _check_format(form, READ_FORMATS)
     if session.printer.name not in {"simple", "json"}:
         session.printer.unsupported()
-    prefix = os.fsencode(args[1]) if len(args) > 1 else b""
+    dump = Dump(with_leased, named=bool(form))
+    place = partial(moved, prefix=prefix, to=target, any_prefix=any_prefix)
     with closing(Wanted()) as wanted:
         client = session.client  # a password comes before the file on standard input
-        _load(session, wanted, args[0], form, prefix)
+        _load(session, wanted, args[0], form, dump, place)
+        if prune and dump.partial:
+            text = f"{args[0]} has only a part of the keys that etcdctl found, as after --limit"
+            raise CommandError(f"{text}; --prune would delete the rest", ExitCode.INVALID_INPUT)
+        for warning in dump.warnings():
+            session.streams.error_line(f"Warning: {warning}")
         if prune and not wanted.count:
             text = f"{args[0]} has no keys; to delete all, use `pykvctl del --prefix`"
             raise CommandError(text, ExitCode.INVALID_INPUT)
+        if not wanted.count:  # as from a pipe whose first command has failed
+            session.streams.error_line(f"Warning: {args[0]} has no keys")
         job = Import(client, wanted, session.full_timeout_s)
         signs: Counter[str] = Counter()
         hidden = session.streams.stdout.isatty()  # there the differences show the progress
         with progress_of_keys(session, "importing", hidden=hidden) as progress:
             changes = job.changes(lambda done: progress(done, wanted.count))
-            found = chain(changes, job.surplus(prefix) if prune else ())
+            found = chain(changes, job.surplus(target) if prune else ())
             done = _counted(found if dry_run else job.write(found), signs)
             try:
                 heads = {"dry_run": dry_run}
@@ -168,8 +201,45 @@ def _import(
         session.streams.line(f"{text} (dry run: nothing was written)" if dry_run else text)
 
 
-def _load(session: Session, wanted: Wanted, name: str, form: str, prefix: bytes) -> None:
-    """Read and check the whole file."""
+def _prefixes(
+    args: list[str], to: str | None, *, prune: bool, any_prefix: bool
+) -> tuple[bytes, bytes]:
+    """The prefix of the keys in the file, and in the store."""
+    if prune and len(args) < 2:
+        raise BadArgumentsError("--prune needs the prefix below which keys may be deleted")
+    if to is not None and len(args) < 2:
+        raise BadArgumentsError("--to needs the prefix that it replaces ('' for none)")
+    if to == "" and not any_prefix:
+        raise BadArgumentsError("--to is empty; --any-prefix lets it remove the prefix")
+    prefix = args[1] if len(args) > 1 else ""
+    target = prefix if to is None else to
+    if prune and not any_prefix:
+        _check_bounded(target)
+    return os.fsencode(prefix), os.fsencode(target)
+
+
+def _check_bounded(prefix: str) -> None:
+    """Refuse to prune below an unset variable, or below `/app`, which includes `/app-prod/`."""
+    if not prefix:
+        raise BadArgumentsError(
+            "--prune with an empty prefix deletes from the whole store; --any-prefix allows that"
+        )
+    if prefix[-1].isalnum():
+        raise BadArgumentsError(
+            f"--prune below {quote(prefix)} also deletes below {quote(prefix + '-other/')}: "
+            f"write {quote(prefix + '/')}, or add --any-prefix"
+        )
+
+
+def _load(
+    session: Session,
+    wanted: Wanted,
+    name: str,
+    form: str,
+    dump: Dump,
+    place: Callable[[Pair], Pair],
+) -> None:
+    """Read and check the whole file; `place` gives a pair its key in the store."""
     limit = session.flags.max_request_bytes or MAX_REQUEST_BYTES
     with (
         _named(name),
@@ -178,12 +248,12 @@ def _load(session: Session, wanted: Wanted, name: str, form: str, prefix: bytes)
     ):
 
         def pairs() -> Iterator[Pair]:
-            for done, pair in enumerate(read_pairs(file, form, name), 1):
+            for done, pair in enumerate(read_pairs(file, form, name, limit, dump), 1):
                 progress(done, 0)
-                yield pair
+                yield place(pair)
 
         try:
-            wanted.fill(pairs(), prefix, limit)
+            wanted.fill(pairs(), limit)
         except KeyFileError as error:
             text = f"{name}: {error}; nothing was written"
             raise CommandError(text, ExitCode.INVALID_INPUT) from None
@@ -204,17 +274,18 @@ def _keys(count: int) -> str:
 class _ImportCommand(Command):
     """v2 had a command of this name; its flags get the hint of retired commands."""
 
-    def read(self, words: list[str]) -> Line:
-        if _V2_FLAGS & {word.partition("=")[0] for word in words}:
+    def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
+        if _V2_FLAGS & {word.partition("=")[0] for word in args} and not ctx.resilient_parsing:
             Retired(self.name).tell()
-        return super().read(words)
+        return super().parse_args(ctx, args)
 
 
-import_ = _ImportCommand(
+import_ = click.command(
     "import",
-    _import,
+    _ImportCommand,
     usage="import [options] <filename> [prefix]",
-    short_help="Writes the keys of a file that export made, and shows the differences",
-    help="The whole file is checked first; all its keys must have the prefix. `-` is standard\n"
+    short_help="Writes the keys of a file, and shows the differences",
+    help="It reads the files of export, `etcdctl get -w json` and `consul kv export`.\n"
+    "The whole file is checked first; all its keys must have the prefix. `-` is standard\n"
     "input. Only keys that differ are written, up to 128 in a transaction.",
-)
+)(_import)

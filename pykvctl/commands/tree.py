@@ -9,10 +9,10 @@ from pykvctl.connection.paging import Pages
 from pykvctl.connection.ranges import key_range
 from pykvctl.errors import BadArgumentsError
 from pykvctl.options.command import command, flag
-from pykvctl.options.values import INT
 from pykvctl.output.json import base64
 from pykvctl.session import Session
 from pykvctl.terminal.fancy import present
+from pykvd.common.flags.values import INT
 from pykvd.common.gotext.numbers import human_bytes
 from pykvd.common.gotext.quoting import quote
 from pykvd.pb import kv_pb2 as kvpb

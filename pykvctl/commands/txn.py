@@ -6,10 +6,10 @@ from typing import BinaryIO, NoReturn, TypeVar
 
 from pykvctl.errors import BadArgumentsError, CommandError, ExitCode
 from pykvctl.options.command import command, flag
-from pykvctl.options.values import BOOL
 from pykvctl.session import Session
 from pykvctl.tasks.txntext import parse_compare, parse_operation
 from pykvctl.terminal.hints import hint
+from pykvd.common.flags.values import BOOL
 from pykvd.common.gotext.quoting import quote
 from pykvd.common.methods import TXN
 from pykvd.pb import rpc_pb2 as rpc

@@ -5,9 +5,9 @@ import webbrowser
 
 from pykvctl.errors import BadArgumentsError, CommandError
 from pykvctl.options.command import command, flag
-from pykvctl.options.values import BOOL, INT
 from pykvctl.session import Session
 from pykvctl.tasks.examination import Examination
+from pykvd.common.flags.values import BOOL, INT
 from pykvd.common.oserrors import reason
 
 

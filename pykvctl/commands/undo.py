@@ -6,13 +6,13 @@ from pykvctl.connection.client import Client
 from pykvctl.connection.watcher import COMPACTED
 from pykvctl.errors import BadArgumentsError, CommandError, RequestError
 from pykvctl.options.command import command, flag
-from pykvctl.options.values import BOOL
 from pykvctl.output.differences import INDENT
 from pykvctl.output.json import to_json
 from pykvctl.output.values import described, readable
 from pykvctl.session import Session
 from pykvctl.tasks.history import Change, history_of
 from pykvctl.terminal.fancy import is_fancy
+from pykvd.common.flags.values import BOOL
 from pykvd.common.gotext.quoting import quote
 from pykvd.common.methods import RANGE, TXN
 from pykvd.pb import kv_pb2 as kvpb

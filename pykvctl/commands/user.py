@@ -2,9 +2,9 @@
 
 from pykvctl.errors import BadArgumentsError
 from pykvctl.options.command import Group, flag
-from pykvctl.options.values import BOOL, STRING
 from pykvctl.session import Session
 from pykvctl.terminal.prompt import read_line, read_password
+from pykvd.common.flags.values import BOOL, STRING
 from pykvd.common.methods import (
     ROLE_GET,
     USER_ADD,
@@ -38,7 +38,7 @@ def _read_new_password(session: Session, name: str, *, interactive: bool) -> str
     return password
 
 
-@user.subcommand(
+@user.command(
     "add",
     usage="add <user name or user:password> [options]",
     short_help="Adds a new user",
@@ -71,7 +71,7 @@ def add(
     session.printer.auth_change(f"User {name} created", answer)
 
 
-@user.subcommand("delete", usage="delete <user name>", short_help="Deletes a user")
+@user.command("delete", usage="delete <user name>", short_help="Deletes a user")
 def delete(session: Session, args: list[str]) -> None:
     """Remove a user."""
     if len(args) != 1:
@@ -84,7 +84,7 @@ def delete(session: Session, args: list[str]) -> None:
     session.printer.auth_change(f"User {args[0]} deleted", answer)
 
 
-@user.subcommand(
+@user.command(
     "get", usage="get <user name> [options]", short_help="Gets detailed information of a user"
 )
 @flag("--detail", type=BOOL, default=False, help="Show permissions of roles granted to the user")
@@ -105,7 +105,7 @@ def get(session: Session, args: list[str], detail: bool) -> None:
         session.printer.role_get(role, found)
 
 
-@user.subcommand("list", usage="list", short_help="Lists all users")
+@user.command("list", usage="list", short_help="Lists all users")
 def list_users(session: Session, args: list[str]) -> None:
     """Print all names."""
     if args:
@@ -117,9 +117,7 @@ def list_users(session: Session, args: list[str]) -> None:
     )
 
 
-@user.subcommand(
-    "passwd", usage="passwd <user name> [options]", short_help="Changes password of user"
-)
+@user.command("passwd", usage="passwd <user name> [options]", short_help="Changes password of user")
 @flag("--interactive", type=BOOL, default=True, help="Ask, instead of reading standard input")
 def passwd(session: Session, args: list[str], interactive: bool) -> None:
     """Change a password."""
@@ -133,7 +131,7 @@ def passwd(session: Session, args: list[str], interactive: bool) -> None:
     session.printer.auth_change("Password updated", answer)
 
 
-@user.subcommand(
+@user.command(
     "grant-role", usage="grant-role <user name> <role name>", short_help="Grants a role to a user"
 )
 def grant_role(session: Session, args: list[str]) -> None:
@@ -150,7 +148,7 @@ def grant_role(session: Session, args: list[str]) -> None:
     session.printer.auth_change(f"Role {role} is granted to user {name}", answer)
 
 
-@user.subcommand(
+@user.command(
     "revoke-role",
     usage="revoke-role <user name> <role name>",
     short_help="Revokes a role from a user",

@@ -14,8 +14,8 @@ from pykvctl.connection.paging import Pages
 from pykvctl.connection.ranges import prefix_end
 from pykvctl.errors import ExitCode, ReportedError, RequestError
 from pykvctl.options.command import command, flag
-from pykvctl.options.values import BOOL, INT, LIST, STRING, Option
 from pykvctl.session import Session
+from pykvd.common.flags.values import BOOL, INT, LIST, STRING, Option
 from pykvd.common.methods import LEASE_GRANT, LEASE_REVOKE, TXN
 from pykvd.pb import kv_pb2 as kvpb
 from pykvd.pb import rpc_pb2 as rpc
@@ -131,7 +131,7 @@ def _compare_failed(
     _refuse(session, 101, "Compare failed", b"[%b]" % b" ".join(pairs), revision)
 
 
-@command("set", usage="set [options] <key> [value]", short_help="v2: sets a key", inherited=[PEERS])
+@command("set", usage="set [options] <key> [value]", short_help="v2: sets a key", params=[PEERS])
 @_TTL
 @flag("--swap-with-value", type=STRING, default="", help="Only if this is the value")
 @flag("--swap-with-index", type=INT, default=0, help="Only if this is the mod revision")
@@ -156,7 +156,7 @@ def set_key(
     _compare_failed(session, present, swap_with_value, swap_with_index, revision)
 
 
-@command("mk", usage="mk [options] <key> [value]", short_help="v2: makes a key", inherited=[PEERS])
+@command("mk", usage="mk [options] <key> [value]", short_help="v2: makes a key", params=[PEERS])
 @_TTL
 def make_key(session: Session, args: list[str], ttl: int, peers: list[str]) -> None:
     """Put a pair whose key does not exist yet, and print its value."""
@@ -174,7 +174,7 @@ def make_key(session: Session, args: list[str], ttl: int, peers: list[str]) -> N
     "update",
     usage="update [options] <key> [value]",
     short_help="v2: changes a key that exists",
-    inherited=[PEERS],
+    params=[PEERS],
 )
 @_TTL
 def update_key(session: Session, args: list[str], ttl: int, peers: list[str]) -> None:
@@ -186,7 +186,7 @@ def update_key(session: Session, args: list[str], ttl: int, peers: list[str]) ->
         _refuse(session, 100, "Key not found", key, answer.header.revision)
 
 
-@command("rm", usage="rm [options] <key>", short_help="v2: removes a key", inherited=[PEERS])
+@command("rm", usage="rm [options] <key>", short_help="v2: removes a key", params=[PEERS])
 @flag("-r", "--recursive", type=BOOL, default=False, help="Also all keys below <key>/")
 @flag("--with-value", type=STRING, default="", help="Only if this is the value")
 @flag("--with-index", type=INT, default=0, help="Only if this is the mod revision")
@@ -244,7 +244,7 @@ def _is_directory(session: Session, key: bytes) -> bool:
     return next(iter(pages), None) is not None
 
 
-@command("ls", usage="ls [options] [key]", short_help="v2: lists keys", inherited=[PEERS])
+@command("ls", usage="ls [options] [key]", short_help="v2: lists keys", params=[PEERS])
 @flag("--sort", type=BOOL, default=False, help="Accepted: keys always come in order")
 @flag("-r", "--recursive", type=BOOL, default=False, help="Also what lies deeper")
 @flag("-p", "mark", type=BOOL, default=False, help="Append a slash to names with keys below")

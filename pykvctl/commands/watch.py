@@ -14,15 +14,14 @@ from pykvctl.errors import (
     BadArgumentsError,
     CommandError,
     ExitCode,
-    FlagError,
     ReportedError,
 )
-from pykvctl.options.command import Line, command, flag
-from pykvctl.options.parser import FlagSet, parse_flags
-from pykvctl.options.values import BOOL, INT
+from pykvctl.options.command import command, flag
 from pykvctl.session import Session
 from pykvctl.terminal.programs import run_program
 from pykvctl.terminal.words import split_words
+from pykvd.common.flags.commands import FlagError
+from pykvd.common.flags.values import BOOL, INT
 from pykvd.common.gotext.quoting import quote
 from pykvd.pb import kv_pb2 as kvpb
 from pykvd.pb import rpc_pb2 as rpc
@@ -194,17 +193,17 @@ def _start_watch(
     inbox: SimpleQueue[bytes | Exception],
 ) -> None:
     try:
-        parsed = Line(parse_flags(FlagSet(watch.params), words))
+        parsed = watch.read(words)
     except FlagError as error:
         raise BadArgumentsError(str(error)) from None
     order = read_order(parsed.args, parsed.dash, session.environ)
-    given = parsed.own_values
+    given = parsed.params
     try:
         request = order.request(
-            prefix=given.get("prefix", False),
-            rev=given.get("rev", 0),
-            prev_kv=given.get("prev_kv", False),
-            progress=given.get("progress_notify", False),
+            prefix=given["prefix"],
+            rev=given["rev"],
+            prev_kv=given["prev_kv"],
+            progress=given["progress_notify"],
         )
     except RangeConflictError as error:
         session.streams.error_line(f"Invalid command {line} ({error})")

@@ -1,5 +1,5 @@
-"""Flags: how they are declared, parsed and filled from the environment.
+"""The command line, on click and `pykvd.common.flags`.
 
-`values` has flags and the kinds of their values, `parser` the rules of the command line, `command`
-the commands and groups that use both, `global_flags` the flags every command has.
+`command` declares commands and their flags, `global_flags` the flags that every command has;
+`usage` and `completing` write help and completions as etcdctl does.
 """

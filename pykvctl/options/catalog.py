@@ -1,4 +1,4 @@
-"""The topic and an example of each command, for the help and docs/cli.md."""
+"""The topic and an example of each command, for the help and docs/reference/commands.md."""
 
 from typing import NamedTuple
 
@@ -52,6 +52,7 @@ CATALOG: dict[str, CatalogEntry] = {
     "lease keep-alive": CatalogEntry(LEASES, "pykvctl lease keep-alive 694d8bd16d5f6d0b"),
     "lock": CatalogEntry(LEASES, "pykvctl lock nightly -- ./backup.sh"),
     "elect": CatalogEntry(LEASES, "pykvctl elect scheduler $(hostname)"),
+    "init": CatalogEntry(CLUSTER, "pykvctl init n1.example.com n2.example.com n3.example.com"),
     "member list": CatalogEntry(CLUSTER, "pykvctl member list -w table"),
     "member add": CatalogEntry(
         CLUSTER, "pykvctl member add n4 --peer-urls=http://10.0.0.4:2380 --learner"
@@ -100,10 +101,13 @@ CATALOG: dict[str, CatalogEntry] = {
     "snapshot get": CatalogEntry(FILES, "pykvctl snapshot get backup.db /app/ --prefix --rev=120"),
     "snapshot hashkv": CatalogEntry(FILES, "pykvctl snapshot hashkv backup.db"),
     "snapshot verify": CatalogEntry(FILES, "pykvctl snapshot verify backup.db"),
+    "snapshot salvage": CatalogEntry(FILES, "pykvctl snapshot salvage data.mdb salvaged.db"),
     "snapshot convert": CatalogEntry(FILES, "pykvctl snapshot convert backup.db for-etcd.db"),
     "hashkv": CatalogEntry(FILES, "pykvctl hashkv backup.db"),
     "verify": CatalogEntry(FILES, "pykvctl verify --data-dir default.etcd"),
     "migrate": CatalogEntry(FILES, "pykvctl migrate --data-dir default.etcd --target-version 3.6"),
+    "auth init": CatalogEntry(ACCESS, "pykvctl auth init"),
+    "auth app": CatalogEntry(ACCESS, "pykvctl auth app shop /shop/"),
     "auth enable": CatalogEntry(ACCESS, "pykvctl auth enable"),
     "auth disable": CatalogEntry(ACCESS, "pykvctl --user root auth disable"),
     "auth status": CatalogEntry(ACCESS, "pykvctl auth status"),

@@ -8,14 +8,12 @@ parsed as by the commands, so every candidate would be accepted.
 
 import re
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from dataclasses import dataclass
 from typing import Any
 
-from pykvctl.errors import FlagError
-from pykvctl.options.command import HELP, Command, Group
-from pykvctl.options.global_flags import GLOBAL_OPTIONS
-from pykvctl.options.parser import FlagSet
-from pykvctl.options.values import BoolType, Option
+from pykvctl.options.command import Command, Group
+from pykvctl.options.global_flags import given_globally
+from pykvd.common.flags.commands import FlagError, Line
+from pykvd.common.flags.values import Option
 
 _LOADS = ("s", "m", "l", "xl")
 _VALUES = {
@@ -47,17 +45,21 @@ def candidates(
     `members` lists the members of the cluster that the global flags lead to.
     """
     *before, last = words or [""]
-    position = _walk(root, before)
-    if position.open_flag is not None:
-        return _starting(last, _values(position.open_flag))
-    if last.startswith("-") and not position.only_arguments:
-        return _flags(position.node.flag_set(), last)
-    if re.search("<memberID>|member-id>", position.node.usage) and not position.arguments:
+    line = root.read(before, resilient_parsing=True)
+    if line.open_flag is not None:
+        return _starting(last, _values(line.open_flag))
+    while line.command.name == "help":  # what follows it is what would follow the program
+        line = root.read(line.args, resilient_parsing=True)
+    node = line.command
+    assert isinstance(node, Command | Group)
+    if last.startswith("-") and line.dash is None:
+        return _flags(line, last)
+    if re.search("<memberID>|member-id>", node.usage) and not line.args:
         try:
-            return _starting(last, members(position.node.read(list(before)).global_values))
+            return _starting(last, members(given_globally(root.read(before))))
         except FlagError:
             return []
-    return _starting(last, _arguments(position))
+    return _starting(last, _arguments(node, line))
 
 
 def _starting(text: str, found: Iterable[Candidate]) -> list[Candidate]:
@@ -65,49 +67,18 @@ def _starting(text: str, found: Iterable[Candidate]) -> list[Candidate]:
     return [each for each in found if each[0].startswith((text, ":"))]
 
 
-@dataclass
-class _Position:
-    """The parser's position in a command line; `open_flag` is the flag whose value is to follow."""
-
-    node: Command | Group
-    arguments: int = 0
-    only_arguments: bool = False
-    open_flag: Option | None = None
-
-
-def _walk(root: Group, words: Iterable[str]) -> _Position:
-    """Return the position after `words`."""
-    position = _Position(root)
-    for word in words:
-        if position.open_flag is not None:
-            position.open_flag = None
-        elif position.only_arguments:
-            position.arguments += 1
-        elif word == "--":
-            position.only_arguments = True
-        elif word.startswith("-"):
-            position.open_flag = _opened(position.node.flag_set(), word)
-        elif isinstance(position.node, Group) and (child := position.node.match(word)):
-            # What follows `help` is what would follow the program.
-            position.node = root if child.name == "help" else child
-        else:
-            position.arguments += 1
-    return position
-
-
-def _arguments(position: _Position) -> Iterable[Candidate]:
+def _arguments(node: Command | Group, line: Line) -> Iterable[Candidate]:
     """The candidates for an argument, from the synopsis of the command."""
-    node = position.node
     if isinstance(node, Group):
         # After an unknown command there is nothing to complete.
-        names = [] if position.arguments else node.names()
+        names = [] if line.args else node.names()
         return [(name, node.load(name).short_help) for name in names]
     if "[exec-command" in node.usage:
-        program = position.only_arguments if "[--]" in node.usage else position.arguments
+        program = line.dash is not None if "[--]" in node.usage else line.args
         return [(FILES, "")] if program else []
     if "[filename]" in node.usage:
-        return [(FILES, "")] if position.arguments == 1 else []
-    if position.arguments:
+        return [(FILES, "")] if len(line.args) == 1 else []
+    if line.args:
         return []
     if "<filename>" in node.usage:
         return [(FILES, "")]
@@ -115,24 +86,17 @@ def _arguments(position: _Position) -> Iterable[Candidate]:
     return [(word, "") for word in choices[1].split("|")] if choices else []
 
 
-def _opened(flags: FlagSet, word: str) -> Option | None:
-    """The flag that `word` names, if its value is the next word."""
-    option = flags.long.get(word[2:]) if word.startswith("--") else flags.short.get(word[1:])
-    return None if option is None or isinstance(option.type, BoolType) else option
-
-
-def _flags(flags: FlagSet, last: str) -> list[Candidate]:
+def _flags(line: Line, last: str) -> list[Candidate]:
     """Flags that begin like `last`; behind a `=`, values."""
     name, has_value, start = last[2:].partition("=")
     if has_value:
-        option = flags.long.get(name)
+        option = line.flags.get(f"--{name}")
         found = _starting(start, _values(option) if option is not None else ())
         return [(text if text[0] == ":" else f"--{name}={text}", "") for text, _ in found]
-    own = {f"--{name}": option.help for name, option in flags.long.items()}
     # Those of the command first; the global ones are many.
-    shared = {f"--{option.name}".replace("_", "-") for option in [*GLOBAL_OPTIONS, HELP]}
-    ordered = sorted(own, key=lambda flag: (flag in shared, flag))
-    return [(flag, own[flag]) for flag in ordered if flag.startswith(last)]
+    shared = line.find_root().command.params
+    ordered = sorted(line.options, key=lambda option: (option in shared, option.long))
+    return [(each.long, each.help or "") for each in ordered if each.long.startswith(last)]
 
 
 def _values(option: Option) -> list[Candidate]:

@@ -3,7 +3,8 @@
 from collections.abc import Mapping
 from typing import Any, NamedTuple
 
-from pykvctl.options.values import BOOL, DURATION, INT, LIST, STRING, FlagType, Option
+from pykvd.common.flags.commands import Line
+from pykvd.common.flags.values import BOOL, DURATION, INT, LIST, STRING, FlagType, Option
 from pykvd.common.gotext.durations import SECOND
 
 PREFIX = "ETCDCTL_"
@@ -82,7 +83,12 @@ class ShadowedVariableError(Exception):
 
 def variable_of(option: Option) -> str:
     """Name of the environment variable behind a global flag."""
-    return PREFIX + (option.name or "").upper()
+    return PREFIX + option.name.upper()
+
+
+def given_globally(line: Line) -> dict[str, Any]:
+    """The global flags that a command line has."""
+    return {name: value for name, value in line.given.items() if name in GlobalFlags._fields}
 
 
 def from_flags(values: Mapping[str, Any]) -> GlobalFlags:
@@ -103,7 +109,6 @@ def from_environment(given: Mapping[str, Any], environ: Mapping[str, str]) -> di
             continue
         if option.name in given:
             raise ShadowedVariableError(variable_of(option))
-        assert isinstance(option.type, FlagType)
         try:
             values[option.name] = option.type.parse(text)
         except ValueError:

@@ -4,7 +4,7 @@ from collections.abc import Callable
 from typing import Any
 
 from pykvctl.options.command import flag
-from pykvctl.options.values import STRING
+from pykvd.common.flags.values import STRING
 
 _FLAGS = (
     flag("--name", type=STRING, default="default", help="Name of this member"),

@@ -6,17 +6,20 @@ In addition each command has an example, and the commands are grouped by topic.
 from collections.abc import Iterable
 
 from pykvctl.options.catalog import CATALOG, TOPICS
-from pykvctl.options.command import HELP, Command, Group
+from pykvctl.options.command import Command, Group
 from pykvctl.options.global_flags import GLOBAL_OPTIONS
-from pykvctl.options.values import BoolType, Option
+from pykvd.common.flags.commands import Line
+from pykvd.common.flags.values import Option
 
 TAB_WIDTH = 8
 
 
-def usage_text(root: Group, path: list[str], node: Command | Group, api_version: str) -> str:
-    """The text `--help` prints for `node`, which is reached by `path` from `root`."""
-    name = " ".join(path) or root.name
-    synopsis = " ".join([root.name, *path[:-1], node.usage if path else "<command>"])
+def usage_text(line: Line, api_version: str) -> str:
+    """The text `--help` prints for the command of `line`."""
+    node, (program, *path) = line.command, line.command_path.split()
+    assert isinstance(node, Command | Group)
+    name = " ".join(path) or program
+    synopsis = " ".join([program, *path[:-1], node.usage if path else "<command>"])
     sections = [
         ("NAME:", [f"\t{name} - {node.short_help or ''}"]),
         ("USAGE:", [f"\t{synopsis} [flags]"]),
@@ -25,15 +28,12 @@ def usage_text(root: Group, path: list[str], node: Command | Group, api_version:
         sections.append(("API VERSION:", [f"\t{api_version}"]))
         sections += _command_sections(node, path)
     elif node.help:
-        sections.append(("DESCRIPTION:", [f"\t{line}" for line in node.help.splitlines()]))
+        sections.append(("DESCRIPTION:", [f"\t{row}" for row in node.help.splitlines()]))
     if name in CATALOG:
         sections.append(("EXAMPLE:", [f"\t{CATALOG[name].example}"]))
-    own = node.persistent if isinstance(node, Group) else [*node.params, *node.inherited]
-    options = list(own)
-    if node is root:
-        options += GLOBAL_OPTIONS
-    sections.append(("OPTIONS:", _flag_rows([*options, HELP])))
-    if node is not root:
+    own = [option for option in line.options if not path or option not in GLOBAL_OPTIONS]
+    sections.append(("OPTIONS:", _flag_rows(own)))
+    if path:
         sections.append(("GLOBAL OPTIONS:", _flag_rows(GLOBAL_OPTIONS)))
     return "\n\n".join("\n".join([title, *rows]) for title, rows in sections) + "\n"
 
@@ -64,19 +64,14 @@ def leaves(group: Group, prefix: str = "") -> Iterable[tuple[str, str]]:
 
 
 def _flag_rows(options: Iterable[Option]) -> list[str]:
-    return _columns([_flag_row(option) for option in sorted(options, key=lambda o: str(o.name))])
+    return _columns([_flag_row(option) for option in sorted(options, key=lambda o: o.name)])
 
 
 def _flag_row(option: Option) -> tuple[str, str]:
-    short, long = "    ", ""
-    for spelling in option.opts:
-        if spelling.startswith("--"):
-            long = spelling
-        else:
-            short = f"{spelling}, "
+    short = "".join(f"{name}, " for name in option.opts if name != option.long) or "    "
     default = option.type.show(option.default)
-    value = f"[={default}]" if isinstance(option.type, BoolType) else f"={default}"
-    return f"  {short}{long}{value}", option.help
+    value = f"[={default}]" if option.type.switch else f"={default}"
+    return f"  {short}{option.long}{value}", option.help or ""
 
 
 def _columns(rows: list[tuple[str, str]]) -> list[str]:

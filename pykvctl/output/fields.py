@@ -11,9 +11,9 @@ from pykvd.common.gotext.quoting import quote
 if TYPE_CHECKING:
     from pykvctl.connection.watcher import WatchUpdate
     from pykvctl.output.printer import AuthChange
+    from pykvd.offline.snapshot_file import SnapshotHash, SnapshotStatus
     from pykvd.pb import kv_pb2 as kvpb
     from pykvd.pb import rpc_pb2 as rpc
-    from pykvd.server.offline.snapshot_file import SnapshotHash, SnapshotStatus
 
 Lines = list[str]
 

@@ -18,8 +18,8 @@ if TYPE_CHECKING:
 
     from pykvctl.connection.watcher import WatchUpdate
     from pykvctl.output.printer import MemberChange
+    from pykvd.offline.snapshot_file import SnapshotHash, SnapshotStatus
     from pykvd.pb import rpc_pb2 as rpc
-    from pykvd.server.offline.snapshot_file import SnapshotHash, SnapshotStatus
 
 Json = dict[str, Any]
 

@@ -15,8 +15,8 @@ if TYPE_CHECKING:
     from google.protobuf.message import Message
 
     from pykvctl.connection.watcher import WatchUpdate
+    from pykvd.offline.snapshot_file import SnapshotHash, SnapshotStatus
     from pykvd.pb import rpc_pb2 as rpc
-    from pykvd.server.offline.snapshot_file import SnapshotHash, SnapshotStatus
 
     MemberChange = rpc.MemberRemoveResponse | rpc.MemberUpdateResponse | rpc.MemberPromoteResponse
     AuthChange = (

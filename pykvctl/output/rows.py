@@ -8,8 +8,8 @@ from pykvd.common.gotext.durations import format_duration
 from pykvd.common.gotext.numbers import human_bytes
 
 if TYPE_CHECKING:
+    from pykvd.offline.snapshot_file import SnapshotHash, SnapshotStatus
     from pykvd.pb import rpc_pb2 as rpc
-    from pykvd.server.offline.snapshot_file import SnapshotHash, SnapshotStatus
 
 Rows = list[list[str]]
 

@@ -22,10 +22,10 @@ from pykvd.common.gotext.quoting import quote
 if TYPE_CHECKING:
     from pykvctl.connection.watcher import WatchUpdate
     from pykvctl.output.printer import AuthChange, MemberChange
+    from pykvd.offline.snapshot_file import SnapshotHash, SnapshotStatus
     from pykvd.pb import auth_pb2 as authpb
     from pykvd.pb import kv_pb2 as kvpb
     from pykvd.pb import rpc_pb2 as rpc
-    from pykvd.server.offline.snapshot_file import SnapshotHash, SnapshotStatus
 
 ROOT_ROLE = "root"
 # authpb.Permission.Type: READ 0, WRITE 1, READWRITE 2.

@@ -25,8 +25,8 @@ from pykvctl.terminal.hints import hint
 from pykvd.common.gotext.quoting import visible
 
 if TYPE_CHECKING:
+    from pykvd.offline.snapshot_file import SnapshotHash, SnapshotStatus
     from pykvd.pb import rpc_pb2 as rpc
-    from pykvd.server.offline.snapshot_file import SnapshotHash, SnapshotStatus
 
 # A longer cell is broken at blanks and takes this width, or that of its longest word.
 CELL_WIDTH_MAX = 30

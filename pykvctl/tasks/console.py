@@ -21,9 +21,9 @@ from pykvd.api.gateway import Gateway
 from pykvd.api.gateway.errors import error_response
 from pykvd.api.gateway.routes import ROUTES, find_method
 from pykvd.client.transport import CallError
-from pykvd.common.doctor.verdict import judge
 from pykvd.common.status import Code
 from pykvd.config.sizes import json_bytes
+from pykvd.doctor.verdict import judge
 from pykvd.net.http import Application, Exchange, Handler, Head, HttpLimits, HttpServer, Response
 from pykvd.net.http.message import JSON, method_not_allowed
 from pykvd.net.http.tasks import async_handler
@@ -36,7 +36,7 @@ if TYPE_CHECKING:
 
     from pykvd.client.transport import AsyncStream as FarStream
     from pykvd.client.transport import AsyncTransport, Metadata
-    from pykvd.common.doctor.facts import Facts
+    from pykvd.doctor.facts import Facts
 
 HOST: Final = "127.0.0.1"
 #: Longest time that a unary call may take, in seconds; a defragmentation may take as long.

@@ -8,25 +8,38 @@ from dataclasses import replace
 from pykvctl.connection.client import Client
 from pykvctl.connection.dialing import reason_of
 from pykvctl.connection.endpoints import Endpoint, parse_endpoint
-from pykvctl.connection.metrics import fetch_metrics, http_get, read_health
+from pykvctl.connection.metrics import (
+    fetch_metrics,
+    http_get,
+    is_listening,
+    read_health,
+    read_history,
+)
 from pykvctl.errors import RequestError
 from pykvctl.options.global_flags import GlobalFlags
-from pykvd.common.doctor.facts import Facts, MemberFacts, member_id, with_peers
-from pykvd.common.doctor.samples import Samples
 from pykvd.common.gotext.durations import SECOND
 from pykvd.common.methods import (
     AUTH_STATUS,
     AUTHENTICATE,
     MEMBER_LIST,
+    OVERVIEW_TOP,
     RANGE,
     STATUS,
     Method,
     Req,
     Resp,
 )
+from pykvd.doctor.checks.clients import USAGE_REQUESTS, is_busy
+from pykvd.doctor.facts import Facts, MemberFacts, member_id, with_peers
+from pykvd.doctor.samples import Samples
+from pykvd.doctor.windows import WINDOW_S, Window, windows_of
+from pykvd.pb import pykvd_pb2 as pb
 from pykvd.pb import rpc_pb2 as rpc
 
 PARALLEL = 16
+#: Seconds between the two scrapes of a server that keeps no history of its metrics.
+WATCH_S = 1.0
+TOP = Method(OVERVIEW_TOP, pb.TopRequest, pb.TopResponse, repeatable=True)
 UNREACHED = frozenset({"Unavailable", "DeadlineExceeded"})
 NO_USER = "etcdserver: user name is empty"
 
@@ -34,7 +47,10 @@ NO_USER = "etcdserver: user name is empty"
 class Examination:
     """Asks every member once, each call within the dial timeout. `client` must not log in."""
 
-    def __init__(self, client: Client, flags: GlobalFlags, token: str = "") -> None:
+    def __init__(
+        self, client: Client, flags: GlobalFlags, token: str = "", window_s: float = WINDOW_S
+    ) -> None:
+        self._window_s = window_s
         self._client = client
         self._flags = flags
         self._timeout_s = flags.dial_timeout / SECOND
@@ -54,12 +70,13 @@ class Examination:
                 members = with_peers([each for each in asked if each.answers])
             else:
                 members = list(pool.map(lambda member: self._complete(member, asked), listed))
+            usage = self._sample(pool, reached[0]) if any(map(is_busy, members)) else {}
         advertised = {parse_endpoint(url).address for m in listed or () for url in m.clientURLs}
-        silent = {
-            endpoint.text: facts.error
+        silent = [
+            facts
             for endpoint, facts in zip(given, asked, strict=True)
             if not facts.answers and endpoint.address not in advertised
-        }
+        ]
         return Facts(
             members,
             time.time(),
@@ -68,11 +85,18 @@ class Examination:
             urls=[self._client.url(endpoint) for endpoint in reached],
             obstacle=self._obstacle,
             silent=silent,
+            asked=[each for each in asked if each.answers],
+            usage=usage,
+            window_s=self._window_s,
         )
 
-    def _ask(self, endpoint: Endpoint, method: Method[Req, Resp], request: Req) -> Resp:
+    def _ask(
+        self, endpoint: Endpoint, method: Method[Req, Resp], request: Req, takes_s: float = 0.0
+    ) -> Resp:
         metadata = (("token", self._token),) if self._token else ()
-        return self._client.only(endpoint).ask_once(method, request, self._timeout_s, metadata)
+        return self._client.only(endpoint).ask_once(
+            method, request, self._timeout_s + takes_s, metadata
+        )
 
     def _log_in(self, pool: ThreadPoolExecutor, name: str, password: str) -> None:
         request = rpc.AuthenticateRequest(name=name, password=password)
@@ -95,6 +119,17 @@ class Examination:
             return []
         return sorted(answer.members, key=lambda member: member.name)
 
+    def _sample(self, pool: ThreadPoolExecutor, endpoint: Endpoint) -> dict[str, list[pb.Usage]]:
+        """The load by client and by user; empty without the root role, and from etcd."""
+        calls = {
+            kind: pool.submit(self._ask, endpoint, TOP, request, request.milliseconds / 1000)
+            for kind, request in USAGE_REQUESTS.items()
+        }
+        try:
+            return {kind: list(call.result().rows) for kind, call in calls.items()}
+        except RequestError:
+            return {}
+
     def _examine(self, endpoint: Endpoint) -> MemberFacts:
         """Ask one endpoint, which also names the member until the member list does."""
         status, error = None, ""
@@ -104,18 +139,32 @@ class Examination:
             error = reason_of(failure.details).rpartition("connect: ")[2]
             if failure.code == "DeadlineExceeded":
                 error = f"silent for {self._timeout_s:g}s"
-                return MemberFacts(rpc.Member(name=endpoint.text), error=error)
+                frozen = is_listening(endpoint, self._timeout_s)
+                return MemberFacts(rpc.Member(name=endpoint.text), error=error, frozen=frozen)
         health = read_health(endpoint, self._flags, self._timeout_s)
-        metrics = Samples(fetch_metrics(endpoint, self._flags, self._timeout_s))
+        before = time.time()
+        text = fetch_metrics(endpoint, self._flags, self._timeout_s)
+        metrics, scraped = Samples(text), (before, time.time())
+        windows = self._windows(endpoint, text) if metrics else []
         own = member_id(metrics.label("etcd_server_id", "server_id"))
         member = rpc.Member(ID=status.header.member_id if status else own, name=endpoint.text)
-        facts = MemberFacts(member, status, metrics, health)
+        facts = MemberFacts(member, status, metrics, health, windows=windows, scraped=scraped)
         return facts if facts.answers else replace(facts, error=error)
+
+    def _windows(self, endpoint: Endpoint, scrape: str) -> list[Window]:
+        """What it has counted lately; without a history, what it counts after `scrape`."""
+        started = time.monotonic()
+        snapshots = read_history(endpoint, self._flags, self._timeout_s, self._window_s)
+        if not snapshots:
+            time.sleep(WATCH_S)
+            newer = fetch_metrics(endpoint, self._flags, self._timeout_s)
+            snapshots = [(0.0, newer), (time.monotonic() - started, scrape)]
+        return windows_of(snapshots)
 
     def _complete(self, member: rpc.Member, asked: list[MemberFacts]) -> MemberFacts:
         """The facts of a listed member: from a given endpoint, or from its advertised URLs."""
         known = {each.member.name: each for each in asked}
-        error = ""
+        error, frozen = "", False
         for url in (
             *(e.member.name for e in asked if e.member.ID == member.ID),
             *member.clientURLs,
@@ -124,7 +173,8 @@ class Examination:
             if facts.answers and facts.member.ID in {0, member.ID}:
                 return replace(facts, member=member)
             error = f"{url}: {facts.error or 'another member answers there'}"
-        return MemberFacts(member, error=error)
+            frozen |= facts.frozen
+        return MemberFacts(member, error=error, frozen=frozen)
 
     def _is_protected(self, endpoint: Endpoint) -> bool | None:
         """Whether a client without a login and a certificate is refused; None if unknown."""

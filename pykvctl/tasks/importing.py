@@ -2,25 +2,42 @@
 
 import sqlite3
 from collections.abc import Callable, Iterable, Iterator
-from itertools import islice
+from typing import TypeVar
 
 from pykvctl.connection.client import Client
 from pykvctl.connection.paging import Pages
-from pykvctl.connection.ranges import key_range
+from pykvctl.connection.ranges import is_beside, key_range
 from pykvctl.errors import CommandError, RequestError
 from pykvctl.output.differences import Difference
-from pykvctl.tasks.keyfiles import KeyFileError, Pair
+from pykvctl.tasks.filetext import KeyFileError, Pair, too_large
 from pykvd.common.gotext.quoting import quote
-from pykvd.common.methods import TXN
+from pykvd.common.methods import PUT, TXN
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.pb.kv_pb2 import KeyValue
+
+T = TypeVar("T")
 
 #: Keys and bytes in one transaction; servers allow 128 operations and 1.5 MiB by default.
 KEYS_AT_ONCE = 128
 BYTES_AT_ONCE = 1 << 20
 #: Bytes of a request in addition to the key (sent twice) and the value.
 OVERHEAD_BYTES = 64
+#: Bytes that a server adds to a Put before it compares it with its limit.
+ENVELOPE_BYTES = 18
 TOO_MANY = "etcdserver: too many operations in txn request"
+
+
+def moved(pair: Pair, prefix: bytes, to: bytes, *, any_prefix: bool) -> Pair:
+    """The pair with `to` in place of `prefix`; raises KeyFileError."""
+    if not pair.key.startswith(prefix):
+        raise KeyFileError(pair.line, f"{quote(pair.key)} is not below {quote(prefix)}")
+    if to == prefix or not pair.key:
+        return pair
+    key = to + pair.key.removeprefix(prefix)
+    if is_beside(key, to) and not (any_prefix or is_beside(pair.key, prefix)):
+        text = f"write --to {quote(to + b'/')}, or add --any-prefix"
+        raise KeyFileError(pair.line, f"{quote(pair.key)} would become {quote(key)}: {text}")
+    return pair._replace(key=key)
 
 
 class Wanted:
@@ -31,17 +48,16 @@ class Wanted:
         self._db.execute("create table pairs (key blob primary key, value blob, line integer)")
         self.count = 0
 
-    def fill(self, pairs: Iterable[Pair], prefix: bytes, max_bytes: int) -> None:
+    def fill(self, pairs: Iterable[Pair], max_bytes: int) -> None:
         """Load all pairs; raises KeyFileError for the first that cannot be imported."""
         for pair in pairs:
-            key, line = pair.key, pair.line
+            key, value, line = pair
             if not key:
                 raise KeyFileError(line, "the key is empty")
-            if not key.startswith(prefix):
-                raise KeyFileError(line, f"{quote(key)} is not below {quote(prefix)}")
-            if _size(key, pair.value) > max_bytes:
-                text = f"a request may have {max_bytes} bytes; --max-request-bytes changes that"
-                raise KeyFileError(line, f"the value is too large: {text}")
+            if _size(key, value) > max_bytes and (
+                rpc.PutRequest(key=key, value=value).ByteSize() + ENVELOPE_BYTES > max_bytes
+            ):
+                raise too_large(line, max_bytes)
             try:
                 self._db.execute("insert into pairs values (?, ?, ?)", pair)
             except sqlite3.IntegrityError:
@@ -75,8 +91,8 @@ class Import:
 
     def changes(self, progress: Callable[[int], None]) -> Iterator[Difference]:
         """Keys of the file that are missing or differ; `progress` gets the number compared."""
-        pairs, done = iter(self._wanted), 0
-        while batch := list(islice(pairs, self._keys_at_once)):
+        done = 0
+        for batch in self._batches(self._wanted, lambda pair: _size(pair.key, pair.value)):
             for pair, present in zip(batch, self._read(batch), strict=True):
                 if present is None or present.value != pair.value:
                     yield Difference(present, pair)
@@ -105,17 +121,22 @@ class Import:
 
     def write(self, differences: Iterable[Difference]) -> Iterator[Difference]:
         """Write the differences, and yield each once it is written."""
-        batch: list[Difference] = []
+        for batch in self._batches(differences, _written_size):
+            yield from self._commit(batch)
+
+    def _batches(self, items: Iterable[T], size_of: Callable[[T], int]) -> Iterator[list[T]]:
+        """Groups that fit into a transaction; a large item is alone."""
+        batch: list[T] = []
         total = 0
-        for each in differences:
-            size = _size(each.key, each.after.value if each.after else b"")
+        for each in items:
+            size = size_of(each)
             if batch and (len(batch) >= self._keys_at_once or total + size > BYTES_AT_ONCE):
-                yield from self._commit(batch)
+                yield batch
                 batch, total = [], 0
             batch.append(each)
             total += size
         if batch:
-            yield from self._commit(batch)
+            yield batch
 
     def _commit(self, batch: list[Difference]) -> Iterator[Difference]:
         request = rpc.TxnRequest()
@@ -135,15 +156,26 @@ class Import:
         try:
             succeeded = self._txn(request).succeeded
         except RequestError as error:
-            if len(batch) == 1 or not (error.details == TOO_MANY or "large" in error.details):
+            if not (error.details == TOO_MANY or "large" in error.details):
                 raise
-            yield from self._commit(batch[: len(batch) // 2])
-            yield from self._commit(batch[len(batch) // 2 :])
-            return
+            if len(batch) > 1:
+                yield from self._commit(batch[: len(batch) // 2])
+                yield from self._commit(batch[len(batch) // 2 :])
+                return
+            if batch[0].after is None:
+                raise
+            succeeded = self._put(request.success[0].request_put, batch[0].before)
         if not succeeded:
             raise CommandError("a key was changed by another client during the import")
         self.written += len(batch)
         yield from batch
+
+    def _put(self, put: rpc.PutRequest, before: KeyValue | None) -> bool:
+        """Write a value that leaves no room for a guard, if its key is unchanged just before."""
+        if self._read([KeyValue(key=put.key)]) != [before]:
+            return False
+        self._client.unary(PUT, put, self._timeout_s, quiet=True)
+        return True
 
     def _txn(self, request: rpc.TxnRequest) -> rpc.TxnResponse:
         method = TXN if request.compare else TXN.repeated()
@@ -152,3 +184,7 @@ class Import:
 
 def _size(key: bytes, value: bytes) -> int:
     return 2 * len(key) + len(value) + OVERHEAD_BYTES
+
+
+def _written_size(each: Difference) -> int:
+    return _size(each.key, each.after.value if each.after else b"")

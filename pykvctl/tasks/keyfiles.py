@@ -4,44 +4,40 @@ Text stays text, and other bytes are base64: `!!binary` in YAML, `{"base64": ...
 in a JSON object can only be a string, so such a key is `base64:...` there.
 """
 
-import io
 import json
 import re
-from base64 import b64decode, b64encode
-from codecs import BOM_UTF16_BE, BOM_UTF16_LE, getincrementaldecoder
+from base64 import b64encode
 from collections.abc import Iterable, Iterator
-from itertools import chain
-from typing import BinaryIO, NamedTuple
+from itertools import chain, islice
+from typing import BinaryIO
 
+from pykvctl.tasks.dumps import ETCDCTL, Dump
+from pykvctl.tasks.filetext import (
+    CHARS_PER_BYTE,
+    CHUNK_BYTES,
+    MAX_REQUEST_BYTES,
+    NESTED,
+    KeyFileError,
+    Pair,
+    Tokens,
+    from_base64,
+    pieces_of,
+    too_large,
+)
 from pykvd.common.gotext.quoting import quote
 
 FORMATS = ("json", "jsonl", "yaml")
-CHUNK_BYTES = 1 << 16
+READ_FORMATS = ("consul", "etcdctl", *FORMATS)
+#: The characters at the start of a file by which its format is recognised.
+HEAD_CHARS = 1000
 BINARY_KEY = "base64:"
 #: YAML needs a `?` before keys of more than 1024 characters.
 SIMPLE_KEY_CHARS = 250
 
-_TOKEN = re.compile(r'"[^"\\]*(?:\\.[^"\\]*)*"|[\w.+-]+|\S')
-_BARE = re.compile(r"true|false|-?[0-9][0-9.eE+-]*")
 _PATH = re.compile(r"/[\w./-]*", re.ASCII)
 _NOT_YAML = re.compile("[\x00-\x08\x0b\x0c\x0e-\x1f\x7f-\x84\x86-\x9f\ufffe\uffff]")
-_NESTED = "a value must be text; put a nested document into quotes"
+_COMMENT_AS_VALUE = re.compile(r":[ \t]+#\S")
 _YAML_TAG = "tag:yaml.org,2002:"
-
-
-class Pair(NamedTuple):
-    """A key and its value, and the line at which they begin."""
-
-    key: bytes
-    value: bytes
-    line: int = 0
-
-
-class KeyFileError(Exception):
-    """A file that cannot be read."""
-
-    def __init__(self, line: int, text: str) -> None:
-        super().__init__(f"line {line}: {text}")
 
 
 def write_pairs(pairs: Iterable[Pair], form: str) -> Iterator[str]:
@@ -106,174 +102,115 @@ def _yaml_value(value: bytes) -> str:
     return "\n".join([head, *(f"  {line}" if line else "" for line in lines)])
 
 
-def read_pairs(file: BinaryIO, form: str = "", name: str = "") -> Iterator[Pair]:
-    """The pairs of a file; without `form` its content decides. Raises KeyFileError."""
-    lines = _lines(file)
-    head = []
-    for line in lines:
-        head.append(line)
-        if line.strip():
+def read_pairs(
+    file: BinaryIO,
+    form: str = "",
+    name: str = "",
+    max_bytes: int = MAX_REQUEST_BYTES,
+    dump: Dump | None = None,
+) -> Iterator[Pair]:
+    """The pairs of a file; without `form` its content decides. Raises KeyFileError.
+
+    It gives up on a value that is far beyond `max_bytes`. `dump` reads other programs' files.
+    """
+    pieces, head, start = pieces_of(file), list[str](), ""
+    for piece in pieces:
+        head.append(piece)
+        start = (start + piece).lstrip()
+        if len(start) > HEAD_CHARS or len(head) > HEAD_CHARS:
             break
-    first = head[-1].strip() if head else ""
-    if not form and first.startswith("{"):
-        is_record = re.match(r'\{\s*"(key|value)"\s*:', first) and not name.endswith(".json")
-        form = "jsonl" if is_record or name.endswith(".jsonl") else "json"
-    read = {"json": _read_json, "jsonl": _read_json_lines}.get(form, _read_yaml)
-    return read(chain(head, lines))
+    form, text, dump = form or _recognise(start, name), chain(head, pieces), dump or Dump()
+    if form == "yaml":
+        return _read_yaml(_YamlSource(text, max_bytes))
+    readers = {"json": _read_json, "jsonl": _read_json_lines}
+    read = (readers | {"etcdctl": dump.etcdctl, "consul": dump.consul})[form]
+    return read(Tokens(text, max_bytes))
 
 
-def _lines(file: BinaryIO) -> Iterator[str]:
-    """Lines of UTF-8, or of UTF-16 with a byte order mark, as PowerShell writes it."""
-    data = file.read(CHUNK_BYTES)
-    encoding = "utf-16" if data[:2] in {BOM_UTF16_LE, BOM_UTF16_BE} else "utf-8-sig"
-    decoder = io.IncrementalNewlineDecoder(
-        getincrementaldecoder(encoding)("surrogateescape"), translate=True
-    )
-    number, pieces = 1, []
-    try:
-        while True:
-            for piece in io.StringIO(decoder.decode(data, final=not data)):
-                piece.encode()
-                pieces.append(piece)
-                if piece.endswith("\n"):
-                    yield "".join(pieces)
-                    number, pieces = number + 1, []
-            if not data:
-                break
-            data = file.read(CHUNK_BYTES)
-    except UnicodeError:
-        raise KeyFileError(number, "the file is not UTF-8") from None
-    if pieces:
-        yield "".join(pieces)
+def _recognise(start: str, name: str) -> str:
+    if ETCDCTL.match(start):
+        return "etcdctl"
+    if re.match(r"\[\s*[{\]]", start):
+        return "consul"
+    if not start.startswith("{"):
+        return "yaml"
+    is_record = re.match(r'\{[ \t]*"(key|value)"\s*:', start) and not name.endswith(".json")
+    return "jsonl" if is_record or name.endswith(".jsonl") else "json"
 
 
-class _Tokens:
-    """The tokens of JSON text. The standard parser needs a whole document, and rounds numbers."""
-
-    def __init__(self, lines: Iterable[str]) -> None:
-        self.line = 1
-        self._all = (
-            (number, token[0])
-            for number, line in enumerate(lines, 1)
-            for token in _TOKEN.finditer(line)
-        )
-
-    def take(self) -> str:
-        """The next token; empty at the end."""
-        self.line, token = next(self._all, (self.line, ""))
-        return token
-
-    def unexpected(self, token: str, wanted: str) -> KeyFileError:
-        found = quote(token[:30]) if token else "the end of the file"
-        return KeyFileError(self.line, f"expected {wanted}, found {found}")
-
-    def names(self) -> Iterator[str]:
-        """The names of an object after its `{`; the caller reads the value of each."""
-        token = self.take()
-        if token == "}":  # noqa: S105
-            return
-        while True:
-            name = self.string(token)
-            if (token := self.take()) != ":":
-                raise self.unexpected(token, "a colon")
-            yield name
-            if (token := self.take()) == "}":
-                return
-            if token != ",":  # noqa: S105
-                raise self.unexpected(token, "a comma or }")
-            token = self.take()
-
-    def string(self, token: str) -> str:
-        if not token.startswith('"'):
-            raise self.unexpected(token, "text in double quotes")
-        try:
-            text: str = json.loads(token)
-            text.encode()
-        except ValueError as error:
-            reason = getattr(error, "msg", "Half of a surrogate pair").removesuffix(" at")
-            raise KeyFileError(self.line, f"bad string: {reason.lower()}") from None
-        return text
-
-    def data(self) -> bytes:
-        """A value; numbers and booleans are taken as they are written."""
-        token = self.take()
-        if token not in {"{", "["}:
-            return (token if _BARE.fullmatch(token) else self.string(token)).encode()
-        names = self.names()
-        if token == "[" or next(names, None) != "base64":  # noqa: S105
-            raise KeyFileError(self.line, _NESTED)
-        data = _base64(self.string(self.take()), self.line)
-        if next(names, None) is not None:
-            raise KeyFileError(self.line, _NESTED)
-        return data
-
-
-def _base64(text: str, line: int) -> bytes:
-    try:
-        return b64decode("".join(text.split()), validate=True)
-    except ValueError:
-        raise KeyFileError(line, "bad base64") from None
-
-
-def _read_json(lines: Iterable[str]) -> Iterator[Pair]:
-    tokens = _Tokens(lines)
-    if (first := tokens.take()) != "{":
-        raise tokens.unexpected(first, "{")
+def _read_json(tokens: Tokens) -> Iterator[Pair]:
+    tokens.expect("{")
     for name in tokens.names():
         line, encoded = tokens.line, name.removeprefix(BINARY_KEY)
-        key = name.encode() if encoded == name else _base64(encoded, line)
+        key = name.encode() if encoded == name else from_base64(encoded, line)
         yield Pair(key, tokens.data(), line)
-    if rest := tokens.take():
-        raise tokens.unexpected(rest, "the end of the file")
+    tokens.expect("")
 
 
-def _read_json_lines(lines: Iterable[str]) -> Iterator[Pair]:
-    tokens = _Tokens(lines)
+def _read_json_lines(tokens: Tokens) -> Iterator[Pair]:
     while first := tokens.take():
         if first != "{":
             raise tokens.unexpected(first, "{")
         line = tokens.line
-        fields = sorted((name, tokens.data()) for name in tokens.names())
+        fields = sorted((name, tokens.data()) for name in islice(tokens.names(), 3))
         if [name for name, _ in fields] != ["key", "value"]:
             raise KeyFileError(line, 'expected exactly the fields "key" and "value"')
         yield Pair(fields[0][1], fields[1][1], line)
 
 
 class _YamlSource:
-    """Lines as the file that the YAML parser reads; its own errors of characters name no line."""
+    """Feeds PyYAML by lines, so that an invalid character is reported with its line number."""
 
-    def __init__(self, lines: Iterable[str]) -> None:
-        self._lines = enumerate(lines, 1)
-        self.line = 1
+    def __init__(self, pieces: Iterable[str], max_bytes: int) -> None:
+        self._pieces = iter(pieces)
+        self._max_bytes = max_bytes
+        self.line = self._next_line = self._event_line = 1
+        self._unparsed = 0
+        #: Lines such as `color: #ff0000`, where YAML takes the value for a comment.
+        self.commented: set[int] = set()
+
+    def parsed(self, line: int) -> None:
+        """Note an event: the parser holds all text since the last one in memory."""
+        self._event_line, self._unparsed = line, 0
 
     def read(self, _size: int = -1, /) -> str:
-        self.line, text = next(self._lines, (self.line, ""))
+        if self._unparsed > CHARS_PER_BYTE * self._max_bytes + CHUNK_BYTES:
+            raise too_large(self._event_line, self._max_bytes)
+        if text := next(self._pieces, ""):
+            self.line = self._next_line
+            self._next_line += text.endswith("\n")
+            self._unparsed += len(text)
         if found := _NOT_YAML.search(text):
             raise KeyFileError(self.line, f"the character {quote(found[0])} needs an escape")
+        if _COMMENT_AS_VALUE.search(text):
+            self.commented.add(self.line)
         return text
 
 
-def _read_yaml(lines: Iterable[str]) -> Iterator[Pair]:
+def _read_yaml(source: _YamlSource) -> Iterator[Pair]:
     """Read the parser's events, before any scalar is taken for a number or a boolean."""
     import yaml  # noqa: PLC0415  # slow to import
 
     def data(event: yaml.Event, line: int) -> bytes:
         if not isinstance(event, yaml.ScalarEvent):
             alias = isinstance(event, yaml.AliasEvent)
-            raise KeyFileError(line, "aliases are not supported" if alias else _NESTED)
+            raise KeyFileError(line, "aliases are not supported" if alias else NESTED)
+        if not (event.value or event.style) and line in source.commented:
+            raise KeyFileError(line, "# begins a comment; put the value into quotes")
         if event.tag == f"{_YAML_TAG}binary":
-            return _base64(event.value, line)
+            return from_base64(event.value, line)
         if event.tag not in {None, f"{_YAML_TAG}str"}:
             raise KeyFileError(
                 line, f"unknown tag {quote(str(event.tag))}; put the value into quotes"
             )
         return str(event.value).encode()
 
-    source, opened = _YamlSource(lines), False
+    opened = False
     events = yaml.parse(source, getattr(yaml, "CBaseLoader", yaml.BaseLoader))
     try:
         for event in events:
             line = event.start_mark.line + 1 if event.start_mark else source.line
+            source.parsed(line)
             if not isinstance(event, yaml.NodeEvent):
                 if opened and isinstance(event, yaml.DocumentStartEvent):
                     raise KeyFileError(line, "a second document begins")

@@ -18,7 +18,8 @@ from pykvd.client.recipes.election import Candidacy, Observation
 from pykvd.client.recipes.session import Session
 from pykvd.client.recipes.waiting import first_created, until_deleted
 from pykvd.client.steps import Plan
-from pykvd.client.sync.lease import Lease, LeaseThread
+from pykvd.client.sync.lease import Lease
+from pykvd.client.sync.renewing import Renewer
 from pykvd.common.methods import LEASE_GRANT, RANGE, TXN
 from pykvd.pb import kv_pb2 as kvpb
 from pykvd.pb import rpc_pb2 as rpc
@@ -54,7 +55,7 @@ def hold(
     lease ends before `use` begins, or is found to be gone afterwards; and RequestError.
     """
     engine, runner = client.engine, client.runner
-    make = partial(Lease, runner, engine, LeaseThread(runner, Keeper(engine)))
+    make = partial(Lease, runner, engine, Renewer(runner, Keeper(engine)))
     session = Session(engine, ttl, None, make)
     held = None
     # Signals come twice (from the terminal, and from a wrapper that passes them on): the release

@@ -9,10 +9,10 @@ from io import BytesIO
 from pykvctl.commands.delete import delete, delete_request
 from pykvctl.commands.get import get, range_request
 from pykvctl.commands.put import put, put_request
-from pykvctl.errors import CommandError, ExitCode, FlagError
+from pykvctl.errors import CommandError, ExitCode
 from pykvctl.options.command import Command
-from pykvctl.options.parser import FlagSet, parse_flags
 from pykvctl.terminal.words import split_words
+from pykvd.common.flags.commands import FlagError
 from pykvd.common.gotext.numbers import parse_int
 from pykvd.common.gotext.quoting import quote, unquote
 from pykvd.pb import rpc_pb2 as rpc
@@ -134,13 +134,13 @@ def parse_operation(line: str) -> rpc.RequestOp:
 
 
 def _operation(command: Command, words: list[str], line: str) -> rpc.RequestOp:
-    parsed = parse_flags(FlagSet(command.params), words)
+    parsed = command.read(words)
     if len(parsed.args) > 2:
         raise TxnTextError(
             f"invalid txn request: {line} (too many arguments; put a key or value with blanks in "
             "'single quotes')"
         )
-    flags = {**command.defaults(), **parsed.values}
+    flags = parsed.params
     if command is put:
         # Standard input has the transaction, so the value must be in the line.
         return rpc.RequestOp(request_put=put_request(parsed.args, BytesIO(), **flags))

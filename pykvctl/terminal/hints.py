@@ -9,7 +9,7 @@ _ALARMS = {
     "`pykvctl compaction REVISION` and give the space back with `pykvctl defrag --cluster`; if the "
     "alarm stays, `pykvctl alarm disarm`",
     "CORRUPT": "members hold different data and refuse to work; find out which with `pykvctl "
-    "endpoint hashkv --cluster`, replace it, then `pykvctl alarm disarm`",
+    "endpoint hashkv --cluster`, and replace it; if the alarm stays, `pykvctl alarm disarm`",
 }
 
 _TLS = {

@@ -5,7 +5,6 @@ import fcntl
 import os
 import struct
 import sys
-from contextlib import suppress
 
 #: Errors of file systems that have no F_FULLFSYNC, such as SMB.
 _UNSUPPORTED = {errno.ENOTSUP, errno.EINVAL, errno.ENOTTY}
@@ -53,9 +52,3 @@ def allocate(descriptor: int, size: int) -> None:
         os.posix_fallocate(descriptor, 0, size)
     else:
         os.pwrite(descriptor, bytes(size), 0)
-
-
-def widen_pipe(descriptor: int, size: int) -> None:
-    """Let a pipe hold `size` bytes, where the system allows that."""
-    with suppress(AttributeError, OSError):
-        fcntl.fcntl(descriptor, fcntl.F_SETPIPE_SZ, size)

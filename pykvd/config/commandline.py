@@ -1,78 +1,84 @@
-"""The command line, with the rules of Go's `flag` package.
+"""The server's command line: a click command with the rules of Go's `flag` package.
 
-One dash or two mean the same, `-name value` is `-name=value`, a bool takes a value only with `=`,
-there are no short names and no abbreviations, and the first word without a dash ends the flags.
-Python's libraries for command lines do not support these rules.
+Unlike in pflag one dash or two mean the same, there are no short names, and the first word without
+a dash ends the flags.
 """
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any, cast
 
-from pykvd.config.catalog import FLAGS, IGNORED_FLAGS, Flag, Settings
+from pykvd.common.flags.commands import Command, FlagError, Line
+from pykvd.common.flags.values import FlagType, Option
+from pykvd.config.catalog import FLAGS, IGNORED_FLAGS, Flag
 from pykvd.config.errors import ConfigError, HelpRequested, UsageError
 from pykvd.config.options import URLS
 from pykvd.config.values import quote
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
+    from collections import deque
+    from collections.abc import Iterator
+
+    import click
 
 _SUBCOMMANDS = frozenset({"gateway", "grpc-proxy"})
 
 
-def parse_arguments(argv: Sequence[str]) -> Settings:
-    """Parse `argv` (without the program's name); of a repeated flag the last one counts.
+class _Value(FlagType):
+    """The value of one of the server's flags."""
 
-    Raises HelpRequested, UsageError for bad flags, ConfigError for other words.
+    def __init__(self, flag: Flag) -> None:
+        self._flag = flag
+        self.switch = flag.takes_no_value
+
+    def parse(self, text: str) -> object:
+        if not text and self._flag.kind is URLS and self._flag.option is not None:
+            return self._flag.option.default
+        return self._flag.kind.parse(text)
+
+    def complaint(self, names: list[str], text: str, error: ValueError) -> str:
+        if self.switch:
+            return f"invalid boolean value {quote(text)} for {names[0][1:]}: {error}"
+        return f"invalid value {quote(text)} for flag {names[0][1:]}: {error}"
+
+
+#: click wants identifiers as the names of parameters.
+_NAMES = {name.replace("-", "_").replace(".", "_"): name for name in FLAGS}
+_OPTIONS = [Option([f"--{name}", key], type=_Value(FLAGS[name])) for key, name in _NAMES.items()]
+
+
+class ServerCommand(Command):
+    """A command with all flags of the server; its `params` are the `Settings` that were given.
+
+    Reading a line raises HelpRequested, UsageError for bad flags, ConfigError for other words.
     """
-    settings: Settings = {}
-    rest = list(argv)
-    while rest and rest[0].startswith("-") and rest[0] != "-":
-        word = rest.pop(0)
-        if word == "--":
-            break
-        flag, value = _split(word)
-        if value is None and not flag.takes_no_value:
-            if not rest:
-                raise UsageError(f"flag needs an argument: -{flag.name}")
-            value = rest.pop(0)
-        if flag.name not in IGNORED_FLAGS:
-            settings[flag.name] = True if value is None else _parse(flag, value)
-    if rest:
-        _refuse_word(rest[0])
-    return settings
 
+    allow_extra_args = True
+    allow_interspersed_args = False
+    unknown = "flag provided but not defined: -{name}"
+    missing = "flag needs an argument: -{name}"
+    likeness = 0.75
 
-def _split(word: str) -> tuple[Flag, str | None]:
-    """The flag in `--name` or `--name=value`, and the value if it is there."""
-    body = word[2:] if word.startswith("--") else word[1:]
-    if not body or body[0] in "-=":
-        raise UsageError(f"bad flag syntax: {word}")
-    name, equals, value = body.partition("=")
-    if name in FLAGS:
-        return FLAGS[name], value if equals else None
-    if name in {"h", "help"}:
-        raise HelpRequested
-    import difflib  # noqa: PLC0415 - for mistakes alone
+    def __init__(self, name: str, **attributes: Any) -> None:
+        super().__init__(name, **attributes | {"params": _OPTIONS})
 
-    similar = difflib.get_close_matches(name, FLAGS, n=1, cutoff=0.75)
-    raise UsageError(f"flag provided but not defined: -{name}", similar="".join(similar))
+    def spell_out(self, line: Line, word: str, rest: deque[str]) -> Iterator[str]:
+        """Every flag is a long one."""
+        body = word[1:].removeprefix("-")
+        if body.partition("=")[0] in {"h", "help"}:
+            raise HelpRequested
+        yield from self.long_flag(line, word, body, rest)
 
-
-def _parse(flag: Flag, value: str) -> object:
-    if not value and flag.kind is URLS and flag.option is not None:
-        return flag.option.default
-    try:
-        return flag.kind.parse(value)
-    except ValueError as error:
-        if flag.takes_no_value:
-            text = f"invalid boolean value {quote(value)} for -{flag.name}: {error}"
-        else:
-            text = f"invalid value {quote(value)} for flag -{flag.name}: {error}"
-        raise UsageError(text) from None
-
-
-def _refuse_word(word: str) -> None:
-    if word in _SUBCOMMANDS:
-        raise ConfigError(f"the subcommand {quote(word)} is not supported")
-    raise ConfigError(f"{quote(word)} is not a valid flag")
+    def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
+        """Read the flags, and refuse any other word."""
+        try:
+            words = super().parse_args(ctx, args)
+        except FlagError as error:
+            raise UsageError(error.message, similar=error.similar) from None
+        if words and words[0] in _SUBCOMMANDS:
+            raise ConfigError(f"the subcommand {quote(words[0])} is not supported")
+        if words:
+            raise ConfigError(f"{quote(words[0])} is not a valid flag")
+        given = {_NAMES[key]: value for key, value in cast("Line", ctx).given.items()}
+        ctx.params = {name: value for name, value in given.items() if name not in IGNORED_FLAGS}
+        return words

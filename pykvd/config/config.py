@@ -15,6 +15,8 @@ from pykvd.config.support import check_support, without_effect
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
 
+    from pykvd.config.catalog import Settings
+
 _log = get_logger("config")
 
 
@@ -38,18 +40,10 @@ class Config(AllOptions):
         HelpRequested.
         """
         # Import the parsers only if they are needed: programs may create a Config directly.
-        from pykvd.config.assemble import assemble  # noqa: PLC0415
-        from pykvd.config.commandline import parse_arguments  # noqa: PLC0415
-        from pykvd.config.environment import read_environment  # noqa: PLC0415
+        from pykvd.config.commandline import ServerCommand  # noqa: PLC0415
 
-        environ = os.environ if environ is None else environ
-        given = parse_arguments(argv)
-        path = given.get("config-file") or environ.get("ETCD_CONFIG_FILE")
-        if path:
-            return cls.from_file(path)
-        config = cls(**assemble(given | read_environment(environ, given), from_file=False))
-        config.validate()
-        return config
+        given = ServerCommand("pykvd").read(list(argv)).params
+        return configure(cls, given, os.environ if environ is None else environ)
 
     @classmethod
     def from_file(cls, path: str) -> Config:
@@ -89,3 +83,16 @@ class Config(AllOptions):
             for option in options
             if option.flag != "discovery-password"
         }
+
+
+def configure(cls: type[Config], given: Settings, environ: Mapping[str, str]) -> Config:
+    """As `Config.from_args`, for flags that are parsed already."""
+    from pykvd.config.assemble import assemble  # noqa: PLC0415
+    from pykvd.config.environment import read_environment  # noqa: PLC0415
+
+    path = given.get("config-file") or environ.get("ETCD_CONFIG_FILE")
+    if path:
+        return cls.from_file(path)
+    config = cls(**assemble(given | read_environment(environ, given), from_file=False))
+    config.validate()
+    return config

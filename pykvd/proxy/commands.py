@@ -7,10 +7,10 @@ import signal
 import sys
 from typing import TYPE_CHECKING, Any
 
-import click
-import uvloop
-
+from pykvd.common.flags.commands import Command, Group
+from pykvd.common.flags.values import BOOL, STRING, UINT, FlagType, ListType, Option
 from pykvd.common.logs import get_logger, open_log
+from pykvd.common.logs.unhandled import new_event_loop
 from pykvd.config.values import format_duration, parse_duration
 from pykvd.proxy.front import FrontOptions, start_front
 from pykvd.proxy.gateway import GatewayError, start_gateway
@@ -21,54 +21,43 @@ if TYPE_CHECKING:
 _log = get_logger()
 
 
-class Duration(click.ParamType[float]):
+class _Seconds(FlagType):
     """A duration as Go writes it, in seconds."""
 
     name = "duration"
 
-    def convert(
-        self, value: object, param: click.Parameter | None, ctx: click.Context | None
-    ) -> float:
-        """Parse it; click reports errors."""
-        try:
-            return parse_duration(str(value))
-        except ValueError as error:
-            self.fail(str(error), param, ctx)
+    def parse(self, text: str) -> float:
+        return parse_duration(text)
+
+    def text(self, value: float) -> str:
+        return format_duration(value)
 
 
-class Several(click.ParamType[tuple[str, ...]]):
-    """A list with commas."""
+class _Several(ListType):
+    """A list with commas, as a tuple without empty words."""
 
     name = "list"
 
-    def convert(
-        self, value: object, param: click.Parameter | None, ctx: click.Context | None
-    ) -> tuple[str, ...]:
-        """Split it."""
-        del param, ctx
-        return tuple(part for part in str(value).split(",") if part)
+    def combine(self, values: Sequence[Any]) -> tuple[str, ...]:
+        return tuple(filter(None, super().combine(values)))
+
+    def text(self, value: Sequence[str]) -> str:
+        return ",".join(value)
 
 
-def run(arguments: Sequence[str]) -> int:
-    """Run a command; returns the exit code."""
-    try:
-        status = commands(list(arguments), prog_name="pykvd", standalone_mode=False)
-    except click.ClickException as error:
-        error.show()
-        return 1
-    except click.Abort:
-        return 130
-    return status if isinstance(status, int) else 0
+#: Flag types by the type of the default; durations are the only floats among the options.
+_TYPES = {str: STRING, bool: BOOL, int: UINT, float: _Seconds(), tuple: _Several()}
 
 
-@click.group()
-def commands() -> None:
-    """Proxies in front of a cluster."""
+def _option(name: str, default: object, text: str, *, hidden: bool = False) -> Option:
+    flag, kind = "--" + name.replace("_", "-"), _TYPES[type(default)]
+    return Option([flag], type=kind, default=default, help=text, hidden=hidden)
 
 
-@commands.group()
-def gateway() -> None:
-    """Forward TCP connections to a cluster."""
+gateway = Group("gateway", help="Forward TCP connections to a cluster.")
+grpc_proxy = Group(
+    "grpc-proxy", help="Answer for a cluster, and combine equal requests of many clients."
+)
 
 
 def serve(
@@ -82,7 +71,7 @@ def serve(
             asyncio.get_running_loop().add_signal_handler(number, stop.set)
         await work(stop)
 
-    with open_log(level), asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
+    with open_log(level), asyncio.Runner(loop_factory=new_event_loop) as runner:
         try:
             runner.run(main())
         except (GatewayError, OSError) as error:
@@ -91,41 +80,29 @@ def serve(
     return 0
 
 
-@gateway.command("start")
-@click.option("--listen-addr", default="127.0.0.1:23790", show_default=True)
-@click.option(
-    "--endpoints",
-    type=Several(),
-    default="127.0.0.1:2379",
-    show_default=True,
-    help="Addresses of the members, with commas.",
+@gateway.command(
+    "start",
+    cls=Command,
+    params=[
+        _option("listen_addr", "127.0.0.1:23790", "Address to listen on."),
+        _option("endpoints", ("127.0.0.1:2379",), "Addresses of the members, with commas."),
+        _option("discovery_srv", "", "Domain whose SRV records name the members."),
+        _option("discovery_srv_name", "", "Suffix of the names of those services."),
+        _option("insecure_discovery", default=False, text="Take SRV records without TLS too."),
+        _option("retry_delay", 60.0, "Time before a failed endpoint is tried again."),
+        _option("trusted_ca_file", "", "CA bundle for discovered endpoints."),
+    ],
 )
-@click.option("--discovery-srv", default="", help="Domain whose SRV records name the members.")
-@click.option("--discovery-srv-name", default="", help="Suffix of the names of those services.")
-@click.option("--insecure-discovery", is_flag=True, help="Take SRV records without TLS too.")
-@click.option(
-    "--retry-delay",
-    type=Duration(),
-    default="1m0s",
-    show_default=True,
-    help="Time before a failed endpoint is tried again.",
-)
-@click.option("--trusted-ca-file", default="", help="CA bundle for discovered endpoints.")
 def gateway_start(**options: Any) -> int:
     """Forward TCP connections to the members, TLS included."""
     return serve(lambda stop: start_gateway(stop, **options))
 
 
-@commands.group("grpc-proxy")
-def grpc_proxy() -> None:
-    """Answer for a cluster, and combine equal requests of many clients."""
-
-
-#: Flags of etcd that have no effect here, and why; using them logs a warning.
+#: Flags of etcd that have no effect here, with their defaults, and why; using them logs a warning.
 _WITHOUT_EFFECT = {
-    "--permit-without-stream": "connections without calls are not pinged",
-    "--experimental-enable-grpc-logging": "calls are not logged",
-    "--experimental-leasing-prefix": "linearizable reads always go to the cluster",
+    "permit-without-stream": (False, "connections without calls are not pinged"),
+    "experimental-enable-grpc-logging": (False, "calls are not logged"),
+    "experimental-leasing-prefix": ("", "linearizable reads always go to the cluster"),
 }
 _TEXTS = {
     "endpoints": "Addresses of the members, with commas.",
@@ -165,51 +142,24 @@ _TEXTS = {
     "experimental_serializable_ordering": "Never answer a serializable read from an older state "
     "than one before it.",
 }
-#: Flag types by the type of the default; durations are the only floats among the options.
-_TYPES: dict[type, click.ParamType[Any]] = {
-    str: click.STRING,
-    int: click.IntRange(0),
-    float: Duration(),
-    tuple: Several(),
-}
 
 
-def _with_flags(command: Callable[..., int]) -> Callable[..., int]:
-    """Add the flags of `FrontOptions`, with its defaults, and those without effect."""
-    defaults = FrontOptions()
-    for flag, text in _WITHOUT_EFFECT.items():
-        switch = flag != "--experimental-leasing-prefix"
-        command = click.option(flag, is_flag=switch, hidden=True, help=text)(command)
-    for name, text in reversed(_TEXTS.items()):
-        flag, default = "--" + name.replace("_", "-"), getattr(defaults, name)
-        if isinstance(default, bool):
-            command = click.option(flag, is_flag=True, help=text)(command)
-            continue
-        kind = _TYPES[type(default)]
-        shown = _text(default)
-        command = click.option(
-            flag, type=kind, default=shown, show_default=bool(default), help=text
-        )(command)
-    return command
-
-
-def _text(value: object) -> str:
-    """Write a default as it would be given."""
-    if isinstance(value, tuple):
-        return ",".join(value)
-    return format_duration(value) if isinstance(value, float) else str(value)
-
-
-@grpc_proxy.command("start")
-@click.option("--debug", is_flag=True, help="Log more.")
-@_with_flags
+@grpc_proxy.command(
+    "start",
+    cls=Command,
+    params=[
+        _option("debug", default=False, text="Log more."),
+        *(_option(name, getattr(FrontOptions, name), text) for name, text in _TEXTS.items()),
+        *(_option(name, *rest, hidden=True) for name, rest in _WITHOUT_EFFECT.items()),
+    ],
+)
 def grpc_proxy_start(*, debug: bool, **options: Any) -> int:
     """Answer for a cluster: watches and renewals are joined, local reads are cached."""
-    given = [flag for flag in _WITHOUT_EFFECT if options.pop(flag[2:].replace("-", "_"))]
+    given = [flag for flag in _WITHOUT_EFFECT if options.pop(flag.replace("-", "_"))]
 
     async def work(stop: asyncio.Event) -> None:
         for flag in given:
-            _log.warn(f"{flag} has no effect: {_WITHOUT_EFFECT[flag]}", flag=flag[2:])
+            _log.warn(f"--{flag} has no effect: {_WITHOUT_EFFECT[flag][1]}", flag=flag)
         await start_front(stop, FrontOptions(**options))
 
     return serve(work, "debug" if debug else "info")

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 
 from pykvd.client.wire.tls import verifying_context
 from pykvd.common.logs import get_logger
+from pykvd.common.systemd import notify_ready
 from pykvd.config.urls import URL
 from pykvd.net.http.client import WebError, fetch
 from pykvd.net.listening import listen_error
@@ -44,6 +45,7 @@ class FallbackProxy:
                 except OSError as error:
                     raise listen_error(url, error) from None
                 _log.info(f"proxy: listening for client requests on {url}")
+            notify_ready()
             while True:
                 await asyncio.sleep(REFRESH if self._forwarder.endpoints else HURRY)
                 if found := await self._find():

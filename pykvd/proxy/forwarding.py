@@ -6,6 +6,7 @@ import asyncio
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
+from pykvd.common.dialling import open_socket
 from pykvd.common.hostport import join_host_port
 from pykvd.common.logs import get_logger
 from pykvd.config.values import format_duration
@@ -123,9 +124,8 @@ class Forwarder:
 
     async def _dial(self, remote: Remote) -> SplicedSocket:
         async with asyncio.timeout(DIAL_TIMEOUT):
-            loop = asyncio.get_running_loop()
             made = SplicedSocket(self._sockets.add, self.forget)
-            await loop.create_connection(lambda: made, remote.host, remote.port)
+            await open_socket(made, (remote.host, remote.port))
         return made
 
     def _deactivate(self, remote: Remote, error: OSError) -> None:

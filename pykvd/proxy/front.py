@@ -18,6 +18,7 @@ from pykvd.common import methods
 from pykvd.common.logs import get_logger
 from pykvd.common.oserrors import reason
 from pykvd.common.status import RpcError
+from pykvd.common.systemd import notify_ready
 from pykvd.config.checks import check_tls_versions
 from pykvd.config.errors import ConfigError
 from pykvd.net.tls import TlsServer
@@ -130,6 +131,7 @@ async def start_front(stop: asyncio.Event, options: FrontOptions) -> None:
             asyncio.ensure_future(_follow(upstream, options.endpoints_auto_sync_interval)),
         )
         _log.info("listening for gRPC proxy client requests", address=options.listen_addr)
+        notify_ready()
         try:
             await stop.wait()
         finally:

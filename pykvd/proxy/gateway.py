@@ -12,6 +12,7 @@ from pykvd.cluster.discovery.srv import Host, LookupFailed, lookup_clients
 from pykvd.common.hostport import split_host_port
 from pykvd.common.logs import get_logger
 from pykvd.common.oserrors import reason
+from pykvd.common.systemd import notify_ready
 from pykvd.proxy.forwarding import DIAL_TIMEOUT, Forwarder
 
 if TYPE_CHECKING:
@@ -52,6 +53,7 @@ async def start_gateway(
         except OSError as error:
             raise GatewayError(f"listen tcp {listen_addr}: bind: {reason(error)}") from None
         _log.info("ready to proxy client requests", endpoints=forwarder.endpoints)
+        notify_ready()
         await stop.wait()
     finally:
         await forwarder.close()

@@ -8,11 +8,11 @@ from pathlib import Path
 import pytest
 
 from pykvd import AsyncClient, Config, Server
+from pykvd.cli import run
 from pykvd.client import TLS
 from pykvd.client.wire.tls import verifying_context
 from pykvd.config.urls import URL
 from pykvd.net.http.client import fetch
-from pykvd.proxy.commands import run
 from pykvd.proxy.front import FrontOptions, start_front
 from pykvd.proxy.gateway import start_gateway
 from tests.harness.certificates import CertificateAuthority, Pair
@@ -99,8 +99,13 @@ async def test_a_gateway_passes_tls_through_and_by_dead_members(tmp_path: Path) 
                 "gateway listen addr (127.0.0.1:2379)"
             ),
         ),
-        ("gateway start --retry-delay=soon", "soon"),
-        ("gateway start --other", "--other"),
+        ("gateway start --retry-delay=soon", 'invalid argument "soon" for "--retry-delay" flag'),
+        ("gateway start --other", "Error: unknown flag: --other"),
+        ("gateway stort", 'unknown command "stort" for "pykvd gateway"'),
+        ("gateway", "Usage: pykvd gateway"),
+        ("grpc-proxy start --debug false", "unexpected extra argument (false)"),
+        ("grpc-proxy start --debug=no", 'invalid argument "no" for "--debug" flag'),
+        ("grpc-proxy start --namespace", "flag needs an argument: --namespace"),
         ("grpc-proxy start --resolver-prefix=x", "invalid resolver-ttl 0"),
         ("grpc-proxy start --resolver-ttl=5", 'invalid resolver-prefix ""'),
         ("grpc-proxy start --endpoints=,", "endpoints: at least one is needed"),

@@ -19,6 +19,7 @@ import pytest
 from cryptography import x509
 
 from pykvd import AsyncClient, Config, Server
+from pykvd.cli import run
 from pykvd.client.errors import EtcdError
 from pykvd.client.wire.tls import verifying_context
 from pykvd.config.urls import URL
@@ -85,7 +86,7 @@ def test_no_flag_is_taken_in_silence(
     monkeypatch.setattr(commands, "start_front", start)
     for flag, value in FLAGS.items():
         words = [f"{flag}={value}"] if value else [flag]
-        assert commands.run(["grpc-proxy", "start", *words]) == 0, flag
+        assert run(["grpc-proxy", "start", *words]) == 0, flag
         log = capfd.readouterr().err
         field = flag[2:].replace("-", "_")
         if hasattr(FrontOptions, field):
@@ -97,8 +98,27 @@ def test_no_flag_is_taken_in_silence(
             assert "debugging" in log
         else:
             assert f"{flag} has no effect" in json.loads(log)["msg"]
-    commands.run(["grpc-proxy", "start"])
+    run(["grpc-proxy", "start"])
     assert (seen[-1], capfd.readouterr().err) == (FrontOptions(), "")
+
+
+def test_switches_take_values_and_lists_add_up(monkeypatch: pytest.MonkeyPatch) -> None:
+    seen = []
+
+    async def start(_stop: asyncio.Event, *front: FrontOptions, **gateway: object) -> None:
+        seen.append(vars(front[0]) if front else gateway)
+
+    monkeypatch.setattr(commands, "start_front", start)
+    monkeypatch.setattr(commands, "start_gateway", start)
+    for proxy in ("gateway", "grpc-proxy"):
+        for value in (True, False):
+            flags = ["--endpoints=a:1,b:2", "--endpoints", "c:3", f"--insecure-discovery={value}"]
+            assert run([proxy, "start", *flags]) == 0
+            assert seen[-1]["endpoints"] == ("a:1", "b:2", "c:3")
+            assert seen[-1]["insecure_discovery"] is value
+    switches = [f"{flag}=false" for flag, value in FLAGS.items() if not value]
+    assert run(["grpc-proxy", "start", *switches]) == 0
+    assert seen[-1] == vars(FrontOptions())
 
 
 @pytest.fixture

@@ -3,38 +3,37 @@
 import asyncio
 import json
 from io import BytesIO
-from urllib.request import Request, urlopen
 
 from pykvctl.session import Session
 from pykvctl.tasks.console import LocalConsole
 from pykvctl.tasks.examination import Examination
 from pykvctl.terminal.streams import Streams
-from tests.harness import wait_until
+from tests.harness import PYKVD, running, wait_until
 from tests.harness.ports import free_port
 from tests.integration.cluster.cluster import clustered
+from tests.integration.doctor.visits import BY_LOAD, log_in, page, texts
+from tests.integration.http.serving import get
 from tests.integration.pykvctl.runner import run_cli
 
 
 def doctor(url, *flags):
-    out, _, status = run_cli(["--endpoints", url, "doctor", "-w", "json", *flags], {})
+    out, _, status = run_cli(
+        ["--endpoints", url, "doctor", "--dial-timeout=20s", "-wjson", *flags], {}
+    )
     return json.loads(out) | {"exit": status}
 
 
-def page(url, token=None):
-    request = Request(f"{url}/doctor", headers={"Authorization": token} if token else {})
-    with urlopen(request, timeout=30) as answer:
-        return json.load(answer)
-
-
-def texts(verdict):
-    return "\n".join(finding["text"] for finding in verdict["findings"])
+def steady(verdict):
+    """What the load of the machine does not change."""
+    findings = [each for each in verdict["findings"] if each["check"] not in BY_LOAD]
+    return verdict | {"findings": findings, "status": None, "exit": None}
 
 
 def test_from_well_to_leaderless():
     with clustered() as cluster:
         cluster.start()
         leader, (first, second) = cluster.leader(), cluster.followers()
-        wait_until(lambda: doctor(first.url) == page(first.url) | {"exit": 0}, "equal verdicts")
+        wait_until(lambda: steady(doctor(first.url)) == steady(page(first.url)), "equal verdicts")
         assert doctor(first.url)["summary"].endswith("are up; the cluster survives 1 more failure")
 
         second.kill()
@@ -42,7 +41,11 @@ def test_from_well_to_leaderless():
         wait_until(lambda: down in texts(page(first.url)), "the member to miss the other")
         wait_until(lambda: doctor(first.url)["exit"] == 1, "a warning")
         found = doctor(f"{second.url},{first.url}")
-        assert (found["tolerates"], found["complete"], texts(found).count("refused")) == (
+        assert (
+            found["tolerates"],
+            found["complete"],
+            texts(found).count("connection refused"),
+        ) == (
             0,
             True,
             1,
@@ -51,12 +54,8 @@ def test_from_well_to_leaderless():
 
         for words in ("user add root:secret", "auth enable"):
             assert run_cli(["--endpoints", first.url, *words.split()], {})[2] == 0
-        request = Request(
-            f"{first.url}/v3/auth/authenticate", b'{"name":"root","password":"secret"}'
-        )
-        with urlopen(request, timeout=30) as answer:
-            token = json.load(answer)["token"]
-        assert doctor(first.url, "--user=root:secret", "--dial-timeout=20s")["complete"]
+        token = log_in(first.url, "root", "secret")
+        assert doctor(first.url, "--user=root:secret")["complete"]
         assert page(first.url, token)["complete"]
         for anonymous in (doctor(first.url), page(first.url), page(first.url, "wrong.1")):
             assert not anonymous["complete"]
@@ -96,6 +95,17 @@ def test_any_server_and_the_local_console(server):
             session.close()
 
     assert asyncio.run(through_the_console())["summary"] == found["summary"]
+
+
+def test_a_window_out_of_range_is_refused():
+    with running(PYKVD) as own:
+        for window in ("0", "-1", "301", "nan", "x"):
+            out, err, status = run_cli(
+                ["--endpoints", own.url, "doctor", f"--window={window}s"], {}
+            )
+            assert (out, b"--window" in err, status != 0) == (b"", True, True)
+            answer = get(own.endpoint, f"/metrics/history?window={window}")
+            assert (answer.status, b"at most 300 seconds" in answer.body) == (400, True)
 
 
 def test_no_server():

@@ -1,6 +1,7 @@
 """Names in place of IDs, and errors without log lines on a terminal."""
 
 import json
+import re
 
 from tests.harness.certificates import CertificateAuthority
 from tests.harness.ports import free_port
@@ -19,11 +20,32 @@ def test_members_by_name():
             shown = on_pty([*both, "move-leader", member.name], {})
             assert shown.decode().endswith(f" to {member.id:x}\r\n")
             cluster.leader()
+        follower = cluster.followers()[0]
+        shown = on_pty(["--endpoints", follower.url, "move-leader", follower.name], {}, 128)
+        assert b"hint: name the leader: --endpoints=URL\r\n" in shown
         offered = run_cli(["__complete", *both, "member", "remove", "n"], {})[0]
         assert offered.decode() == f"node\t{cluster['node'].id:x}\n"
         assert b"hint: the members are " in on_pty([*both, "member", "remove", "nod"], {}, 128)
         rows = json.loads(run_cli([*both, "top", "--interval=1ms", "-w", "json"], {})[0])
         assert {row["name"] for row in rows if row["latencySeconds"] > 0} == {"db1", "node"}
+
+
+def test_a_snapshot_of_several_endpoints_says_what_to_type(server, tmp_path):
+    """Beside the variable, the flag would be refused."""
+    words = ["snapshot", "save", str(tmp_path / "s.db")]
+    several = f"{server.url},{server.endpoint}"
+    shown = on_pty([*words, "--endpoints", several], {}, 5).decode()
+    assert f"hint: name one member: --endpoints={server.url}\r\n" in shown
+    environ = {"ETCDCTL_ENDPOINTS": several}
+    shown = on_pty(words, environ, 5).decode()
+    assert b"hint" not in run_cli(words, environ)[1]
+    name, value = re.search(r"hint: name one member: put (\w+)=(\S+) before", shown).groups()
+    assert run_cli(words, environ | {name: value})[2] == 0
+
+
+def test_the_hint_of_leave_chooses_no_member(server):
+    shown = on_pty(["member", "leave"], {"ETCDCTL_ENDPOINTS": f"{server.url},{server.url}"}, 128)
+    assert b"hint: name the member: put ETCDCTL_ENDPOINTS=URL before the command" in shown
 
 
 def test_an_error_is_one_line(server):

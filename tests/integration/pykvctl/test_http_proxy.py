@@ -4,14 +4,15 @@ import json
 import select
 import socket
 import socketserver
+import sys
 import threading
 
 import pytest
 
-from pykvctl.connection.endpoints import parse_endpoint
-from pykvctl.connection.proxy import proxy_for
-from pykvd.client import Client
+from pykvd.client import TLS, Client
+from pykvd.client.wire.endpoint import Endpoint
 from pykvd.client.wire.grpcio import GrpcioTransport
+from pykvd.client.wire.proxy import proxy_for
 from tests.harness.ports import free_port
 from tests.integration.pykvctl.runner import run_cli
 
@@ -69,7 +70,7 @@ def test_calls_streams_and_pages_go_through_the_proxy(proxy, monkeypatch):
     ],
 )
 def test_which_endpoints_are_direct(endpoint, no_proxy, direct):
-    chosen = proxy_for(parse_endpoint(endpoint), {"https_proxy": "p:3", "NO_PROXY": no_proxy})
+    chosen = proxy_for(Endpoint.parse(endpoint), {"https_proxy": "p:3", "NO_PROXY": no_proxy})
     assert chosen == ("" if direct else "http://p:3")
 
 
@@ -79,3 +80,24 @@ def test_a_program_chooses_grpcio(server):
             revision = client.put("chosen", "v").revision
         with client.watch("chosen", start_revision=revision) as watch:
             assert next(iter(watch)).kv.value == b"v"
+
+
+def test_the_client_takes_the_proxy_by_itself(proxy, server, monkeypatch):
+    url, asked = proxy
+    monkeypatch.setenv("HTTPS_PROXY", url)
+    with Client(NAME, timeout=30) as client, client.watch("proxied") as watch, client.lock("p"):
+        client.put("proxied", "v")
+        assert watch.get(30).value == b"v"
+    with Client(server.endpoint) as client:
+        assert client.get_text("proxied") == "v"
+    with Client(NAME, tls=TLS(verify=False)) as client, pytest.raises(ValueError, match="NO_PROXY"):
+        client.get("proxied")
+    assert asked == [[b"CONNECT", NAME.encode()]]
+
+
+def test_without_grpcio_the_client_stays_direct(server, monkeypatch, caplog):
+    monkeypatch.setattr("pykvd.client.sync.dialing.proxy_for", lambda *_: "http://127.0.0.1:1")
+    monkeypatch.setitem(sys.modules, "pykvd.client.wire.grpcio", None)
+    with Client(server.endpoint) as client:
+        assert client.get("absent") is None
+    assert "needs grpcio" in caplog.text

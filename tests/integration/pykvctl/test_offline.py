@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 
+from pykvd.common.formats import STORE
 from pykvd.store.datadir.storage import APPLIED
 from pykvd.store.mvcc.environment import Environment, latest
 from pykvd.store.mvcc.record import FRESH, MAIN_SHIFT, encode_key_value
@@ -387,7 +388,7 @@ def test_what_is_wrong_with_the_store_is_told(data: Path, change: Change, text: 
 
 def test_what_a_newer_version_left_is_not_called_damaged(data: Path) -> None:
     opened = Environment(store_of(data))
-    opened.write([], [], {("meta", b"format"): b"3"})
+    opened.write([], [], {("meta", b"format"): b"%d" % (STORE + 1)})
     opened.close()
     out, _, status = utl("verify", "--data-dir", data)
     assert status == 1
@@ -407,13 +408,14 @@ def test_the_place_of_a_damaged_record_is_told(data: Path) -> None:
     file.write_bytes(content)
     out, _, status = utl("verify", "--data-dir", data)
     assert status == 1
-    damage = re.search(r"damage: \S+/data.mdb at byte (\d+): record 6.0 cannot be parsed", out)
+    damage = re.search(
+        r"damage: \S+/data.mdb at byte (\d+): record 6.0 differs from its checksum", out
+    )
     assert damage is not None, out
     assert 0 < place - int(damage[1]) < 50
 
 
 def test_a_flipped_byte_of_a_value(data: Path) -> None:
-    """What no other check can see, the running checksum tells."""
     file = store_of(data) / "data.mdb"
     content = bytearray(file.read_bytes())
     places = [match.start() for match in re.finditer(b"qux", content)]
@@ -423,7 +425,7 @@ def test_a_flipped_byte_of_a_value(data: Path) -> None:
     file.write_bytes(content)
     out, _, status = utl("verify", "--data-dir", data)
     assert status == 1
-    assert "the checksum of revisions 2 to 7 is " in out
+    assert "record 6.0 differs from its checksum" in out
 
 
 @pytest.mark.parametrize("kept", [0, 5000, 20_000])

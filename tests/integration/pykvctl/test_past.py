@@ -15,6 +15,7 @@ from pykvctl.commands.undo import last_change, write_back
 from pykvctl.errors import CommandError
 from pykvctl.session import Session
 from pykvctl.terminal.streams import Streams
+from pykvd.common.levels import HIGHEST
 from pykvd.common.version import VERSION, build
 from tests.harness import ETCD, PYKVD, Kind, Server, running, wait_until
 from tests.integration.pykvctl.conftest import environment, installed_kinds
@@ -333,7 +334,7 @@ def test_top_prints_once_into_a_pipe(kind: Kind) -> None:
         title, line = cli("top", "--interval=100ms").splitlines()
         cells = dict(zip(title.split("\t"), line.split("\t"), strict=True))
         assert (cells["leader"], cells["lag"]) == ("true", "0")
-        release = (f"{VERSION} {build()}", "2") if kind.name == "pykvd" else ("-", "-")
+        release = (f"{VERSION} {build()}", f"{HIGHEST}") if kind.name == "pykvd" else ("-", "-")
         assert (cells["release"], cells["level"]) == release
         found = json.loads(cli("top", "--interval=100ms", "-w", "json"))
         status = json.loads(cli("endpoint", "status", "-w", "json"))[0]["Status"]

@@ -59,8 +59,10 @@ def test_plain_calls_import_nothing_slow(server: Server) -> None:
         "print(*sys.modules)\n"
     )
     loaded = subprocess.check_output([sys.executable, "-c", script], text=True).split()
-    slow = {"grpc", "asyncio", "ssl", "click", "rich", "logging", "dataclasses", "inspect"}
+    slow = {"grpc", "asyncio", "ssl", "rich", "logging", "dataclasses", "difflib"}
     assert slow & set(loaded) == set()
+    commands = {name.split(".")[2] for name in loaded if name.startswith("pykvctl.commands.")}
+    assert commands == {"put", "get", "delete"}
 
 
 def test_interactive_watches_run_side_by_side(server: Server) -> None:

@@ -77,6 +77,8 @@ def test_nothing_of_a_history_is_cut_on_a_narrow_terminal(filled: Server) -> Non
     environ = {k: v for k, v in environment(filled).items() if k not in {"NO_COLOR", "TERM"}}
     shown = on_pty(["history", "os/name"], environ | {"COLUMNS": "40"})
     assert "…".encode() not in shown
+    assert b'"linux"' in shown
+    assert b'"bsd"' in shown
 
 
 def test_script_output_is_the_same_on_a_terminal(filled: Server) -> None:

@@ -1,11 +1,17 @@
 """export and import against a server."""
 
 import json
+import resource
+import subprocess
+import sys
+from base64 import b64encode
 
 import pytest
 
 from pykvctl.tasks.importing import Import
 from pykvd.client import Client, put
+from pykvd.client.errors import RequestTooLarge
+from tests.harness import PYKVD
 from tests.integration.pykvctl.conftest import environment
 from tests.integration.pykvctl.runner import run_cli
 
@@ -67,9 +73,10 @@ def test_dry_run_and_prune(client, cli):
         ("/a/0: 2", "is also in line 1"),
         ("/b: 2", 'is not below "/a/"'),
         ("/a/x: [2]", "must be text"),
+        ("/a/x: #ff0000", "put the value into quotes"),
         ("/a/x: " + "x" * 1_600_000, "too large"),
     ],
-    ids=range(4),
+    ids=range(5),
 )
 def test_a_bad_file_writes_nothing(client, cli, last, reason):
     text = "".join(f"/a/{n}: 1\n" for n in range(300)) + last
@@ -84,6 +91,17 @@ def test_prune_needs_a_prefix_and_keys(client, cli):
     assert cli("import", "-", "--prune", stdin="b: 1")[2] == 128
     assert cli("import", "-", "/a/", "--prune")[2] == 3
     assert stored(client) == {b"/a/k": b"1"}
+
+
+@pytest.mark.parametrize("prefix", ["", "/app"])
+def test_a_prefix_that_reaches_neighbours_is_pruned_only_on_request(client, cli, prefix):
+    client.put("/app-prod/db", "1")
+    words, text = ("import", "-", prefix, "--prune"), "/app/color: blue"
+    _, err, status = cli(*words, stdin=text)
+    assert (status, "--any-prefix" in err) == (128, True)
+    assert stored(client) == {b"/app-prod/db": b"1"}
+    assert cli(*words, "--any-prefix", stdin=text)[2] == 0
+    assert stored(client) == {b"/app/color": b"blue"}
 
 
 def test_a_concurrent_write_is_not_overwritten(client, cli, monkeypatch):
@@ -108,3 +126,98 @@ def test_pipes_get_decoded_values_only_on_request(client, cli):
     assert cli("history", "k", "--decode")[0].endswith("\ttext, 4 B\n      a\n    - b\n    + c\n")
     assert cli("history", "k", "--keys-only")[0].endswith("\tPUT\t2\tvalue\n")
     assert cli("undo", "k", "--dry-run", "--keys-only")[0].endswith('"k" restored\n')
+
+
+def test_an_answer_of_get_is_imported(client, cli):
+    kept = {b"/a/empty": b"", b"/a/\xff": b"\0\xfe"}
+    for key, value in kept.items():
+        client.put(key, value)
+    client.put("/a/lock", "1", lease=client.lease(600))
+    get = ("get", "/a/", "--prefix", "-w", "json")
+    whole, part, keys = (cli(*get, *more)[0] for more in ([], ["--limit=2"], ["--keys-only"]))
+    before = stored(client)
+    assert cli("import", "-", "/a/", "--prune", "--with-leased", stdin=part)[2] == 3
+    assert "only a part" in cli("import", "-", stdin=part)[1]
+    assert "--keys-only" in cli("import", "-", "--with-leased", stdin=keys)[1]
+    assert stored(client) == before
+    client.delete("/a/", prefix=True)
+    assert "lease were left out: 1" in cli("import", "-", stdin=whole)[1]
+    assert stored(client) == kept
+    assert cli("import", "-", "--with-leased", stdin=whole)[1:] == ("", 0)
+    assert stored(client) == before
+
+
+def test_consuls_export_is_imported_below_a_prefix(client, cli):
+    text = json.dumps([{"key": "app/color", "flags": 42, "value": "Ymx1ZQ=="}], indent="\t")
+    _, err, status = cli("import", "-", "", "--to", "/", stdin=text)
+    assert (err, status) == ("Warning: keys whose Consul flags were dropped: 1\n", 0)
+    assert stored(client) == {b"/app/color": b"blue"}
+
+
+def test_keys_are_moved_and_pruned_at_their_new_prefix(client, cli):
+    for key in ("/prod/old", "/test/old"):
+        client.put(key, "1")
+    before, text = stored(client), "/prod/host: db"
+    for words in (
+        ["/prod/", "--to="],
+        ["/prod/", "--to=/test"],
+        ["/prod", "--to=/test", "--prune"],
+        ["--to=/test/"],
+    ):
+        assert cli("import", "-", *words, stdin=text)[2] in {3, 128}
+    assert stored(client) == before
+    assert cli("import", "-", "/prod/", "--to=/test/", "--prune", stdin=text)[2] == 0
+    assert cli("import", "-", "/prod/", "--to=", "--any-prefix", stdin=text)[2] == 0
+    assert stored(client) == {b"/prod/old": b"1", b"/test/host": b"db", b"host": b"db"}
+
+
+def test_the_largest_value_of_a_put_is_imported(server, client, cli):
+    size = (1536 << 10) - 25
+    if server.kind is PYKVD:  # etcd's limit varies by a byte with the id of the request
+        with pytest.raises(RequestTooLarge):
+            client.put("k", "x" * (size + 1))
+    client.put("k", "x" * size)
+    words = ("import", "-", "--keys-only")
+    assert cli(*words, stdin=f"a: 1\nk: {'y' * (size + 1)}")[2] == 3
+    assert cli(*words, stdin=f"a: 1\nk: {'y' * size}")[1:] == ("", 0)
+    assert stored(client) == {b"a": b"1", b"k": b"y" * size}
+
+
+ALL, CONSUL_END = "101 added", '{"key":"a","flags":0,"value":""}]'
+
+
+@pytest.mark.long
+@pytest.mark.skipif(sys.platform != "linux", reason="the limit on memory is Linux's")
+@pytest.mark.parametrize(
+    ("start", "item", "end", "said"),
+    [
+        ('{"header":{},"kvs":[', '{{"key":"{key}","value":"{value}"}},', '{"key":"YQ=="}]}', ALL),
+        ("[", '{{"key":"{key}","flags":0,"value":"{value}"}},', CONSUL_END, ALL),
+        ("{", '"{key}":"{value}",', '"a":""}', ALL),
+        ('{"a":"', "{value}\\n", '"}', "line 1: the value is too large"),
+        ("a: ", "{value}", "", "line 1: the value is too large"),
+    ],
+    ids=["etcdctl", "consul", "json", "one JSON value", "one YAML value"],
+)
+@pytest.mark.usefixtures("client")
+def test_one_line_of_100_mb_takes_little_memory(server, tmp_path, start, item, end, said):
+    path = tmp_path / "keys"
+    with path.open("w") as file:
+        file.write(start)
+        for n in range(100):
+            file.write(item.format(key=b64encode(b"%d" % n).decode(), value="eHh4" * 250_000))
+        file.write(end)
+    words = ["--endpoints", server.endpoint, "import", path, "--dry-run", "--keys-only"]
+    done = subprocess.run(
+        [sys.executable, "-m", "pykvctl", *words],
+        preexec_fn=lambda: resource.setrlimit(resource.RLIMIT_DATA, (150 << 20, 150 << 20)),
+        capture_output=True,
+        text=True,
+        check=False,
+    )
+    path.unlink()
+    assert said in (done.stdout + done.stderr).splitlines()[-1]
+
+
+def test_an_empty_file_is_named(cli):
+    assert cli("import", "-")[1:] == ("Warning: - has no keys\n", 0)

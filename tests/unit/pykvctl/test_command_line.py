@@ -7,20 +7,21 @@ import pytest
 
 from pykvctl.commands import ROOT
 from pykvctl.dispatch import run
-from pykvctl.errors import FlagError
-from pykvctl.options.command import Command, Group, find
-from pykvctl.options.parser import FlagSet, parse_flags
-from pykvctl.options.values import BOOL, INT, LIST, STRING, Option
+from pykvctl.options.command import Command, Group
 from pykvctl.terminal.streams import Streams
+from pykvd.common.flags.commands import FlagError
+from pykvd.common.flags.values import BOOL, INT, LIST, STRING, Option
 
-FLAGS = FlagSet(
-    [
+FLAGS = Command(
+    "any",
+    params=[
         Option(["-w", "--write-out"], type=STRING),
         Option(["--rev"], type=INT),
         Option(["--hex"], type=BOOL),
         Option(["-i", "--interactive"], type=BOOL),
+        Option(["-p"], type=BOOL),
         Option(["--endpoints"], type=LIST),
-    ]
+    ],
 )
 
 
@@ -46,6 +47,9 @@ def cli(*words: str, environ: Mapping[str, str] | None = None) -> tuple[str, str
         (["--write-out=a=b"], {"write_out": "a=b"}, []),
         (["--write-out", "--rev"], {"write_out": "--rev"}, []),
         (["--write-out="], {"write_out": ""}, []),
+        (["--write-out", "--hex"], {"write_out": "--hex"}, []),
+        (["-w", "--", "--hex"], {"write_out": "--", "hex": True}, []),
+        (["-pi", "k"], {"p": True, "interactive": True}, ["k"]),
         (["-", ""], {}, ["-", ""]),
         (["--endpoints=a,b", "--endpoints", "c"], {"endpoints": ["a", "b", "c"]}, []),
         (["--rev=1", "--rev=0x10"], {"rev": 16}, []),
@@ -53,19 +57,21 @@ def cli(*words: str, environ: Mapping[str, str] | None = None) -> tuple[str, str
     ],
 )
 def test_words_are_sorted(words: list[str], values: dict[str, object], args: list[str]) -> None:
-    line = parse_flags(FLAGS, words)
-    assert (line.values, line.args) == (values, args)
+    line = FLAGS.read(words)
+    assert (line.given, line.args) == (values, args)
 
 
 def test_the_place_of_the_separator_is_kept() -> None:
-    assert parse_flags(FLAGS, ["a", "--", "b", "--"]).dash == 1
-    assert parse_flags(FLAGS, ["a"]).dash is None
+    assert FLAGS.read(["a", "--", "b", "--"]).dash == 1
+    assert FLAGS.read(["a"]).dash is None
 
 
 @pytest.mark.parametrize(
     ("words", "complaint"),
     [
         (["--bogus"], "unknown flag: --bogus"),
+        (["--bogus", "--rev=x"], "unknown flag: --bogus"),
+        (["-i-"], "unknown shorthand flag: '-' in --"),
         (["--write"], "unknown flag: --write"),
         (["-z"], "unknown shorthand flag: 'z' in -z"),
         (["-5"], "unknown shorthand flag: '5' in -5"),
@@ -94,29 +100,36 @@ def test_the_place_of_the_separator_is_kept() -> None:
 )
 def test_malformed_words_are_named(words: list[str], complaint: str) -> None:
     with pytest.raises(FlagError) as caught:
-        parse_flags(FLAGS, words)
+        FLAGS.read(words)
     assert str(caught.value) == complaint
 
 
+@pytest.mark.parametrize("later", ["--rev=1", "--bogus"])
+def test_the_first_mistake_is_named(later: str) -> None:
+    with pytest.raises(FlagError, match='invalid argument "x"'):
+        FLAGS.read(["--rev=x", later])
+
+
 @pytest.mark.parametrize(
-    ("words", "path", "rest"),
+    ("words", "path", "given", "args"),
     [
-        (["get", "k"], ["get"], ["k"]),
-        (["ge", "k"], ["get"], ["k"]),
-        (["-w", "json", "get", "k"], ["get"], ["-w", "json", "k"]),
-        (["--hex", "get", "k"], ["get"], ["--hex", "k"]),
-        (["--hex=true", "mem", "li"], ["member", "list"], ["--hex=true"]),
-        (["endpoint", "--cluster", "status"], ["endpoint", "status"], ["--cluster"]),
-        (["compact", "5"], ["compaction"], ["5"]),
-        (["endpoint", "bogus"], ["endpoint"], ["bogus"]),
-        ([], [], []),
-        (["--", "get"], [], ["--", "get"]),
-        (["-w", "get", "get", "get"], ["get"], ["-w", "get", "get"]),
+        ("get k", "get", {}, ["k"]),
+        ("ge k", "get", {}, ["k"]),
+        ("-w json get k", "get", {"write_out": "json"}, ["k"]),
+        ("--hex get k", "get", {"hex": True}, ["k"]),
+        ("--rev 3 get k", "get", {"rev": 3}, ["k"]),
+        ("--hex=true mem li", "member list", {"hex": True}, []),
+        ("endpoint --cluster status", "endpoint status", {"cluster": True}, []),
+        ("compact 5", "compaction", {}, ["5"]),
+        ("endpoint bogus", "endpoint", {}, ["bogus"]),
+        ("", "", {}, []),
+        ("-- get", "", {}, ["get"]),
+        ("-w get get get", "get", {"write_out": "get"}, ["get"]),
     ],
 )
-def test_commands_are_found(words: list[str], path: list[str], rest: list[str]) -> None:
-    found, _, words_left = find(ROOT, words)
-    assert (found, words_left) == (path, rest)
+def test_commands_are_found(words: str, path: str, given: object, args: list[str]) -> None:
+    line = ROOT.read(words.split())
+    assert (line.command_path, line.given, line.args) == (f"pykvctl {path}".strip(), given, args)
 
 
 @pytest.mark.parametrize("word", ["bogus", "\u2013endpoints=x", "\u2013version", "lz", "m"])

@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 from pykvctl.commands import ROOT
 from pykvctl.commands.completion import SCRIPTS
 from pykvctl.dispatch import run
-from pykvctl.options.command import Group, find
+from pykvctl.options.command import Group
 from pykvctl.options.completing import DIRECTORIES, FILES, candidates
 from pykvctl.terminal.streams import Streams
 
@@ -84,8 +84,9 @@ def test_every_command_is_reached_by_what_is_proposed() -> None:
         names = proposed(*path, "")
         assert names == group.names()
         for name in names:
-            _, node, rest = find(ROOT, [*path, name])
-            assert (node.name, rest) == (name, [])
+            line = ROOT.read([*path, name])
+            node = line.command
+            assert (node.name, line.args) == (name, [])
             if isinstance(node, Group):
                 walk(node, [*path, name])
 

@@ -1,4 +1,4 @@
-"""What teaches the commands is complete: help, the catalogue, docs/cli.md."""
+"""What teaches the commands is complete: help, the catalogue, the reference pages."""
 
 import re
 
@@ -6,9 +6,10 @@ import pytest
 
 from pykvctl.commands import ROOT
 from pykvctl.options.catalog import CATALOG, TOPICS
-from pykvctl.options.command import Command, Group, find
+from pykvctl.options.command import Command, Group
 from pykvctl.options.usage import leaves
-from scripts.cli_docs import PAGE, page
+from pykvd.config.catalog import FLAGS
+from scripts.cli_docs import REFERENCE, pages
 from tests.unit.pykvctl.test_command_line import cli
 
 COMMANDS = dict(leaves(ROOT))
@@ -19,20 +20,31 @@ def test_every_command_is_in_the_catalogue() -> None:
     assert {entry.topic for entry in CATALOG.values()} == set(TOPICS)
 
 
-def test_the_page_has_the_table_of_today() -> None:
-    """`python scripts/cli_docs.py` writes it."""
-    assert PAGE.read_text() == page(PAGE.read_text())
+def test_the_reference_pages_are_those_of_today() -> None:
+    """`python scripts/cli_docs.py` writes them."""
+    for path, text in pages().items():
+        assert path.read_text() == text
+
+
+def test_every_flag_is_on_a_reference_page() -> None:
+    page = (REFERENCE / "flags.md").read_text()
+    assert [flag for flag in FLAGS if f"`--{flag}`" not in page] == []
+    page = (REFERENCE / "commands.md").read_text()
+    shared = page.partition("\n### ")[0]
+    for name in COMMANDS:
+        section = page.partition(f"\n### {name}\n")[2].partition("\n### ")[0]
+        listed = re.findall(r"^ +(?:-\w, )?(--[\w-]+)", cli(*name.split(), "-h")[0], re.MULTILINE)
+        assert {flag for flag in listed if f"{flag}`" not in section + shared} == {"--help"}
 
 
 @pytest.mark.parametrize("name", COMMANDS)
 def test_examples_are_command_lines(name: str) -> None:
     """Each calls a command that exists, with flags that it has."""
     words = CATALOG[name].example.rpartition("pykvctl ")[2].rstrip(")").split()
-    path, node, rest = find(ROOT, words)
-    assert isinstance(node, Command), path
-    node.read(rest)
+    line = ROOT.read(words)
+    assert isinstance(line.command, Command), line.command_path
     own = COMMANDS[name] == "v2: prints its replacement"
-    assert own or " ".join(path) == name
+    assert own or line.command_path == f"pykvctl {name}"
 
 
 def test_help_shows_topics_and_examples() -> None:
@@ -53,9 +65,9 @@ def test_names_of_etcdctl_mean_what_they_mean_there() -> None:
         for end in range(1, len(name)):
             fitting = [each for each in own if each.startswith(name[:end])]
             if len(fitting) == 1 and name[:end] not in ROOT.extra:
-                found = ROOT.match(name[:end])
+                found = ROOT.get_command(None, name[:end])
                 assert isinstance(found, Command | Group)
                 assert found.name == name
-    found = ROOT.match("hist")
+    found = ROOT.get_command(None, "hist")
     assert found is not None
     assert found.name == "history"

@@ -8,7 +8,9 @@ import yaml
 from hypothesis import given
 from hypothesis import strategies as st
 
-from pykvctl.tasks.keyfiles import FORMATS, KeyFileError, Pair, read_pairs, write_pairs
+from pykvctl.tasks import filetext
+from pykvctl.tasks.filetext import KeyFileError, Pair
+from pykvctl.tasks.keyfiles import FORMATS, read_pairs, write_pairs
 
 AWKWARD = ["no", "007", "1e3", "~", "", "base64:", "key", "value", "/a", "a", " ", "\n", "\r", "\t"]
 AWKWARD += ["'", '"', "\\", "#", ": ", "---", "\x85", "\u2028", "\ufeff", "\x7f", "😀", "x" * 1100]
@@ -61,9 +63,60 @@ def test_files_as_people_write_them(text, encoding):
         (b'{\n"a": {"b": 1}}', "line 2: a value must be text"),
         (b'{\n"a": "\\ud800"}', "line 2: bad string"),
         (b'{"key": "a", "value": "1"}\n{"key": "b"}\n', "line 2: expected exactly"),
+        (b'{"header": {},\n"kvs": [{"key": "YQ==", "value": "?"}]}', "line 2: bad base64"),
+        (b'{"header": {},\n"kvs": [{"key": "YQ==",\n"value": "YQ', "line 3: unterminated"),
+        (b'{"header": {},\n"kvs": [{"key": "YQ=="}]}', "line 2: no key has a value"),
+        (b'{"header": {},\n"members": []}', "line 2: expected header, kvs"),
+        (b'[\n{"key": "a", "value": "blue"}]', "line 2: Consul's export has"),
+        (b'[\n{"key": 1, "flags": 0, "value": ""}]', 'line 2: expected "key" and "value"'),
+        (b'[\n{"key": "\\ud800", "flags": 0, "value": ""}]', "line 2: bad string"),
+        pytest.param(b'[\n{"key": ' + b"[" * 200_000, "line 2: a number is too", id="deep"),
     ],
 )
 def test_a_fault_is_named_with_its_line(data, error):
     with pytest.raises(KeyFileError) as raised:
         read(data)
     assert str(raised.value).startswith(error)
+
+
+ANSWER = {
+    "header": {"cluster_id": 1, "revision": 5},
+    "kvs": [{"key": "YS8=", "version": 1}, {"key": "YS/DqQ==", "value": "/wA="}],
+    "count": 2,
+}
+EXPORT = [{"key": "a/", "flags": 0, "value": ""}, {"key": "a/é", "flags": 0, "value": "/wA="}]
+RECURSE = [{"Key": "a/", "Flags": 0, "Value": None}, {"Key": "a/é", "Flags": 0, "Value": "/wA="}]
+OURS = {"a/": "", "a/é": {"base64": "/wA="}}
+
+
+@pytest.mark.parametrize("content", [ANSWER, EXPORT, RECURSE, OURS])
+@pytest.mark.parametrize("layout", [{}, {"indent": "\t"}, {"indent": 2, "sort_keys": True}])
+def test_json_is_read_wherever_a_chunk_ends(content, layout, monkeypatch):
+    text = json.dumps(content, **layout)
+    for size in range(2, 40):
+        monkeypatch.setattr(filetext, "CHUNK_BYTES", size)
+        for encoding in ("utf-8", "utf-16"):
+            assert read(text.encode(encoding)) == {b"a/": b"", "a/é".encode(): b"\xff\0"}
+
+
+def test_a_key_called_header_is_not_taken_for_etcdctls():
+    assert read(written({b"header": b"\xff"}, "json")) == {b"header": b"\xff"}
+
+
+@pytest.mark.parametrize(
+    ("start", "filler"),
+    [
+        (b'\n{"a": "', b"x"),
+        (b'\n{"a": "', b"\\n"),
+        (b'\n{"a": ', b"1"),
+        (b'\n{"kvs": [{"key": "', b"x"),
+        (b'\n[{"key": [', b"1,"),
+        (b'\na: "', b"x"),
+        (b"\na: |\n", b"  " + b"x" * 80 + b"\n"),
+    ],
+)
+def test_a_huge_value_is_refused_before_it_is_in_memory(start, filler):
+    file = BytesIO(start + filler * (2_000_000 // len(filler)))
+    with pytest.raises(KeyFileError, match="line 2: the value is too large"):
+        list(read_pairs(file, max_bytes=1000))
+    assert file.tell() < 500_000

@@ -1,25 +1,45 @@
-"""Flags, and the kinds of their values with etcdctl's texts.
+"""click's options and types of values, with the rules and texts of Go's pflag.
 
-Each kind converts a text to a value (ValueError has etcdctl's text), and a value to text for usage
+Each type converts a text to a value (ValueError has Go's text), and a value to text for usage
 texts (`show`) and without quotes (`text`).
 """
 
 from collections.abc import Sequence
 from typing import Any
 
+import click
+
 from pykvd.common.gotext.durations import format_duration, parse_duration
 from pykvd.common.gotext.numbers import parse_bool, parse_int, parse_uint
 from pykvd.common.gotext.quoting import quote
 
 
-class FlagType:
+class FlagType(click.ParamType[Any]):
     """A kind of flag value; plain text by default."""
 
     name = "string"
+    #: Whether the flag alone means `=true`, so that it never takes the next word.
+    switch = False
 
     def parse(self, text: str) -> Any:
         """Convert `text`; raises ValueError if it is invalid."""
         return text
+
+    def convert(self, value: str, param: click.Parameter | None, ctx: click.Context | None) -> Any:
+        """`parse` for click."""
+        try:
+            return self.parse(value)
+        except ValueError as error:
+            self.fail(self.complaint(param.opts if param else [], value, error), param, ctx)
+
+    def complaint(self, names: list[str], text: str, error: ValueError) -> str:
+        """The error text for an invalid value of the flag with these spellings."""
+        flag = ", ".join(sorted(names, key=len))
+        return f'invalid argument {quote(text)} for "{flag}" flag: {error}'
+
+    def combine(self, values: Sequence[Any]) -> Any:
+        """The value of a flag that was given once or more: the last one."""
+        return values[-1]
 
     def text(self, value: Any) -> str:
         """`value` as the environment would hold it."""
@@ -27,32 +47,39 @@ class FlagType:
 
     def show(self, value: Any) -> str:
         """`value` as usage texts show a default."""
-        return quote(value)
+        return quote(value or "")
 
 
-class Option:
-    """A flag. `names` are its spellings, and perhaps the name of its parameter without dashes."""
+class Option(click.Option):
+    """A flag that may be repeated. Its default is a value, not a text."""
 
-    def __init__(
-        self,
-        names: Sequence[str],
-        *,
-        type: FlagType,  # noqa: A002
-        default: Any = None,
-        help: str = "",  # noqa: A002
-    ) -> None:
-        self.opts = [name for name in names if name.startswith("-")]
-        long = max(self.opts, key=len).lstrip("-")
-        self.name = next((n for n in names if n not in self.opts), long.replace("-", "_"))
-        self.type = type
-        self.default = default
-        self.help = help
+    name: str
+    type: FlagType
+
+    def __init__(self, names: Sequence[str], **attributes: Any) -> None:
+        super().__init__(names, multiple=True, **attributes)
+        self.long = max(self.opts, key=len)
+        if self.type.switch:
+            self.metavar = ""
+
+    def get_default(self, ctx: click.Context, call: bool = True) -> Any:  # noqa: ARG002
+        """No texts to convert: `process_value` fills the default in."""
+        return ()
+
+    def process_value(self, ctx: click.Context, value: Any) -> Any:
+        """Convert each occurrence, and combine them."""
+        return self.type.combine(super().process_value(ctx, value)) if value else self.default
+
+    def get_help_extra(self, ctx: click.Context) -> "click.types.OptionHelpExtra":  # noqa: ARG002
+        """The default as it would be typed."""
+        return {"default": self.type.text(self.default)} if self.default else {}
 
 
 class BoolType(FlagType):
     """`--flag` or `--flag=true|false`; never takes the next word."""
 
     name = "bool"
+    switch = True
 
     def parse(self, text: str) -> bool:
         """One of strconv's spellings."""
@@ -113,6 +140,10 @@ class ListType(FlagType):
     def parse(self, text: str) -> list[str]:
         """The words, blanks kept; an empty text is an empty list."""
         return text.split(",") if text else []
+
+    def combine(self, values: Sequence[Any]) -> Any:
+        """The words of all occurrences."""
+        return [word for words in values for word in words]
 
     def text(self, value: list[str]) -> str:
         """`[a,b]`."""

@@ -1,0 +1,90 @@
+"""The files of other programs: `etcdctl get -w json` and `consul kv export`."""
+
+import re
+from collections.abc import Iterator
+from dataclasses import dataclass
+
+from pykvctl.tasks.filetext import KeyFileError, Pair, Tokens, from_base64
+
+#: In our own JSON a key may be called `header` too. `jq --sort-keys` puts `count` first.
+ETCDCTL = re.compile(
+    r'\{\s*("count"\s*:\s*\d+\s*,\s*)?("header"\s*:\s*\{(?!\s*"base64")|"kvs"\s*:\s*\[)'
+)
+
+
+@dataclass
+class Dump:
+    """Reads one such file, and notes what an import of it lacks."""
+
+    with_leased: bool = False
+    #: Whether the user has named the format, so that a file that looks odd is believed.
+    named: bool = False
+    leased: int = 0
+    flagged: int = 0
+    #: Whether the answer was cut, as by `--limit`.
+    partial: bool = False
+
+    def warnings(self) -> Iterator[str]:
+        """What was left out, once all is read."""
+        if self.leased:
+            yield f"keys with a lease were left out: {self.leased}; --with-leased imports them"
+        if self.flagged:
+            yield f"keys whose Consul flags were dropped: {self.flagged}"
+        if self.partial:
+            yield "the file has only a part of the keys that etcdctl found"
+
+    def etcdctl(self, tokens: Tokens) -> Iterator[Pair]:
+        """The pairs of one answer, or of several that were appended to one file."""
+        while first := tokens.take():
+            if first != "{":
+                raise tokens.unexpected(first, "{")
+            yield from self._answer(tokens)
+
+    def _answer(self, tokens: Tokens) -> Iterator[Pair]:
+        seen = values = 0
+        count = b""
+        for name in tokens.names():
+            if name == "header":
+                tokens.record(tokens.take())
+            elif name == "more":
+                self.partial |= tokens.data() == b"true"
+            elif name == "count":
+                count = tokens.data()
+            elif name == "kvs":
+                tokens.expect("[")
+                for first in tokens.items("]"):
+                    record, line = tokens.record(first), tokens.line
+                    seen, values = seen + 1, values + ("value" in record)
+                    key, value = record.get("key", ""), record.get("value", "")
+                    if record.get("lease", 0) in (0, "0") or self.with_leased:
+                        yield Pair(from_base64(key, line), from_base64(value, line), line)
+                    else:
+                        self.leased += 1
+            else:
+                raise tokens.unexpected(name, "header, kvs, more or count")
+        self.partial |= count not in {b"", b"%d" % seen}
+        # etcdctl leaves out an empty value, so only the user can tell the two apart.
+        if seen and not values and not self.named:
+            text = "no key has a value, as after --keys-only; --format etcdctl imports empty values"
+            raise KeyFileError(tokens.line, text)
+
+    def consul(self, tokens: Tokens) -> Iterator[Pair]:
+        """The pairs of an export, or of Consul's `/v1/kv/?recurse`, which has capitals."""
+        tokens.expect("[")
+        for first in tokens.items("]"):
+            record = {name.lower(): each for name, each in tokens.record(first).items()}
+            key, line = record.get("key"), tokens.line
+            # Without `flags` it may be a list of plain text, and `blue` is valid base64.
+            if not (isinstance(key, str) and "value" in record):
+                raise KeyFileError(line, 'expected "key" and "value", as in Consul\'s export')
+            if not ("flags" in record or self.named):
+                text = 'Consul\'s export has "flags"; if the values are base64, add --format consul'
+                raise KeyFileError(line, text)
+            self.flagged += bool(record.get("flags"))
+            value = b"" if record["value"] is None else from_base64(record["value"], line)
+            try:
+                name = key.encode()
+            except UnicodeError:
+                raise KeyFileError(line, "bad string: half of a surrogate pair") from None
+            yield Pair(name, value, line)
+        tokens.expect("")

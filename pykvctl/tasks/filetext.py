@@ -1,0 +1,201 @@
+"""The text of a file of keys, and its JSON, read in bounded memory however long its lines are."""
+
+import io
+import json
+import re
+from base64 import b64decode
+from codecs import BOM_UTF16_BE, BOM_UTF16_LE, getincrementaldecoder
+from collections.abc import Iterable, Iterator
+from typing import BinaryIO, NamedTuple
+
+from pykvd.common.gotext.quoting import quote
+
+CHUNK_BYTES = 1 << 16
+#: What servers accept by default.
+MAX_REQUEST_BYTES = 1536 << 10
+#: The characters that a byte can take in a file, as in `\u0001`.
+CHARS_PER_BYTE = 6
+NESTED = "a value must be text; put a nested document into quotes"
+
+# Possessive, since otherwise each escape takes memory for backtracking.
+_TOKEN = re.compile(r'"[^"\\\n]*+(?:\\.[^"\\\n]*+)*+"|[\w.+-]+|\S')
+_BARE = re.compile(r"true|false|-?[0-9][0-9.eE+-]*")
+_DECODER = json.JSONDecoder()
+
+
+class Pair(NamedTuple):
+    """A key and its value, and the line at which they begin."""
+
+    key: bytes
+    value: bytes
+    line: int = 0
+
+
+class KeyFileError(Exception):
+    """A file that cannot be read."""
+
+    def __init__(self, line: int, text: str) -> None:
+        super().__init__(f"line {line}: {text}")
+
+
+def too_large(line: int, max_bytes: int) -> KeyFileError:
+    """The error for a value that does not fit into a request."""
+    text = f"a request may have {max_bytes} bytes; --max-request-bytes changes that"
+    return KeyFileError(line, f"the value is too large: {text}")
+
+
+def from_base64(text: object, line: int) -> bytes:
+    """Decode base64, which may have blanks; raises KeyFileError."""
+    try:
+        if isinstance(text, str):
+            return b64decode("".join(text.split()), validate=True)
+    except ValueError:
+        pass
+    raise KeyFileError(line, "bad base64")
+
+
+def pieces_of(file: BinaryIO) -> Iterator[str]:
+    """Lines, long ones in parts. UTF-8, or UTF-16 with a byte order mark, as from PowerShell."""
+    data = file.read(CHUNK_BYTES)
+    encoding = "utf-16" if data[:2] in {BOM_UTF16_LE, BOM_UTF16_BE} else "utf-8-sig"
+    decoder = io.IncrementalNewlineDecoder(
+        getincrementaldecoder(encoding)("surrogateescape"), translate=True
+    )
+    number, begun = 1, ""
+    try:
+        while True:
+            for piece in io.StringIO(decoder.decode(data, final=not data)):
+                piece.encode()
+                begun += piece
+                if piece.endswith("\n") or len(begun) > CHUNK_BYTES:
+                    yield begun
+                    number, begun = number + piece.endswith("\n"), ""
+            if not data:
+                break
+            data = file.read(CHUNK_BYTES)
+    except UnicodeError:
+        raise KeyFileError(number, "the file is not UTF-8") from None
+    if begun:
+        yield begun
+
+
+class Tokens:
+    """The tokens of JSON text. The standard parser needs a whole document, and rounds numbers."""
+
+    def __init__(self, pieces: Iterable[str], max_bytes: int) -> None:
+        self.line = 1
+        self._pieces = iter(pieces)
+        self._max_bytes = max_bytes
+        self._text = ""
+        #: Where the last token begins and ends in `_text`.
+        self._start = self._end = 0
+        self._lines_before = 0
+
+    def take(self) -> str:
+        """The next token; empty at the end."""
+        while True:
+            found = _TOKEN.search(self._text, self._end)
+            self._move_to(found.start() if found else len(self._text))
+            if (found and self._is_whole(found)) or not self._read_more():
+                break
+        if not found:
+            return ""
+        self.line, self._end = self._lines_before + 1, found.end()
+        return found[0]
+
+    def _is_whole(self, token: re.Match[str]) -> bool:
+        if token[0] == '"':  # a string without its end, which must be in the same line
+            return self._text.find("\n", token.end()) >= 0
+        return token.end() < len(self._text)
+
+    def _move_to(self, start: int) -> None:
+        self._lines_before += self._text.count("\n", self._start, start)
+        self._start = self._end = start
+
+    def _read_more(self) -> bool:
+        """At least double the text from the present token on; False at the end of the file."""
+        kept, more = self._text[self._start :], io.StringIO()
+        if len(kept) > CHARS_PER_BYTE * self._max_bytes:
+            raise too_large(self._lines_before + 1, self._max_bytes)
+        for piece in self._pieces:
+            more.write(piece)
+            if more.tell() > max(len(kept), CHUNK_BYTES):
+                break
+        if more.tell():
+            self._text, self._start, self._end = kept + more.getvalue(), 0, 0
+        return bool(more.tell())
+
+    def unexpected(self, token: str, wanted: str) -> KeyFileError:
+        """The error for a token in the wrong place."""
+        found = quote(token[:30]) if token else "the end of the file"
+        return KeyFileError(self.line, f"expected {wanted}, found {found}")
+
+    def expect(self, wanted: str) -> None:
+        """Take a token, which must be this one; empty for the end."""
+        if (token := self.take()) != wanted:
+            raise self.unexpected(token, wanted or "the end of the file")
+
+    def items(self, closing: str) -> Iterator[str]:
+        """The first token of each item of an open object or array; the caller reads the rest."""
+        token = self.take()
+        if token == closing:
+            return
+        while True:
+            yield token
+            if (token := self.take()) == closing:
+                return
+            if token != ",":  # noqa: S105
+                raise self.unexpected(token, f"a comma or {closing}")
+            token = self.take()
+
+    def names(self) -> Iterator[str]:
+        """The names of an object after its `{`; the caller reads the value of each."""
+        for first in self.items("}"):
+            name = self.string(first)
+            if (token := self.take()) != ":":
+                raise self.unexpected(token, "a colon")
+            yield name
+
+    def string(self, token: str) -> str:
+        """The text of a token in quotes."""
+        if not token.startswith('"'):
+            raise self.unexpected(token, "text in double quotes")
+        try:
+            text: str = json.loads(token)
+            text.encode()
+        except ValueError as error:
+            reason = getattr(error, "msg", "Half of a surrogate pair").removesuffix(" at")
+            raise KeyFileError(self.line, f"bad string: {reason.lower()}") from None
+        return text
+
+    def data(self) -> bytes:
+        """A value; numbers and booleans are taken as they are written."""
+        token = self.take()
+        if token not in {"{", "["}:
+            return (token if _BARE.fullmatch(token) else self.string(token)).encode()
+        names = self.names()
+        if token == "[" or next(names, None) != "base64":  # noqa: S105
+            raise KeyFileError(self.line, NESTED)
+        data = from_base64(self.string(self.take()), self.line)
+        if next(names, None) is not None:
+            raise KeyFileError(self.line, NESTED)
+        return data
+
+    def record(self, first: str) -> dict[str, object]:
+        """The object that begins with the token just taken, by the faster standard parser."""
+        if first != "{":
+            raise self.unexpected(first, "{")
+        while True:
+            try:
+                found: dict[str, object]
+                found, self._end = _DECODER.raw_decode(self._text, self._start)
+            except json.JSONDecodeError as error:
+                # Only an error in the last token, such as `\u12` or `fals`, may be a cut.
+                cut = error.msg.startswith("Unterminated") or len(self._text) - error.pos < 12
+                if not (cut and self._read_more()):
+                    line = self.line + self._text.count("\n", self._start, error.pos)
+                    raise KeyFileError(line, error.msg.lower().removesuffix(" at")) from None
+            except (ValueError, RecursionError):
+                raise KeyFileError(self.line, "a number is too long, or nesting too deep") from None
+            else:
+                return found

@@ -1,0 +1,236 @@
+"""click's commands and groups with the rules and error texts of Go's pflag and cobra.
+
+click cannot read a switch that stands alone or takes `=false`, nor `-x=value`. So each flag is
+spelled out as name and value first; click then converts, collects and fills in defaults.
+"""
+
+from collections import deque
+from collections.abc import Iterator
+from importlib import import_module
+from typing import Any, cast
+
+import click
+
+from pykvd.common.flags.values import BOOL, Option
+from pykvd.common.gotext.quoting import quote
+
+HELP = Option(["-h", "--help"], type=BOOL, default=False, help="show this text")
+
+
+class FlagError(click.UsageError):
+    """A malformed command line; `similar` is the name of a flag that may be meant, or ""."""
+
+    similar = ""
+
+
+class Line(click.Context):
+    """A command line that was read: flags are in `params`, the other words in `args`."""
+
+    command: "Command"
+    #: How many of `args` came before `--`, if that is there.
+    dash: int | None = None
+    #: The last flag if its value is missing, as it is while a shell completes it.
+    open_flag: Option | None = None
+
+    @property
+    def options(self) -> list[Option]:
+        """The command's own options, then those of the groups above it."""
+        inherited = self.parent.options if isinstance(self.parent, Line) else []
+        return [*cast("list[Option]", self.command.params), *inherited]
+
+    @property
+    def flags(self) -> dict[str, Option]:
+        """The options by each of their spellings, such as `-w` and `--write-out`."""
+        return {spelling: option for option in self.options for spelling in option.opts}
+
+    @property
+    def given(self) -> dict[str, Any]:
+        """The values of `params` that are no defaults."""
+        typed = click.ParameterSource.COMMANDLINE
+        return {k: v for k, v in self.params.items() if self.get_parameter_source(k) is typed}
+
+
+class Command(click.Command):
+    """A command that also takes the options of its groups.
+
+    `--name value`, `--name=value`, `-x value`, `-xvalue` and `-x=value` are the same. A switch
+    takes a value only after `=`. Flags may stand between arguments, and `--` ends them.
+    """
+
+    context_class = Line
+    #: Error texts. `letters` is what is left of a word of short flags, and `letter` its first.
+    unknown = "unknown flag: --{name}"
+    unknown_short = "unknown shorthand flag: '{letter}' in -{letters}"
+    missing = "flag needs an argument: --{name}"
+    missing_short = "flag needs an argument: '{letter}' in -{letters}"
+    #: How close to an unknown flag a known one must be to be suggested, from 0 to 1.
+    likeness = 0.6
+
+    def read(self, words: list[str], **settings: Any) -> Line:
+        """Read the words behind this command's name, and run nothing. Raises FlagError."""
+        return cast("Line", self.make_context(self.name, words, **settings))
+
+    def get_params(self, ctx: click.Context) -> list[click.Parameter]:
+        """Its own options and those that it inherits."""
+        return [*cast("Line", ctx).options]
+
+    def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
+        """Spell the flags out, and let click read them."""
+        line, rest = cast("Line", ctx), deque(args)
+        flags: list[str] = []
+        arguments: list[str] = []
+        while rest and (ctx.allow_interspersed_args or not arguments):
+            word = rest.popleft()
+            if word == "--":
+                line.dash = len(arguments)
+                break
+            if word == "-" or not word.startswith("-"):
+                arguments.append(word)
+                continue
+            try:
+                flags += self.spell_out(line, word, rest)
+            except FlagError:
+                if not ctx.resilient_parsing:
+                    self._convert(ctx, flags)  # of two mistakes Go names the first
+                    raise
+        return self._convert(ctx, [*flags, "--", *arguments, *rest])
+
+    def _convert(self, ctx: click.Context, words: list[str]) -> list[str]:
+        try:
+            return click.Command.parse_args(self, ctx, words)
+        except click.BadParameter as error:
+            raise FlagError(error.message, ctx) from None
+
+    def spell_out(self, line: Line, word: str, rest: deque[str]) -> Iterator[str]:
+        """Name and value of each flag in `word`; the last may take its value from `rest`."""
+        if word.startswith("--"):
+            yield from self.long_flag(line, word, word[2:], rest)
+            return
+        letters = word[1:]
+        while letters:
+            option, tail = line.flags.get(f"-{letters[0]}"), letters[1:]
+            names = {"letter": quote(letters[0])[1:-1], "letters": letters}
+            if option is None:
+                raise FlagError(self.unknown_short.format_map(names), line)
+            if len(tail) > 1 and tail[0] == "=":
+                value, letters = tail[1:], ""
+            elif option.type.switch:
+                value, letters = "true", tail
+            else:
+                missing = self.missing_short.format_map(names)
+                value, letters = tail or _next_word(line, option, rest, missing), ""
+            yield from (option.long, value)
+
+    def long_flag(self, line: Line, word: str, body: str, rest: deque[str]) -> tuple[str, str]:
+        """Spell out a flag whose `word` is `body` behind its dashes."""
+        name, equals, value = body.partition("=")
+        if not name or name.startswith("-"):
+            raise FlagError(f"bad flag syntax: {word}", line)
+        option = line.flags.get(f"--{name}")
+        if option is None:
+            import difflib  # noqa: PLC0415 - for mistakes alone
+
+            error = FlagError(self.unknown.format(name=name), line)
+            known = [each.long[2:] for each in line.options]
+            error.similar = "".join(difflib.get_close_matches(name, known, 1, self.likeness))
+            raise error
+        if not equals:
+            missing = self.missing.format(name=name)
+            value = "true" if option.type.switch else _next_word(line, option, rest, missing)
+        return option.long, value
+
+
+def _next_word(line: Line, option: Option, rest: deque[str], complaint: str) -> str:
+    if not rest:
+        line.open_flag = option
+        raise FlagError(complaint, line)
+    return rest.popleft()
+
+
+class Group(Command, click.Group):
+    """A group whose options count for all its commands, wherever they stand in the line.
+
+    A unique beginning of a command's name is enough. `lazy` maps names to `module:attribute`, which
+    is imported when it is needed. `extra` is the same for commands that etcd does not have: they
+    never change what a shortened name means.
+    """
+
+    allow_interspersed_args = True
+
+    def __init__(
+        self,
+        name: str,
+        *,
+        lazy: dict[str, str] | None = None,
+        extra: dict[str, str] | None = None,
+        **attributes: Any,
+    ) -> None:
+        super().__init__(name, **{"no_args_is_help": False} | attributes)
+        self.lazy = lazy or {}
+        self.extra = extra or {}
+
+    def names(self) -> list[str]:
+        """The names of all commands, in the order of their declaration."""
+        return list(dict.fromkeys([*self.lazy, *self.commands, *self.extra]))
+
+    def load(self, name: str) -> Any:
+        """The command that is called exactly `name`."""
+        if name in self.commands:
+            return self.commands[name]
+        module, _, attribute = (self.lazy | self.extra)[name].partition(":")
+        return getattr(import_module(module), attribute)
+
+    def list_commands(self, ctx: click.Context) -> list[str]:  # noqa: ARG002
+        """As `names`."""
+        return self.names()
+
+    def get_command(self, ctx: click.Context | None, cmd_name: str) -> click.Command | None:  # noqa: ARG002
+        """The command with this name, or the only one that begins so."""
+        if cmd_name in self.names():
+            found = [cmd_name]
+        else:
+            found = [name for name in self.names() if name.startswith(cmd_name)]
+            found = [name for name in found if name not in self.extra] or found
+        return self.load(found[0]) if len(found) == 1 else None
+
+    def find(self, line: Line, words: list[str]) -> tuple[click.Command | None, list[str]]:
+        """The command that the first word outside the flags names, and all other words."""
+        position = 0
+        while position < len(words) and (word := words[position]) != "--":
+            if word and not word.startswith("-"):
+                if command := self.get_command(line, word):
+                    return command, words[:position] + words[position + 1 :]
+                self.no_such_command(line, word)
+                break
+            # A flag that is unknown here may be one of the command, with a value.
+            option = line.flags.get(word)
+            is_open = "=" not in word and (word.startswith("--") or len(word) == 2)
+            position += 2 if is_open and not (option and option.type.switch) else 1
+        return None, words
+
+    def no_such_command(self, line: Line, word: str) -> None:
+        """Raise FlagError for a word that names no command, or return to make it an argument."""
+        raise FlagError(f"unknown command {quote(word)} for {quote(line.command_path)}", line)
+
+    def make_context(
+        self,
+        info_name: str | None,
+        args: list[str],
+        parent: click.Context | None = None,
+        **extra: Any,
+    ) -> click.Context:
+        """The line of the command that `args` name, or the group's own if they name none."""
+        line = Line(self, parent, info_name, **extra)
+        command, words = self.find(line, args)
+        if command is None:
+            return super().make_context(info_name, args, parent, **extra)
+        return command.make_context(command.name, words, line, **extra)
+
+    def invoke(self, ctx: click.Context) -> Any:
+        """Run the command that `make_context` has found, or show its help."""
+        if ctx.params.pop("help", False):
+            click.echo(ctx.get_help())
+            return 0
+        if isinstance(ctx.command, Group):
+            raise click.exceptions.NoArgsIsHelpError(ctx)
+        return ctx.command.invoke(ctx)
