@@ -11,6 +11,7 @@ import time
 from collections import Counter
 from multiprocessing import get_context
 
+from tests.simulation.simulator.archive_world import attempt_archive
 from tests.simulation.simulator.rare import never_reached
 from tests.simulation.simulator.run import SeedFailed, attempt, run_world
 from tests.simulation.simulator.world import World
@@ -32,11 +33,12 @@ def show(seed: int, *, messages: bool) -> int:
     return 1 if failure else 0
 
 
-def run_many(first: int, count: int, processes: int | None) -> int:
+def run_many(first: int, count: int, processes: int | None, *, archive: bool = False) -> int:
     """Run many seeds, on all cores unless told otherwise; returns the exit status."""
     began, counts, failures = time.monotonic(), Counter[str](), []
     with get_context("spawn").Pool(processes) as pool:
-        for result in pool.imap_unordered(attempt, range(first, first + count), chunksize=8):
+        run = attempt_archive if archive else attempt
+        for result in pool.imap_unordered(run, range(first, first + count), chunksize=8):
             counts += result.counts
             if result.failure:
                 failures.append(result)
@@ -45,7 +47,8 @@ def run_many(first: int, count: int, processes: int | None) -> int:
     seconds = time.monotonic() - began
     for what, number in counts.most_common():
         print(f"{number:10} {what}")
-    print(f"rare paths never reached: {never_reached(counts) or 'none'}")
+    if not archive:
+        print(f"rare paths never reached: {never_reached(counts) or 'none'}")
     seeds = sorted(result.seed for result in failures)
     print(f"{count} seeds in {seconds:.0f}s, {count / seconds:.1f}/s; failed: {seeds or 'none'}")
     return 1 if failures else 0
@@ -73,12 +76,13 @@ def main() -> int:
     parser.add_argument("--first", type=int, default=0, help="begin with this seed")
     parser.add_argument("--processes", type=int, help="how many at a time (all cores)")
     parser.add_argument("--planted", action="store_true", help="plant faults and find them")
+    parser.add_argument("--archive", action="store_true", help="with --many: archive and restore")
     options = parser.parse_args()
     if options.planted:
         return show_planted(options.first)
     if options.seed is not None:
         return show(options.seed, messages=options.messages)
-    return run_many(options.first, options.many, options.processes)
+    return run_many(options.first, options.many, options.processes, archive=options.archive)
 
 
 if __name__ == "__main__":

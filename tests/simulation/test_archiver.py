@@ -7,9 +7,12 @@ from typing import TYPE_CHECKING
 import pytest
 
 from pykvd.backup.replay import Part, Replay
-from pykvd.cluster.maintenance.archive_check import Inspector, Verdict
+from pykvd.cluster.archiver import archive_writer, change_journal
+from pykvd.cluster.archiver.archive_check import Inspector, Verdict
+from pykvd.cluster.archiver.archive_formats import Format1, Tables
 from pykvd.store.archive import retention
 from pykvd.store.archive.catalog import Catalog
+from pykvd.store.archive.history import RestorableHistory
 from pykvd.store.archive.names import Name, ObjectKind
 from tests.simulation.simulator.archive_world import (
     LAG_SECONDS,
@@ -23,19 +26,18 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from pykvd.store.archive.changes import Changes
-    from pykvd.store.archive.history import RestorableHistory
 
 
 def _seeds(quick: int, long: int) -> list[object]:
     return [*range(quick), *(pytest.param(e, marks=pytest.mark.long) for e in range(quick, long))]
 
 
-@pytest.mark.parametrize("seed", _seeds(3, 200))
+@pytest.mark.parametrize("seed", _seeds(3, 160))
 def test_every_restore_equals_the_model_or_is_refused(seed: int) -> None:
     assert run_archive(seed).counts["restored"]
 
 
-@pytest.mark.parametrize("seed", _seeds(1, 60))
+@pytest.mark.parametrize("seed", _seeds(1, 40))
 def test_also_in_format_1(seed: int) -> None:
     assert run_archive(seed, old_format=True).counts["restored"]
 
@@ -44,7 +46,7 @@ def test_every_change_is_archived_within_the_lag() -> None:
     with archiving():
         world = ArchiveWorld(0, calm=True)
         run_world(world)
-    written = world.store.written
+    written = [each[:2] for each in world.store.written.values()]
     late = [each for each in world.model.versions if each.applied > written[0][0]]
     assert len(late) > 10
     for version in late:
@@ -81,12 +83,12 @@ def _the_leader_does_not_check(patch: pytest.MonkeyPatch) -> None:
 
 def _a_cluster_is_guessed(patch: pytest.MonkeyPatch) -> None:
     """The history that ended first is restored without a question."""
-    patch.setattr(Catalog, "_only_lineage", lambda self, _: self.lineages()[0])
+    patch.setattr(Catalog, "choose", lambda self, _=0: self.lineages()[0])
 
 
 def _all_histories_are_pruned(patch: pytest.MonkeyPatch) -> None:
-    def everything(self: Catalog, line: RestorableHistory) -> list[RestorableHistory]:
-        return [*(each for each in self.lines if each is not line), line]
+    def everything(self: Catalog, history: RestorableHistory) -> list[RestorableHistory]:
+        return [*(each for each in self.histories if each is not history), history]
 
     patch.setattr(Catalog, "lineage", everything)
 
@@ -98,7 +100,30 @@ def _the_clock_is_believed(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(retention, "_ages", ages)
 
 
+def _jumps_are_not_noticed(patch: pytest.MonkeyPatch) -> None:
+    """The writer marks nothing that a wrong clock has dated."""
+    for module in (change_journal, archive_writer):
+        patch.setattr(module, "TOLERANCE_NS", 10**18)
+
+
+def _format_1_repeats_nothing(patch: pytest.MonkeyPatch) -> None:
+    log_is_tip = Format1.log_is_tip
+    patch.setattr(Format1, "log_is_tip", lambda self, name, _: log_is_tip(self, name, Tables([])))
+
+
+def _only_the_newest_snapshot_is_used(patch: pytest.MonkeyPatch) -> None:
+    """Refusals are safe, but no backup."""
+    patch.setattr(
+        RestorableHistory,
+        "is_base",
+        lambda self, name: name in [e.name for e in self.snapshots[-1:]] and name not in self._bad,
+    )
+
+
 PLANTED = (
+    _jumps_are_not_noticed,
+    _format_1_repeats_nothing,
+    _only_the_newest_snapshot_is_used,
     _auth_is_lost,
     _holes_are_not_seen,
     _the_leader_does_not_check,

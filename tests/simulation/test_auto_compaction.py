@@ -11,10 +11,10 @@ from tests.simulation.simulator.loop import ProcessLoop, Scheduler
 
 
 class WrittenEverySecond:
-    """A leader whose revision is 1 plus the seconds that have passed."""
+    """A leader whose revision is 1 plus the seconds that have passed; it plays all parts."""
 
     is_leader = True
-    applier = SimpleNamespace(filling=SimpleNamespace(active=False))
+    filling = SimpleNamespace(active=False)
 
     def __init__(self, scheduler: Scheduler) -> None:
         self._scheduler = scheduler
@@ -42,7 +42,7 @@ def test_it_begins_after_one_period_and_keeps_a_period(
     scheduler = Scheduler()
     node = WrittenEverySecond(scheduler)
     loop = ProcessLoop(scheduler, rate=1.0, offset=0.0, stepped=lambda: None)
-    loop.run(AutoCompactor(node, "periodic", retention).start)
+    loop.run(AutoCompactor(node, node, node, "periodic", retention).start)
     scheduler.run(expected[-1][0] + 1)
     loop.kill()
     assert node.compactions == expected

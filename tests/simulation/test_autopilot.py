@@ -25,6 +25,6 @@ def test_a_removal_is_decided_anew_after_a_change_of_leader() -> None:
             process.crash()
         script.reconnect()
         script.run(1.0)
-        assert dead.id in script.leader.node.membership.members
+        assert dead.id in script.leader.node.local.membership.members
         for process in gone:
             process.start()

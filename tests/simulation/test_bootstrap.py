@@ -8,7 +8,6 @@ elsewhere.
 from __future__ import annotations
 
 import asyncio
-import secrets
 from random import Random
 from typing import TYPE_CHECKING, Any, cast
 
@@ -16,19 +15,21 @@ import pytest
 
 from pykvd import Config
 from pykvd.cluster.autopilot.bootstrap import BootstrapMember, electorate
-from pykvd.cluster.discovery import join_loop
+from pykvd.cluster.autopilot.rule import Bootstrapped
+from pykvd.cluster.discovery import survey
 from pykvd.cluster.discovery.acceptor import BootstrapAcceptor
 from pykvd.cluster.discovery.join_addresses import JoinAddress
-from pykvd.cluster.discovery.join_loop import Bootstrapped, JoinLoop
+from pykvd.cluster.discovery.join_loop import JoinLoop
 from pykvd.cluster.peer import wire
 from pykvd.common.errors import Code, RpcError
 from pykvd.config.urls import URL
 from pykvd.store.membership import Member, member_id
+from tests.harness.models import new_seed
 from tests.harness.server import memory_directory
 from tests.simulation.simulator.loop import ProcessLoop, Scheduler
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Sequence
+    from collections.abc import Callable
     from pathlib import Path
 
 TOKEN = "t"
@@ -58,9 +59,7 @@ class Town:
         if self.rng.random() >= self.loss:
             self.scheduler.after(self.rng.uniform(0.0, 0.2), arrive)
 
-    async def places(
-        self, _names: Sequence[str], _own: URL, _why: dict[str, str]
-    ) -> list[JoinAddress]:
+    async def places(self, _config: Config, _why: dict[str, str]) -> list[JoinAddress]:
         """What the name server tells."""
         urls = [seeker.url for seeker in self.seekers]
         if self.lies:
@@ -168,8 +167,8 @@ def play(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     """Found a cluster in trouble, then let all find it in peace."""
     with memory_directory() as home:
         town = Town(seed, home)
-        monkeypatch.setattr(join_loop, "ask", town.ask)
-        monkeypatch.setattr(join_loop, "find_addresses", town.places)
+        monkeypatch.setattr(survey, "ask", town.ask)
+        monkeypatch.setattr(survey, "find_addresses", town.places)
         for seeker in town.seekers:
             town.scheduler.after(town.rng.uniform(0.0, 3.0), seeker.start)
         town.scheduler.after(3.0, town.trouble)
@@ -193,4 +192,4 @@ def test_one_cluster_is_founded(monkeypatch: pytest.MonkeyPatch) -> None:
 def test_one_cluster_is_founded_in_new_runs(monkeypatch: pytest.MonkeyPatch) -> None:
     """A failure names its seed."""
     for _ in range(1000):
-        play(secrets.randbits(32), monkeypatch)
+        play(new_seed(), monkeypatch)

@@ -113,6 +113,8 @@ def test_two_votes_in_a_term_elect_two_leaders(monkeypatch: pytest.MonkeyPatch) 
     monkeypatch.setattr(Raft, "_handle_vote_request", forget_vote)
     faults = ("crash all", "isolate leader", "flapping")
     often = {"fault_interval": 1.0, "seconds": 12.0, "size": 5}
+    # The check of each disk may see the changed vote first, depending on the seed.
+    monkeypatch.setattr("tests.simulation.simulator.raft_checks.LogChecks.opened", lambda *_: None)
     failure = first_failure(faults, pre_vote=False, **often)
     assert "two leaders" in failure or "logs differ" in failure
 

@@ -2,10 +2,18 @@
 
 from __future__ import annotations
 
+from typing import TYPE_CHECKING
+
 import pytest
 
-from tests.simulation.simulator.corruption import KINDS
+from pykvd.pb import rpc_pb2 as rpc
+from tests.simulation.simulator.corruption import KINDS, PAGE_BYTES
+from tests.simulation.simulator.operation import Method
+from tests.simulation.simulator.rollout import Release
 from tests.simulation.simulator.script import Script
+
+if TYPE_CHECKING:
+    from pathlib import Path
 
 
 @pytest.mark.parametrize("kind", ["log lost", "store lost", "directory emptied"])
@@ -18,6 +26,30 @@ def test_half_a_member_is_refused(kind: str) -> None:
         assert script.world.counts[f"{kind}: refused"] == 1
         damaged.start()
         script.put(script.leader, b"k1")
+
+
+def test_a_bit_inside_a_large_value_of_a_compacted_store(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Where the head of a page would be, if a value did not go on there."""
+
+    def flip(member: Path, *_: object) -> None:
+        (path,) = member.glob("db/*/data.mdb")
+        content = bytearray(path.read_bytes())
+        pages = range(0, len(content), PAGE_BYTES)
+        content[next(at for at in pages if content.startswith(b"x" * 16, at)) + 11] ^= 2
+        path.write_bytes(content)
+
+    monkeypatch.setitem(KINDS, "store with a flipped bit", flip)
+    with Script() as script:
+        leader, damaged = script.leader, script.followers[0]
+        script.put(leader, b"k0")
+        script.compact(leader, script.put(leader, b"k0"))
+        value = b"%d.%b" % (script.number, b"x" * 33_000)
+        script.do(leader, Method.PUT, rpc.PutRequest(key=b"k0", value=value))
+        script.run(1.0)
+        damaged.crash()
+        damaged.damage.strike("store with a flipped bit")
+        assert script.world.counts["store with a flipped bit: refused"] == 1
+        damaged.start()
 
 
 @pytest.mark.parametrize("kind", KINDS)
@@ -33,3 +65,23 @@ def test_nothing_that_can_be_proven_is_missing(kind: str) -> None:
             damaged.damage.strike(kind)
             damaged.start()
             script.until(lambda: damaged.serving)
+
+
+@pytest.mark.parametrize("release", [Release.NEW, Release.HELD])
+def test_a_changed_member_is_refused_from_level_3_on(
+    monkeypatch: pytest.MonkeyPatch, release: Release
+) -> None:
+    def flip(member: Path, *_: object) -> None:
+        (path,) = member.glob("db/*/data.mdb")
+        path.write_bytes(path.read_bytes().replace(b'"name": "m1"', b'"name": "m0"'))
+
+    monkeypatch.setitem(KINDS, "store with a flipped bit", flip)
+    script = Script()
+    script.members[0].next_release = release
+    with script:
+        damaged = script.followers[0]
+        script.run(1.0)
+        damaged.crash()
+        damaged.damage.strike("store with a flipped bit")
+        assert script.world.counts["store with a flipped bit: refused"] == (release is Release.NEW)
+        damaged.start()

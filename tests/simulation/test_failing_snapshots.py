@@ -5,6 +5,7 @@ from __future__ import annotations
 from itertools import pairwise
 from typing import TYPE_CHECKING
 
+from pykvd.raft import MessageKind
 from tests.simulation.simulator.peers import SimulatedPeers
 from tests.simulation.simulator.script import Script
 
@@ -21,7 +22,7 @@ def test_retries_back_off_and_go_on(monkeypatch: pytest.MonkeyPatch) -> None:
 
         async def fail(self: SimulatedPeers, message: Message, _: object) -> None:
             attempts.append(script.world.scheduler.now)
-            self._process.node.snapshot_sent(message.to, False)
+            self._process.node.peer_events.snapshot_sent(message.to, False)
 
         monkeypatch.setattr(SimulatedPeers, "send_snapshot", fail)
         leader, behind = script.leader, script.followers[0]
@@ -37,3 +38,38 @@ def test_retries_back_off_and_go_on(monkeypatch: pytest.MonkeyPatch) -> None:
         monkeypatch.setattr(SimulatedPeers, "send_snapshot", deliver)
         revision = script.put(leader, b"k")
         script.until(lambda: behind.node.store.revision == revision)
+
+
+def test_a_follower_that_caught_up_beside_its_snapshot_may_need_another() -> None:
+    """Late acknowledgements overtake a slow snapshot; the check once took the next for needless."""
+    settings = {"snapshot_count": 5, "snapshot_catchup": 0, "spare_log_bytes": 1 << 20}
+    with Script(**settings, snapshot_seconds=2.0) as script:
+        leader, behind = script.leader, script.followers[0]
+        counts, send, held = script.world.counts, behind.peers.send, []
+        before = counts["snapshot sent"]
+
+        def write() -> None:
+            for _ in range(12):
+                script.put(leader, b"k")
+            script.run(0.3)
+
+        def hold_acknowledgements(messages: list[Message], **_: bool) -> None:
+            for message in messages:
+                is_late = message.kind is MessageKind.APPEND_RESPONSE
+                held.append(message) if is_late else send([message])
+
+        behind.peers.send = hold_acknowledgements
+        write()
+        leader.loop.run(lambda: leader.node.peer_events.unreachable(behind.id))
+        script.until(lambda: counts["snapshot sent"] == before + 1)
+        behind.peers.send = send
+        behind.loop.run(lambda: send(held))
+        script.run(0.2)
+        script.put(leader, b"k")
+        script.run(0.2)
+        script.world.network.cut([leader.id], [behind.id])
+        write()
+        leader.loop.run(lambda: leader.node.peer_events.unreachable(behind.id))
+        script.reconnect()
+        script.until(lambda: behind.node.store.revision == leader.node.store.revision)
+        assert counts["snapshot sent"] == before + 2

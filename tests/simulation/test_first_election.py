@@ -52,6 +52,6 @@ def test_repeated_calls_for_an_election_do_not_end_it() -> None:
         script.run(HEARTBEAT_SECONDS)
         caller = script.members[2]
         for _ in range(150):
-            caller.loop.run(caller.node.campaign)
+            caller.loop.run(caller.node.ticker.campaign)
             script.run(0.005)
         assert elections(script) == [(2, 1), (3, 3)]

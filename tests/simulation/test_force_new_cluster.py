@@ -12,9 +12,11 @@ from typing import TYPE_CHECKING
 import pytest
 
 from pykvd.cluster.node import force_new_cluster
-from pykvd.cluster.node.force_new_cluster import expel_others
+from pykvd.cluster.node.force_new_cluster import RemovedMemberError, expel_others
+from pykvd.cluster.node.reconfigurer import as_conf_change
+from pykvd.raft import EntryKind
 from pykvd.store.datadir.storage import Bootstrap, Identity
-from pykvd.store.membership import Member
+from pykvd.store.membership import Action, Member, MemberChange
 from pykvd.store.wal import EntryRecord, HardState
 from tests.harness.models import seeds
 from tests.simulation.simulator.disaster import lose_all_but
@@ -169,3 +171,16 @@ def test_without_the_mark_of_the_commit_nobody_leads(monkeypatch: pytest.MonkeyP
         assert not left.serving
         # What leaving the script would check does not hold.
         raise _Seen
+
+
+def test_a_member_whose_removal_may_have_been_committed_is_refused(tmp_path: Path) -> None:
+    removal = MemberChange(Action.REMOVE, Member(1, "", ()), origin=0, sequence=0)
+    entry = EntryRecord(2, 5, EntryKind.CONF_CHANGE, as_conf_change(removal).encode())
+    left = Left(tmp_path, Random(0), padding=0)
+    left._with_storage(lambda storage: storage.wal.commit([entry]))
+
+    def expel(storage: Storage) -> None:
+        with pytest.raises(RemovedMemberError, match="snapshot restore"):
+            expel_others(storage, "f" * 32)
+
+    assert left._with_storage(expel).hard_state.commit == 3

@@ -6,9 +6,16 @@ from typing import TYPE_CHECKING
 
 import pytest
 
+from pykvd.api.metrics import quotas as quota_metrics
+from pykvd.api.metrics import storage as storage_metrics
+from pykvd.api.metrics.exposition import render
 from pykvd.cluster.node.large_writes import LargeWrites
+from pykvd.common.methods import QUOTA_LIST
 from pykvd.common.version import build
+from pykvd.doctor.samples import Samples
 from pykvd.pb import rpc_pb2 as rpc
+from pykvd.pb.quota_pb2 import QuotaListResponse, QuotaSetRequest
+from tests.simulation.simulator.call import ClientCall
 from tests.simulation.simulator.disaster import lose_all_but
 from tests.simulation.simulator.operation import Method, Outcome
 from tests.simulation.simulator.planted import FAULTS
@@ -45,6 +52,34 @@ def count(script: Script, process: Process) -> int:
 def has_first_key(script: Script, process: Process) -> bool:
     request = rpc.RangeRequest(key=b"k0", serializable=True)
     return script.do(process, Method.RANGE, request).count == 1
+
+
+def shown_use(script: Script, process: Process) -> set[int]:
+    """The number of keys, by the list of quotas and by the metrics."""
+    answers: list[bytes] = []
+    call = ClientCall(lambda _code, _text, message: answers.append(message))
+    process.loop.run(lambda: process.offered.call(QUOTA_LIST.path, b"", call))
+    script.until(lambda: answers)
+    node = process.node
+    quotas = quota_metrics.families(node.applier)
+    metrics = Samples(
+        render([*quotas, *storage_metrics._keys(node.applier, node.timings)]).decode()
+    ).sums()
+    return {
+        QuotaListResponse.FromString(answers[0]).quotas[0].used_keys,
+        metrics["pykvd_prefix_quota_used_keys"],
+        metrics["etcd_debugging_mvcc_keys_total"],
+    }
+
+
+def test_sums_do_not_show_half_of_a_write() -> None:
+    with cluster() as script:
+        script.do(script.leader, Method.QUOTA_SET, QuotaSetRequest(prefix=b"k", max_keys=99))
+        deletion = begin_deleting(script, script.leader)
+        script.until(lambda: script.leader.node.store.changes > 5)
+        assert shown_use(script, script.leader) == {KEYS}
+        script.until(lambda: deletion.outcome is Outcome.ANSWERED)
+        assert shown_use(script, script.leader) == {0}
 
 
 def hurry(process: Process) -> None:
@@ -98,7 +133,7 @@ def test_a_fast_follower_does_not_answer_before_the_leader_has_the_write() -> No
 
 
 def test_a_follower_that_shows_the_write_first_is_noticed(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(LargeWrites, "_may_show", lambda _: True)
+    monkeypatch.setattr(LargeWrites, "may_show", lambda _: True)
     with pytest.raises(AssertionError, match="1 == 0"), cluster() as script:
         _read_after_a_fast_follower(script)
 

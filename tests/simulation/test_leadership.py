@@ -37,7 +37,7 @@ def test_a_lease_is_renewed_within_three_election_timeouts_of_a_hung_log() -> No
         assert renewed.TTL == 5
         assert script.world.scheduler.now - begun < 3 * ELECTION_SECONDS
         assert script.leader is not sick
-        script.until(lambda: 7 not in follower.node.lessor.leases)
+        script.until(lambda: 7 not in follower.node.applier.lessor.leases)
 
 
 @pytest.mark.parametrize("file", ["log", "store"])

@@ -6,7 +6,9 @@ from dataclasses import replace
 
 import pytest
 
+from pykvd.pb import rpc_pb2 as rpc
 from tests.simulation.simulator.archive_world import ArchiveWorld, archiving
+from tests.simulation.simulator.operation import Method
 from tests.simulation.simulator.planted import FAULTS
 from tests.simulation.simulator.rot import KEY, RIGHT
 from tests.simulation.simulator.run import SeedFailed, run_world
@@ -28,7 +30,33 @@ def test_a_corrupt_leader_hands_over_instead_of_sending_its_store() -> None:
         script.until(lambda: behind.serving)
         assert script.leader is healthy
         assert RIGHT in behind.node.store.get(KEY)
-        assert corrupt.node.corruption
+        assert corrupt.node.local.corruption
+
+
+def test_a_leader_that_meets_the_value_in_a_write_stops_and_the_others_apply_it() -> None:
+    with Script() as script:
+        corrupt, others = script.leader, script.followers
+        script.world.rot.write()
+        script.run(1.0)
+        script.world.rot.strike(corrupt)
+        corrupt.node.store.backend._recent.clear()  # or it would not read the file
+        read = rpc.RequestOp(request_range=rpc.RangeRequest(key=KEY))
+        write = rpc.RequestOp(request_put=rpc.PutRequest(key=b"k1", value=b"%d" % script.number))
+        script.ask(others[0], Method.TXN, rpc.TxnRequest(success=[read, write]))
+        script.until(lambda: not corrupt.serving)
+        script.until(lambda: all(each.node.store.get(b"k1") for each in others))
+
+
+def test_no_new_cluster_is_forced_from_a_changed_value() -> None:
+    with Script() as script:
+        victim = script.followers[0]
+        script.world.rot.write()
+        script.run(1.0)
+        script.world.rot.strike(victim)
+        victim.crash()
+        victim.start_torn()
+        assert script.world.counts["changed value refused at a start"] == 1
+        victim.start()
 
 
 def archive_from_a_corrupt_leader() -> ArchiveWorld:
@@ -50,5 +78,5 @@ def test_no_backup_has_the_changed_value() -> None:
 @pytest.mark.long
 def test_a_backup_with_it_would_be_noticed(monkeypatch: pytest.MonkeyPatch) -> None:
     FAULTS["corruption spreads"][1](monkeypatch)
-    with pytest.raises(SeedFailed, match="has other keys than revision"):
+    with pytest.raises(SeedFailed, match="differs from its checksum"):
         archive_from_a_corrupt_leader()

@@ -194,7 +194,7 @@ def test_a_new_member_catches_up_while_writes_go_on() -> None:
         revision = script.put(leader, b"k0")
         new = script.world.members[4]
         script.until(lambda: new.node.store.revision >= revision)
-        script.until(lambda: not new.node.is_learner)
+        script.until(lambda: not new.node.local.is_learner)
         assert script.get(new, b"k0").count == 1
 
 
@@ -257,7 +257,7 @@ def recorded_lease(script: Script) -> Process:
     script.do(leader, Method.GRANT, rpc.LeaseGrantRequest(ID=7, TTL=10))
     script.put(leader, b"k1", lease=7)
     script.run(8.0)
-    assert all(0 < each.node.lessor.leases[7].remaining < 4 for each in script.members)
+    assert all(0 < each.node.applier.lessor.leases[7].remaining < 4 for each in script.members)
     return leader
 
 
@@ -267,7 +267,7 @@ def test_a_leader_that_has_yet_to_apply_a_renewal_does_not_count_from_before_it(
         old = recorded_lease(script)
         renewed = script.world.scheduler.now
         renewal = script.ask(old, Method.KEEP_ALIVE, rpc.LeaseKeepAliveRequest(ID=7))
-        script.until_exactly(lambda: not old.node.lessor.leases[7].remaining)
+        script.until_exactly(lambda: not old.node.applier.lessor.leases[7].remaining)
         script.isolate(old)
         script.run(0.1)
         assert renewal.response.TTL == 10
@@ -297,7 +297,7 @@ def test_a_renewal_is_not_undone_by_a_record_that_was_on_its_way() -> None:
         script.put(old, b"k1", lease=7)
         script.run(12.0)
         # Nothing was recorded yet, and the record of what is left waits for the disks.
-        assert not old.node.lessor.leases[7].remaining
+        assert not old.node.applier.lessor.leases[7].remaining
         for process in script.members:
             process.disk.speed = type(process.disk.speed)(sync=(0.4, 0.4))
         script.until_exactly(lambda: old.node.proposals.pending)

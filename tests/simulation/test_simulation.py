@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-import secrets
 from collections import Counter
 
 import pytest
 
+from tests.harness.models import new_seed
 from tests.simulation.simulator.rare import never_reached
 from tests.simulation.simulator.run import attempt, run_seed
 
@@ -26,7 +26,7 @@ def test_clusters_keep_their_promises_whatever_goes_wrong(first: int) -> None:
 def test_clusters_keep_their_promises_in_new_runs(chunk: int) -> None:
     """A failure names its seed."""
     for _ in range(50):
-        run_seed(secrets.randbits(32))
+        run_seed(new_seed())
 
 
 @pytest.mark.long

@@ -1,16 +1,21 @@
 """Lost and returning disks, on virtual time (`site`); planted faults show that it can fail."""
 
-import secrets
 from collections import Counter
 
 import pytest
 
 from pykvd.cluster.autopilot.bootstrap import to_propose
+from pykvd.cluster.autopilot.rule import Serve
 from pykvd.store.apply.cluster_state import identity_request
+from tests.harness.models import new_seed
 from tests.simulation.simulator.run import SeedFailed
-from tests.simulation.simulator.site import run_site
+from tests.simulation.simulator.site import Layout, run_site, site_of
 
 SEEDS_MAX = 200
+RARE = (
+    *("old disk refused", "bootstrap withheld", "old copy stopped", "other cluster told"),
+    *("served by itself", "recovered by force", "forced outside the list"),
+)
 
 
 def take_any_disk(patch):
@@ -20,10 +25,6 @@ def take_any_disk(patch):
     )
 
 
-def forget_clusters(patch):
-    patch.setattr("pykvd.store.datadir.known_cluster.KnownCluster.note", lambda *_: None)
-
-
 def keep_identity_when_forced(patch):
     patch.setattr(
         "pykvd.cluster.node.force_new_cluster.identity_request",
@@ -31,11 +32,15 @@ def keep_identity_when_forced(patch):
     )
 
 
+def listen_to_nobody(patch):
+    patch.setattr("pykvd.cluster.autopilot.rule.LISTEN", 0.0)
+
+
 #: Each fault, and how it shows.
 PLANTED = {
     take_any_disk: "now serves",
-    forget_clusters: "though it knows of another",
     keep_identity_when_forced: "two clusters|has lost",
+    listen_to_nobody: "beside|could be heard",
 }
 
 
@@ -47,11 +52,9 @@ def test_no_cluster_splits_or_takes_an_old_disk(seed):
 @pytest.mark.long
 @pytest.mark.timeout(3600)
 def test_new_runs_hold_and_reach_the_rare_paths():
-    first = secrets.randbits(32)
+    first = new_seed()
     counts = sum(map(run_site, range(first, first + SEEDS_MAX)), Counter())
-    assert all(
-        counts[each] for each in ("old disk refused", "bootstrap withheld", "recovered by force")
-    )
+    assert not [each for each in RARE if not counts[each]]
 
 
 @pytest.mark.long
@@ -61,3 +64,58 @@ def test_a_planted_fault_is_found(plant, monkeypatch):
     plant(monkeypatch)
     with pytest.raises(SeedFailed, match=PLANTED[plant]):
         list(map(run_site, range(SEEDS_MAX)))
+
+
+@pytest.mark.long
+def test_forgetting_a_cluster_is_found(monkeypatch):
+    """Written out: few random lives hide a survivor for long after it was heard."""
+    monkeypatch.setattr("pykvd.store.datadir.known_cluster.KnownCluster.note", lambda *_: None)
+    failure = pytest.raises(SeedFailed, match="though it knows of another")
+    with failure, site_of(layout=Layout(4)) as site:
+        *listed, survivor = site.machines
+        for machine in site.machines:
+            machine.start()
+        site.wait(15.0)
+        for machine in listed:
+            machine.stop()
+            machine.disk = site.new_disk()
+            machine.start()
+        site.wait(8.0)
+        survivor.stop()
+        site.wait(30.0)
+
+
+@pytest.mark.long
+def test_leading_with_any_log_is_found(monkeypatch):
+    monkeypatch.setattr("pykvd.cluster.autopilot.rule._with_entries", lambda *_: Serve())
+    failure = pytest.raises(SeedFailed, match=r"serves alone|could be heard")
+    with failure, site_of(layout=Layout(3, grows=True)) as site:
+        first = site.machines[0]
+        first.start()
+        site.wait(8.0)
+        copy = first.copy_disk()
+        for machine in site.machines:
+            machine.start()
+        site.wait(20.0)
+        first.stop()
+        first.disk = site.new_disk()  # the others have no reason to call its old id now
+        first.start()
+        site.wait(20.0)
+        assert all(each.serving for each in site.machines)
+        first.stop()
+        first.disk, first.address = copy, site.new_address()
+        first.start()
+        site.wait(30.0)
+
+
+@pytest.mark.long
+def test_silence_about_another_cluster_is_found(monkeypatch):
+    monkeypatch.setattr("pykvd.cluster.node.event_log.EventLog.warning", lambda _: "")
+    failure = pytest.raises(SeedFailed, match="is silent about")
+    with failure, site_of(layout=Layout(3)) as site:
+        for machine in site.machines:
+            machine.start()
+        site.wait(15.0)
+        for machine in site.machines:
+            machine.start(forced=True)
+        site.wait(30.0)

@@ -54,3 +54,25 @@ def test_a_stop_ends_although_its_last_commit_fails() -> None:
         member.stop()
         script.until(lambda: not member.running)
         assert member.disk.failed
+
+
+def test_a_stop_ends_although_the_log_cannot_be_closed() -> None:
+    with Script() as script:
+        member = script.followers[0]
+        script.put(member, b"k")
+        script.run(0.5)
+        member.disk.error = errno.EIO, ("write",)
+        member.stop()
+        script.until(lambda: not member.running)
+        assert member.disk.failed
+
+
+def test_a_member_whose_error_comes_after_the_healing_is_started_again() -> None:
+    with Script() as script:
+        member = script.followers[0]
+        script.world.faults.heal()
+        member.disk.error = errno.EIO, ("sync", "write")
+        script.put(script.leader, b"k")
+        script.until_exactly(lambda: not member.running)
+        member.disk.error = None
+        script.until(lambda: member.serving)

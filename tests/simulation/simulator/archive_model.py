@@ -5,8 +5,8 @@ from __future__ import annotations
 import math
 from typing import TYPE_CHECKING, Any, NamedTuple
 
+from pykvd.offline.snapshot_range import snapshot_range
 from pykvd.pb import rpc_pb2 as rpc
-from pykvd.server.offline.snapshot_range import snapshot_range
 from pykvd.store.apply.commands import decode_batch_head
 from pykvd.store.auth.store import AuthStore
 from pykvd.store.mvcc.environment import Environment
@@ -65,7 +65,7 @@ class Model:
     def watch(self, process: Process) -> None:
         """Look at all that a new life of a process applies."""
         node, world = process.node, self._world
-        run, apply_batch = node.batches.run, node.apply_batch
+        run, apply_batch = node.batches.run, node.entries.apply_batch
         place, proposed = (0, 0), 0
 
         def apply_all(index: int, data: bytes) -> Work[None]:
@@ -81,11 +81,11 @@ class Model:
 
         def applied(outcome: str | bytes) -> None:
             if isinstance(outcome, bytes) and place not in self._versions:
-                leases = {each.id: each.ttl for each in node.lessor.leases.values()}
-                access, now = Access.of(node.auth, leases), right_time(world.scheduler.now)
+                leases = {each.id: each.ttl for each in node.applier.lessor.leases.values()}
+                access, now = Access.of(node.applier.auth, leases), right_time(world.scheduler.now)
                 self._versions[place] = Version(node.store.revision, access, proposed, now)
 
-        node.batches.run, node.apply_batch = apply, apply_all
+        node.batches.run, node.entries.apply_batch = apply, apply_all
 
     def with_revision(self, revision: int) -> list[Version]:
         return [each for each in self.versions if each.revision == revision]

@@ -64,7 +64,7 @@ class ClientCall:
     def send_headers(self) -> None:
         """Nothing to see."""
 
-    def send_shared(self, framed: bytes) -> None:
+    def send_shared(self, framed: bytes, count: int = 1) -> None:
         """Not for calls like these."""
 
     def pause_reading(self) -> None:

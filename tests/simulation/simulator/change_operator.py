@@ -56,7 +56,7 @@ class Operator:
 
         async def change() -> None:
             try:
-                await process.node.change_member(action, member)
+                await process.node.reconfigurer.change(action, member)
             except RpcError as error:
                 world.note("%s of m%d failed: %s", action.name.lower(), member.id, error.message)
             else:
@@ -69,7 +69,7 @@ class Operator:
         process.loop.run(lambda: process.loop.create_task(change()))
 
     def _choose(self, process: Process) -> tuple[Action, Member]:
-        membership = process.node.membership
+        membership = process.node.local.membership
         voters = [member.id for member in membership.voters]
         learners = [each.id for each in membership.in_order() if each.is_learner]
         choices = []
@@ -87,6 +87,6 @@ class Operator:
 
     def start_missing(self, process: Process) -> None:
         """Start those members, as `process` knows them, that never were."""
-        for member in process.node.membership.in_order():
+        for member in process.node.local.membership.in_order():
             if member.id not in self._world.members:
-                self._world.add_member(member.id, process.node.membership.in_order())
+                self._world.add_member(member.id, process.node.local.membership.in_order())

@@ -9,7 +9,6 @@ from tests.simulation.simulator.command_check import CommandChecks
 from tests.simulation.simulator.operation import SERVED
 from tests.simulation.simulator.quotas import check_use
 from tests.simulation.simulator.raft_checks import LogChecks, RaftChecks, Violation
-from tests.simulation.simulator.rot import KEY as ROTTEN_KEY
 from tests.simulation.simulator.state import State
 from tests.simulation.simulator.truth import Truth
 
@@ -34,8 +33,6 @@ class Checks:
 
     def opened(self, process: Process, storage: Storage) -> None:
         """The disk was read."""
-        if storage.altered and process is not self._world.rot.victim:
-            raise Violation(f"m{process.id} finds another store than it wrote: {storage.altered}")
         self.raft.opened(process, storage)
 
     def started(self, process: Process) -> None:
@@ -94,13 +91,15 @@ class Checks:
     def stepped(self, process: Process) -> None:
         """A process has finished a turn."""
         self.raft.stepped(process)
+        altered = process.serving and process.node.store.backend.altered
+        if altered and process is not self._world.rot.victim:
+            raise Violation(f"m{process.id} takes its intact store for corrupt: {altered}")
 
     def loaded(self, process: Process) -> None:
         """A member read its store's file; it must hold what others had at its applied index."""
         node, now = process.node, self._world.scheduler.now
         index = node.committer.index
-        rotten = ROTTEN_KEY if process is self._world.rot.victim else b""
-        self.truth.loaded(process.id, index, node.store, State.of(node.applier), now, rotten)
+        self.truth.loaded(process.id, index, node.store, State.of(node.applier), now)
         self._reached[process.id] = index
 
     def _members(self) -> list[Process]:
@@ -109,7 +108,9 @@ class Checks:
         if leader is None:
             return []
         dead = self._world.fleet.dead_learners
-        ids = [member.id for member in leader.node.membership.in_order() if member.id not in dead]
+        ids = [
+            member.id for member in leader.node.local.membership.in_order() if member.id not in dead
+        ]
         # One whose addition was committed only now has never been started.
         return [self._world.members[each] for each in ids if each in self._world.members]
 

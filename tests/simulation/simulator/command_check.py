@@ -16,6 +16,7 @@ from pykvd.common.errors import Failure, RpcError
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.store.apply.commands import Command, decode_batch_head
 from pykvd.store.apply.validate import puts_of
+from pykvd.store.mvcc.errors import CorruptStoreError
 from pykvd.store.mvcc.operations import txn_of
 from tests.simulation.simulator.auth_model import AuthState, needs
 from tests.simulation.simulator.quotas import exceeds_quota
@@ -63,7 +64,7 @@ class CommandChecks:
     def watch(self, process: Process) -> None:
         """Look at all that a new life of a process applies."""
         node, applier, batches = process.node, process.node.applier, process.node.batches
-        apply_command, apply_batch = batches.run, node.apply_batch
+        apply_command, apply_batch = batches.run, node.entries.apply_batch
         position = 0
 
         def apply(command: Command, request: Request, caller: Identity | None = None) -> Outcome:
@@ -108,7 +109,7 @@ class CommandChecks:
             self._note_time(batch.origin, time_ns, applier.store.revision)
             self._world.checks.entry_applied(process, index)
 
-        batches.run, node.apply_batch = apply, apply_all
+        batches.run, node.entries.apply_batch = apply, apply_all
 
     def _compare(
         self,
@@ -173,11 +174,16 @@ class CommandChecks:
 
 
 def following(start: Callable[[], Outcome], ended: Callable[[str | bytes], None]) -> Outcome:
-    """Start a command; `ended` gets its response, or the text of its refusal, in the end."""
+    """Start a command; `ended` gets its response, or the text of its refusal, in the end.
+
+    A corrupt record is no refusal: that member stops, and the others carry the command out.
+    """
 
     def rest(work: Work[bytes]) -> Work[bytes]:
         try:
             response = yield from work
+        except CorruptStoreError:
+            raise
         except RpcError as error:
             ended(error.message)
             raise
@@ -186,6 +192,8 @@ def following(start: Callable[[], Outcome], ended: Callable[[str | bytes], None]
 
     try:
         outcome = start()
+    except CorruptStoreError:
+        raise
     except RpcError as error:
         ended(error.message)
         raise

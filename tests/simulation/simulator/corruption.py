@@ -14,6 +14,8 @@ from typing import TYPE_CHECKING, NamedTuple
 from pykvd.store.datadir.directory import Directory, State
 from pykvd.store.datadir.storage import StorageMismatchError
 from pykvd.store.mvcc.errors import StoreDamagedError
+from pykvd.store.mvcc.table_seal import CHECKSUMS_KEY, SEALED_TABLES
+from pykvd.store.mvcc.tables import META_TABLE, RECORD_TABLE
 from pykvd.store.wal import WalDamaged, WalNotFound
 from tests.simulation.simulator.emptied import begin_with_nothing
 from tests.simulation.simulator.loop import ProcessLoop
@@ -56,13 +58,19 @@ class _Found(NamedTuple):
             {entry.index: entry.term for entry in replay.entries},
         )
 
+    def _checked(self, whole: _Found) -> list[tuple[str, bytes, bytes]]:
+        """What has a checksum in the format of `whole` (docs/guarantees.md)."""
+        if any(each[:2] == (META_TABLE, CHECKSUMS_KEY) for each in whole.store):
+            return self.store
+        return [each for each in self.store if each[0] in (RECORD_TABLE, *SEALED_TABLES)]
+
     def lacks(self, whole: _Found) -> str:
         """What is missing although something in the directory proves that it was there."""
         if self.identity != whole.identity:
             return "it is another member"
         # An older store is as good where the log has all that came since.
         proven = max(self.applied, self.commit)
-        if self.applied == whole.applied and self.store != whole.store:
+        if self.applied == whole.applied and self._checked(whole) != whole._checked(whole):
             return "its store is another one"
         if self.applied < whole.applied:
             proven = max(proven, whole.applied)
@@ -90,6 +98,8 @@ class Damage:
 
         Without a kind it meets a few, one after the other.
         """
+        if self._process is self._process.world.rot.victim:
+            self._process.world.rot.mend()
         shutil.copytree(self._directory, self._kept)
         whole = self._open()
         assert isinstance(whole, _Found), f"an undamaged directory is refused: {whole}"
@@ -120,7 +130,7 @@ class Damage:
         if kind != "directory emptied":
             raise Violation(f"m{process.id} with its {kind} passes for a new member")
         running = [each for each in world.members.values() if each.running]
-        known = [each.node.membership.members.get(process.id) for each in running]
+        known = [each.node.local.membership.members.get(process.id) for each in running]
         # A member that starts later might not know yet that this member has run.
         if len(running) == len(world.members) - 1 and all(own and own.name for own in known):
             begin_with_nothing(process)
@@ -183,11 +193,12 @@ def _cut_store(member: Path, _old: Path, rng: Random) -> None:
 
 
 def _flip_page(member: Path, _old: Path, rng: Random) -> None:
-    """Flip a bit in the head of a page; what is wrong in records is found by their checksum."""
+    """Flip a bit in the head of a page, or anywhere in it."""
     path = _store_file(member)
     content = bytearray(path.read_bytes())
     page = rng.randrange(len(content) // PAGE_BYTES)
-    content[page * PAGE_BYTES + rng.randrange(PAGE_HEAD_BYTES)] ^= 1 << rng.randrange(8)
+    within = rng.randrange(rng.choice((PAGE_HEAD_BYTES, PAGE_BYTES)))
+    content[page * PAGE_BYTES + within] ^= 1 << rng.randrange(8)
     path.write_bytes(content)
 
 

@@ -51,7 +51,9 @@ class Disaster:
         commit = checks.raft.commit
         term = checks.raft.log_of(process).durable_term(commit)
         has_it = applied >= commit or term == checks.raft.committed[commit][0]
-        return process.id in members and has_it and not process.gone
+        # The lost members may have committed its removal, so the flag refuses it.
+        is_leaving = checks.raft.log_of(process).has_own_removal
+        return process.id in members and has_it and not (process.gone or is_leaving)
 
     def _leave(self, left: Process) -> None:
         """Only one comes back, after some accidents."""

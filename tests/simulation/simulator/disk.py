@@ -237,7 +237,10 @@ class SimulatedWalWriter:
 
     def stop(self) -> None:
         """Close the log as it is."""
-        self._wal.close()
+        try:
+            self._wal.close()
+        except WalError as error:
+            self._on_failure(error)
 
     def _begin(self) -> None:
         self._busy = True

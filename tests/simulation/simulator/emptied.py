@@ -4,7 +4,9 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from pykvd.server import bootstrap
+from pykvd.cluster.autopilot.rule import Stop
+from pykvd.server.bootstrap import ask_others
+from pykvd.store.datadir.storage import Bootstrap, Identity
 from tests.simulation.simulator.loop import ProcessLoop
 from tests.simulation.simulator.raft_checks import Violation
 
@@ -18,17 +20,14 @@ def begin_with_nothing(process: Process) -> None:
     loop = ProcessLoop(world.scheduler, rate=1.0, offset=0.0, stepped=lambda: None)
     loop.owner = process
     other = next(each.node for each in world.members.values() if each.running)
-    own = other.membership.members[process.id]
-    others = [each for each in other.membership.in_order() if each.id != process.id]
+    begun = Bootstrap(
+        Identity(process.id, other.local.cluster_id), other.local.membership.in_order(), False
+    )
 
     async def ask() -> None:
-        try:
-            silent = await bootstrap.ask_others(own, other.cluster_id, others, None)
-        except bootstrap.ForgottenError:
-            world.count("emptied member refused")
-            return
-        if len(silent) < len(others):
+        stops = isinstance(await ask_others(begun, None), Stop)
+        if loop.answered and not stops:
             loop.fail(Violation(f"m{process.id} may begin with nothing, though it has run"))
-        world.count("emptied member hears nothing")
+        world.count("emptied member refused" if stops else "emptied member hears nothing")
 
     loop.run(lambda: loop.create_task(ask()))

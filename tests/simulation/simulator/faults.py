@@ -200,7 +200,10 @@ class Faults:
 
     def stumbled(self, process: Process) -> None:
         """A member has stopped because of it, and is started again."""
-        self._later(lambda: self._start(process))
+        if self._stopped:
+            self._world.scheduler.after(0.5, process.start)  # its error was under way
+        else:
+            self._later(lambda: self._start(process))
 
     def crash_all(self) -> None:
         """Power off everything at once."""

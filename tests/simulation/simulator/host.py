@@ -149,12 +149,12 @@ def _serve_member(process: Process, path: str, payload: bytes, reply: Reply) -> 
 
     async def join() -> None:
         try:
-            reply(await node.forwarded("join", payload))
+            reply(await node.peer_events.forwarded("join", payload))
         except RpcError as error:
             reply(error)
 
     if path == wire.MEMBERS:
-        reply(wire.encode_members(node.cluster_id, node.members()))
+        reply(wire.encode_members(node.local.cluster_id, node.peer_events.members()))
     elif path == wire.JOIN:
         asyncio.get_running_loop().create_task(join())
     else:

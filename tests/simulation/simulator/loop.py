@@ -90,6 +90,8 @@ class ProcessLoop(asyncio.BaseEventLoop):
         super().__init__()
         self.alive = True
         self.owner: Any = None
+        #: How many of its calls to other members were answered.
+        self.answered = 0
         """The `Process` or `Host` that runs on it."""
         self.paused_until = 0.0
         self._busy_until = 0.0

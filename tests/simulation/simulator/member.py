@@ -6,17 +6,17 @@ import asyncio
 from random import Random
 from typing import TYPE_CHECKING
 
-from pykvd.cluster.maintenance.autopilot import Autopilot
 from pykvd.cluster.maintenance.prober import Prober
-from pykvd.cluster.node.batches import SLICE_S
 from pykvd.cluster.node.feature_level import random_identity
 from pykvd.cluster.node.force_new_cluster import expel_others
 from pykvd.cluster.node.machine import Machine
 from pykvd.cluster.node.node import Node
+from pykvd.cluster.node.publisher import Publisher
 from pykvd.common.errors import RpcError
-from pykvd.server.bootstrap import confirm_new
-from pykvd.store.announcement import Announcement
+from pykvd.common.steps import APPLY_SLICE_S
+from pykvd.server.wiring import make_autopilot, make_lookout
 from pykvd.store.auth.tokens import SimpleTokens
+from pykvd.store.mvcc.errors import StoreDamagedError
 from pykvd.store.wal import WalError
 from tests.simulation.simulator.call import InjectedError
 from tests.simulation.simulator.corruption import Damage
@@ -29,6 +29,7 @@ from tests.simulation.simulator.rollout import Release
 if TYPE_CHECKING:
     from collections.abc import Callable
 
+    from pykvd.cluster.maintenance.autopilot import Autopilot
     from pykvd.cluster.node.config import NodeConfig
     from pykvd.raft import Entry, Snapshot, SoftState
     from pykvd.store.datadir.storage import Storage
@@ -36,57 +37,62 @@ if TYPE_CHECKING:
     from tests.simulation.simulator.host import Host
 
 
-class ObservedNode(Node):
-    """The node, telling the checks what it applies."""
+class Inspector:
+    """Tells the checks what a node applies."""
 
-    def __init__(self, process: Process, config: NodeConfig, storage: Storage) -> None:
-        self._host = process
-        super().__init__(
-            config,
-            storage,
-            make_network=lambda _node: process.peers,
-            on_failure=process.failed,
-            on_removed=process.removed,
-            log_writer=process.make_log_writer,
-            machine=_machine(process),
-            tokens=SimpleTokens(process.world.plan.token_seconds, asyncio.get_running_loop().time),
-        )
-        # Members need not agree on the length of a step.
-        self.store.step = max(1, self.store.step - process.id % 2)
-        self.applier.large_changes = process.world.plan.large_changes
-        # The meter measures real time, which must not steer a run.
-        self.timings.charge = lambda *_: None
-
-    def announcement(self, to: int) -> Announcement:
-        """The old release announces nothing."""
-        return Announcement() if self._host.release is Release.OLD else super().announcement(to)
-
-    async def _offer_identity(self) -> None:
-        if self._host.release is not Release.OLD:
-            await super()._offer_identity()
+    def __init__(self, process: Process) -> None:
+        self._process = process
+        self._world = process.world
 
     def applied(self, entry: Entry) -> None:
         """Have it checked."""
-        super().applied(entry)
-        if not self._host.stumbled:
-            self._host.world.checks.applied(self._host, [entry])
+        if not self._process.stumbled:
+            self._world.checks.applied(self._process, [entry])
 
-    async def install(self, snapshot: Snapshot) -> None:
-        """Install, then have it checked."""
-        await super().install(snapshot)
-        self._host.world.note("m%d installed a snapshot at %d", self.member_id, snapshot.index)
-        self._host.world.count("snapshot installed")
-        for operation in self._host.world.history:
-            if operation.member == self.member_id and operation.returned == float("inf"):
+    def installed(self, snapshot: Snapshot) -> None:
+        """Have it checked."""
+        self._world.note("m%d installed a snapshot at %d", self._process.id, snapshot.index)
+        self._world.count("snapshot installed")
+        for operation in self._world.history:
+            if operation.member == self._process.id and operation.returned == float("inf"):
                 # What a read had pinned may be gone.
                 operation.pinned = 0.0
-        self._host.world.checks.loaded(self._host)
+        self._world.checks.loaded(self._process)
 
     def role_changed(self, state: SoftState) -> None:
         """Take note of who leads."""
-        super().role_changed(state)
-        if state.leader == self.member_id:
-            self._host.world.note("m%d leads term %d", self.member_id, self.applier.header.term)
+        if state.leader == self._process.id:
+            term = self._process.node.applier.header.term
+            self._world.note("m%d leads term %d", state.leader, term)
+
+
+class OldPublisher(Publisher):
+    """The old release knows no identities."""
+
+    async def offer_identity(self) -> None:
+        """Do nothing."""
+
+
+def _make_node(process: Process, config: NodeConfig, storage: Storage) -> Node:
+    plan = process.world.plan
+    node = Node(
+        config,
+        storage,
+        make_network=lambda _: process.peers,
+        on_failure=process.failed,
+        on_removed=process.removed,
+        log_writer=process.make_log_writer,
+        machine=_machine(process),
+        tokens=SimpleTokens(plan.token_seconds, asyncio.get_running_loop().time),
+        publisher=OldPublisher if process.release is Release.OLD else Publisher,
+        inspector=Inspector(process),
+    )
+    # Members need not agree on the length of a step.
+    node.store.step = max(1, node.store.step - process.id % 2)
+    node.applier.large_changes = plan.large_changes
+    # The meter measures real time, which must not steer a run.
+    node.timings.charge = lambda *_: None
+    return node
 
 
 def _machine(process: Process) -> Machine:
@@ -106,7 +112,7 @@ def _machine(process: Process) -> Machine:
         nonlocal applying
         if pausing.random() < process.world.plan.pauses:
             process.loop.work(pausing.uniform(0.0, process.world.plan.step_seconds))
-            applying += 2 * SLICE_S
+            applying += 2 * APPLY_SLICE_S
         return applying
 
     def elapsed_ns() -> int:
@@ -146,7 +152,7 @@ class Process:
         """Whether that has happened in this life."""
         self.loop: ProcessLoop
         self.peers: SimulatedPeers
-        self.node: ObservedNode
+        self.node: Node
         self.offered: Offered
         self.autopilot: Autopilot
 
@@ -172,14 +178,18 @@ class Process:
     @property
     def serves_all(self) -> bool:
         """Whether clients can connect, and are not sent away as by a learner."""
-        return self.serving and not self.node.is_learner
+        return self.serving and not self.node.local.is_learner
 
     def start_torn(self) -> None:
         """Begin with --force-new-cluster, and lose power before what that writes is synced."""
         loop = ProcessLoop(self.world.scheduler, rate=1.0, offset=0.0, stepped=lambda: None)
 
         def boot() -> None:
-            storage = self.disk.open(loop)
+            try:
+                storage = self.disk.open(loop)
+            except StoreDamagedError as error:
+                self.world.rot.refused(self, error)
+                return
             storage.wal = Unsynced(storage.wal)
             expel_others(storage, random_identity(self.world.rng))
 
@@ -199,20 +209,24 @@ class Process:
             self._exit()
             self.world.faults.stumbled(self)
             return
+        except StoreDamagedError as error:
+            self.world.rot.refused(self, error)
+            self._exit()
+            self.world.faults.stumbled(self)
+            return
         self.world.checks.opened(self, storage)
         self.peers = SimulatedPeers(self)
         config = self.config._replace(hold_level=self.release is not Release.NEW)
-        self.node = ObservedNode(self, config, storage)
+        self.node = _make_node(self, config, storage)
         self.offered = Offered(self)
-        self.autopilot = Autopilot(self.node, self.host.config, None)
+        self.autopilot = make_autopilot(self.node, self.host.config, None)
         self.world.checks.started(self)
         self.loop.create_task(self._serve())
 
     async def _serve(self) -> None:
-        Prober(self.node).start()
+        Prober(self.node.local, self.node.peers, self.node.clock).start()
         if self.world.plan.autopilot:
-            assert self.disk.storage
-            await confirm_new(self.disk.storage, None)
+            await make_lookout(self.node, self.host.config, None, is_fresh=True).confirm()
         try:
             await self.node.start()
         except RpcError:
@@ -270,7 +284,8 @@ class Process:
 
     def failed(self, error: BaseException) -> None:
         """The node cannot go on; this is a bug unless it was arranged."""
-        if not (self.stumbled or self.disk.failed):
+        is_rotten = self is self.world.rot.victim and isinstance(error, StoreDamagedError)
+        if not (self.stumbled or self.disk.failed or is_rotten):
             self.loop.fail(error)
             return
         file = "log" if isinstance(error, WalError) else "store"

@@ -10,17 +10,16 @@ from typing import TYPE_CHECKING, Any
 from pykvd.api.v3.access import Access
 from pykvd.api.v3.auth import AuthService
 from pykvd.api.v3.guard import Guard
-from pykvd.api.v3.kv import KVService
 from pykvd.api.v3.lease import LeaseService
-from pykvd.api.v3.maintenance import MaintenanceService
 from pykvd.api.v3.prefix_quotas import QuotaService
-from pykvd.api.v3.services import Services
+from pykvd.api.v3.services import Services, make_kv, make_maintenance
 from pykvd.api.v3.timeline import TimelineService
 from pykvd.api.v3.watch import WatchService
-from pykvd.cluster.maintenance.space import SpaceKeeper
-from pykvd.cluster.node.space_quota import SpaceQuota
 from pykvd.common.errors import Code, RpcError
+from pykvd.common.methods import WATCH
+from pykvd.net.transport import Server
 from pykvd.net.transport.request import OVERDUE
+from pykvd.server.wiring import make_quota, make_space_keeper
 from tests.simulation.simulator.call import InjectedError
 from tests.simulation.simulator.operation import METHODS, Method, Operation
 from tests.simulation.simulator.passwords import SimulatedPasswords
@@ -30,6 +29,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from pykvd.net.transport import UnaryHandler
+    from pykvd.net.transport.scheduler import Scheduler
     from tests.simulation.simulator.call import ClientCall
     from tests.simulation.simulator.member import Process
 
@@ -42,29 +42,47 @@ class Offered:
 
     def __init__(self, process: Process) -> None:
         node, world = process.node, process.world
-        quota, access = SpaceQuota(node, world.plan.quota_bytes), Access(node)
-        self.space = SpaceKeeper(node, quota, auto_disarm=True, defragments=world.plan.compaction)
-        lease = LeaseService(node, quota, access)
+        local, applier, proposals, reads = node.local, node.applier, node.proposals, node.reads
+        quota = make_quota(node, world.plan.quota_bytes)
+        access = Access(applier, node.committer, node.audit)
+        self.space = make_space_keeper(
+            node, quota, auto_disarm=True, defragments=world.plan.compaction
+        )
+        lease = LeaseService(local, applier, proposals, reads, node.peers, quota, access)
         self.watch = WatchService(
-            node, access, progress_interval=PROGRESS_SECONDS, congested_bytes=WINDOW_BYTES
+            local,
+            applier,
+            node.hub,
+            node.timings,
+            access,
+            progress_interval=PROGRESS_SECONDS,
+            congested_bytes=WINDOW_BYTES,
         ).watch
-        kv = KVService(node, quota, access, max_txn_ops=128)
+        kv = make_kv(node, quota, access, 128)
+        logins = SimulatedPasswords(world.rng)
         services = (
             kv,
             lease,
-            MaintenanceService(node, quota, access, scratch=Path("/scratch")),
-            AuthService(node, access, SimulatedPasswords(world.rng)),
-            TimelineService(node, access),
-            QuotaService(node, access),
+            make_maintenance(node, quota, access, Path("/scratch"), "pykvd"),
+            AuthService(
+                applier, proposals, reads, access, logins, audit=node.audit, machine=local.machine
+            ),
+            TimelineService(applier, reads, local.machine, access),
+            QuotaService(applier, proposals, reads, node.feature_level, access),
         )
         unary: dict[str, UnaryHandler] = {}
         for service in services:
             unary |= service.unary()
-        guard = Guard(node, access)
+        guard = Guard(local, applier, reads, node.timings, access)
         self._unary = guard.unary(unary)
         self._streams = guard.streams(lease.streams() | kv.streams())
         passwords: Any = None
         self._overdue = Services(unary, {}, guard, passwords, quota).overdue
+
+    def listener(self, scheduler: Scheduler) -> Server:
+        """The real transport in front of the services."""
+        streams = {**self._streams, WATCH.path: self.watch}
+        return Server(unary=self._unary, streams=streams, scheduler=scheduler)
 
     def overdue(self, method: Method) -> tuple[int, str]:
         """What a call is told when its time is over."""

@@ -25,10 +25,10 @@ if TYPE_CHECKING:
 def simulated_calls() -> Iterator[None]:
     """Have questions between servers go through the simulated network."""
     replaced = {
+        # First: imported under the next patch, the module would keep the replacement.
+        "pykvd.cluster.discovery.survey.ask": _ask,
         "pykvd.cluster.peer.ask": _ask,
-        "pykvd.cluster.peer.joining.ask": _ask,
-        "pykvd.cluster.discovery.join_loop.ask": _ask,
-        "pykvd.cluster.discovery.join_loop.find_addresses": _find_places,
+        "pykvd.cluster.discovery.survey.find_addresses": _find_places,
         "pykvd.cluster.maintenance.autopilot.member_id": _next_id,
     }
     with ExitStack() as exits:
@@ -53,6 +53,7 @@ async def _ask(url: str, path: str, payload: bytes, limit: float, **_: object) -
         if isinstance(result, Exception):
             answer.set_exception(result)
         else:
+            loop.answered += 1
             answer.set_result(result)
 
     def reply(result: bytes | Exception) -> None:

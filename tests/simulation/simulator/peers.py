@@ -9,6 +9,7 @@ from pykvd.common.errors import Failure, RpcError
 from pykvd.raft import MessageKind, decode_message, encode_message
 from pykvd.store.announcement import Announcement, is_foreign, refusal
 from tests.simulation.simulator.raft_checks import Violation
+from tests.simulation.simulator.rollout import Release
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -34,7 +35,7 @@ class SimulatedPeers:
         self._world = process.world
         self._peers: set[int] = set()
         self._heard = False
-        #: Term and beginning of the last snapshot that arrived, by member.
+        #: Term and beginning of the last snapshot that has not failed, by member.
         self._sent: dict[int, tuple[int, float]] = {}
         self._greet()
 
@@ -55,8 +56,10 @@ class SimulatedPeers:
         self._world.network.send(own, target.id, arrive)
 
     def announcement(self, to: int) -> Announcement:
-        """What the greeting to a member says."""
-        return self._process.node.announcement(to)
+        """What the greeting to a member says; the old release announces nothing."""
+        if self._process.release is Release.OLD:
+            return Announcement()
+        return self._process.node.peer_events.announcement(to)
 
     def accepts(self, sender: int, announcement: Announcement) -> bool:
         """Check a greeting as `pykvd.cluster.peer.inbound` does; a removed member is told so."""
@@ -71,6 +74,9 @@ class SimulatedPeers:
 
     def announce(self) -> None:
         """Every message has its own greeting here."""
+
+    def hint(self, member_id: int, urls: Sequence[str]) -> None:
+        """Nobody moves here."""
 
     def announced(self, peer_id: int) -> Announcement | None:
         """What a connected member announces."""
@@ -111,7 +117,7 @@ class SimulatedPeers:
                 target.loop.run(lambda: target.peers.receive(data))
 
         def lost() -> None:
-            loop.run(lambda: source.node.unreachable(message.to))
+            loop.run(lambda: source.node.peer_events.unreachable(message.to))
 
         # Whether the sender learns of a loss is a matter of luck: connections break late.
         told = lost if world.rng.random() < 0.5 else None
@@ -128,7 +134,7 @@ class SimulatedPeers:
         # Its greeting says how to reach it, should we not have heard of it yet.
         self._peers.add(message.sender)
         self._world.trace_message(message)
-        self._process.node.receive([message])
+        self._process.node.peer_events.receive([message])
 
     def refuse(self, sender: int) -> None:
         """Tell a member that it was removed."""
@@ -136,7 +142,7 @@ class SimulatedPeers:
 
         def tell() -> None:
             if target.running:
-                target.loop.run(target.node.removed_from_cluster)
+                target.loop.run(target.node.peer_events.removed_from_cluster)
 
         self._world.network.send(self._process.id, sender, tell)
 
@@ -145,15 +151,20 @@ class SimulatedPeers:
         assert message.snapshot
         self._world.count("snapshot sent")
         self._check_need(message)
-        begun = self._world.scheduler.now
         world, source, loop = self._world, self._process, self._process.loop
         target = world.members.get(message.to)
         if target is None:
-            source.node.snapshot_sent(message.to, False)
+            source.node.peer_events.snapshot_sent(message.to, False)
             return
         outcome: asyncio.Future[bool] = loop.create_future()
         data, announcement = encode_message(message), self.announcement(target.id)
-        content = export.open().read(export.size)
+        try:
+            content = export.open().read(export.size)
+        except OSError:
+            source.node.peer_events.snapshot_sent(message.to, False)
+            raise
+        # From now on: late acknowledgements may let the follower catch up during the transfer.
+        self._sent[message.to] = message.term, world.scheduler.now
         world.note(
             "m%d sends a snapshot at %d to m%d", source.id, message.snapshot.index, target.id
         )
@@ -165,7 +176,7 @@ class SimulatedPeers:
             incoming = target.disk.incoming()
             incoming.write_bytes(content)
             try:
-                await target.node.snapshot_received(decode_message(data), incoming)
+                await target.node.peer_events.snapshot_received(decode_message(data), incoming)
             except RpcError:
                 return  # the member stops
             world.network.send(target.id, source.id, lambda: answer(True))
@@ -180,9 +191,9 @@ class SimulatedPeers:
                 ok = await outcome
         except TimeoutError:
             ok = False
-        if ok:
-            self._sent[message.to] = message.term, begun
-        source.node.snapshot_sent(message.to, ok)
+        if not ok:
+            self._sent.pop(message.to, None)
+        source.node.peer_events.snapshot_sent(message.to, ok)
 
     def _check_need(self, message: Message) -> None:
         """One snapshot is enough where the log behind it is kept and nothing goes wrong."""
@@ -213,7 +224,7 @@ class SimulatedPeers:
 
         async def serve() -> None:
             try:
-                result = await target.node.forwarded(kind, payload)
+                result = await target.node.peer_events.forwarded(kind, payload)
             except RpcError as error:
                 reply(error)
             else:

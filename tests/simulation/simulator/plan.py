@@ -9,7 +9,7 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
-from pykvd.api.v3.read_scheduler import SLICE_S
+from pykvd.common.steps import READ_SLICE_S
 from pykvd.store.apply.applier import LARGE_CHANGES
 from tests.simulation.simulator.disk import DiskSpeed
 from tests.simulation.simulator.network import NetworkConditions
@@ -102,8 +102,8 @@ class Plan:
     sweep_pause: float = 0.01
     page: int = 1000
     """Keys that a long read or write handles in a step."""
-    step_seconds: float = SLICE_S
-    """How long a step takes at most; others have their turn when one has taken `SLICE_S`."""
+    step_seconds: float = READ_SLICE_S
+    """How long a step takes at most; others have their turn when one has taken `READ_SLICE_S`."""
     pauses: float = 0.0
     """The share of commands, and of steps in them, after which applying pauses."""
     large_changes: int = LARGE_CHANGES
@@ -177,7 +177,7 @@ def draw_plan(rng: Random) -> Plan:
         sweep_keys=rng.choice((1, 2, 100)),
         sweep_pause=rng.choice((0.0, 0.01, 0.3, 3.0)),
         page=rng.choice((1, 2, 3, 1000)),
-        step_seconds=rng.choice((SLICE_S, 10 * SLICE_S)),
+        step_seconds=rng.choice((READ_SLICE_S, 10 * READ_SLICE_S)),
         readers=rng.choice((0, 1, 1, 2)),
         curses=rng.choice((0.0, 0.0, 0.05, 0.3)),
         patience=rng.choice(((2.0,), (0.3, 2.0), (1.0, 12.0))),
@@ -242,7 +242,7 @@ def _break_for_good(plan: Plan, rng: Random) -> None:
 
 
 def _let_rot(plan: Plan) -> None:
-    """Have members need snapshots often, and no client read the key whose value changes."""
+    """Have members need snapshots often, and most clients leave the rotten key alone."""
     plan.rot, plan.users, plan.readers = True, (), 0
     plan.snapshot_count, plan.snapshot_catchup, plan.spare_log_bytes = 5, 0, 0
     plan.faults, plan.fault_interval = (*plan.faults, "crash", "partition"), 1.0

@@ -24,6 +24,7 @@ from pykvd.cluster.autopilot.leadership import Succession
 from pykvd.cluster.maintenance.autopilot import Autopilot
 from pykvd.cluster.node.batches import Batches
 from pykvd.cluster.node.clock import ClusterClock
+from pykvd.cluster.node.feature_level import FeatureLevel
 from pykvd.cluster.node.node import Node
 from pykvd.cluster.node.proposals import Proposals
 from pykvd.cluster.node.responder import refuse
@@ -52,7 +53,7 @@ if TYPE_CHECKING:
 
     from pykvd.cluster.autopilot.bootstrap import BootstrapMember
     from pykvd.cluster.autopilot.changes import MemberHealth
-    from pykvd.cluster.node.proposals import InFlightBatch, Proposal
+    from pykvd.cluster.node.proposal import InFlightBatch, Proposal
     from pykvd.common.steps import Work
     from pykvd.net.transport import Call
     from pykvd.raft import Entry
@@ -144,11 +145,11 @@ def _call_overdue_writes_refused(patch: pytest.MonkeyPatch) -> None:
 @fault("error passed over", "a member continues after an entry that it could not apply")
 def _skip_what_fails(patch: pytest.MonkeyPatch) -> None:
     def not_applied(self: Node, entry: Entry, _: Exception) -> None:
-        self.applying._entries.popleft()
+        self.applying._waiting.popleft()
         self.raft.applied_to(entry.index)
         self.committer.applied(entry.index, entry.term)
 
-    patch.setattr(Node, "not_applied", not_applied)
+    patch.setattr(Node, "_not_applied", not_applied)
 
 
 @fault("given up, yet done", "commands are proposed although their callers have gone")
@@ -191,7 +192,7 @@ def _compact_beside_snapshots(patch: pytest.MonkeyPatch) -> None:
 
 @fault("new command too early", "a new command is sent before the level is agreed")
 def _ignore_the_level(patch: pytest.MonkeyPatch) -> None:
-    patch.setattr(Node, "require_level", lambda *_: None)
+    patch.setattr(FeatureLevel, "require", lambda *_: None)
 
 
 @fault("level of those present", "the level rises although a member is not connected")
@@ -227,10 +228,10 @@ def _give_old_ids(patch: pytest.MonkeyPatch) -> None:
     add = Autopilot._add
 
     async def add_or_find(self: Autopilot, newcomer: BootstrapMember, nonce: str) -> bytes:
-        node = self._node
-        for member in node.membership.in_order():
+        local = self._local
+        for member in local.membership.in_order():
             if member.peer_urls == newcomer.urls:
-                members = wire.encode_members(node.cluster_id, node.members())
+                members = wire.encode_members(local.cluster_id, local.membership.encoded())
                 return wire.encode_admission(member.id, members)
         return await add(self, newcomer, nonce)
 
@@ -345,8 +346,8 @@ def _tell_more_of_today(patch: pytest.MonkeyPatch) -> None:
 def _write_header_first(patch: pytest.MonkeyPatch) -> None:
     async def txn(self: LongReads, call: Call, request: Any) -> None:
         answer = ResponseBuilder(call)
-        answer.add([self._node.header(self._store.revision)])
-        await self._node.read_barrier()
+        answer.add([self._applier.present_header()])
+        await self._reads.read_barrier()
         self._access.permit(call, "txn", self._permissions.check_txn, request)
         with self._store.holding(oldest_revision(self._store, request)):
             steps = read_in_steps(self._store, request)

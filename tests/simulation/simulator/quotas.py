@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
+from pykvd.common.levels import Level
 from pykvd.common.methods import STORE_REVISION
 from pykvd.pb import quota_pb2 as pb
 from pykvd.pb import rpc_pb2 as rpc
@@ -68,16 +69,18 @@ def exceeds_quota(applier: Applier, truth: Truth, request: Any) -> bool:
     model = Model(truth, applier.store.revision)
     before = list(model.state.values())
     model.run(request)
-    return any(
-        most and new > max(most, old)
-        for quota in quotas
-        for most, old, new in zip(
-            (quota.max_bytes, quota.max_keys),
-            _use(before, quota.prefix),
-            _use(model.state.values(), quota.prefix),
-            strict=True,
-        )
-    )
+    for quota in quotas:
+        size, keys = _use(before, quota.prefix)
+        new_size, new_keys = _use(model.state.values(), quota.prefix)
+        headroom = 0
+        if new_keys <= keys and applier.cluster.level >= Level.V0_4:
+            left = max(64 << 10, quota.max_bytes // 10) - quota.borrowed
+            headroom = max(0, min(8 << 10, left))
+        if quota.max_bytes and new_size > max(quota.max_bytes, size) + headroom:
+            return True
+        if quota.max_keys and new_keys > max(quota.max_keys, keys):
+            return True
+    return False
 
 
 def check_use(member: int, applier: Applier, truth: Truth) -> None:
@@ -88,6 +91,8 @@ def check_use(member: int, applier: Applier, truth: Truth) -> None:
         found, expected = (quota.used_bytes, quota.used_keys), _use(counted, quota.prefix)
         if found != expected:
             raise Violation(f"m{member} counts {found} for {quota.prefix!r}, not {expected}")
+        if quota.borrowed > max(0, quota.used_bytes - quota.max_bytes):
+            raise Violation(f"m{member} has {quota.borrowed} bytes of headroom in use: {quota}")
 
 
 def _use(pairs: Iterable[KeyValue], prefix: bytes) -> tuple[int, int]:

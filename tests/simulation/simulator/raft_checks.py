@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from google_crc32c import extend
 
-from pykvd.raft import EntryKind, Role
+from pykvd.raft import ConfChange, ConfChangeKind, EntryKind, Role
 from pykvd.store import wal
 
 if TYPE_CHECKING:
@@ -168,6 +168,8 @@ class LogChecks:
         self._submitted: dict[int, int] = {}
         self._durable: dict[int, int] = {}
         self._vote = (0, 0)
+        self.has_own_removal = False
+        """Whether the member has written its own removal, committed or not."""
 
     def durable_term(self, index: int) -> int:
         """The term of an entry that the disk keeps whatever happens, or 0."""
@@ -178,6 +180,7 @@ class LogChecks:
         before: wal.EntryRecord | None = None
         for record in records:
             if isinstance(record, wal.EntryRecord):
+                self.has_own_removal |= _removes(record, self._id)
                 self._check(record, before)
                 if record.index in self._submitted:
                     self._submitted = _below(self._submitted, record.index)
@@ -241,3 +244,10 @@ def _above(entries: dict[int, int], index: int) -> dict[int, int]:
 def _sum(kind: int, data: bytes) -> int:
     checksum: int = extend(int(kind), data)
     return checksum
+
+
+def _removes(entry: wal.EntryRecord, member_id: int) -> bool:
+    if entry.kind != EntryKind.CONF_CHANGE or not entry.data:
+        return False
+    changes = ConfChange.decode(entry.data).changes
+    return any(each.kind is ConfChangeKind.REMOVE and each.node == member_id for each in changes)

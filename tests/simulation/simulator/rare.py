@@ -29,6 +29,7 @@ LOGGED = (
     "a write to its disk does not finish",
     "its disk is much slower",
     "its store is corrupt",
+    "changed value refused at a start",
     "higher --leader-priority",
     "cannot send a snapshot",
     "the log in .* failed: .*Input/output error",

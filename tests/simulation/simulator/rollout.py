@@ -14,7 +14,9 @@ from pykvd.common.methods import STORE_REVISION
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.store.apply.commands import Command
 from pykvd.store.apply.validate import compares_store_revision
+from pykvd.store.membership import Member
 from pykvd.store.mvcc.operations import txn_of
+from pykvd.store.mvcc.tables import MEMBER_TABLE
 from tests.simulation.simulator.call import ClientCall
 from tests.simulation.simulator.operation import METHODS, Method
 from tests.simulation.simulator.raft_checks import Violation
@@ -47,6 +49,12 @@ def check_readable(process: Process, command: Command, request: Message) -> None
     )
     if is_new and process.release is Release.OLD:
         raise Violation(f"m{process.id} is of the old release and meets a new {command.name}")
+
+
+def _has_name_on_disk(process: Process) -> bool:
+    stored = process.node.store.backend.environment.table(MEMBER_TABLE)
+    members = (Member.decode(value) for _, value in stored)
+    return any(each.id == process.id and each.started for each in members)
 
 
 class Rollout:
@@ -93,6 +101,8 @@ class Rollout:
 
     def _replace(self, process: Process) -> None:
         world, plan = self._world, self._world.plan
+        if process.release is Release.OLD and not _has_name_on_disk(process):
+            return  # today's release would take it for one that has lost its data (ADR 13)
         # The way back is safe only while another member holds the level, and stays a member.
         is_held = self._anchors - {process.id} and not (
             plan.membership or plan.autopilot or plan.disaster

@@ -1,7 +1,7 @@
-"""A value changes in the store's file of a running member, which does not notice.
+"""A value changes in the store's file of a running member.
 
-Clients do not read that key, so they see nothing. The checks compare the whole store of a member
-that has installed a snapshot, and of a restored backup: there the wrong value must never be.
+It must reach no client, no other member and no backup, and the member must not start with it. Where
+records have checksums, a client asks that member for it; the history is checked as always.
 """
 
 from __future__ import annotations
@@ -26,23 +26,33 @@ class Rot(Client):
     def __init__(self, world: World) -> None:
         super().__init__(world, 98)
         self.victim: Process | None = None
+        self._is_mended = False
 
     def begin(self) -> None:
         """Write the key until that works, then change its value."""
         self._world.scheduler.after(0.5, self._act)
 
     def _next(self) -> None:
-        self.begin()
+        if self._world.plan.rot:
+            self.begin()
 
     def _act(self) -> None:
         world = self._world
-        if world.healed or self.victim:
+        if world.healed or self._is_mended:
             return
-        if world.checks.truth.get(KEY, world.checks.truth.revision):
+        if self.victim:
+            self._read(self.victim)
+        elif world.checks.truth.get(KEY, world.checks.truth.revision):
             self.strike(world.leader() or self._choose_member())
             self.begin()
         else:
             self.write()
+
+    def _read(self, victim: Process) -> None:
+        if victim.serving and not victim.node.store.backend.environment.contents.checked_from:
+            self.start(victim, Method.RANGE, rpc.RangeRequest(key=KEY))
+        else:
+            self.begin()
 
     def write(self) -> None:
         """Write the key."""
@@ -60,9 +70,18 @@ class Rot(Client):
     def mend(self) -> None:
         """Put the right value back while the member is down."""
         victim, self.victim = self.victim, None
+        self._is_mended = True
         if victim:
             victim.crash()
             _replace(victim, WRONG, RIGHT)
+
+    def refused(self, process: Process, error: Exception) -> None:
+        """Only the victim may be refused at a start; it gets its value back for the next one."""
+        if process is not self.victim:
+            raise error
+        self._world.count("changed value refused at a start")
+        self.victim, self._is_mended = None, True
+        _replace(process, WRONG, RIGHT)
 
 
 def _replace(process: Process, old: bytes, new: bytes) -> bool:

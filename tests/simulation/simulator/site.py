@@ -1,260 +1,103 @@
-"""Machines that lose any number of disks, get old ones back, and change their addresses.
+"""Machines that lose any number of disks, get old ones back, come, go and change their addresses.
 
-`World` has one history and never loses a majority. Here clusters end and others begin, so the
-checks are by cluster identity: no two clusters of one identity serve, a cluster never loses a write
-that it acknowledged, no disk changes its cluster, and no member that knows of a cluster bootstraps
-another. In the end an operator follows the manual, and all machines must serve one cluster.
+`World` has one history and never loses a majority. Here clusters end and others begin;
+`site_checks` has what must hold meanwhile. In the end a cluster that has kept its majority must
+serve by itself; then an operator follows the manual, and all machines must serve one cluster.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections import Counter, defaultdict
-from contextlib import ExitStack, asynccontextmanager, suppress
+import socket
+import sys
+from collections import Counter
+from contextlib import ExitStack, contextmanager
 from functools import partial
 from itertools import count
 from random import Random
 from types import SimpleNamespace
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, NamedTuple
 from unittest.mock import patch
 
-from pykvd import Config
-from pykvd.cluster.discovery.join_addresses import JoinAddress
-from pykvd.cluster.maintenance.autopilot import Autopilot
-from pykvd.cluster.node.feature_level import random_identity
-from pykvd.cluster.node.force_new_cluster import RemovedMemberError, expel_others
-from pykvd.cluster.node.machine import Machine as Clocks
-from pykvd.cluster.node.node import Node
-from pykvd.cluster.peer import wire
-from pykvd.common.errors import Code, RpcError
-from pykvd.config.urls import URL
+from pykvd.common.errors import RpcError
 from pykvd.pb import rpc_pb2 as rpc
-from pykvd.raft import InvariantError
-from pykvd.server.addresses import Addresses
-from pykvd.server.bootstrap import BootstrapError, bootstrap_member, confirm_new
-from pykvd.server.running import node_config
 from pykvd.store.apply.commands import Command
 from pykvd.store.datadir.known_cluster import KnownCluster
-from pykvd.store.membership import Member
 from tests.harness.server import memory_directory
-from tests.simulation.simulator.disk import Disk, DiskSpeed, SimulatedWalWriter
-from tests.simulation.simulator.loop import ProcessLoop, Scheduler
+from tests.simulation.simulator.disk import DiskSpeed
+from tests.simulation.simulator.loop import Scheduler
 from tests.simulation.simulator.raft_checks import Violation
 from tests.simulation.simulator.run import SeedFailed, quiet_logs
-from tests.simulation.simulator.site_network import SiteNetwork
+from tests.simulation.simulator.site_checks import SiteChecks
+from tests.simulation.simulator.site_machine import Machine, SiteDisk
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Mapping
+    from collections.abc import Callable, Iterator
     from pathlib import Path
 
-    from pykvd.store.datadir.storage import Bootstrap
-
-TROUBLE_SECONDS = 50.0
+TROUBLE_SECONDS = 35.0
 #: How long the operator waits for a cluster to serve by itself, and then for all to join it.
-PATIENCE_SECONDS = 15.0
+PATIENCE_SECONDS = 30.0
 RECOVERY_SECONDS = 120.0
-#: A member may learn of a cluster while the bootstrap that it has voted for is being finished.
-BALLOT_SECONDS = 6.0
-NO_OBSERVER = SimpleNamespace(submitted=lambda _: None, reported=lambda _: None)
+#: Where Debian puts a machine's own name; a call there does not pass the check of certificates.
+LOOPBACK = "127.0.1.1"
 
 
-class SiteDisk(Disk):
-    """A disk, with what the checks know of it."""
+class Layout(NamedTuple):
+    """How the machines are set up."""
 
-    #: The identity of the cluster that it has served.
-    identity = ""
-    #: Since when a member without data on it has known of a cluster with data.
-    knows_since = float("inf")
+    size: int = 5
+    joins: bool = True
+    """Whether they have --join rather than --initial-cluster."""
+    listed: int = 3
+    """How many machines --join names; 0 stands for one name with the addresses of all."""
+    by_name: bool = False
+    """Whether they advertise names. Each then finds its own on the loopback, the others' twice."""
+    grows: bool = False
+    """Whether the first begins alone, with --bootstrap-expect=1."""
 
-    @property
-    def has_data(self) -> bool:
-        return (self.directory / "member" / "db").exists()
-
-
-class Machine:
-    """One machine, whose server a supervisor starts again when it ends."""
-
-    def __init__(self, site: Site, number: int) -> None:
-        self.site = site
-        self.number = number
-        self.url = site.new_url()
-        self.disk = site.new_disk()
-        #: Disks that were taken out and may come back.
-        self.shelf: list[SiteDisk] = []
-        self.joins = site.joins
-        self.is_on = False
-        self.loop = self._new_loop()
-        self.network: SiteNetwork | None = None
-        self.serving = False
-        self._unary: Mapping[str, Any] = {}
-        self._streams: Mapping[str, Any] = {}
-
-    def _new_loop(self) -> ProcessLoop:
-        loop = ProcessLoop(self.site.scheduler, rate=1.0, offset=0.0, stepped=lambda: None)
-        loop.owner = self
-        return loop
-
-    def _config(self) -> Config:
-        listed = ",".join(f"m{each.number}={each.url}" for each in self.site.machines)
-        joining = {"join": ("members.test",), "bootstrap_expect": 3, "max_learners": 2}
-        return Config(
-            name=f"m{self.number}",
-            data_dir=str(self.disk.directory),
-            initial_advertise_peer_urls=(URL.parse(self.url),),
-            heartbeat_interval=200,
-            election_timeout=1200,
-            stabilization_time=1.0,
-            snapshot_count=self.site.snapshot_count,
-            snapshot_catchup_entries=5,
-            **(joining if self.joins else {"initial_cluster": listed}),
-        )
-
-    # Life
-
-    def start(self, *, forced: bool = False) -> None:
-        self.stop()
-        self.site.note("m%d starts%s", self.number, " with --force-new-cluster" * forced)
-        self.is_on, self.loop = True, self._new_loop()
-        self.loop.run(lambda: self.loop.create_task(self._live(forced)))
-
-    def stop(self) -> None:
-        """Power off."""
-        self.loop.kill()
-        self.is_on = self.serving = False
-        self.network, self._unary, self._streams = None, {}, {}
-        if self.disk.storage:
-            self.disk.crash()
-
-    def _end(self, reason: str, *, sets_aside: bool = False) -> None:
-        """The process exits, and is started again."""
-        loop = self.loop
-
-        def restart() -> None:
-            if self.loop is not loop or not self.is_on:
-                return
-            self.stop()
-            if sets_aside:
-                self.disk = self.site.new_disk()
-                (self.disk.directory / "member.set-aside-1").mkdir(parents=True)
-            self.start()
-
-        self.site.note("m%d ends: %s", self.number, reason)
-        self.serving = False
-        self.site.scheduler.after(2.0, restart)
-
-    def _failed(self, error: BaseException) -> None:
-        # A static founder that lost its disk before its name was published: the product stops too.
-        if isinstance(error, InvariantError) and not self.joins and not self.disk.identity:
-            self._end("its log does not fit the others'")
-        else:
-            self.loop.fail(error)
-
-    async def _live(self, forced: bool) -> None:
-        try:
-            await self._start(self._config(), forced)
-        except (BootstrapError, RemovedMemberError, RpcError) as error:
-            self._end(str(error)[:70])
-        except Exception as error:  # noqa: BLE001 - it ends the run
-            self.loop.fail(error)
-
-    async def _start(self, config: Config, forced: bool) -> None:
-        disk, loop, rng = self.disk, self.loop, self.site.rng
-        disk.bootstrap = await bootstrap_member(config, None, self._answering)
-        if disk.bootstrap:
-            self.site.bootstrapped(self, disk.bootstrap)
-        storage = disk.open(loop)
-        if forced:
-            expel_others(storage, random_identity(rng))
-            disk.identity = ""
-        node = Node(
-            node_config(config, {}),
-            storage,
-            make_network=partial(SiteNetwork, self),
-            on_failure=self._failed,
-            on_removed=lambda: self._end("removed", sets_aside=self.joins),
-            log_writer=lambda wal, failed: SimulatedWalWriter(wal, disk, NO_OBSERVER, failed),
-            machine=Clocks(loop.time_of_day, lambda: round(loop.time() * 1e9), loop.time, rng),
-        )
-        self.network = node.network
-        autopilot, addresses = Autopilot(node, config, None), Addresses(node, config, None)
-        if len(storage.conf_state.members()) > 1:
-            await confirm_new(storage, None)
-        addresses.find_others()
-        await node.start()
-        autopilot.start()
-        addresses.record_own()
-        self.serving = True
-        self.site.note("m%d serves cluster %.6s", self.number, node.identity)
-
-    @asynccontextmanager
-    async def _answering(self, unary: Mapping[str, Any], streams: Mapping[str, Any]) -> Any:
-        self._unary, self._streams = unary, streams
-        yield
-        self._unary, self._streams = {}, {}
-
-    # Calls of others
-
-    def called(self, greeting: wire.Handshake, caller: Node) -> None:
-        """A member takes this machine, which has no data, for its peer."""
-        if handler := self._streams.get(wire.STREAM):
-            if caller.identity:
-                self.learn_of_a_cluster()
-            with suppress(RpcError):
-                handler(SimpleNamespace(metadata=dict(greeting.metadata())))
-
-    def learn_of_a_cluster(self) -> None:
-        if self._unary:
-            self.disk.knows_since = min(self.disk.knows_since, self.site.scheduler.now)
-
-    async def serve(self, path: str, payload: bytes) -> bytes:
-        if self.network and path == wire.MEMBERS:
-            return self.network.list_members(payload)
-        if self.network and path == wire.JOIN:
-            return await self.network.node.forwarded("join", payload)
-        if path not in self._unary:
-            raise RpcError(Code.UNIMPLEMENTED, "unknown method")
-        return self._unary[path](None, payload)
-
-    def reply(self, work: Awaitable[bytes], caller: Machine, answer: asyncio.Future[bytes]) -> None:
-        """Run `work`, and send its outcome to the caller's `answer`."""
-
-        async def run() -> None:
-            try:
-                settle = partial(answer.set_result, await work)
-            except RpcError as error:
-                settle = partial(answer.set_exception, error)
-            arrive = partial(answer.get_loop().run, lambda: answer.done() or settle())
-            self.site.send(self, caller, arrive)
-
-        self.loop.create_task(run())
+    @classmethod
+    def drawn(cls, rng: Random) -> Layout:
+        size = rng.choice((3, 4, 5, 5))
+        if rng.random() < 0.25:
+            return cls(size, joins=False, by_name=True)
+        listed = rng.choice((0, 3, 3))
+        return cls(size, True, listed, bool(listed) and rng.random() < 0.4, rng.random() < 0.4)
 
 
 class Site:
     """One run."""
 
-    def __init__(self, seed: int, home: Path) -> None:
+    def __init__(self, seed: int, home: Path, layout: Layout | None = None) -> None:
         self.rng = rng = Random(f"{seed}/site")
         self.scheduler = Scheduler()
         self.counts: Counter[str] = Counter()
         self.trace: list[str] = []
-        self.joins = rng.random() < 0.6
+        self.layout = layout or Layout.drawn(rng)
         self.snapshot_count = rng.choice((10, 1000))
-        self._loss = rng.choice((0.0, 0.0, 0.02))
+        self.expected = 1 if self.layout.grows else 3
+        self.checks = SiteChecks(self)
+        self._loss = 0.0 if layout else rng.choice((0.0, 0.0, 0.02))
+        #: How likely applying is to pause at each chance.
+        self.pauses = 0.0 if layout else Random(f"{seed}/pauses").choice((0.0, 0.0, 0.2))
         self._home = home
         self._numbers = count(1)
         self._cut_off: set[Machine] = set()
-        self._cluster_ids: set[int] = set()
-        #: The keys that each cluster has acknowledged, by their revision.
-        self._writes: dict[str, dict[int, bytes]] = defaultdict(dict)
+        #: When a call between two machines last could not pass.
+        self._disturbed: dict[frozenset[Machine], float] = {}
         #: When each machine last had a write acknowledged, and by which cluster.
         self._served: dict[Machine, tuple[float, str]] = {}
-        self.machines = [Machine(self, number) for number in range(rng.choice((3, 4, 5, 5)))]
+        self.machines = [Machine(self, number) for number in range(self.layout.size)]
+        self.listed = self.machines[: self.layout.listed or None]
+        self.join = (
+            tuple(each.name for each in self.listed) if self.layout.listed else ("all.test",)
+        )
 
     def note(self, text: str, *values: object) -> None:
         self.trace.append(f"{self.scheduler.now:8.3f}  {text % values}")
 
-    def new_url(self) -> str:
-        return f"http://10.0.0.{next(self._numbers)}:2380"
+    def new_address(self) -> str:
+        return "10.0.{}.{}".format(*divmod(next(self._numbers), 256))
 
     def new_disk(self) -> SiteDisk:
         return SiteDisk(self._home / str(next(self._numbers)), self.rng, DiskSpeed(), None)
@@ -262,14 +105,48 @@ class Site:
     # The network
 
     def at(self, url: str) -> Machine | None:
-        return next((each for each in self.machines if each.url == url and each.is_on), None)
+        host = url[len("http://") : -len(":2380")]
+        for each in self.machines:
+            if each.is_on and host in (each.address, each.name, f"[fd00::{each.number}]"):
+                return each
+        return None
+
+    def _resolve(self, name: str, *_: object, **__: object) -> list[tuple[tuple[str]]]:
+        """As `socket.getaddrinfo`."""
+        named = [each for each in self.machines if name in (each.name, "all.test")]
+        hosts = [each.address for each in named]
+        if self.layout.by_name:
+            is_own = named == [asyncio.get_running_loop().owner]
+            hosts = [LOOPBACK] if is_own else [*hosts, f"fd00::{named[0].number}"]
+        return [((host,),) for host in hosts]
 
     def passes(self, source: Machine, target: Machine) -> bool:
         return (source in self._cut_off) == (target in self._cut_off)
 
-    def send(self, source: Machine, target: Machine, arrive: Callable[[], object]) -> None:
+    def is_clear(self, one: Machine, other: Machine, seconds: float) -> bool:
+        """Whether all calls between the two could pass for so long."""
+        disturbed = self._disturbed.get(frozenset((one, other)), -seconds)
+        return self.passes(one, other) and disturbed <= self.scheduler.now - seconds
+
+    def send(
+        self,
+        source: Machine,
+        target: Machine,
+        arrive: Callable[[], object],
+        *,
+        is_call: bool = False,
+    ) -> None:
         if self.passes(source, target) and self.rng.random() >= self._loss:
             self.scheduler.after(self.rng.uniform(0.001, 0.02), arrive)
+        elif is_call:
+            self._disturbed[frozenset((source, target))] = self.scheduler.now
+
+    def cut(self, some: list[Machine]) -> None:
+        """Cut these off from the others, in place of those that are."""
+        for one in self._cut_off:
+            for other in set(self.machines) - self._cut_off:
+                self._disturbed[frozenset((one, other))] = self.scheduler.now
+        self._cut_off = set(some)
 
     async def ask(self, url: str, path: str, payload: bytes, limit: float, **_: object) -> bytes:
         """As `pykvd.cluster.peer.ask`."""
@@ -277,31 +154,28 @@ class Site:
         source, target, answer = loop.owner, self.at(url), loop.create_future()
         if target is None:
             raise ConnectionRefusedError(111, "Connection refused")
-        arrive = partial(
-            target.loop.run, lambda: target.reply(target.serve(path, payload), source, answer)
-        )
-        self.send(source, target, arrive)
+        caller, called = source.node, target.node
+
+        def serve() -> None:
+            target.meet(caller)
+            target.reply(target.serve(path, payload), source, answer)
+
+        self.send(source, target, partial(target.loop.run, serve), is_call=True)
         async with asyncio.timeout(limit):
             data = await answer
-        if path == wire.MEMBERS and any(
-            Member.decode(each).started for each in wire.decode_members(data)[1]
-        ):
-            source.learn_of_a_cluster()
+        source.meet(called)
         return data
 
     def _patches(self) -> dict[str, object]:
-        async def places(*_: object) -> list[JoinAddress]:
-            return [JoinAddress(each.url, "") for each in self.machines]
-
         async def at_once(work: Callable[..., object], *arguments: object) -> object:
             return work(*arguments)
 
+        resolver = SimpleNamespace(getaddrinfo=self._resolve, SOCK_STREAM=socket.SOCK_STREAM)
         return {
+            # First: imported under the next patch, the module would keep the replacement.
+            "pykvd.cluster.discovery.survey.ask": self.ask,
             "pykvd.cluster.peer.ask": self.ask,
-            "pykvd.cluster.peer.joining.ask": self.ask,
-            "pykvd.cluster.discovery.join_loop.ask": self.ask,
-            "pykvd.cluster.discovery.join_loop.find_addresses": places,
-            "pykvd.cluster.discovery.join_addresses.find_addresses": places,
+            "pykvd.cluster.discovery.join_addresses.socket": resolver,
             "pykvd.cluster.discovery.acceptor.secrets.token_hex": lambda size: self.rng.randbytes(
                 size
             ).hex(),
@@ -310,50 +184,36 @@ class Site:
             "asyncio.to_thread": at_once,
         }
 
-    # Checks
-
-    def bootstrapped(self, machine: Machine, bootstrap: Bootstrap) -> None:
-        """A machine has decided what to start from."""
-        cluster_id = bootstrap.identity.cluster_id
-        is_new = machine.joins and not bootstrap.joining and cluster_id not in self._cluster_ids
-        self._cluster_ids.add(cluster_id)
-        if is_new and machine.disk.knows_since < self.scheduler.now - BALLOT_SECONDS:
-            raise Violation(f"m{machine.number} bootstraps a cluster though it knows of another")
+    # Clients
 
     def _use(self) -> None:
-        self.scheduler.after(0.3, self._use)
-        machine = self.rng.choice(self.machines)
-        if machine.serving:
+        self.scheduler.after(0.7, self._use)
+        self.checks.look()
+        if serving := [each for each in self.machines if each.serving]:
+            machine = self.rng.choice(serving)
             machine.loop.run(lambda: machine.loop.create_task(self._client(machine)))
+        if len(serving) >= 3:
+            self.expected = 3  # as the manual says
 
     async def _client(self, machine: Machine) -> None:
+        node, checks, key = machine.network.node, self.checks, b"%d" % next(self._numbers)
         try:
-            await self._write_and_read(machine)
+            checks.serves(machine, node)
+            response = await node.proposals.execute(Command.PUT, rpc.PutRequest(key=key))
+            revision = rpc.PutResponse.FromString(response).header.revision
+            checks.acknowledged(machine, node, revision, key)
+            self._served[machine] = self.scheduler.now, node.local.identity
+            before = list(checks.writes[node.local.identity].values())
+            await node.reads.read_barrier()
+            checks.has_all(machine, node, before)
         except RpcError:
             pass
         except Violation as violation:
             machine.loop.fail(violation)
 
-    async def _write_and_read(self, machine: Machine) -> None:
-        node, key = machine.network.node, b"%d" % next(self._numbers)
-        self._check_identity(machine, node)
-        response = await node.execute(Command.PUT, rpc.PutRequest(key=key))
-        revision = rpc.PutResponse.FromString(response).header.revision
-        self._check_identity(machine, node)
-        writes = self._writes[node.identity]
-        if writes.setdefault(revision, key) != key:
-            raise Violation(f"two clusters {node.identity:.6} serve revision {revision}")
-        self._served[machine] = self.scheduler.now, node.identity
-        before = list(writes.values())
-        await node.read_barrier()
-        if lost := [each for each in before if node.store.get(each) is None]:
-            raise Violation(f"cluster {node.identity:.6} has lost {lost} at m{machine.number}")
-
-    @staticmethod
-    def _check_identity(machine: Machine, node: Node) -> None:
-        before, machine.disk.identity = machine.disk.identity, node.identity
-        if not node.identity or before not in ("", node.identity):
-            raise Violation(f"m{machine.number} of {before:.6} now serves {node.identity!r:.7}")
+    def serving_since(self, when: float) -> dict[Machine, str]:
+        """The machines that have acknowledged a write since then, and their clusters."""
+        return {each: cluster for each, (at, cluster) in self._served.items() if at > when}
 
     # What goes wrong
 
@@ -362,8 +222,9 @@ class Site:
             return
         self.scheduler.after(self.rng.expovariate(1 / 4), self._trouble)
         some = self.rng.sample(self.machines, self.rng.randint(1, len(self.machines)))
-        kinds = [self._lose_disks, self._lose_disks, self._return_disks, self._restart, self._cut]
-        kinds += [self._scale_down, self._force, *[self._move] * self.joins]
+        kinds = [self._lose_disks, self._return_disks, self._return_disks, self._restart, self._cut]
+        kinds += [self._scale_down, self._force, self._copy_disks, self._lose_listed]
+        kinds += [self._shrink] * self.layout.joins + [self._move] * (not self.layout.by_name)
         kind = self.rng.choice(kinds)
         self.note("%s %s", kind.__name__, [each.number for each in some])
         self.counts[kind.__name__] += 1
@@ -377,29 +238,50 @@ class Site:
 
     def _lose_disks(self, some: list[Machine]) -> None:
         self._restart(some)
+        self.checks.forgetful |= not self.layout.joins
         for machine in some:
             machine.shelf.append(machine.disk)
             machine.disk = self.new_disk()
 
+    def _lose_listed(self, _: list[Machine]) -> None:
+        """The survivors are those that --join does not name."""
+        self._lose_disks(self.machines[:3])
+        if not self.layout.by_name and self.rng.random() < 0.5:
+            self._move(self.machines[:3])
+
     def _scale_down(self, some: list[Machine]) -> None:
         """These stay away for long with their disks, and the others lose theirs."""
-        self._restart(some, 20.0)
+        self._restart(some, 15.0)
         self._lose_disks([each for each in self.machines if each not in some])
+
+    def _shrink(self, some: list[Machine]) -> None:
+        """These leave one after the other, and come back later as new members."""
+        for turn, machine in enumerate(some):
+            self.scheduler.after(turn * 0.7, machine.leave)
+            self.scheduler.after(turn * 0.7 + 0.5, partial(self._restart, [machine], 12.0))
+
+    def _copy_disks(self, some: list[Machine]) -> None:
+        self._restart(some, 1.0)
+        for machine in some:
+            machine.shelf.append(machine.copy_disk())
 
     def _return_disks(self, some: list[Machine]) -> None:
         some = [each for each in some if each.shelf]
         self._restart(some)
         for machine in some:
             machine.disk = machine.shelf.pop(self.rng.randrange(len(machine.shelf)))
+            self.checks.forgetful |= machine.disk.is_copy
+            for other in machine.shelf:  # which of two disks of a member is the older can change
+                other.is_copy |= other.member_id == machine.disk.member_id
 
     def _cut(self, some: list[Machine]) -> None:
-        self._cut_off = set(some)
-        self.scheduler.after(self.rng.uniform(1.0, 10.0), self._cut_off.clear)
+        self.cut(some)
+        self.scheduler.after(self.rng.uniform(1.0, 10.0), partial(self.cut, []))
 
     def _move(self, some: list[Machine]) -> None:
         self._restart(some)
         for machine in some:
-            machine.url = self.new_url()
+            machine.address = self.new_address()
 
     def _force(self, some: list[Machine]) -> None:
         """An operator takes the others for lost, rightly or not."""
@@ -413,82 +295,141 @@ class Site:
 
     # The operator in the end
 
-    def _serving_since(self, when: float) -> dict[Machine, str]:
-        return {each: cluster for each, (at, cluster) in self._served.items() if at > when}
-
-    def _run_until(self, condition: Callable[[], object], seconds: float) -> None:
+    def wait(self, seconds: float, until: Callable[[], object] = bool) -> None:
+        """Let so much time pass, or less if something comes true."""
         end = self.scheduler.now + seconds
-        while not condition() and self.scheduler.now < end:
-            self.scheduler.run(self.scheduler.now + 1.0)
+        while not until() and self.scheduler.now < end:
+            self.scheduler.run(self.scheduler.now + 0.1)
 
-    def _recover(self) -> None:
-        """Keep a cluster that serves, or else force one; all other machines join it empty."""
+    def _await_promises(self) -> set[str]:
+        """Wait for the clusters that serve by themselves, and return them."""
         self._loss = 0.0
+        self.wait(16.0, lambda: all(each.is_on for each in self.machines) and not self._cut_off)
+        self.wait(6.0)
         begun = self.scheduler.now
-        self.scheduler.run(begun + PATIENCE_SECONDS)
-        serving = self._serving_since(begun + PATIENCE_SECONDS / 3)
-        kept = next(iter(serving.values()), "")
-        keepers = [each for each in self.machines if kept and each.disk.identity == kept]
-        others = [each for each in self.machines if each not in keepers]
+
+        def missing() -> set[str]:
+            return self.checks.promised() - set(self.serving_since(begun).values())
+
+        self.wait(2.0)
+        self.wait(PATIENCE_SECONDS, lambda: not missing())
+        if missing():
+            raise Violation(f"cluster {min(missing()):.6} has its majority and does not serve")
+        return self.checks.promised()
+
+    def recover(self, kept: str = "") -> None:
+        """Keep a cluster, or else force one on any survivor; delete the data of all others."""
+        others = [each for each in self.machines if not kept or each.disk.identity != kept]
+        self.rng.shuffle(others)
+        was_static = not self.machines[0].joins
         for machine in self.machines:
             machine.joins = True
-        for machine in others:
+        stale = [each for each in others if each.disk.has_data]
+        for machine in stale:
             machine.stop()
-        if not kept and (survivor := next(filter(self._can_be_forced, others), None)):
-            others.remove(survivor)
+        if not kept and (survivor := next(filter(self._can_be_forced, stale), None)):
+            # Some may have joined a survivor that was tried before.
+            stale = [each for each in others if each.disk.has_data and each is not survivor]
             self.counts["recovered by force"] += 1
-        for machine in others:
+            self.counts["forced outside the list"] += survivor not in self.listed
+        elif not kept:
+            stale = others  # all data are gone, and so is `cluster-seen` now
+        for machine in stale:
+            machine.stop()
             machine.disk = self.new_disk()
-            machine.start()
-        for machine in keepers:
-            machine.start()
+        for machine in self.machines:
+            if was_static or not machine.is_on:
+                machine.start()
+        self.await_one_cluster()
+
+    def await_one_cluster(self) -> None:
         begun = self.scheduler.now
 
         def is_whole() -> bool:
-            serving = self._serving_since(begun)
+            serving = self.serving_since(begun)
             return len(serving) == len(self.machines) and len(set(serving.values())) == 1
 
-        self._run_until(is_whole, RECOVERY_SECONDS)
+        self.wait(RECOVERY_SECONDS, is_whole)
         if not is_whole():
-            serving = {each.number: at[:6] for each, at in self._serving_since(begun).items()}
+            serving = {each.number: at[:6] for each, at in self.serving_since(begun).items()}
             raise Violation(f"after the recovery these serve: {serving}")
 
     def _can_be_forced(self, machine: Machine) -> bool:
         if not machine.disk.identity:
             return False
         machine.start(forced=True)
-        self._run_until(lambda: machine.serving, 1.0)
-        if not machine.serving:
+        self.wait(10.0, lambda: machine.serving)
+        if not machine.serving or machine.node.local.identity in self.checks.forked:
             machine.stop()
         return machine.serving
 
-    def run(self) -> None:
-        """Raises Violation."""
+    @contextmanager
+    def powered(self) -> Iterator[None]:
+        """Clients are at work; the machines are for the caller to start."""
         with ExitStack() as exits:
             exits.enter_context(quiet_logs())
             for name, value in self._patches().items():
                 exits.enter_context(patch(name, value))
             for machine in self.machines:
                 exits.callback(machine.stop)
-                machine.start()
             self._use()
-            self.scheduler.after(self.rng.choice((0.5, 8.0, 8.0)), self._trouble)
-            self.scheduler.run(TROUBLE_SECONDS + 20.0)
-            self.counts["clusters"] += len(self._writes)
-            self.counts["bootstrap withheld"] += any(
-                not each.disk.has_data and KnownCluster(each.disk.directory / "member").refusal()
-                for each in self.machines
-            )
-            self._recover()
+            yield
+
+    def live(self) -> None:
+        """A random life. Raises Violation."""
+        first, *rest = self.machines
+        first.start()
+        if self.layout.grows:
+            self.wait(5.0)
+            self._copy_disks([first])
+        self._restart(rest, 8.0 if self.layout.grows else 0.0)
+        self.scheduler.after(self.rng.choice((0.5, 3.3, 12.0, 12.0)), self._trouble)
+        self.scheduler.run(TROUBLE_SECONDS + 3.0)
+        serving = self._await_promises()
+        self.counts["served by itself"] += bool(serving)
+        self.counts["bootstrap withheld"] += any(
+            not each.disk.has_data and KnownCluster(each.disk.directory / "member").refusal()
+            for each in self.machines
+        )
+        self.recover(min(serving, default=""))
+        self.counts["clusters"] += len(self.checks.writes)
+
+
+@contextmanager
+def site_of(seed: int = 0, layout: Layout | None = None) -> Iterator[Site]:
+    """A site whose machines are still off. Raises SeedFailed, with the last events."""
+    with memory_directory() as home:
+        site = Site(seed, home, layout)
+        try:
+            with site.powered():
+                yield site
+        except Exception as error:
+            lines = "\n".join((str(site.layout), *site.trace[-80:]))
+            raise SeedFailed(f"seed {seed}: {type(error).__name__}: {error}\n{lines}") from error
 
 
 def run_site(seed: int) -> Counter[str]:
     """Run one seed; returns what happened how often. Raises SeedFailed."""
-    with memory_directory() as home:
-        site = Site(seed, home)
-        try:
-            site.run()
-        except Exception as error:
-            lines = "\n".join(site.trace[-60:])
-            raise SeedFailed(f"seed {seed}: {type(error).__name__}: {error}\n{lines}") from error
+    with site_of(seed) as site:
+        site.live()
     return site.counts
+
+
+def main(first: int, number: int) -> int:
+    """Run so many seeds; returns the exit status. A single one shows its last events."""
+    total: Counter[str] = Counter()
+    failed = 0
+    for done, seed in enumerate(range(first, first + number), 1):
+        try:
+            total += run_site(seed)
+        except SeedFailed as failure:
+            failed += 1
+            print(failure if number == 1 else str(failure).splitlines()[0])
+        if done % 50 == 0 or done == number:
+            print(f"{failed} of {done} seeds failed", flush=True)
+    print(dict(total))
+    return int(failed > 0)
+
+
+if __name__ == "__main__":
+    sys.exit(main(*map(int, sys.argv[1:])))

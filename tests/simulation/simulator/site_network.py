@@ -14,22 +14,26 @@ if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Sequence
 
     from pykvd.cluster.node.node import Node
+    from pykvd.cluster.node.peer_events import PeerEvents
     from pykvd.raft import Message
     from pykvd.store.announcement import Announcement
     from pykvd.store.mvcc.export import Export
-    from tests.simulation.simulator.site import Machine
+    from tests.simulation.simulator.site_machine import Machine
 
-DIAL_SECONDS = 0.4
+DIAL_SECONDS = 0.8
 SNAPSHOT_SECONDS = 3.0
 
 
 class SiteNetwork:
     """`pykvd.cluster.node.network.Network` of one life of a member."""
 
-    def __init__(self, machine: Machine, node: Node) -> None:
+    node: Node
+
+    def __init__(self, machine: Machine, handler: PeerEvents) -> None:
         self.removed: set[int] = set()
-        self.validator = PeerValidator(node.member_id, node.cluster_id, self.removed, node)
-        self.node = node
+        self.validator = PeerValidator(
+            handler.local.member_id, handler.local.cluster_id, self.removed, handler
+        )
         self._machine = machine
         self._loop = machine.loop
         self._recorded: dict[int, Sequence[str]] = {}
@@ -55,28 +59,19 @@ class SiteNetwork:
         for known in (self._recorded, self._greeted, self._connected):
             known.pop(member_id, None)
 
-    def list_members(self, request: bytes) -> bytes:
-        """The answer to `Members`."""
-        members = self.node.membership.in_order()
-        if request == wire.PRESENT_URLS:
-            own = self.node.member_id
-            members = [
-                each._replace(peer_urls=(self._machine.url,)) if each.id == own else each
-                for each in members
-            ]
-        return wire.encode_members(self.node.cluster_id, [each.encode() for each in members])
-
     # Connections
 
     def _handshake(self, to: int) -> wire.Handshake:
         node = self.node
-        urls = (*self._recorded.get(node.member_id, ()), *self._advertised)
-        return wire.Handshake(node.cluster_id, node.member_id, to, urls, node.announcement(to))
+        urls = (*self._recorded.get(node.local.member_id, ()), *self._advertised)
+        return wire.Handshake(
+            node.local.cluster_id, node.local.member_id, to, urls, node.peer_events.announcement(to)
+        )
 
     def _dial(self) -> None:
         self._loop.call_later(DIAL_SECONDS, self._dial)
         site = self._machine.site
-        for peer in sorted({*self._recorded, *self._greeted} - {self.node.member_id}):
+        for peer in sorted({*self._recorded, *self._greeted} - {self.node.local.member_id}):
             known = (self._recorded, self._greeted, self._hinted)
             found = (site.at(url) for urls in known for url in urls.get(peer, ()))
             reached = (each for each in found if each and site.passes(self._machine, each))
@@ -96,7 +91,7 @@ class SiteNetwork:
             target.validator.check(dict(handshake.metadata()))
         except RpcError as error:
             if error.code == Code.PERMISSION_DENIED:
-                self._loop.call_soon(self.node.removed_from_cluster)
+                self._loop.call_soon(self.node.peer_events.removed_from_cluster)
             elif "earlier cluster" in error.message or "cluster ID" in error.message:
                 machine.site.counts["old disk refused"] += 1
             return None
@@ -116,7 +111,7 @@ class SiteNetwork:
     def announced(self, peer_id: int) -> Announcement | None:
         if self.connected_since(peer_id) is None:
             return None
-        return self._connected[peer_id][0].node.announcement(self.node.member_id)
+        return self._connected[peer_id][0].node.peer_events.announcement(self.node.local.member_id)
 
     # Messages
 
@@ -137,7 +132,10 @@ class SiteNetwork:
     def send(self, messages: Sequence[Message], *, at_once: bool = False) -> None:
         for message in messages:
             data = encode_message(message)
-            self._deliver(message.to, lambda to, data=data: to.node.receive([decode_message(data)]))
+            self._deliver(
+                message.to,
+                lambda to, data=data: to.node.peer_events.receive([decode_message(data)]),
+            )
 
     def flush_now(self, peer_id: int) -> None:
         """Nothing is held back."""
@@ -158,7 +156,9 @@ class SiteNetwork:
             raise Failure.TIMEOUT.error() from None
 
     async def call(self, peer_id: int, kind: str, payload: bytes, timeout: float) -> bytes:  # noqa: ASYNC109
-        return await self._call(peer_id, lambda to: to.node.forwarded(kind, payload), timeout)
+        return await self._call(
+            peer_id, lambda to: to.node.peer_events.forwarded(kind, payload), timeout
+        )
 
     async def send_snapshot(self, message: Message, export: Export) -> None:
         content = export.open().read(export.size)
@@ -166,12 +166,12 @@ class SiteNetwork:
         async def install(target: SiteNetwork) -> bytes:
             file = target._machine.disk.incoming()
             file.write_bytes(content)
-            await target.node.snapshot_received(message, file)
+            await target.node.peer_events.snapshot_received(message, file)
             return b""
 
         try:
             await self._call(message.to, install, SNAPSHOT_SECONDS)
         except RpcError:
-            self.node.snapshot_sent(message.to, False)
+            self.node.peer_events.snapshot_sent(message.to, False)
         else:
-            self.node.snapshot_sent(message.to, True)
+            self.node.peer_events.snapshot_sent(message.to, True)

@@ -52,7 +52,7 @@ class State(NamedTuple):
             applier.cluster.level,
             applier.cluster.identity,
             tuple(
-                (quota.message().SerializeToString(), quota.uncounted)
+                (quota.message(applier.store.revision).SerializeToString(), quota.uncounted)
                 for quota in applier.quotas.by_prefix.values()
             ),
         )

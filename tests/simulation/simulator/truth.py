@@ -104,18 +104,13 @@ class Truth:
                 self.lease_ends[lease] = LeaseEnd(now, state.revision)
             self._newest = (index, state.lease_ids)
 
-    def loaded(
-        self, member: int, index: int, store: Store, state: State, now: float, rotten: bytes = b""
-    ) -> None:
-        """A member begins from its file, which must be the exact state at its applied index.
-
-        Only the value of the key `rotten` may differ.
-        """
+    def loaded(self, member: int, index: int, store: Store, state: State, now: float) -> None:
+        """A member begins from its file, which must be the exact state at its applied index."""
         self.entry_applied(member, index, state, now)
         expected = {kv.key: kv for kv in self.state(store.revision)}
         found = {key: framed for key in store.index.live if (framed := store.get(key))}
         if found.keys() != expected.keys() or any(
-            parse(framed) != expected[key] for key, framed in found.items() if key != rotten
+            parse(framed) != expected[key] for key, framed in found.items()
         ):
             raise Violation(f"m{member} loads another state at revision {store.revision}")
         if store.lease_of != {key: kv.lease for key, kv in expected.items() if kv.lease}:

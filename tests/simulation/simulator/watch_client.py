@@ -12,8 +12,11 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from pykvd.common.errors import Failure
+from pykvd.net.transport.grpc import unframed
 from pykvd.pb import kv_pb2
 from pykvd.pb import rpc_pb2 as rpc
+from tests.simulation.simulator.auth_model import ROOT
+from tests.simulation.simulator.client import Client
 from tests.simulation.simulator.raft_checks import Violation
 
 if TYPE_CHECKING:
@@ -45,7 +48,7 @@ class WatchStream:
     """`pykvd.net.transport.Stream`: responses arrive in order, each after a delay."""
 
     def __init__(self, client: WatchClient, process: Process, slowness: float) -> None:
-        token = process.world.administrator.token
+        token = client.login.token or process.world.administrator.token
         self.metadata: Mapping[str, str | bytes] = {"token": token} if token else {}
         self.deadline: float | None = None
         self.peer = "127.0.0.1:2"
@@ -95,9 +98,10 @@ class WatchStream:
         self._arrival = max(self._arrival, now) + delay
         self._world.scheduler.at(self._arrival, lambda: self._arrive(message))
 
-    def send_shared(self, framed: bytes) -> None:
-        """Queue one message that carries its gRPC prefix."""
-        self.send(framed[5:])
+    def send_shared(self, framed: bytes, count: int = 1) -> None:
+        """Queue messages that carry their gRPC prefixes."""
+        for message in unframed(framed, count):
+            self.send(message)
 
     def _arrive(self, message: bytes) -> None:
         was_congested = self.congested
@@ -133,6 +137,7 @@ class WatchClient:
             (None, None, None, rpc.WatchCreateRequest.NOPUT, rpc.WatchCreateRequest.NODELETE)
         )
         self.slowness = rng.choice((0.0, 0.0, 0.0003, 0.001))
+        self.login = Client(world, 200 + number, ROOT)
         self.next = 0
         self.compactions = 0
         self._progress = self._start = 0
@@ -196,6 +201,7 @@ class WatchClient:
 
     def disconnected(self, process: Process) -> None:
         """A member is gone: its streams break."""
+        self.login.disconnected(process)
         if self._stream is not None and self._stream.process is process:
             self._stream.done = True
             self._stream = None
@@ -244,6 +250,8 @@ class WatchClient:
             self._fail(f"event of revision {revisions[0]} after progress {self._progress}")
         if response.header.revision < last:
             self._fail(f"event of revision {last} under header {response.header.revision}")
+        # Clients resume from the header, so it must not be ahead of an event that is still to come.
+        last = response.header.revision
         expected = self._expected(truth, self.next, last)
         found = [_summary(event) for event in response.events]
         if found != expected:
@@ -296,6 +304,9 @@ class WatchClient:
         if response.cancel_reason in REFUSALS:
             self._leave()
             self._world.count("watch refused")
+            # The administrator may be waiting for a lost call, and not renew its token in time.
+            if self._world.healed:
+                self.login.log_in()
             self._world.scheduler.after(self._rng.uniform(0.1, 0.5), self._reconnect)
             return
         if not self.next < compacted <= self._world.checks.truth.compacted:

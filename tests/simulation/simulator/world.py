@@ -213,9 +213,11 @@ class World:
             self.fleet.heal()
         # A new member may need a request timeout to publish itself.
         self.scheduler.run(end - self.plan.quiet_seconds * 3 / 4)
-        leader = self.leader()
-        if leader is not None and not self.plan.autopilot:
-            self.operator.start_missing(leader)
+        running = [each for each in self.members.values() if each.running]
+        # The leader may be missing because a voter has never been started.
+        asked = self.leader() or max(running, key=lambda e: e.node.committer.index, default=None)
+        if asked is not None and not self.plan.autopilot:
+            self.operator.start_missing(asked)
         self.scheduler.run(end)
         # Leases go on being recorded, and ending: what was begun just now may yet be done.
         while not self._at_rest() and self.scheduler.now < end + REST_SECONDS:
@@ -235,7 +237,9 @@ class World:
 
     def leader(self) -> Process | None:
         """The running member that leads the newest term."""
-        leaders = [each for each in self.members.values() if each.running and each.node.is_leader]
+        leaders = [
+            each for each in self.members.values() if each.running and each.node.local.is_leader
+        ]
         return max(leaders, key=lambda each: each.node.raft._raft.term, default=None)
 
     def disconnected(self, process: Process) -> None:

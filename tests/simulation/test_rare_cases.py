@@ -1,0 +1,75 @@
+"""Lives that seeds of the simulations drew, written out so that they outlast the generators."""
+
+from __future__ import annotations
+
+import pytest
+
+from pykvd.pb import rpc_pb2 as rpc
+from pykvd.store.membership import Action, Member
+from tests.simulation.simulator.host import peer_url
+from tests.simulation.simulator.operation import Method
+from tests.simulation.simulator.rollout import Release
+from tests.simulation.simulator.script import Script
+
+
+def test_a_cluster_whose_majority_needs_an_added_voter_waits_for_its_start() -> None:
+    """The change was applied unanswered, so nobody started the voter (seed 700693)."""
+    with Script(size=2) as script:
+        leader = script.leader
+        revision = script.put(leader, b"k")
+        change = leader.node.reconfigurer.change
+
+        async def replace_the_leader() -> None:
+            await change(Action.ADD, Member(3, "", (peer_url(3),)))
+            await change(Action.REMOVE, Member(leader.id, "", ()))
+
+        leader.loop.run(lambda: leader.loop.create_task(replace_the_leader()))
+        script.until(lambda: leader.gone)
+        script.run(10.0)
+        assert script.world.leader() is None
+    # The healing has started it, and the checks have found a leader.
+    assert script.world.members[3].node.store.revision == revision
+
+
+@pytest.mark.parametrize("release", [Release.OLD, Release.HELD])
+def test_only_the_old_release_can_lose_what_it_needs_for_an_upgrade(release: Release) -> None:
+    """It loses power as soon as the others know its name (ADR 13, seed 700450)."""
+    script = Script()
+    for process in script.members:
+        process.next_release = Release.HELD
+    with script:
+        world, leader = script.world, script.leader
+        world.operator.ask(leader, Action.ADD, Member(4, "", (peer_url(4),)))
+        script.until_exactly(lambda: 4 in world.members)
+        member = world.members[4]
+        member.next_release = release
+        script.until_exactly(lambda: leader.node.local.membership.members[4].started)
+        member.crash()
+        member.next_release = Release.NEW
+        member.start()
+        script.run(10.0)
+        assert member.serving == (release is Release.HELD)
+        assert bool(world.counts["peer refused"]) == (release is Release.OLD)
+        # The way out: it runs once more as what it was.
+        for each in (release, Release.NEW):
+            member.crash()
+            member.next_release = each
+            member.start()
+            script.until(lambda: member.serving)
+            script.run(1.0)
+        script.put(member, b"k")
+
+
+def test_a_watcher_whose_borrowed_token_is_bad_logs_in_itself() -> None:
+    """The administrator waited for a lost call, and did not renew it in time (seed 810367)."""
+    with Script() as script:
+        leader = script.leader
+        script.put(leader, b"k")
+        script.do(leader, Method.USER_ADD, rpc.AuthUserAddRequest(name="root", password="p0"))
+        grant = rpc.AuthUserGrantRoleRequest(user="root", role="root")
+        script.do(leader, Method.USER_GRANT_ROLE, grant)
+        script.do(leader, Method.AUTH_ENABLE, rpc.AuthEnableRequest())
+        watch = script.watch(leader, 1)
+        script.until(lambda: script.world.counts["watch refused"])
+        assert watch.missing()
+    assert not watch.missing()

@@ -1,0 +1,254 @@
+"""Lives of a `site` that once went wrong, written out. Nothing is excused in them."""
+
+import json
+from functools import partial
+
+import pytest
+
+from tests.simulation.simulator.site import Layout, site_of
+from tests.simulation.simulator.site_machine import SiteInspector
+
+long = partial(pytest.param, marks=pytest.mark.long)
+
+
+def serve(site, *machines):
+    """Start these machines, and wait until all are voters that acknowledge writes."""
+    begun = site.scheduler.now
+    for machine in machines:
+        if not machine.is_on:
+            machine.start()
+
+    def all_serve():
+        serving = site.serving_since(begun)
+        return all(
+            each in serving and each.node and not each.node.local.is_learner for each in machines
+        )
+
+    site.wait(60.0, all_serve)
+    assert all_serve()
+
+
+def lose(site, *machines, moves=False):
+    for machine in machines:
+        machine.stop()
+        machine.disk = site.new_disk()
+        if moves:
+            machine.address = site.new_address()
+
+
+def nobody_serves(site, seconds=12.0):
+    site.wait(0.1)
+    begun = site.scheduler.now
+    site.wait(seconds)
+    return not site.serving_since(begun)
+
+
+def test_two_blank_disks_make_no_majority_with_an_old_one():
+    """One initial member has never run, so the cluster is still at level 1."""
+    with site_of(layout=Layout(joins=False, by_name=True)) as site:
+        m0, m1, m2, m3, m4 = site.machines
+        for machine in site.machines:
+            machine.start()
+        voted = []
+        while len(voted) < 2:
+            site.scheduler.run(site.scheduler.now + 0.001)
+            voted = [each for each in (m1, m3) if each.node and each.node.raft.term == 2]
+            site.cut(voted)
+        site.wait(0.2)
+        site.cut([])
+        assert [each.node.raft.status().last_index for each in voted] == [1, 1]
+        blank = m1.disk, m3.disk  # they have voted, and have no entry
+        lose(site, *site.machines)
+        serve(site, m0, m3, m4)
+        m4.stop()
+        serve(site, m0, m2, m3)
+        for machine in site.machines:
+            machine.stop()
+        m1.disk, m3.disk = blank
+        for machine in (m1, m3, m4):
+            machine.start()
+        assert nobody_serves(site)
+
+
+def test_an_empty_disk_is_refused_by_a_member_that_answers_late():
+    """Those that it can ask have never run either."""
+    with site_of(layout=Layout(joins=False, by_name=True)) as site:
+        m0, m1, m2, m3, m4 = site.machines
+        serve(site, m0, m3, m4)
+        m4.stop()
+        lose(site, m0, m3)
+        for machine in (m1, m2, m3):
+            machine.start()
+        site.wait(5.0, lambda: m3.node)
+        m2.stop()
+        m1.stop()
+        m1.start()
+        m4.start()
+        assert nobody_serves(site)
+
+
+@pytest.mark.parametrize("moves", [long(False), True])
+def test_survivors_outside_the_list_hold_the_others_back_and_gather_them(moves):
+    with site_of(layout=Layout()) as site:
+        *listed, m3, m4 = site.machines
+        serve(site, *site.machines)
+        lose(site, *listed, moves=moves)
+        for machine in listed:
+            machine.start()
+        assert nobody_serves(site)
+        lose(site, m4)
+        m4.start()
+        m3.start(forced=True)
+        site.await_one_cluster()
+        assert len(site.checks.writes[m3.node.local.identity]) < m3.node.store.revision - 1
+
+
+@pytest.mark.parametrize("heard", [long("answering"), "calling", long("later")])
+def test_a_copy_of_the_first_member_does_not_lead_alone(heard):
+    with site_of(layout=Layout(grows=True)) as site:
+        m0, m1, m2, m3, m4 = site.machines
+        serve(site, m0)
+        copy = m0.copy_disk()
+        serve(site, *site.machines)
+        lose(site, m0)  # the others have no reason to call its old id now
+        serve(site, *site.machines)
+        if heard == "calling":
+            lose(site, m1, m2)
+        m0.stop()
+        m0.disk, m0.address = copy, site.new_address()
+        m0.start()
+        if heard == "later":
+            site.checks.forgetful = True
+            site.cut([m0])
+            site.wait(10.0, lambda: m0.serving)
+            assert m0.serving
+            site.cut([])
+        site.wait(5.0, lambda: m0.disk is not copy)
+        assert m0.disk is not copy
+        assert site.checks.forked == ({copy.identity} if heard == "later" else set())
+        if heard == "calling":
+            m3.start(forced=True)
+        serve(site, *site.machines)
+        assert m0.node.local.identity == m4.node.local.identity
+
+
+@pytest.mark.parametrize("joins", [False, True])
+def test_a_majority_of_old_copies_lets_the_member_with_more_lead(joins):
+    with site_of(layout=Layout(3, joins, by_name=True)) as site:
+        *old, whole = site.machines
+        serve(site, *site.machines)
+        copies = [each.copy_disk() for each in old]
+        serve(site, *site.machines)
+        whole.stop()
+        for machine, copy in zip(old, copies, strict=True):
+            machine.stop()
+            machine.disk = copy
+        whole.start()
+        whole.loop.run(partial(whole.network.node.raft.allow_campaigns, allowed=False))
+        whole.network.node.raft.allow_campaigns = lambda allowed: None
+        for machine in old:
+            machine.start()
+        assert nobody_serves(site)
+        whole.start()
+        site.await_one_cluster()
+
+
+@pytest.mark.long
+def test_a_removed_member_hears_it_though_all_its_peers_have_new_disks_and_addresses():
+    with site_of(layout=Layout(4)) as site:
+        *others, away = site.machines
+        serve(site, *site.machines)
+        old = away.copy_disk()
+        for machine in (away, *others):
+            lose(site, machine, moves=True)
+            serve(site, *site.machines)
+        away.stop()
+        away.disk = old
+        away.start()
+        site.wait(5.0, lambda: away.disk is not old)
+        assert site.trace[-2].endswith("ends: UNAVAILABLE: etcdserver: server stopped")
+        assert site.trace[-3].endswith("m3 ends: removed")
+        site.await_one_cluster()
+
+
+def test_a_wiped_member_does_not_take_its_old_id_from_one_that_has_no_entries():
+    with site_of(layout=Layout(3)) as site:
+        wiped, whole, blank = site.machines
+        for machine in site.machines:
+            machine.start()
+        while not blank.disk.has_data:
+            site.scheduler.run(site.scheduler.now + 0.001)
+        blank.stop()
+        serve(site, wiped, whole)
+        lose(site, wiped)
+        wiped.start()
+        site.wait(2.0)
+        whole.stop()
+        blank.start()
+        site.wait(15.0)
+        assert not wiped.disk.has_data
+        serve(site, *site.machines)
+
+
+def test_writes_go_on_when_the_same_member_leads_again():
+    """Its follower sees no other leader meanwhile, and has lost a full window of proposals."""
+    with site_of(layout=Layout(2, grows=True)) as site:
+        leader, learner = site.machines
+        serve(site, leader)
+        learner.start()
+        site.wait(10.0, lambda: learner.serving)
+        assert learner.node.local.is_learner
+        leader.start()
+        serve(site, leader, learner)
+
+
+@pytest.mark.parametrize("has_store", [False, True])
+def test_a_disk_from_the_bootstrap_stops_once_its_id_has_run_on_another(has_store):
+    """It has only its promise, or a store without any entry."""
+    with site_of(layout=Layout(3)) as site:
+        for machine in site.machines:
+            machine.start()
+        while not any(each.disk.has_data for each in site.machines):
+            site.scheduler.run(site.scheduler.now + 0.001)
+        machine = next(each for each in site.machines if each.disk.has_data == has_store)
+        early = machine.disk
+        lose(site, machine)
+        whole, away = (each for each in site.machines if each is not machine)
+        site.wait(0.5)
+        away.stop()
+        serve(site, machine, whole)
+        machine.stop()
+        machine.disk = early
+        machine.start()
+        site.wait(10.0, lambda: machine.disk is not early)
+        assert any("its data are gone" in line for line in site.trace)
+        assert not early.identity
+
+
+def test_a_forced_learner_tells_nobody_of_half_its_new_cluster(monkeypatch):
+    """It has made itself a voter, and still has the identity of the cluster that it leaves."""
+    with site_of(layout=Layout(2, grows=True)) as site:
+        voter, learner = site.machines
+        serve(site, voter)
+        learner.start()
+        site.wait(10.0, lambda: learner.serving)
+        site.wait(1.0)
+        last = learner.node.raft.status().last_index
+        old, told = learner.node.local.identity, []
+        learner.stop()
+        applied = SiteInspector.applied
+
+        def tell(inspector, entry):
+            applied(inspector, entry)
+            if inspector.host is learner:
+                with pytest.raises(StopIteration) as answer:
+                    inspector.node.peer_events.forwarded("meet", b'{"standing": null}').send(None)
+                told.append(json.loads(answer.value.value))
+
+        monkeypatch.setattr(SiteInspector, "applied", tell)
+        learner.start(forced=True)
+        site.wait(10.0, lambda: learner.serving)
+        before = [each for each in told if each["identity"] == old]
+        assert 0 < len(before) < len(told)
+        assert not any(each["removed"] for each in before)
+        assert all(each["applied"][0] <= last for each in before)
