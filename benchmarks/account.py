@@ -38,7 +38,7 @@ _PARTS = {
         *("api.", "store.auth.", "cluster.node.admission:", "cluster.node.backlog:"),
         *("store.apply.validate:", "store.apply.overlaps:", "store.apply.permissions:"),
     ),
-    "metrics": ("cluster.node.request_timings:",),
+    "metrics": ("cluster.node.observation.request_timings:",),
     "batching proposals and reads": (
         "cluster.node.proposals:",
         "cluster.node.reads:",

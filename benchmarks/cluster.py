@@ -14,7 +14,7 @@ from benchmarks.connection import call
 from benchmarks.errors import BenchmarkError, CallError
 from benchmarks.headers import Method
 from benchmarks.messages import framed
-from benchmarks.servers import Member, Server
+from benchmarks.servers import Member, Server, free_port
 from pykvd.pb import rpc_pb2
 
 _MEMBERS = 3
@@ -25,20 +25,33 @@ _POLL_SECONDS = 0.01
 class Cluster:
     """Three servers with one data directory each below `directory`, and further `flags`.
 
-    With `secure` the peers use mutual TLS, and so do clients at the members' TLS ports.
+    With `secure` the peers use mutual TLS, and so do clients at the members' TLS ports. With
+    `relayed` they reach each other only while the ports in `relays` are relayed. `launcher` is
+    that of `Server`.
     """
 
     def __init__(
-        self, name: str, directory: Path, flags: Sequence[str] = (), *, secure: bool = False
+        self,
+        name: str,
+        directory: Path,
+        flags: Sequence[str] = (),
+        *,
+        secure: bool = False,
+        relayed: bool = False,
+        launcher: Sequence[str] = (),
     ) -> None:
         self.name = name
         self.certificate = make_certificate(directory) if secure else None
         members = [
             Member(
-                f"n{number}", directory / f"n{number}", peer_scheme="https" if secure else "http"
+                f"n{number}",
+                directory / f"n{number}",
+                peer_scheme="https" if secure else "http",
+                relay_port=free_port() if relayed else 0,
             )
             for number in range(_MEMBERS)
         ]
+        self.relays = {each.relay_port: each.peer_port for each in members if relayed}
         self._servers: dict[int, Server] = {}
         for member in members:
             member.directory.mkdir()
@@ -46,7 +59,7 @@ class Cluster:
             if self.certificate:
                 own += mutual_tls_flags(self.certificate)
                 own.append(f"--listen-client-urls={member.url},{member.tls_url}")
-            self._servers[member.port] = Server(name, member, members, own)
+            self._servers[member.port] = Server(name, member, members, own, launcher)
 
     def start(self) -> None:
         """Start all members and wait for each; raises BenchmarkError."""
@@ -111,11 +124,17 @@ async def _status(port: int) -> rpc_pb2.StatusResponse:
 
 @contextmanager
 def fresh_cluster(
-    name: str, data_root: Path, flags: Sequence[str] = (), *, secure: bool = False
+    name: str,
+    data_root: Path,
+    flags: Sequence[str] = (),
+    *,
+    secure: bool = False,
+    relayed: bool = False,
+    launcher: Sequence[str] = (),
 ) -> Iterator[Cluster]:
     """A cluster that is not started yet; afterwards it is ended and its data is removed."""
     directory = Path(tempfile.mkdtemp(prefix="benchmark-", dir=data_root.resolve()))
-    cluster = Cluster(name, directory, flags, secure=secure)
+    cluster = Cluster(name, directory, flags, secure=secure, relayed=relayed, launcher=launcher)
     try:
         yield cluster
     finally:

@@ -5,6 +5,7 @@ import time
 from collections.abc import Awaitable, Callable, Iterable
 from contextlib import suppress
 from itertools import repeat
+from pathlib import Path
 from typing import Any, TypeVar
 
 import grpc
@@ -15,6 +16,7 @@ from benchmarks.headers import Method as Headers
 from benchmarks.messages import framed
 from pykvd.common import methods
 from pykvd.common.methods import Method
+from pykvd.net.tls.self_signed import KeyPair
 from pykvd.pb import rpc_pb2 as rpc
 
 T = TypeVar("T")
@@ -29,12 +31,22 @@ _OPTIONS = [("grpc.max_receive_message_length", -1), ("grpc.enable_http_proxy", 
 
 
 class Link:
-    """A connection of its own to one member. Replies stay serialized."""
+    """A connection of its own to one member. Replies stay serialized.
 
-    def __init__(self, port: int) -> None:
+    With `tls` it goes to that port with that certificate instead; `port` is then for preparations.
+    """
+
+    def __init__(self, port: int, tls: tuple[int, KeyPair] | None = None) -> None:
         self.port = port
+        #: Failed calls of the load.
+        self.errors = 0
         options = [*_OPTIONS, ("grpc.use_local_subchannel_pool", 1)]
-        self.channel = grpc.aio.insecure_channel(f"127.0.0.1:{port}", options)
+        if tls:
+            own, key = Path(tls[1].certificate).read_bytes(), Path(tls[1].key).read_bytes()
+            credentials = grpc.ssl_channel_credentials(own, key, own)
+            self.channel = grpc.aio.secure_channel(f"127.0.0.1:{tls[0]}", credentials, options)
+        else:
+            self.channel = grpc.aio.insecure_channel(f"127.0.0.1:{port}", options)
 
     async def call(self, method: Method[Any, Any], request: Message) -> bytes:
         """Make a unary call. Raises `grpc.RpcError`."""
@@ -79,6 +91,7 @@ async def _repeat(link: Link, callers: int, method: Method[Any, Any], request: M
         try:
             await link.call(method, request)
         except grpc.RpcError:
+            link.errors += 1
             await asyncio.sleep(0.1)
 
     with suppress(TimeoutError):
@@ -97,6 +110,15 @@ async def puts(link: Link, begin: Begin) -> None:
     """Keep 2000 Puts of 100 kB in flight."""
     await begin()
     await _repeat(link, 2000, methods.PUT, rpc.PutRequest(key=b"large", value=bytes(100_000)))
+
+
+async def burst(link: Link, begin: Begin) -> None:
+    """Send 1000 Puts of 100 kB at once, and wait for all."""
+    await begin()
+    request = rpc.PutRequest(key=b"large", value=bytes(100_000))
+    calls = (link.call(methods.PUT, request) for _ in range(1000))
+    answers = await asyncio.gather(*calls, return_exceptions=True)
+    link.errors += sum(not isinstance(each, bytes) for each in answers)
 
 
 async def watches(link: Link, begin: Begin) -> None:
@@ -157,4 +179,5 @@ LOADS: dict[str, Callable[[Link, Begin], Awaitable[float | None]]] = {
     "puts": puts,
     "delete": delete,
     "leases": leases,
+    "burst": burst,
 }

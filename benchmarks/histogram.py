@@ -29,6 +29,12 @@ class Histogram:
         """How many durations were recorded."""
         return self._counts.total()
 
+    @property
+    def mean(self) -> float:
+        """The mean duration in nanoseconds; there must be one."""
+        total = sum(exp((bucket + 0.5) / _SCALE) * times for bucket, times in self._counts.items())
+        return total / self.count
+
     def percentile(self, percent: float) -> float:
         """The duration in nanoseconds that `percent` % of all do not exceed; NaN when empty."""
         rank = max(1, ceil(self.count * percent / 100))

@@ -18,7 +18,7 @@ def describe(servers: Iterable[str], data_root: Path) -> list[str]:
     return [
         f"- CPU: {_cpu_model()}, {os.cpu_count()} cores",
         f"- kernel: {platform.system()} {platform.release()}",
-        f"- disk: write + fdatasync of 256 B in {_sync_seconds(data_root) * 1e3:.2f} ms (median)",
+        f"- disk: write + fdatasync of 256 B in {sync_seconds(data_root) * 1e3:.2f} ms (median)",
         f"- python: {platform.python_implementation()} {sys.version.split()[0]}",
         *(f"- {version(name)}" for name in servers),
         f"- date: {datetime.now(UTC):%Y-%m-%d %H:%M} UTC",
@@ -34,7 +34,8 @@ def _cpu_model() -> str:
     return names[0] if names else platform.machine()
 
 
-def _sync_seconds(directory: Path) -> float:
+def sync_seconds(directory: Path) -> float:
+    """The median time of a small write and its sync."""
     times = []
     with tempfile.TemporaryFile(dir=directory, buffering=0) as file:
         for _ in range(50):

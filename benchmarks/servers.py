@@ -54,6 +54,8 @@ class Member:
     peer_port: int = field(default_factory=free_port)
     tls_port: int = field(default_factory=free_port)
     peer_scheme: str = "http"
+    #: The port of a relay through which the other members reach `peer_port`, if there is one.
+    relay_port: int = 0
 
     @property
     def url(self) -> str:
@@ -67,8 +69,8 @@ class Member:
 
     @property
     def peer_url(self) -> str:
-        """Where it serves the other members."""
-        return f"{self.peer_scheme}://127.0.0.1:{self.peer_port}"
+        """Where the other members reach it."""
+        return f"{self.peer_scheme}://127.0.0.1:{self.relay_port or self.peer_port}"
 
 
 # Makes the command line of one of the members of a cluster.
@@ -84,7 +86,7 @@ def _etcd_flags(member: Member, cluster: Sequence[Member]) -> list[str]:
         f"--data-dir={member.directory / 'data'}",
         f"--listen-client-urls={member.url}{',' + member.tls_url if alone else ''}",
         f"--advertise-client-urls={member.url}",
-        f"--listen-peer-urls={member.peer_url}",
+        f"--listen-peer-urls={member.peer_scheme}://127.0.0.1:{member.peer_port}",
         f"--initial-advertise-peer-urls={member.peer_url}",
         f"--initial-cluster={everyone}",
         f"--quota-backend-bytes={_QUOTA_BYTES}",
@@ -106,6 +108,10 @@ def _sampled(member: Member, cluster: Sequence[Member]) -> list[str]:
     return [sys.executable, "-m", "benchmarks.sampled", *_etcd_flags(member, cluster)]
 
 
+def _counted(member: Member, cluster: Sequence[Member]) -> list[str]:
+    return [sys.executable, "-m", "benchmarks.counted", *_etcd_flags(member, cluster)]
+
+
 def _etcd(member: Member, cluster: Sequence[Member]) -> list[str]:
     return ["etcd", "--logger=zap", *_etcd_flags(member, cluster)]
 
@@ -119,6 +125,7 @@ COMMANDS: dict[str, Command] = {
     "etcd": _etcd,
     "empty": _empty,
     "sampled": _sampled,
+    "counted": _counted,
 }
 
 
@@ -148,10 +155,16 @@ class Server:
 
     Alone, or as one of the members of `cluster`. `name` is one of `COMMANDS`, or the path of a
     directory with another pykvd: a checkout, or an installed wheel. `flags` override the defaults.
+    `launcher` comes before the command, and must become the program.
     """
 
     def __init__(
-        self, name: str, member: Member, cluster: Sequence[Member] = (), flags: Sequence[str] = ()
+        self,
+        name: str,
+        member: Member,
+        cluster: Sequence[Member] = (),
+        flags: Sequence[str] = (),
+        launcher: Sequence[str] = (),
     ) -> None:
         self.name = name
         self._checkout = REPOSITORY if name in COMMANDS else Path(name)
@@ -159,7 +172,8 @@ class Server:
         self.tls_port = member.tls_port
         self.directory = member.directory
         self.certificate = None
-        self._command = [*COMMANDS.get(name, _pykvd)(member, cluster or [member]), *flags]
+        command = COMMANDS.get(name, _pykvd)(member, cluster or [member])
+        self._command = [*launcher, *command, *flags]
         self._log = member.directory / "log"
         self._process: subprocess.Popen[bytes] | None = None
 

@@ -40,3 +40,7 @@ def test_recording_many_times_at_once() -> None:
 def test_zero_and_nothing() -> None:
     assert Histogram([0]).percentile(50) == pytest.approx(1, rel=0.01)
     assert isnan(Histogram().percentile(50))
+
+
+def test_the_mean_is_within_a_percent() -> None:
+    assert abs(Histogram([1000, 1000, 7000]).mean - 3000) < 30
