@@ -4,6 +4,9 @@ docs_dir: docs
 site_dir: site
 strict: true
 use_directory_urls: false
+validation:
+  anchors: warn
+  omitted_files: warn
 
 theme:
   name: material
@@ -41,30 +44,45 @@ markdown_extensions:
 
 nav:
   - Home: index.md
+  - Installing: installing.md
   - Tutorial: tutorial.md
-  - Guides:
-      - Production: production.md
-      - Sizing and tuning: sizing.md
+  - Using it:
+      - Client library: client.md
       - Embedding: embedding.md
       - Testing: testing.md
-      - Client library: client.md
       - Command line: cli.md
-      - Deploying: deploying.md
       - Console: console.md
-      - Operating: operating.md
-      - Quotas for a prefix: quotas.md
-      - Upgrading: upgrading.md
-      - Backups: backups.md
-      - Security: security.md
-      - Monitoring: monitoring.md
       - HTTP and JSON: http.md
-      - The v2 API: v2.md
+  - Setting up:
+      - Production: production.md
+      - Certificates: certificates.md
+      - Security: security.md
+      - Sizing and tuning: sizing.md
+      - Deploying: deploying.md
+      - Backups: backups.md
+      - Monitoring: monitoring.md
+      - Quotas for a prefix: quotas.md
+  - Running it:
+      - Operating: operating.md
+      - Doctor: doctor.md
+      - Troubleshooting: troubleshooting.md
+      - Recovery: recovery.md
+      - Upgrading: upgrading.md
+  - Coming from etcd:
+      - Migrating: migrating.md
+      - Differences: reference/differences.md
+      - Discovery: discovery.md
       - Proxies: proxies.md
-      - Migrating from etcd: migrating.md
+      - The v2 API: v2.md
   - Reference:
+      - Glossary: glossary.md
       - Guarantees: guarantees.md
       - Limits: limits.md
       - Compatibility: compatibility.md
+      - Server flags: reference/flags.md
+      - Commands: reference/commands.md
+      - Metrics and logs: reference/metrics.md
+      - Archives: reference/archives.md
       - Embedding: reference/embedding.md
       - Client: reference/client.md
       - Configuration: reference/configuration.md
@@ -74,6 +92,7 @@ nav:
   - How it works:
       - Architecture: architecture.md
       - Performance: performance.md
+      - Benchmark results: reference/benchmarks.md
       - Decisions:
           - Own transport: adr/0001-own-transport.md
           - WAL format: adr/0002-wal-format.md
@@ -90,3 +109,4 @@ nav:
           - Feature levels and identity: adr/0013-feature-levels.md
           - Fair turns: adr/0014-fair-turns.md
           - Applying in slices: adr/0015-applying-in-slices.md
+          - Checksums: adr/0016-checksums.md

@@ -1,127 +1,236 @@
-"""docs/production.md, followed step by step. Only addresses and paths are replaced."""
+"""docs/production.md and docs/certificates.md: every command as it is written, on three hosts."""
 
-import os
 import re
-import subprocess
-import sys
+import shutil
 from collections.abc import Iterator
-from contextlib import ExitStack, closing, contextmanager, suppress
-from http.client import HTTPConnection
+from contextlib import suppress
+from functools import partial
 from pathlib import Path
 
 import pytest
 
+import pykvd
 import pykvd.backup
 from pykvd.client import TLS, Client, errors
-from tests.harness.ports import free_port
 from tests.harness.wait import wait_until
-from tests.integration.docs.samples import ROOT, samples
+from tests.integration.cluster.namespaces import available
+from tests.integration.deploy.machines import PATIENCE, ROOT, lan
+from tests.integration.docs.hosts import Hosts, hosts_on
+from tests.integration.docs.samples import samples
 
-NAMES = ("n1", "n2", "n3")
-GUIDE = samples(ROOT / "docs" / "production.md")
+NAMES = ("n1.example.com", "n2.example.com", "n3.example.com")
+NEW = "n4.example.com"
+
+START, APPLICATION, CHECK, BACKUPS = (each.text for each in samples(ROOT / "docs/production.md"))
+USERS, ADD, RENEW, *_REST = (each.text for each in samples(ROOT / "docs/certificates.md"))
+ROTATION, (CERTIFY, BOTH_WAYS, MOVE_CLIENTS, HTTPS_ONLY, ENABLE) = _REST[:3], _REST[3:]
+
+pytestmark = [pytest.mark.interop, pytest.mark.timeout(600)]
 
 
-class Site:
-    """The guide's three machines and the operator's, all in one directory and on loopback."""
+@pytest.fixture
+def hosts() -> Iterator[Hosts]:
+    if not available():
+        pytest.skip("network namespaces need root and iproute2")
+    with lan() as network, hosts_on(network) as hosts:
+        for name in NAMES:
+            hosts.add(name)
+        yield hosts
 
-    def __init__(self, home: Path) -> None:
-        self.home = home
-        self.ports = {(n, port): free_port() for n in NAMES for port in ("2379", "2380", "2381")}
-        self.environment = {k: v for k, v in os.environ.items() if not k.startswith("ETCD")}
-        self.environment["PATH"] = f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}"
-        self.environment["no_proxy"] = "127.0.0.1"
 
-    def localize(self, text: str, member: str = "") -> str:
-        text = text.replace("0.0.0.0:", f"{member}.example.com:")
-        text = re.sub(
-            r"(n\d)\.example\.com:(\d+)", lambda m: f"127.0.0.1:{self.ports[m[1], m[2]]}", text
-        )
-        text = text.replace("DNS:$name.example.com", "IP:127.0.0.1")
-        text = re.sub(r"/(etc|var/lib)/pykvd", str(self.home / member), text)
-        text = text.replace("/mnt/backups/pykvd", str(self.home / "archive"))
-        assert "example.com" not in text
-        return text
+def folder(hosts: Hosts, path: str) -> Path:
+    return hosts.path("laptop") / "pykvd-cluster" / path
 
-    def run(self, script: str) -> str:
-        """Run a block in the operator's shell, which keeps what the block exports."""
-        done = subprocess.run(
-            ["bash", "-eu", "-c", self.localize(script) + "env -0 > exported"],
-            cwd=self.home,
-            env=self.environment,
-            capture_output=True,
-            text=True,
-            check=False,
-        )
-        assert done.returncode == 0, (script, done.stdout, done.stderr)
-        exported = (self.home / "exported").read_text().split("\0")[:-1]
-        self.environment = dict(each.split("=", 1) for each in exported)
-        return done.stdout
 
-    @contextmanager
-    def member(self, name: str) -> Iterator[subprocess.Popen]:
-        """Start a member as the systemd unit does: no flags, the settings as variables."""
-        (settings,) = (each.text for each in GUIDE if each.language == "ini")
-        own, shared = settings.split("\n\n", 1)
-        lines = self.localize(f"{own.replace('n1', name)}\n{shared}", name).split()
-        environment = self.environment | dict(line.split("=", 1) for line in lines)
-        with subprocess.Popen(["pykvd"], cwd=self.home, env=environment) as process:
-            try:
-                yield process
-            finally:
-                process.kill()
+def client(hosts: Hosts, name: str, files: Path | None, trust: Path | None = None) -> Client:
+    """A client of one member, with the certificate in `files`; with neither, without TLS."""
+    trust = trust or files
+    own = {"cert": str(files / "tls.crt"), "key": str(files / "tls.key")} if files else {}
+    tls = trust and TLS(ca=str(trust / "ca.crt"), server_name=name, **own)
+    return Client(f"{hosts.addresses[name]}:2379", tls=tls, timeout=PATIENCE)
 
-    def is_ready(self, name: str) -> bool:
-        http = HTTPConnection("127.0.0.1", self.ports[name, "2381"])
-        with closing(http), suppress(OSError):
-            http.request("GET", "/readyz")
-            return http.getresponse().status == 200
+
+def wait_serving(member: Client) -> None:
+    def serves() -> bool:
+        with suppress(errors.Unavailable):
+            return bool(member.auth.status())
         return False
 
-    def client(self, user: str | None = None) -> Client:
-        return Client(
-            [f"https://127.0.0.1:{self.ports[name, '2379']}" for name in NAMES],
-            tls=TLS(ca=str(self.home / "ca.crt")),
-            user=user,
-            password=user and (self.home / f"{user}.password").read_text().strip(),
-            timeout=60,
-        )
+    wait_until(serves, "the member", PATIENCE, pause=0.2)
 
 
-def is_archived(home: Path, revision: int) -> bool:
+def assert_refused(hosts: Hosts, files: Path | None, trust: Path | None) -> None:
+    def is_refused(name: str) -> bool:
+        """A read is repeated until its timeout, which on a busy machine may come first."""
+        with client(hosts, name, files, trust) as stranger, pytest.raises(errors.EtcdError) as end:
+            stranger.get("/shop/greeting", timeout=0.5)
+        return bool(re.search("certificate|TLS port", str(end.value)))
+
+    for name in NAMES:
+        wait_until(partial(is_refused, name), f"the refusal of {name}")
+
+
+def write_through_all(hosts: Hosts, files: Path | None, written: list[str]) -> None:
+    """Each member takes a new connection and a write, and has all earlier ones."""
+    for name in NAMES:
+        with client(hosts, name, files) as shop:
+            wait_serving(shop)
+            written.append(f"/shop/written/{len(written):03}")
+            shop.put(written[-1], "x")
+            found = shop.range("/shop/written/", prefix=True)
+            assert [each.key.decode() for each in found] == written
+
+
+def wait_for(hosts: Hosts, script: str, expected: str = "") -> None:
+    """Repeat a command whose answer depends on work in the background."""
+    attempts = []
+
+    def succeeds() -> bool:
+        attempts.append(hosts.attempt(script))
+        return attempts[-1].returncode == 0 and expected in attempts[-1].stdout
+
+    try:
+        wait_until(succeeds, script, PATIENCE, pause=2)
+    finally:
+        print(attempts[-1])
+
+
+def is_well(report: str) -> bool:
+    """Whether the doctor finds no fault in the setup; it may in the speed of a busy machine."""
+    print(report)
+    faults = re.search(
+        r"^(?!ok)\w+\t(members|clusters|backups|certificates|exposure)\t",
+        report,
+        re.IGNORECASE | re.MULTILINE,
+    )
+    return "3 of 3 members are up" in report and not faults
+
+
+def is_archived(hosts: Hosts, revision: int) -> bool:
     with suppress(pykvd.backup.ArchiveError):
-        return any(each.last >= revision for each in pykvd.backup.list(str(home / "archive")))
+        return any(each.last >= revision for each in pykvd.backup.list(f"{hosts.backups}/pykvd"))
     return False
 
 
-@pytest.mark.long
-def test_the_guide_leads_to_a_protected_cluster_with_backups(tmp_path: Path) -> None:
-    certificates, status, users, login, backups, monitoring = (
-        each.text for each in GUIDE if each.language == "sh"
-    )
-    site = Site(tmp_path)
-    site.run(certificates)
-    with ExitStack() as stack:
-        for name in NAMES:
-            stack.enter_context(site.member(name))
-        wait_until(lambda: all(map(site.is_ready, NAMES)), "the cluster", pause=0.2)
-        assert site.run(status).count("https://127.0.0.1") == len(NAMES)
+def test_the_guide_leads_to_a_protected_cluster_with_backups(hosts: Hosts, tmp_path: Path) -> None:
+    assert hosts.run(f"id -u; getent hosts {NAMES[0]}", NAMES[0]).startswith("1000\n127.0.1.1 ")
+    start, enable = START.split("pykvctl auth init")
+    hosts.run(start)
+    admin = folder(hosts, "admin")
+    for name in NAMES:
+        with client(hosts, name, admin) as root:
+            wait_serving(root)
+            assert not root.auth.status().enabled
+    assert_refused(hosts, None, admin)
+    assert_refused(hosts, None, None)
+    for _ in range(2):
+        hosts.run(f"pykvctl auth init{enable}")
+        hosts.run(APPLICATION)
 
-        site.run(users)
-        site.run(login)
-        guest = stack.enter_context(site.client())
-        app = stack.enter_context(site.client("app"))
-        greeting = app.get("app/greeting")
+    with client(hosts, NAMES[1], folder(hosts, "users/shop")) as shop:
+        greeting = shop.get("/shop/greeting")
         assert greeting.value == b"hello"
         with pytest.raises(errors.PermissionDenied):
-            app.put("other", "x")
-        with pytest.raises(errors.UserEmpty):
-            guest.get("app/greeting")
+            shop.put("/shopping", "x")
+    for name in NAMES:
+        assert "Permission denied" in hosts.attempt("cat /etc/pykvd/tls.key", name).stderr
+        assert hosts.run("ls -A | grep -v exported || true", name) == ""
+    ask = "curl --silent --fail --cacert ca.crt --cert tls.crt --key tls.key https://n1.example.com"
+    assert hosts.attempt("curl --silent http://n1.example.com:2381/metrics").returncode == 7
 
-        wait_until(lambda: is_archived(tmp_path, greeting.mod_revision), "the backup", pause=0.5)
-        site.run(backups)
-        assert "3 of 3 members are up" in site.run(monitoring)
+    wait_until(lambda: is_archived(hosts, greeting.mod_revision), "the backup", PATIENCE, 0.5)
+    doctor, others = CHECK.split("\n", 1)
+    wait_until(lambda: is_well(hosts.attempt(doctor).stdout), "the doctor", PATIENCE, pause=2)
+    hosts.run(others)
+    scraped = hosts.run(f"(cd pykvd-cluster/users/prometheus && {ask}:2379/metrics)")
+    assert "etcd_server_has_leader" in scraped
+    assert hosts.attempt(f"cd pykvd-cluster/users/shop && {ask}:2380/version").returncode
+    log = hosts.path(NAMES[0], "run/pykvd.log")
+    wait_until(lambda: "certificate authentication failed" in log.read_text(), "a user's refusal")
 
-    with pykvd.serve(data_dir=tmp_path / "rehearsal.etcd") as restored:
-        password = (tmp_path / "app.password").read_text().strip()
-        with Client(restored.endpoint, user="app", password=password, timeout=60) as client:
-            assert client.get_text("app/greeting") == "hello"
+    *rehearsal, removal = BACKUPS.splitlines()
+    hosts.run("\n".join(rehearsal))
+    shutil.copytree(hosts.path(NAMES[0]) / "rehearsal.etcd", tmp_path / "restored")
+    hosts.run(removal)
+    password = (admin / "root.password").read_text().strip()
+    with (
+        pykvd.serve(data_dir=tmp_path / "restored") as restored,
+        Client(restored.endpoint, user="root", password=password, timeout=PATIENCE) as root,
+    ):
+        assert root.get_text("/shop/greeting") == "hello"
+
+    hosts.run(USERS)
+    with client(hosts, NAMES[2], folder(hosts, "users/alice")) as alice:
+        assert alice.get_text("/shop/greeting") == "hello"
+
+    hosts.add(NEW)
+    hosts.run(ADD)
+    with client(hosts, NAMES[0], admin) as root:
+        wait_until(
+            lambda: [each.is_learner for each in root.cluster.members()] == [False] * 4,
+            "the new member's vote",
+            PATIENCE,
+            pause=0.5,
+        )
+    with client(hosts, NEW, admin) as root:
+        wait_serving(root)
+        assert root.get_text("/shop/greeting") == "hello"
+
+
+def test_the_cluster_serves_while_its_ca_is_rotated(hosts: Hosts, tmp_path: Path) -> None:
+    hosts.run(START + APPLICATION)
+    shop, held, written = folder(hosts, "users/shop"), tmp_path / "held", []
+    first = Path(shutil.copytree(shop, tmp_path / "first"))
+    other = hosts.attempt(f"pykvctl init --dir other {NAMES[0]} && sh other/deploy.sh")
+    assert "has no CA of this folder" in other.stderr
+    for step in (RENEW, *ROTATION):
+        # The application gets its files last, as late as the manual allows.
+        shutil.copytree(shop, held, dirs_exist_ok=True)
+        for line in step.splitlines():
+            hosts.run(line)
+            write_through_all(hosts, held, written)
+            write_through_all(hosts, shop, written)
+    assert_refused(hosts, first, shop)
+    assert_refused(hosts, shop, first)
+
+
+@pytest.mark.parametrize("joins", [True, pytest.param(False, marks=pytest.mark.long)])
+def test_the_cluster_serves_while_tls_is_turned_on(hosts: Hosts, joins: bool) -> None:
+    sample = (ROOT / "deploy/systemd/pykvd.conf").read_text()
+    wanted = "LISTEN_PEER|INITIAL|JOIN|BOOTSTRAP" if joins else "LISTEN_PEER|INITIAL"
+    plain = re.sub(f"#(ETCD_({wanted}))", r"\1", sample)
+    plain = re.sub(r"(LISTEN_CLIENT_URLS=http://)127.0.0.1", r"\g<1>0.0.0.0", plain)
+    listed = ",".join(f"{name[:2]}=http://{name}:2380" for name in NAMES)
+    for name in NAMES:
+        own = re.sub(r"http://(127.0.0.1|n1.example.com)", f"http://{name}", plain)
+        own = own.replace("NAME=n1", f"NAME={name[:2]}")
+        own += "" if joins else f"ETCD_INITIAL_CLUSTER={listed}\n"
+        (hosts.path(name) / "pykvd.conf").write_text(own)
+        hosts.run(
+            "sudo useradd --system --user-group pykvd\n"
+            "sudo install -D -m 644 pykvd.conf /etc/pykvd/pykvd.conf\n"
+            f"sudo install -D -t /etc/systemd/system {ROOT}/deploy/systemd/pykvd.service\n"
+            "sudo systemctl enable --now --no-block pykvd",
+            name,
+        )
+    written: list[str] = []
+    write_through_all(hosts, None, written)
+
+    assert hosts.run(CERTIFY).count("Kept /etc/pykvd/pykvd.conf") == len(NAMES)
+    for name in NAMES:
+        hosts.run(BOTH_WAYS, name)
+        write_through_all(hosts, None, written)
+    hosts.run(MOVE_CLIENTS)
+    shop = folder(hosts, "users/shop")
+    # Without --join one host at a time, to see that the cluster serves in between.
+    for step in [HTTPS_ONLY] if joins else (re.sub(r"\$\(ls .*\)", n, HTTPS_ONLY) for n in NAMES):
+        hosts.run(step)
+        write_through_all(hosts, shop, written)
+
+    listing = hosts.run(ENABLE)
+    for name in NAMES:
+        assert f"https://{name}:2380" in listing
+        wait_for(hosts, "pykvctl member list", f"https://{name}:2380, https://{name}:2379")
+    assert_refused(hosts, None, None)
+    assert_refused(hosts, None, shop)
+    write_through_all(hosts, shop, written)

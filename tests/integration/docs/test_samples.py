@@ -82,12 +82,8 @@ def test_files_pass(page: Path, tmp_path: Path) -> None:
         (tmp_path / title).write_text(text)
     tests = sorted(tmp_path.glob("test_*.py"))
     assert tests
-    # aetcd and pyetcd register the same protobuf names, so they need a process each.
-    with_pyetcd = [test for test in tests if "import pyetcd" in test.read_text()]
-    others = [test for test in tests if test not in with_pyetcd]
-    for group in filter(None, (with_pyetcd, others)):
-        done = run([sys.executable, *PYTEST, *NO_ASYNCIO, *map(str, group)], tmp_path)
-        assert done.returncode == 0, done.stdout
+    done = run([sys.executable, *PYTEST, *NO_ASYNCIO, *map(str, tests)], tmp_path)
+    assert done.returncode == 0, done.stdout
 
 
 @pytest.mark.parametrize("page", [page for page in PAGES if commands(page)], ids=name)

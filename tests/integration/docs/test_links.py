@@ -1,0 +1,52 @@
+"""Links lead somewhere, also in a checkout, and the messages that the manual explains exist."""
+
+import re
+from pathlib import Path
+
+from tests.integration.docs.samples import PAGES, ROOT
+
+LINK = re.compile(r"\]\((?!\w+://)([^)#]*)(?:#([^)]+))?\)")
+SOURCES = [
+    file
+    for folder in ("pykvd", "pykvctl", "deploy", "scripts")
+    for file in (ROOT / folder).rglob("*")
+    if file.suffix in {".py", ".yaml", ".yml", ".service", ".conf", ".sh"}
+]
+
+
+def anchors(page: Path) -> set[str]:
+    headings = re.findall(r"^#+ (.*)", page.read_text(), re.MULTILINE)
+    return {re.sub(r"[^\w -]", "", each.lower()).replace(" ", "-") for each in headings}
+
+
+def exists(target: Path, anchor: str) -> bool:
+    return target.exists() and (not anchor or anchor in anchors(target))
+
+
+def test_links_of_pages() -> None:
+    broken = [
+        (page.name, path, anchor)
+        for page in {*PAGES, *ROOT.glob("*.md")}
+        for path, anchor in LINK.findall(page.read_text())
+        if not exists(page.parent / path if path else page, anchor)
+    ]
+    assert broken == []
+
+
+def test_pages_that_the_source_names() -> None:
+    named = {
+        found
+        for file in SOURCES
+        for found in re.findall(r"\b(docs/[\w/-]+\.md)(?:#([\w-]+))?", file.read_text())
+    }
+    assert named
+    assert [each for each in named if not exists(ROOT / each[0], each[1])] == []
+
+
+def test_troubleshooting_quotes_messages_of_the_programs() -> None:
+    # Adjacent string literals are one text.
+    source = re.sub(r'"\s+f?"', "", "".join(file.read_text() for file in SOURCES))
+    page = (ROOT / "docs/troubleshooting.md").read_text()
+    quoted = re.findall(r"`([^`]+)`", "".join(re.findall(r"^\| (`[^|]+)\|", page, re.MULTILINE)))
+    assert len(quoted) > 40
+    assert [part for each in quoted for part in each.split(" ... ") if part not in source] == []
