@@ -10,25 +10,36 @@ DATA_DIR ?= default.etcd
 FLAGS ?=
 ROUNDS ?= 20
 SEED ?= 1
+FUZZ_SECONDS ?= 600
 FIRST ?= 0
 N ?= 20000
 TESTS ?= tests
 SERVERS ?= pykvd,$(shell command -v cc >/dev/null && echo build/compiled,)etcd
 WORKERS := -n 6 --dist loadfile --no-loadscope-reorder
 ON_COMPILED := PYTHONSAFEPATH=1 PYTHONPATH="$(CURDIR)/build/compiled:$(CURDIR)"
+# Left out are tests that break a rule in the running code, which compiled code does not allow, and
+# those that count what the interpreter does.
+COMPILED_PYTEST := $(ON_COMPILED) $(BIN)/pytest -o pythonpath= \
+  --ignore-glob '*/test_broken_*' --ignore-glob '*/test_planted*' --ignore-glob '*/test_growth.py' \
+  --deselect tests/unit/store/mvcc/test_backend.py::test_commits_without_records_leave_nothing_in_memory
 SOURCES = setup.py $(shell find pykvd pykvctl -type f -not -name '*.pyc')
-MODELS = $(shell grep -rl hypothesis --include='test_*.py' tests)
-# Shown by make, so that a run can be repeated.
-MODEL_SEED ?= $(shell date +%s)
+PART ?= 1/1
+# Without it the long tests draw new seeds; a failure names its own.
+LONG_SEED ?= $(MODEL_SEED)
+BUILD ?= pure
+COMPILED_LONG := $(if $(filter compiled,$(BUILD)),$(COMPILED_PYTEST))
+LONG := -p tests.harness.long -n 3 --dist worksteal --hypothesis-profile=long --timeout 1800
 
-.PHONY: help run test interop long lint format check protos twins conformance bench crash sim sim-many soak audit \
+.PHONY: help run cluster test interop long lint format check protos twins conformance bench crash sim sim-many fuzz soak audit \
 	lowest dist compiled docs clean
 
 help:
 	@echo "make run          one node on $(CLIENT_URL), data in ./$(DATA_DIR)"
+	@echo "make cluster      three members on this machine, data in ./cluster.etcd"
 	@echo "make test         the tests, without those of interop and long"
 	@echo "make interop      the tests with other programs: etcd, its clients, a browser, an object store"
-	@echo "make long         the long tests, with new random runs of the models and simulations"
+	@echo "make long         the long tests, with new random runs of the models and simulations;"
+	@echo "                  PART=3/12 runs a part, and a stopped run goes on where it was"
 	@echo "make lint         ruff and mypy"
 	@echo "make check        lint, test and interop: what a change must pass"
 	@echo "make format       let ruff format the code"
@@ -39,6 +50,7 @@ help:
 	@echo "make crash        kill and restart a node ROUNDS times and look for lost writes"
 	@echo "make sim          show the simulated cluster of SEED, line by line"
 	@echo "make sim-many     run N seeds of the simulation, from FIRST on, on all cores"
+	@echo "make fuzz         fuzz each of our parsers, or TARGETS, for FUZZ_SECONDS"
 	@echo "make soak         use a server for long, ROUNDS of each kind, and fail when it keeps growing"
 	@echo "make audit        look for known vulnerabilities in the pinned packages"
 	@echo "make lowest       try the oldest packages that pyproject.toml allows"
@@ -64,6 +76,9 @@ run: $(VENV)/.run
 	exec $(BIN)/pykvd --data-dir $(DATA_DIR) \
 	  --listen-client-urls $(CLIENT_URL) --advertise-client-urls $(CLIENT_URL) $(FLAGS)
 
+cluster: $(VENV)/.run
+	@exec $(BIN)/python -m pykvd.embedded $(FLAGS)
+
 # Without compiled modules every process that a test starts would compile pykvd anew.
 test interop long dist compiled bench: export PYTHONDONTWRITEBYTECODE =
 
@@ -79,9 +94,9 @@ tests/__pycache__: | $(VENV)/.dev
 	$(BIN)/python -m pytest --collect-only -q tests/conformance tests/integration tests/simulation \
 	  >/dev/null; wait
 
-long: $(VENV)/.dev
-	$(BIN)/python -m pytest -m long -n 6 --dist loadfile
-	$(BIN)/python -m pytest $(MODELS) --hypothesis-profile=long --hypothesis-seed=$(MODEL_SEED) --timeout 1800
+long: $(VENV)/.dev $(if $(COMPILED_LONG),build/compiled)
+	PYKVD_TEST_SEED=$(LONG_SEED) $(or $(COMPILED_LONG),$(BIN)/python -m pytest) $(LONG) --part=$(PART) \
+	  $(LONG_SEED:%=--hypothesis-seed=%) $(TESTS) $(FLAGS)
 
 lint: $(VENV)/.dev
 	$(BIN)/ruff check .
@@ -108,6 +123,8 @@ bench: $(VENV)/.dev $(findstring build/compiled,$(SERVERS))
 	$(BIN)/python -m benchmarks.run --servers $(SERVERS) $(FLAGS)
 	$(BIN)/python -m benchmarks.command_line
 	$(BIN)/python -m benchmarks.neighbours --servers $(SERVERS)
+	$(BIN)/python -m benchmarks.idle --servers $(SERVERS)
+	$(BIN)/python -m benchmarks.floor --servers $(SERVERS)
 
 crash: $(VENV)/.dev
 	$(BIN)/python -m tests.integration.crash --rounds $(ROUNDS)
@@ -117,6 +134,10 @@ sim: $(VENV)/.dev
 
 sim-many: $(VENV)/.dev
 	$(BIN)/python -m tests.simulation --first $(FIRST) --many $(N)
+
+fuzz: $(VENV)/.dev
+	$(INSTALL) atheris==3.0.0
+	$(BIN)/python -m tests.fuzz --seconds $(FUZZ_SECONDS) $(TARGETS)
 
 soak: $(VENV)/.dev
 	$(BIN)/python -m tests.integration.soak --rounds $(ROUNDS)
@@ -138,13 +159,8 @@ build/compiled: $(SOURCES) | $(VENV)/.run
 	PYKVD_COMPILE=1 $(BIN)/python -m pip wheel --quiet --no-deps --wheel-dir dist .
 	$(BIN)/python -m pip install --quiet --no-deps --target $@ dist/pykvd-*-cp3*.whl
 
-# Left out are tests that break a rule in the running code, which compiled code does not allow, and
-# those that count what the interpreter does.
 compiled: build/compiled $(VENV)/.dev
-	$(ON_COMPILED) $(BIN)/pytest -o pythonpath= $(WORKERS) -m "not long" \
-	  --ignore-glob '*/test_broken_*' --ignore-glob '*/test_planted*' --ignore-glob '*/test_growth.py' \
-	  --deselect tests/unit/store/mvcc/test_backend.py::test_commits_without_records_leave_nothing_in_memory \
-	  $(TESTS)
+	$(COMPILED_PYTEST) $(WORKERS) -m "not long" $(TESTS)
 	$(ON_COMPILED) $(BIN)/python -m tests.integration.crash --rounds $(ROUNDS)
 
 lowest: $(VENV)/.python
@@ -154,7 +170,7 @@ docs: $(VENV)/.docs
 	NO_MKDOCS_2_WARNING=1 $(BIN)/mkdocs build --strict
 
 clean:
-	rm -rf $(VENV) build dist site *.egg-info .mypy_cache .ruff_cache .pytest_cache .hypothesis .coverage
+	rm -rf $(VENV) build dist site *.egg-info .mypy_cache .ruff_cache .pytest_cache .hypothesis .fuzz .coverage
 	find . -name __pycache__ -type d -prune -exec rm -rf {} +
 
 # The stamps say which packages an environment holds; they are newer than what asked for them.

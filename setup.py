@@ -7,6 +7,7 @@ variable the packages are pure Python, and this file adds nothing to pyproject.t
 import os
 import shlex
 import shutil
+import sys
 import sysconfig
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
@@ -27,9 +28,13 @@ COMPILED = [
     "pykvd/cluster/node/batches.py",
     "pykvd/cluster/node/clock.py",
     "pykvd/cluster/node/driver.py",
+    "pykvd/cluster/node/entries.py",
+    "pykvd/cluster/node/peer_events.py",
+    "pykvd/cluster/node/proposal.py",
     "pykvd/cluster/node/proposals.py",
+    "pykvd/cluster/node/raft_events.py",
     "pykvd/cluster/node/reads.py",
-    "pykvd/cluster/node/request_timings.py",
+    "pykvd/cluster/node/observation/request_timings.py",
     "pykvd/cluster/node/space_quota.py",
     "pykvd/cluster/peer/channel.py",
     "pykvd/cluster/peer/inbound.py",
@@ -45,6 +50,7 @@ COMPILED = [
     "pykvd/net/transport/calls.py",
     "pykvd/net/transport/client_call.py",
     "pykvd/net/transport/client_connection.py",
+    "pykvd/net/transport/client_driver.py",
     "pykvd/net/transport/compressed.py",
     "pykvd/net/transport/connection.py",
     "pykvd/net/transport/control.py",
@@ -94,14 +100,18 @@ COMPILED = [
     "pykvd/store/lessor.py",
     "pykvd/store/mvcc/backend.py",
     "pykvd/store/mvcc/comparisons.py",
+    "pykvd/store/mvcc/contents.py",
+    "pykvd/store/mvcc/copying.py",
     "pykvd/store/mvcc/decoding.py",
     "pykvd/store/mvcc/index.py",
     "pykvd/store/mvcc/loading.py",
     "pykvd/store/mvcc/operations.py",
+    "pykvd/store/mvcc/page_format.py",
     "pykvd/store/mvcc/pages.py",
     "pykvd/store/mvcc/ranges.py",
     "pykvd/store/mvcc/reads.py",
     "pykvd/store/mvcc/record.py",
+    "pykvd/store/mvcc/record_checksum.py",
     "pykvd/store/mvcc/store.py",
     "pykvd/store/mvcc/timeline.py",
     "pykvd/store/wal/log.py",
@@ -112,6 +122,7 @@ COMPILED = [
     "pykvd/store/watch/responses.py",
     "pykvd/store/watch/watcher.py",
 ]
+DIRECT_CALLS = ["-fno-plt", "-fno-semantic-interposition"]
 
 
 class ParallelBuild(build_ext):
@@ -148,5 +159,10 @@ if os.environ.get("PYKVD_COMPILE") == "1":
     extensions = mypycify(
         COMPILED, opt_level="2", debug_level="0", multi_file=True, group_name="pykvd"
     )
+    if sys.platform == "linux":
+        # Or every call between two compiled functions would go through the dynamic linker's table.
+        for each in extensions:
+            each.extra_compile_args = [*each.extra_compile_args, *DIRECT_CALLS]
+            each.extra_link_args = [*each.extra_link_args, "-Wl,-Bsymbolic-functions"]
 
 setup(ext_modules=extensions, cmdclass={"build_ext": ParallelBuild})

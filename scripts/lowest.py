@@ -10,6 +10,9 @@ import venv
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[1]
+#: What depends most on the version of a package: the store on lmdb's.
+TESTS = ("tests/unit/store/mvcc", "tests/unit/store/datadir")
+TEST_TOOLS = {"hypothesis", "pytest", "pytest-asyncio", "pytest-timeout"}
 SESSION = """
 import json, subprocess, sys, urllib.request
 import pykvd
@@ -43,8 +46,14 @@ def lowest(requirement: str) -> str:
     return f"{found[1]}=={found[2]}{found[4] or ''}"
 
 
+def _pinned(names: set[str]) -> list[str]:
+    """The lines of constraints.txt for these packages."""
+    lines = (ROOT / "constraints.txt").read_text().splitlines()
+    return [line for line in lines if line.partition("==")[0] in names]
+
+
 def main() -> None:
-    """Build the environment in a temporary directory and run a short session in it."""
+    """Build the environment in a temporary directory; run a short session and TESTS in it."""
     project = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
     pins = [lowest(requirement) for requirement in project["dependencies"]]
     with tempfile.TemporaryDirectory() as home:
@@ -53,6 +62,10 @@ def main() -> None:
         install = [python, "-m", "pip", "install", "--quiet", "--only-binary=:all:"]
         subprocess.run([*install, str(ROOT), *pins], check=True)
         subprocess.run([python, "-W", "error", "-c", SESSION], check=True, cwd=home, timeout=120)
+        subprocess.run([*install, *_pinned(TEST_TOOLS)], check=True)
+        subprocess.run(
+            [python, "-m", "pytest", "-q", "-m", "not long", *TESTS], check=True, cwd=ROOT
+        )
     print("works with", *pins)
 
 

@@ -173,13 +173,14 @@ def _pykvctl() -> Iterator[str]:
     yield from _commands("pykvctl", import_module("pykvctl.commands").ROOT)
 
 
-def _commands(path: str, command: Any) -> Iterator[str]:
+def _commands(path: str, command: Any, inherited: Any = ()) -> Iterator[str]:
     yield f"command {path}"
     if hasattr(command, "names"):
+        shared = command.params if " " in path else ()  # the program's are listed once
         for name in command.names():
-            yield from _commands(f"{path} {name}", command.load(name))
+            yield from _commands(f"{path} {name}", command.load(name), shared)
     else:
-        yield from _options(path, [*command.params, *command.inherited])
+        yield from _options(path, [*command.params, *inherited])
 
 
 def _options(path: str, options: Any) -> Iterator[str]:

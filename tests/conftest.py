@@ -5,11 +5,15 @@ from __future__ import annotations
 import gc
 import signal
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 import pytest
 from hypothesis import HealthCheck, settings
 
-from tests.harness import ETCD
+from tests.harness import ETCD, stray
+
+if TYPE_CHECKING:
+    from collections.abc import Generator
 
 _UNIT = Path(__file__).parent / "unit"
 
@@ -32,6 +36,22 @@ gc.disable()
 
 # After `make test &` in a script Ctrl-C is ignored, and the programs of tests would inherit that.
 signal.signal(signal.SIGINT, signal.default_int_handler)
+
+stray.watch_this_process()
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_teardown() -> Generator[None]:
+    """Fail a test whose servers wrote a traceback, or anything else that is no log line.
+
+    A server that several tests share is judged when it ends, with the last of them.
+    """
+    try:
+        yield
+    finally:
+        lines, stray.found[:] = stray.found[:], []
+    if lines:
+        pytest.fail("a server wrote:\n" + "\n".join(lines[:60]), pytrace=False)
 
 
 def pytest_itemcollected(item: pytest.Item) -> None:

@@ -54,6 +54,9 @@ class CertificateAuthority:
         name: str = "ca",
         signed_by: CertificateAuthority | None = None,
         key=None,
+        *,
+        usages: Sequence[x509.ObjectIdentifier] = (),
+        is_ca: bool = True,
     ):
         self.directory = directory
         self.name = name
@@ -62,7 +65,7 @@ class CertificateAuthority:
         self._subject = _name(name)
         issuer = signed_by or self
         now = datetime.now(UTC)
-        self.certificate = (
+        builder = (
             x509.CertificateBuilder()
             .subject_name(self._subject)
             .issuer_name(issuer._subject)
@@ -70,9 +73,11 @@ class CertificateAuthority:
             .serial_number(x509.random_serial_number())
             .not_valid_before(now - DAY)
             .not_valid_after(now + 10 * DAY)
-            .add_extension(x509.BasicConstraints(ca=True, path_length=None), critical=True)
-            .sign(issuer._key, hashes.SHA256())
+            .add_extension(x509.BasicConstraints(ca=is_ca, path_length=None), critical=True)
         )
+        if usages:
+            builder = builder.add_extension(x509.ExtendedKeyUsage(usages), critical=False)
+        self.certificate = builder.sign(issuer._key, hashes.SHA256())
         self.file = directory / f"{name}.pem"
         self.file.write_bytes(self.certificate.public_bytes(serialization.Encoding.PEM))
 

@@ -20,6 +20,7 @@ from functools import cache
 from pathlib import Path
 from typing import Any
 
+from tests.harness import stray
 from tests.harness.forked import Forked
 from tests.harness.ports import free_port
 from tests.harness.wait import wait_until
@@ -103,6 +104,7 @@ class Server:
         self.peer_port = free_port()
         self.process: subprocess.Popen[bytes] | Forked | None = None
         self._log_start = 0
+        self._unchecked = False
 
     @property
     def endpoint(self) -> str:
@@ -127,6 +129,9 @@ class Server:
 
     def spawn(self) -> None:
         """Start without waiting for anything."""
+        self._check_output()
+        # What a release wrote cannot be mended, and etcd's output is not ours to judge.
+        self._unchecked = self.kind.name == PYKVD.name
         self._log_start = self.log_path.stat().st_size if self.log_path.exists() else 0
         command = [*self.kind.command, *self._addresses(), *self.kind.flags, *self.flags]
         with self.log_path.open("ab") as log:
@@ -197,6 +202,7 @@ class Server:
 
     def _end(self, number: signal.Signals) -> int:
         if self.process is None:
+            self._check_output()
             return 0
         if self.process.poll() is None:
             self.process.send_signal(number)
@@ -206,7 +212,13 @@ class Server:
             self.process.kill()
             status = self.process.wait()
         self.process = None
+        self._check_output()
         return status
+
+    def _check_output(self) -> None:
+        if self._unchecked:
+            self._unchecked = False
+            stray.check_output(self.log_text())
 
 
 @contextlib.contextmanager

@@ -27,6 +27,9 @@ class WatchStream:
     def __init__(self, client: Client, metadata: Metadata = (), timeout: float = TIMEOUT) -> None:
         self.responses: list[rpc_pb2.WatchResponse] = []
         self.failure: Failure | None = None
+        #: By watch id: a wait looks after every response, so it must not search them all.
+        self._events: dict[int, list[kv_pb2.Event]] = {}
+        self._canceled: dict[int, rpc_pb2.WatchResponse] = {}
         self._timeout = timeout
         self._news = threading.Condition()
         self._reading = threading.Event()
@@ -78,19 +81,11 @@ class WatchStream:
     def events(self, watch_id: int) -> list[kv_pb2.Event]:
         """Every event of one watch id so far, across its responses."""
         with self._news:
-            return [
-                event
-                for response in self.responses
-                if response.watch_id == watch_id
-                for event in response.events
-            ]
+            return list(self._events.get(watch_id, ()))
 
     def canceled(self, watch_id: int) -> rpc_pb2.WatchResponse | None:
         """The response that ended one watch id, if it has come."""
-        for response in self.responses:
-            if response.canceled and response.watch_id == watch_id:
-                return response
-        return None
+        return self._canceled.get(watch_id)
 
     def progress(self) -> list[rpc_pb2.WatchResponse]:
         """The answers to progress requests so far."""
@@ -130,6 +125,9 @@ class WatchStream:
             for response in self._call:
                 with self._news:
                     self.responses.append(response)
+                    self._events.setdefault(response.watch_id, []).extend(response.events)
+                    if response.canceled:
+                        self._canceled.setdefault(response.watch_id, response)
                     self._news.notify_all()
                 self._reading.wait()
         except grpc.RpcError as error:

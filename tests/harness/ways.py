@@ -12,11 +12,13 @@ from tempfile import TemporaryDirectory
 
 import pytest
 
+from tests.harness import stray
 from tests.harness.forked import Forked
 from tests.harness.json_channel import JsonChannel
 from tests.harness.ports import free_port
 from tests.harness.rpc import Client
 from tests.harness.server import Kind, Server, running
+from tests.harness.socket_channel import SocketChannel
 from tests.harness.wait import wait_until
 
 NAMESPACE = b"tenant/"
@@ -28,6 +30,7 @@ class Way(StrEnum):
     MEMBER = auto()
     WORKERS = auto()
     JSON = auto()
+    WEBSOCKET = auto()
     PROXY = auto()
     NAMESPACE = auto()
 
@@ -51,6 +54,9 @@ class Entrance:
         if self.way is Way.JSON:
             client.channel.close()
             client.channel = JsonChannel(self.endpoint)
+        elif self.way is Way.WEBSOCKET:
+            client.channel.close()
+            client.channel = SocketChannel(self.endpoint)
         return client
 
 
@@ -74,7 +80,7 @@ def entrance(kind: Kind, way: Way, flags: Sequence[str] = ()) -> Iterator[Entran
 
 @contextmanager
 def grpc_proxy(home: Path, *flags: str) -> Iterator[str]:
-    """A process of `pykvd grpc-proxy`; yields its address. Its log must stay free of tracebacks."""
+    """A process of `pykvd grpc-proxy`; yields its address."""
     address, path = f"127.0.0.1:{free_port()}", home / "proxy.log"
     with path.open("wb") as log:
         words = ["grpc-proxy", "start", f"--listen-addr={address}", *flags]
@@ -88,4 +94,4 @@ def grpc_proxy(home: Path, *flags: str) -> Iterator[str]:
     finally:
         process.kill()
         process.wait()
-    assert "Traceback" not in path.read_text()
+        stray.check_output(path.read_text())

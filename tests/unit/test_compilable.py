@@ -4,7 +4,7 @@ import ast
 import inspect
 import re
 from collections.abc import Iterator
-from dataclasses import is_dataclass
+from dataclasses import fields, is_dataclass
 from importlib import import_module
 from pathlib import Path
 from typing import Protocol, get_type_hints
@@ -38,7 +38,8 @@ def test_the_types_of_compiled_fields_are_imported() -> None:
     """Otherwise importing the compiled module raises KeyError."""
     for each in compiled_classes():
         if is_dataclass(each) or hasattr(each, "_fields"):
-            assert get_type_hints(each).keys() == set(each.__match_args__)
+            names = {one.name for one in fields(each)} if is_dataclass(each) else set(each._fields)
+            assert get_type_hints(each).keys() == names
 
 
 def test_classes_that_derive_from_compiled_ones_are_compiled() -> None:

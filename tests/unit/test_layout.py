@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import ast
+from graphlib import TopologicalSorter
 from pathlib import Path
 
 import pytest
@@ -16,25 +17,25 @@ LAYERS = {
     "": (
         "__main__ testing logs",
         "backup",
-        "cli embed embedded",
+        "cli embed embedded offline",
         "server",
         "proxy",
         "api",
         "cluster",
         "client store",
         "net",
-        "config raft",
+        "config doctor raft",
         "common",
         "pb",
     ),
-    "server": ("offline", "*", "workers"),
-    "api": ("pages", "metrics v2", "v3", "gateway console"),
-    "cluster": ("maintenance", "discovery", "node", "peer", "autopilot"),
+    "server": ("*", "workers"),
+    "api": ("pages", "metrics v2 gateway", "v3", "console"),
+    "cluster": ("archiver", "maintenance", "discovery", "node", "peer", "autopilot"),
     "store": ("etcdfiles", "apply", "datadir watch archive auth", "mvcc wal *"),
     "net": ("http", "transport", "tls", "*"),
 }
 PURE = (
-    "common/doctor",
+    "doctor",
     "common/fairqueue",
     "raft",
     "store/apply",
@@ -83,6 +84,39 @@ def test_imports_run_downward(folder: str) -> None:
         and depth[target] <= depth[layer]
     ]
     assert upward == []
+
+
+def named_modules(file: Path) -> set[str]:
+    """The modules that a file imports names from, also for type checkers."""
+    nodes = ast.walk(ast.parse(file.read_text()))
+    return {node.module or "" for node in nodes if isinstance(node, ast.ImportFrom)}
+
+
+def test_the_parts_of_the_node_form_no_circle() -> None:
+    graph = {
+        ".".join(file.relative_to(ROOT.parent).with_suffix("").parts): named_modules(file)
+        for file in (ROOT / "cluster" / "node").rglob("*.py")
+    }
+    assert "pykvd.cluster.node.driver" in graph["pykvd.cluster.node.node"]
+    TopologicalSorter(graph).prepare()
+
+
+def test_only_what_assembles_a_member_knows_the_node() -> None:
+    """Everything else gets the parts that it uses."""
+    assert {
+        file.relative_to(ROOT).as_posix()
+        for file in ROOT.rglob("*.py")
+        if "pykvd.cluster.node.node" in named_modules(file)
+    } == {
+        "api/metrics/metrics.py",
+        "api/pages/__init__.py",
+        "api/pages/servers.py",
+        "api/v3/services.py",
+        "server/maintenance.py",
+        "server/member.py",
+        "server/running.py",
+        "server/wiring.py",
+    }
 
 
 def test_type_checkers_find_misspelt_imports() -> None:

@@ -2,8 +2,10 @@
 
 import subprocess
 import sys
+from importlib import import_module
 from pathlib import Path
 
+import grpc
 import pytest
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -14,8 +16,17 @@ def test_generated_code_is_current(tmp_path: Path) -> None:
     pytest.importorskip("grpc_tools")
     script = [sys.executable, str(ROOT / "scripts" / "protos.py"), str(tmp_path)]
     subprocess.run(script, check=True, timeout=60, cwd=ROOT)
-    fresh = {path.name: path.read_text() for path in tmp_path.glob("*_pb2.py*")}
-    kept = {path.name: path.read_text() for path in GENERATED.glob("*_pb2.py*")}
+    fresh = {path.name: path.read_text() for path in tmp_path.glob("*_pb2*.py*")}
+    kept = {path.name: path.read_text() for path in GENERATED.glob("*_pb2*.py*")}
     assert fresh.keys() == kept.keys()
     stale = [name for name in sorted(fresh) if fresh[name] != kept[name]]
     assert not stale, f"run `make protos`: {', '.join(stale)}"
+
+
+def test_every_method_has_a_stub() -> None:
+    with grpc.insecure_channel("127.0.0.1:1") as channel:  # never connected
+        for path in GENERATED.glob("*_pb2.py"):
+            services = import_module(f"pykvd.pb.{path.stem}").DESCRIPTOR.services_by_name
+            for name, service in services.items():
+                stub = getattr(import_module(f"pykvd.pb.{path.stem}_grpc"), f"{name}Stub")(channel)
+                assert vars(stub).keys() == set(service.methods_by_name)

@@ -6,12 +6,12 @@ The long version is also `python -m tests.integration.crash --rounds 200`, which
 from __future__ import annotations
 
 import os
-import random
 from typing import TYPE_CHECKING
 
 import pytest
 
 from tests.harness import ETCD, PYKVD, Kind
+from tests.harness.models import new_seed
 from tests.integration.crash.campaign import Campaign, on_slow_disk
 
 if TYPE_CHECKING:
@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 
 def play(kind: Kind, home: Path, rounds: int) -> int:
     """That many rounds with a random seed, which is printed; returns the acknowledged writes."""
-    seed = random.SystemRandom().getrandbits(32)
+    seed = new_seed()
     print(f"seed {seed}")
     with Campaign(kind, home, seed) as campaign:
         for _ in range(rounds):
@@ -45,6 +45,9 @@ def test_the_checker_accepts_etcd(tmp_path: Path) -> None:
 
 @pytest.mark.long
 @pytest.mark.timeout(0)
+@pytest.mark.parametrize("campaign", range(8))
 @pytest.mark.parametrize("kind", [PYKVD, on_slow_disk(PYKVD)], ids=["fast", "slow"])
-def test_no_acknowledged_write_is_lost_in_many_rounds(kind: Kind, tmp_path: Path) -> None:
-    assert play(kind, tmp_path, rounds=int(os.environ.get("ROUNDS", "200"))) > 0
+def test_no_acknowledged_write_is_lost_in_many_rounds(
+    kind: Kind, campaign: int, tmp_path: Path
+) -> None:
+    assert play(kind, tmp_path, rounds=int(os.environ.get("ROUNDS", "25"))) > 0

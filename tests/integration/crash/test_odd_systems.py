@@ -132,6 +132,7 @@ def test_a_store_that_is_cut_while_it_is_used_ends_with_words(server: Server) ->
     assert server.process is not None
     assert server.process.wait(30) == -signal.SIGBUS
     assert "Bus error" in server.log_text()
+    server.log_path.write_text("")  # a signal handler can write no log line
     server.spawn()
     assert server.process.wait(30) == 1
     assert "the file is cut short" in server.log_text()

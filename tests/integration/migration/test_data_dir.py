@@ -11,8 +11,8 @@ from pathlib import Path
 
 import pytest
 
+from pykvd.offline.filling import index_of
 from pykvd.pb.etcd_files_pb2 import HardState, Snapshot
-from pykvd.server.offline.filling import index_of
 from pykvd.store.etcdfiles.database import EtcdDatabase
 from pykvd.store.etcdfiles.log import read_tail
 from pykvd.store.etcdfiles.replay import replay

@@ -3,12 +3,13 @@
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
-from random import Random, SystemRandom
+from random import Random
 
 import pytest
 
 from pykvd.client import Client
 from tests.harness import PYKVD, Server, newest_etcd
+from tests.harness.models import new_seed
 from tests.harness.server import memory_directory
 from tests.integration.migration.answers import ctl
 from tests.integration.migration.etcd_cluster import EtcdCluster, EtcdMember, etcd_cluster
@@ -111,7 +112,7 @@ def test_a_kill_and_a_partition() -> None:
 @pytest.mark.long
 @pytest.mark.parametrize("round_", range(20))
 def test_random_faults(round_: int) -> None:
-    seed = SystemRandom().getrandbits(32)
+    seed = new_seed()
     print(f"seed {seed}, round {round_}, etcd {newest_etcd()[0]}")
     faults = (History.kill, History.partition, History.far_behind)
     check_history(seed, Random(seed).choices(faults, (3, 5, 1), k=3))

@@ -2,13 +2,14 @@
 
 import threading
 from contextlib import ExitStack, suppress
-from random import Random, SystemRandom
+from random import Random
 
 import pytest
 
 from pykvd.client import Client, txn
 from pykvd.client.errors import Compacted, LeaseNotFound
 from tests.harness import ETCD, PYKVD, Kind, Server, newest_etcd, wait_until
+from tests.harness.models import new_seed
 from tests.harness.server import memory_directory
 from tests.integration.migration.load import Load, revision_of
 from tests.integration.migration.moving import Move, moving
@@ -287,7 +288,7 @@ def test_random_load_and_faults() -> None:
 @pytest.mark.long
 @pytest.mark.parametrize("way", ["from etcd", "from etcd", "to etcd", "between pykvds"] * 4)
 def test_new_random_load_and_faults(way: str) -> None:
-    seed = SystemRandom().getrandbits(32)
+    seed = new_seed()
     print(f"seed {seed}")
     etcd = newest_etcd()[1]
     kinds = {"from etcd": (etcd, PYKVD), "to etcd": (PYKVD, etcd)}.get(way, (PYKVD, PYKVD))

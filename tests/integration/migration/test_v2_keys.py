@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from contextlib import closing
 from http.client import HTTPConnection
 from pathlib import Path
-from random import Random, SystemRandom
+from random import Random
 from typing import Any
 from urllib.parse import urlencode
 
@@ -14,6 +14,7 @@ import pytest
 
 from pykvd.client import Client, EtcdError
 from tests.harness import ETCD, PYKVD, Server, free_port, newest_etcd, wait_until
+from tests.harness.models import new_seed
 from tests.integration.migration.answers import ctl
 from tests.integration.pykvctl.runner import run_cli
 
@@ -137,7 +138,7 @@ def test_random_changes(etcd: Server, ours: Server, snapshot_count: int) -> None
 @pytest.mark.long
 @pytest.mark.parametrize("snapshot_count", [7, 50, 200, 100_000] * 4)
 def test_new_random_changes(etcd: Server, ours: Server, snapshot_count: int) -> None:
-    seed = SystemRandom().getrandbits(32)
+    seed = new_seed()
     print(f"seed {seed}")
     check_random_changes(etcd, ours, seed, snapshot_count)
 

@@ -13,6 +13,7 @@ import zipfile
 from email.parser import Parser
 from pathlib import Path
 
+import click
 import google.protobuf
 import pytest
 
@@ -126,15 +127,15 @@ with pykvd.Client(sys.argv[1]) as client:
         # Without site-packages: what is not in the wheel is missing.
         said = run(sys.executable, "-I", "-S", "-c", program, server.endpoint, directory=tmp_path)
     assert said == f"b'v' {site}/pykvd/__init__.py\n"
-    said = run(
-        sys.executable,
-        "-I",
-        "-S",
-        "-c",
-        f"import sys; sys.path.insert(0, {str(site)!r}); import pykvctl.cli\npykvctl.cli.main()",
-        "version",
-        directory=tmp_path,
+    program = f"import sys; sys.path.insert(0, {str(site)!r}); import pykvctl.__main__"
+    version = [sys.executable, "-I", "-S", "-c", program, "version"]
+    bare = subprocess.run(version, capture_output=True, text=True, check=False)
+    assert (bare.returncode, bare.stderr) == (
+        1,
+        "Error: No module named 'click': install pykvd-client with its extra `pykvctl`\n",
     )
+    (site / "click").symlink_to(Path(click.__file__).parent)
+    said = run(*version, directory=tmp_path)
     assert said.startswith("pykvctl version: ")
     program = f"""
 import pydoc, sys

@@ -1,6 +1,8 @@
 """Clusters of a release and today's code: the way up, the way back, and who is refused."""
 
 import json
+import threading
+from contextlib import contextmanager
 from random import Random
 from urllib.request import ProxyHandler, build_opener
 
@@ -10,11 +12,13 @@ import pykvd
 import pykvd.backup
 from pykvctl.connection.metrics import parse_metrics
 from pykvd.client import EtcdError, txn
+from pykvd.common.levels import HIGHEST
 from pykvd.common.methods import STORE_REVISION
 from pykvd.common.version import VERSION, build
 from pykvd.pb import rpc_pb2
 from tests.harness import PYKVD, wait_until
 from tests.harness.models import seeds
+from tests.harness.releases import HIGHEST_LEVELS
 from tests.integration.cluster.cluster import QUICK, clustered
 from tests.integration.cluster.load import Load
 
@@ -28,6 +32,10 @@ OPENER = build_opener(ProxyHandler({}))
 def level(member):
     with OPENER.open(f"{member.url}/metrics", timeout=30) as answer:
         return parse_metrics(answer.read().decode()).get("pykvd_feature_level", 1)
+
+
+def highest_level(old):
+    return HIGHEST_LEVELS[old.name.removeprefix("pykvd ")]
 
 
 def connect(member, **options):
@@ -54,6 +62,7 @@ def mix(cluster, old):
     cluster.start()
 
 
+@pytest.mark.parametrize("old", ["0.1.0", "0.2.0"], indirect=True)
 def test_a_new_comparison_is_refused_with_the_member_that_holds_it_back(old):
     with clustered() as cluster:
         mix(cluster, old)
@@ -70,20 +79,35 @@ def test_a_new_comparison_is_refused_with_the_member_that_holds_it_back(old):
         with OPENER.open(f"{cluster['n1'].url}/v3/overview/members", b"{}", 30) as answer:
             shown = {each["member"]["name"]: each for each in json.load(answer)["members"]}
         fields = ("version", "build", "level", "highest_level")
-        assert [shown["n1"].get(each) for each in fields] == [VERSION, build(), 1, 2]
+        assert [shown["n1"].get(each) for each in fields] == [VERSION, build(), 1, HIGHEST]
         assert [shown["n3"].get(each) for each in fields] == [old.name[-5:], None, 1, 1]
 
         replace(cluster["n3"], PYKVD)
-        wait_until(lambda: all(level(each) == 2 for each in cluster), "level 2")
+        wait_until(lambda: all(level(each) == HIGHEST for each in cluster), "the level")
         assert not put_if_store_is_at(cluster["n1"], 99).succeeded
         assert put_if_store_is_at(cluster["n3"], 1).succeeded
         assert cluster.wait_equal() == 2
 
 
+@pytest.mark.parametrize("old", ["0.3.0"], indirect=True)
+def test_the_level_stays_at_that_of_the_oldest_member(old):
+    with clustered() as cluster:
+        mix(cluster, old)
+        wait_until(lambda: all(level(each) == 2 for each in cluster), "level 2")
+        assert put_if_store_is_at(cluster["n3"], 1).succeeded
+        assert cluster.wait_equal() == 2
+        assert [level(each) for each in cluster] == [2, 2, 2]
+
+        replace(cluster["n3"], PYKVD)
+        wait_until(lambda: all(level(each) == HIGHEST for each in cluster), "the level")
+        assert put_if_store_is_at(cluster["n3"], 2).succeeded
+        assert cluster.wait_equal() == 3
+
+
 def test_a_member_that_is_too_old_is_refused_when_it_starts_or_joins(old):
     with clustered(("n1", "n2")) as cluster:
         cluster.start()
-        wait_until(lambda: all(level(each) == 2 for each in cluster), "level 2")
+        wait_until(lambda: all(level(each) == HIGHEST for each in cluster), "the level")
         late = cluster.newcomer("n3")
         with connect(cluster["n1"]) as client:
             wait_until(lambda: add_learner(client, late), "the cluster to take a learner")
@@ -97,12 +121,12 @@ def test_a_member_that_is_too_old_is_refused_when_it_starts_or_joins(old):
         late.kill()
         late.kind = PYKVD
         late.start()
-        assert level(late) == 2
+        assert level(late) == HIGHEST
         assert late.stop() == 0
         late.kind = old
         late.spawn()
         assert late.wait_exit() == 1
-        assert "version 2" in late.messages()
+        assert f"version {HIGHEST}" in late.messages()
         late.kind = PYKVD
         late.start()
 
@@ -130,7 +154,8 @@ class Rollout:
         events = [*self.rng.sample([self.kill_leader, self.leave_behind], 2), None]
         for member, event in zip(members, events, strict=True):
             with Load(self.cluster, writers=2, readers=0) as load:
-                replace(member, kind, *flags)
+                with self.starting(load):
+                    replace(member, kind, *flags)
                 load.wait_progress(10)
                 if event:
                     event(load, member)
@@ -144,7 +169,26 @@ class Rollout:
         leader = self.cluster.leader()
         leader.kill()
         load.wait_progress(10)
-        leader.start()
+        with self.starting(load):
+            leader.start()
+
+    @contextmanager
+    def starting(self, load):
+        """Beside 0.1.0, pause the writes if a start takes long.
+
+        That release keeps no log behind a snapshot that it sends. With so short a log, and writes
+        that go on, it may send one after the other for ever.
+        """
+        timer = threading.Timer(3.0, load.paused.set)
+        if any("0.1.0" in each.kind.name for each in self.cluster):
+            timer.start()
+        try:
+            yield
+        finally:
+            timer.cancel()
+            if timer.is_alive():
+                timer.join()
+            load.paused.clear()
 
     def leave_behind(self, load, replaced):
         """The member that was just replaced needs a snapshot, perhaps of the other release."""
@@ -152,7 +196,8 @@ class Rollout:
         def got_snapshot():
             replaced.kill()
             load.wait_progress(150)
-            replaced.start()
+            with self.starting(load):
+                replaced.start()
             return "installed a snapshot" in replaced.messages()
 
         wait_until(got_snapshot, "a snapshot", timeout=120)
@@ -191,20 +236,25 @@ def test_up_back_and_up_again_under_load(old, seed, tmp_path):
         for member in cluster:
             member.kind = old
         cluster.start()
+        held = highest_level(old)
+        wait_until(lambda: all(level(each) == held for each in cluster), "the old level")
         rollout = Rollout(cluster, seed)
         rollout.to(PYKVD, *HOLD)
-        assert [level(each) for each in cluster] == [1, 1, 1]
-        with pytest.raises(EtcdError, match=r"held back by .*n1 \(--hold-level\)"):
-            put_if_store_is_at(cluster["n1"], 99)
+        assert [level(each) for each in cluster] == [held] * 3
+        if held == 1:
+            with pytest.raises(EtcdError, match=r"held back by .*n1 \(--hold-level\)"):
+                put_if_store_is_at(cluster["n1"], 99)
         rollout.to(old)
         before = cluster.wait_equal()
-        rollout.to(PYKVD)
-        wait_until(lambda: all(level(each) == 2 for each in cluster), "level 2")
-        last = cluster.wait_equal()
-        assert put_if_store_is_at(cluster["n2"], last).succeeded
+        # A revision that is not archived when its leader goes may be left with its keys only.
         if backups:
-            for revision in (before, last):
-                check_backup(cluster["n1"], archive, revision, tmp_path / f"restored-{revision}")
+            check_backup(cluster["n1"], archive, before, tmp_path / "restored-early")
+        rollout.to(PYKVD)
+        wait_until(lambda: all(level(each) == HIGHEST for each in cluster), "the level")
+        last = cluster.wait_equal()
+        for revision in (before, last) if backups else ():
+            check_backup(cluster["n1"], archive, revision, tmp_path / f"restored-{revision}")
+        assert put_if_store_is_at(cluster["n2"], last).succeeded
 
 
 def check_backup(member, archive, revision, directory):
@@ -219,3 +269,38 @@ def check_backup(member, archive, revision, directory):
     with pykvd.serve(data_dir=directory, port=None) as copy, connect(member) as client:
         expected = client.range("", prefix=True, revision=revision)
         assert list(copy.client().range("", prefix=True)) == list(expected)
+
+
+def test_an_old_member_applies_the_empty_entries_that_measure_latency(old):
+    with clustered() as cluster:
+        mix(cluster, old)
+
+        def empty_entries():
+            with OPENER.open(f"{cluster['n1'].url}/metrics", timeout=30) as answer:
+                sums = parse_metrics(answer.read().decode())
+            return sums["pykvd_batch_size_count"] - sums["pykvd_batch_size_sum"]
+
+        with connect(cluster["n1"]) as client:
+            client.put("large", "")
+            before = empty_entries()
+            wait_until(
+                lambda: client.put("large", bytes(600_000)) and empty_entries() > before, "a probe"
+            )
+        cluster.wait_equal()
+
+
+@pytest.mark.parametrize("sender", ["n1", "n3"])
+def test_a_snapshot_passes_between_releases(old, sender):
+    receiver = "n3" if sender == "n1" else "n1"
+    values = {f"k{size}": Random(size).randbytes(size) for size in range(100, 200_000, 3000)}
+    with clustered(flags=(*QUICK, *SHORT_LOG)) as cluster:
+        mix(cluster, old)
+        assert cluster[receiver].stop() == 0
+        with connect(cluster[sender]) as client:
+            for key, value in values.items():
+                client.put(key, value)
+        assert cluster["n2"].stop() == 0
+        cluster[receiver].start()
+        with connect(cluster[receiver]) as client:
+            assert {key: client.get(key).value for key in values} == values
+        assert "installed a snapshot" in cluster[receiver].log_text()

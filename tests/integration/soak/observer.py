@@ -35,6 +35,8 @@ class Observer:
 
     def __init__(self, server: Server) -> None:
         self._server = server
+        # Otherwise the member imports its metrics by itself, some seconds after its start.
+        urllib.request.urlopen(f"{server.url}/metrics/history").close()
 
     def look(self) -> Observation:
         """What the server holds now."""

@@ -1,0 +1,82 @@
+# Tests every change, runs the long tests each night, and builds a release at a tag.
+# Nothing is published: wheels and image are kept as artifacts of the run.
+name: CI
+
+on:
+  push:
+    branches: [main]
+    tags: ["v*"]
+  pull_request:
+  schedule:
+    - cron: "17 2 * * *"
+  workflow_dispatch:
+
+permissions:
+  contents: read
+
+jobs:
+  check:
+    if: github.event_name != 'schedule'
+    runs-on: ubuntu-24.04
+    timeout-minutes: 90
+    # Debian's etcd and Chromium are the tested ones, and as root .ci/run installs them.
+    container: &debian
+      image: python:3.11-bookworm
+      options: --init --shm-size 4g
+    steps:
+      - &checkout
+        uses: actions/checkout@v4
+        with:
+          fetch-depth: 0 # the tests run earlier releases from the history
+      - &trust
+        run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
+      - run: .ci/run
+
+  long:
+    if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
+    runs-on: ubuntu-24.04
+    timeout-minutes: 120
+    container: *debian
+    strategy:
+      fail-fast: false
+      matrix:
+        part: [1, 2, 3, 4]
+        build: [pure, compiled]
+    steps:
+      - *checkout
+      - *trust
+      - run: .ci/programs
+      - run: make long PART=${{ matrix.part }}/4 BUILD=${{ matrix.build }}
+
+  wheels:
+    if: github.ref_type == 'tag'
+    needs: check
+    runs-on: ${{ matrix.machine }}
+    strategy:
+      matrix:
+        machine: [ubuntu-24.04, ubuntu-24.04-arm]
+    steps:
+      - *checkout
+      - name: Compiled wheels
+        run: pipx run cibuildwheel --archs native --output-dir wheelhouse
+      - name: Pure wheels and the source package
+        if: matrix.machine == 'ubuntu-24.04'
+        run: make dist && cp dist/* wheelhouse/
+      - uses: actions/upload-artifact@v4
+        with:
+          name: wheels-${{ matrix.machine }}
+          path: wheelhouse/
+
+  image:
+    if: github.ref_type == 'tag'
+    needs: check
+    runs-on: ubuntu-24.04
+    steps:
+      - *checkout
+      - run: docker build --tag "pykvd:$GITHUB_REF_NAME" .
+      - run: docker run --rm "pykvd:$GITHUB_REF_NAME" pykvd --version | grep -x 'Build. compiled'
+      - run: docker save "pykvd:$GITHUB_REF_NAME" | gzip > image.tar.gz
+      - uses: actions/upload-artifact@v4
+        with:
+          name: image
+          path: image.tar.gz
