@@ -1,0 +1,107 @@
+"""The audit log: who changed users, roles or auth itself, and who was refused what.
+
+Lines of the logger `audit`, on the member that the client talked to. They show names, permissions
+and kinds of requests, never passwords, hashes, tokens or values. With `--audit-log writes`
+every member also logs the changes of keys (`cluster/node/observation/write_audit.py`).
+"""
+
+from collections.abc import Callable
+
+from pykvd.common.errors import Failure, RpcError
+from pykvd.common.logs import get_logger
+from pykvd.store.auth.identity import Identity, name_of
+
+#: Characters of a name, or bytes of a key, that are shown.
+MAX_SHOWN = 128
+#: Bytes of a changed key that are shown.
+MAX_KEY_SHOWN = 4096
+#: Error for a login whose client gave up before the password was checked.
+GAVE_UP = "the client gave up waiting for the login"
+#: Refusals logged in one second; further ones are only counted.
+DENIALS_PER_SECOND = 50
+_DENIALS = frozenset(
+    failure.text
+    for failure in (
+        Failure.PERMISSION_DENIED,
+        Failure.INVALID_TOKEN,
+        Failure.USER_EMPTY,
+        Failure.AUTH_FAILED,
+        Failure.AUTH_OLD_REVISION,
+        Failure.INVALID_AUTH_MANAGEMENT,
+    )
+) | {GAVE_UP}
+
+_log = get_logger("audit")
+
+
+class Audit:
+    """Writes the audit log; `clock` gives seconds."""
+
+    def __init__(self, clock: Callable[[], float]) -> None:
+        self._clock = clock
+        self._second = -1
+        self._written = 0
+
+    def changed(self, action: str, caller: Identity | None, peer: str, **fields: object) -> None:
+        """Log a change of users, roles or auth."""
+        _log.info("auth changed", action=action, user=_name(caller), peer=peer, **_cut(fields))
+
+    def wrote(self, action: str, key: bytes, revision: int, **cause: object) -> None:
+        """Log that a key was put or deleted; `cause` has method, user, peer and member."""
+        _log.info(
+            "key changed", action=action, **_cut(cause), key=key[:MAX_KEY_SHOWN], revision=revision
+        )
+
+    def writes_many(self, revision: int, **cause: object) -> None:
+        """Log a long write at once: a crash may lose the lines of its keys, which follow."""
+        _log.info("many keys changed", **_cut(cause), revision=revision)
+
+    def gap(self, first: int, last: int) -> None:
+        """Log that this member has no lines for some revisions."""
+        _log.warn(
+            "changes of keys came in a snapshot: only other members have logged them",
+            first_revision=first,
+            last_revision=last,
+        )
+
+    def refused(
+        self,
+        action: str,
+        caller: Identity | None,
+        peer: str,
+        error: RpcError,
+        **fields: object,
+    ) -> None:
+        """Log a failed request if permission or credentials were missing."""
+        if error.message not in _DENIALS:
+            return
+        second = int(self._clock())
+        if second != self._second:
+            self._sum_up()
+            self._second, self._written = second, 0
+        self._written += 1
+        if self._written <= DENIALS_PER_SECOND:
+            _log.warn(
+                "request denied",
+                action=action,
+                user=_name(caller),
+                peer=peer,
+                reason=error.message,
+                **_cut(fields),
+            )
+
+    def _sum_up(self) -> None:
+        if self._written > DENIALS_PER_SECOND:
+            _log.warn("more requests denied", count=self._written - DENIALS_PER_SECOND)
+
+
+def _name(caller: Identity | None) -> str:
+    return name_of(caller)[:MAX_SHOWN]
+
+
+def _cut(fields: dict[str, object]) -> dict[str, object]:
+    """The fields, with long values cut: a client may send a name of several megabytes."""
+    return {
+        name: value[:MAX_SHOWN] if isinstance(value, str | bytes) else value
+        for name, value in fields.items()
+    }
