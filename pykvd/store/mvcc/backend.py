@@ -30,8 +30,10 @@ from pykvd.store.mvcc.environment import Environment
 from pykvd.store.mvcc.export import Export, corrupt, exporting
 from pykvd.store.mvcc.hash import hash_all, hash_kv
 from pykvd.store.mvcc.jobs import Jobs, JobThread
+from pykvd.store.mvcc.record import record_name
 from pykvd.store.mvcc.statistics import BackendStatistics
 from pykvd.store.mvcc.tables import DIGEST_KEY, META_TABLE
+from pykvd.store.mvcc.written_ids import WrittenIds
 
 T = TypeVar("T")
 
@@ -103,6 +105,8 @@ class Backend:
         self.statistics = BackendStatistics()
         #: The number of long reads that are queued or in progress.
         self.reading = 0
+        #: The store replaces it when it loads a file.
+        self.written_ids = WrittenIds()
         self._recent: dict[int, bytes] = {}
         self._pending = Batch()
         self._committing: Batch | None = None
@@ -222,7 +226,7 @@ class Backend:
         """The next ids >= `first`, ascending, and their records; empty at the end.
 
         Returns at most `limit` records, and only the last one may take the total above `size`
-        bytes.
+        bytes. Raises CorruptStoreError.
         """
         oldest = self._oldest_recent()
         if first < oldest:
@@ -232,6 +236,9 @@ class Backend:
                 stored.append(framed)
                 if (size := size - len(framed)) < 0:
                     break
+            last = stored_ids[-1] if stored else oldest - 1
+            if missing := self.written_ids.missing(first, last, stored_ids):
+                raise self.environment.contents.damaged(f"{record_name(missing)} is missing")
             if stored:
                 return stored_ids, stored
         ids: list[int] = []
@@ -259,6 +266,9 @@ class Backend:
         batch, self._pending = self._pending, Batch()
         batch.size = self.uncommitted_bytes
         self.statistics.record_bytes += batch.size
+        self.written_ids.add(batch.records)
+        if batch.deleted:
+            self.written_ids.forget(max(batch.deleted))
         self._committing = batch
         self._commits += 1
         self._commit_job = job = lambda: self._write(batch, done)

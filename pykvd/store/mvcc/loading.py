@@ -9,13 +9,15 @@ from pykvd.store.mvcc.checking import CHECKED_TOGETHER, read_records
 from pykvd.store.mvcc.index import Index, LiveEntry, Slice
 from pykvd.store.mvcc.page_format import Records
 from pykvd.store.mvcc.record import FRESH, LEASED, MAIN_SHIFT, TOMBSTONE, are_fresh, keys_of
+from pykvd.store.mvcc.written_ids import WrittenIds
 
 
 class Loaded:
-    """A file's index, the leases of its keys, and its newest revision; empty until `read`."""
+    """A file's index and ids, the leases of its keys, and its newest revision; empty until `read`."""
 
     def __init__(self) -> None:
         self.index = Index()
+        self.ids = WrittenIds()
         self.lease_of: dict[bytes, int] = {}
         self.revision = 1
 
@@ -29,12 +31,16 @@ class Loaded:
     ) -> None:
         """Check and read a file, on any thread; see `Store.load` and `read_records`."""
         slices = self._slices(read_records(file, CHECKED_TOGETHER, size, wait=wait))
-        self.index.load(_chosen(slices, wanted) if wanted else slices)
+        self.index.load(_chosen(slices, wanted) if wanted else map(self._note_ids, slices))
         # A key has the lease of its last leased record only if that is its newest record.
         for key in list(self.lease_of):
             found = self.index.find(key)
             if not (found and found[0] & LEASED):
                 del self.lease_of[key]
+
+    def _note_ids(self, piece: Slice) -> Slice:
+        self.ids.add(piece[0])
+        return piece
 
     def _slices(self, batches: Iterator[Records]) -> Iterator[Slice]:
         """Yield the records in the form that the index loads; note leases and the revision."""

@@ -180,6 +180,7 @@ class Store:
     def adopt(self, loaded: Loaded) -> None:
         """Use what was read from the backend's file."""
         self.index, self.lease_of = loaded.index, loaded.lease_of
+        self.backend.written_ids = loaded.ids
         self.key_runs = KeyRuns()
         for key, value in self.backend.table(META_TABLE):
             if key == COMPACT_KEY:
