@@ -187,9 +187,12 @@ class Archiver:
         """Give up changes and snapshots that would fill the store; the archive gets a gap."""
         feed, now, quota = writer.feed, self._clock(), self._config.quota_backend_bytes
         if feed:
-            in_the_way = feed.is_in_the_way
+            is_full = feed.pressure >= 1
+            in_the_way = is_full or feed.is_in_the_way
             self._in_the_way_since = min(self._in_the_way_since, now) if in_the_way else math.inf
-            if feed.pressure >= 1 or now >= self._in_the_way_since + GRACE_S:
+            # At NOSPACE any waiting change is too much, and an archive that works takes it at once.
+            is_failing = self._logs.failing or self._snapshots.failing
+            if (is_full and is_failing) or now >= self._in_the_way_since + GRACE_S:
                 _log.warn("compaction cannot wait for the archive, which will have a gap")
                 writer.drop()
         # Pages that an export reads cannot be reused.

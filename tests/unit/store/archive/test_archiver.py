@@ -285,6 +285,19 @@ async def test_an_outage_does_not_fill_the_quota(tmp_path: Path) -> None:
     assert [each.gap for each in member.archive.catalog().stretches()] == [False, True, False]
 
 
+async def test_compacting_a_full_store_leaves_no_gap_in_an_archive_that_works(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(archiver, "GRACE_S", 60)
+    store, options = MemoryStore(), {"quota_backend_bytes": 1 << 20, "backup_lag": HOUR}
+    async with Member(tmp_path / "member", store, **options) as member:
+        await until(lambda: member.archiver._log_due)  # the next log is due in an hour
+        await put(member, 30, size=30_000)
+        await member.do(rpc.CompactionRequest(revision=member.node.store.revision))
+        await member.node.sweeper.swept()
+    assert whole(store) == (1, 31)
+
+
 async def test_a_physical_compaction_does_not_wait_for_a_dead_store(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
