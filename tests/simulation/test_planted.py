@@ -14,6 +14,12 @@ FOUND_SOON = (
 SOON = 20
 
 
+@pytest.mark.parametrize("name", FAULTS)
+def test_what_a_fault_replaces_still_exists(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    """`setattr` raises for a name that is gone, which only the long tests would show."""
+    FAULTS[name][1](monkeypatch)
+
+
 @pytest.mark.parametrize("name", FOUND_SOON)
 def test_a_planted_fault_is_found_soon(name: str) -> None:
     assert find(name, most=SOON).seeds

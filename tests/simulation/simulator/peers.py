@@ -9,6 +9,7 @@ from pykvd.common.errors import Failure, RpcError
 from pykvd.raft import MessageKind, decode_message, encode_message
 from pykvd.store.announcement import Announcement, is_foreign, refusal
 from tests.simulation.simulator.raft_checks import Violation
+from tests.simulation.simulator.rot import WRONG
 from tests.simulation.simulator.rollout import Release
 
 if TYPE_CHECKING:
@@ -158,11 +159,14 @@ class SimulatedPeers:
             return
         outcome: asyncio.Future[bool] = loop.create_future()
         data, announcement = encode_message(message), self.announcement(target.id)
+        world.rot.before_copy(source)
         try:
             content = export.open().read(export.size)
         except OSError:
             source.node.peer_events.snapshot_sent(message.to, False)
             raise
+        if WRONG in content:
+            loop.fail(Violation(f"m{source.id} sends a snapshot with a changed value"))
         # From now on: late acknowledgements may let the follower catch up during the transfer.
         self._sent[message.to] = message.term, world.scheduler.now
         world.note(

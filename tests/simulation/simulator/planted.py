@@ -266,10 +266,8 @@ def _ignore_failed_syncs(patch: pytest.MonkeyPatch) -> None:
 
 @fault("corruption spreads", "a snapshot is sent of a store in which a value has changed")
 def _send_unchecked(patch: pytest.MonkeyPatch) -> None:
-    async def check_nothing(*_: object) -> None:
-        pass
-
-    patch.setattr(Backend, "_check", check_nothing)
+    patch.setattr("pykvd.store.mvcc.copying.checked", lambda _, batches, *_a, **_k: batches)
+    patch.setattr(Backend, "_refuse_if_altered", lambda _: None)
 
 
 # Commands in steps

@@ -27,6 +27,8 @@ class Rot(Client):
         super().__init__(world, 98)
         self.victim: Process | None = None
         self._is_mended = False
+        #: A member that has read the value gives up leading, so some runs wait for a snapshot.
+        self._waits_for_copy = world.seed % 3 == 2
 
     def begin(self) -> None:
         """Write the key until that works, then change its value."""
@@ -43,10 +45,17 @@ class Rot(Client):
         if self.victim:
             self._read(self.victim)
         elif world.checks.truth.get(KEY, world.checks.truth.revision):
-            self.strike(world.leader() or self._choose_member())
+            if not self._waits_for_copy:
+                self.strike(world.leader() or self._choose_member())
             self.begin()
         else:
             self.write()
+
+    def before_copy(self, sender: Process) -> None:
+        """A member is about to read its file for a snapshot."""
+        is_over = self.victim or self._is_mended or self._world.healed
+        if self._world.plan.rot and self._waits_for_copy and not is_over:
+            self.strike(sender)
 
     def _read(self, victim: Process) -> None:
         if victim.serving and not victim.node.store.backend.environment.contents.checked_from:
