@@ -13,7 +13,7 @@ from pykvd.store.mvcc.written_ids import WrittenIds
 
 
 class Loaded:
-    """A file's index and ids, the leases of its keys, and its newest revision; empty until `read`."""
+    """A file's index, record ids, leases of keys and newest revision; empty until `read`."""
 
     def __init__(self) -> None:
         self.index = Index()

@@ -9,8 +9,8 @@ from pykvd.common.errors import Failure, RpcError
 from pykvd.raft import MessageKind, decode_message, encode_message
 from pykvd.store.announcement import Announcement, is_foreign, refusal
 from tests.simulation.simulator.raft_checks import Violation
-from tests.simulation.simulator.rot import WRONG
 from tests.simulation.simulator.rollout import Release
+from tests.simulation.simulator.rot import WRONG
 
 if TYPE_CHECKING:
     from collections.abc import Sequence

@@ -1,4 +1,4 @@
-"""Watches and the archiver get all of the history or an error, also if a page changes under them."""
+"""Watches and the archiver get the whole history or an error, also if a page changes under them."""
 
 import os
 from struct import pack, unpack_from
