@@ -70,6 +70,8 @@ class StoredEvents:
         self._backend = backend
         self._ids = first, (last + 1) << MAIN_SHIFT
         self._step = step
+        #: The lowest and the highest key of a long write.
+        self.span: tuple[bytes, bytes] | None = None
 
     def __iter__(self) -> Iterator[Event]:
         # A quarter of a step is read at a time.
@@ -134,6 +136,8 @@ class Store:
         self._main = 0
         self._sub = 0
         self._events: list[Event] = []
+        #: The lowest and highest keys of the deletions that are not in `_events`.
+        self._extremes: list[bytes] = []
         #: Operations on keys since the start, including those in transactions.
         self.ranges = self.puts = self.deletes = 0
         #: Records that compactions removed.
@@ -389,6 +393,8 @@ class Store:
         self._sub += len(keys)
         if self._sub <= self.step:
             self._events += map(Event, keys, ids, tombstones)
+        elif keys:
+            self._extremes += min(keys), max(keys)
         leased = filter(self.lease_of.__contains__, keys)
         return [(key, self.lease_of.pop(key)) for key in leased]
 
@@ -399,9 +405,12 @@ class Store:
         self.revision = self._main
         count, self._sub = self._sub, 0
         events, self._events = self._events, []
-        if count > self.step:
-            return StoredEvents(self.backend, self._main << MAIN_SHIFT, self._main, self.step)
-        return events
+        if count <= self.step:
+            return events
+        keys, self._extremes = self._extremes + [each.key for each in events], []
+        stored = StoredEvents(self.backend, self._main << MAIN_SHIFT, self._main, self.step)
+        stored.span = min(keys), max(keys)
+        return stored
 
     # Compaction
 

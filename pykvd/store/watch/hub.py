@@ -187,6 +187,10 @@ class Hub:
             if watcher.active:
                 self._sync(watcher)
         if self._synced.groups:
+            # Later writes would wait while every event of a long write is read and matched.
+            span = None if isinstance(events, list) else events.span
+            if span and not self._synced.may_match(*span):
+                return
             if not self._applied:
                 self._first_applied = main
             self._applied.append(events)

@@ -14,6 +14,8 @@ from pykvd.store.mvcc.record import TOMBSTONE
 from pykvd.store.watch.intervals import Intervals
 
 Selector = tuple[bytes, bytes, bool, bool, bool]
+#: Most groups that `may_match` looks at: about a millisecond.
+SEARCHED_MAX = 10_000
 
 
 class Session(Protocol):
@@ -172,6 +174,13 @@ class WatcherSet:
                 groups += found
         groups += self._others.holding(key)
         return groups
+
+    def may_match(self, lowest: bytes, highest: bytes) -> bool:
+        """False only if no group has a key from `lowest` to `highest`."""
+        return len(self.groups) > SEARCHED_MAX or any(
+            key <= highest and (end == FROM_KEY or (end or key + b"\0") > lowest)
+            for key, end, _, _, _ in self.groups
+        )
 
 
 def _prefix_of(group: Group) -> bytes | None:

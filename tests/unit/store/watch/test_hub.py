@@ -320,3 +320,36 @@ def test_a_single_event_is_never_marked_as_a_fragment(
     server.hub.flush()
     (response,) = session.responses
     assert not response.fragment
+
+
+@pytest.mark.parametrize(
+    ("key", "end", "count"),
+    [
+        (b"a", b"", 0),
+        (b"a", b"k000", 0),
+        (b"n", b"\0", 0),
+        (b"k000", b"", 1),
+        (b"a", b"k001", 1),
+        (b"k199", b"l", 1),
+        (b"k050", b"k060", 10),
+        (b"m", b"\0", 1),
+        (b"\0", b"\0", 201),
+    ],
+)
+def test_a_long_write_is_read_only_for_watchers_of_its_keys(
+    server: Server, session: RecordingSession, key: bytes, end: bytes, count: int
+) -> None:
+    store, keys = server.disk.store, [b"k%03d" % number for number in range(200)]
+    server.put(*keys)
+    server.watch(session, selector=(key, end, False, False, False))
+    store.step = 4
+    revision = store.begin()
+    for part in (keys[198:], keys[100:198], keys[:100]):
+        store.delete(*part)
+    store.put(b"m", b"", 0)
+    server.hub.notify(revision, store.end())
+    server.hub.flush()
+    assert server.hub.busy == bool(count)
+    while server.hub.busy:
+        server.turn()
+    assert revisions(session) == [revision] * count
