@@ -126,3 +126,8 @@ def test_the_service_starts_and_says_so(tmp_path: Path) -> None:
         finally:
             process.terminate()
             assert process.wait(30) == 0
+
+
+def test_init_writes_the_unit_of_this_folder() -> None:
+    packaged = DEPLOY.parent / "pykvctl/site/files/pykvd.service"
+    assert (DEPLOY / "systemd/pykvd.service").read_text() == packaged.read_text()
