@@ -4,6 +4,7 @@ import contextlib
 import json
 import threading
 from collections.abc import Iterator
+from itertools import islice
 
 from google.protobuf import json_format
 from google.protobuf.message_factory import GetMessageClass
@@ -40,7 +41,14 @@ class SocketChannel:
             self._calls.append(_Call(self._endpoint, path, requests, metadata))
             return self._calls[-1]
 
-        return call
+        def renew(requests, **options) -> Iterator:
+            # A WebSocket has no half-close, so the server cannot end this stream.
+            requests = list(requests)
+            replies = call(requests, **options)
+            yield from islice(replies, len(requests))
+            replies.cancel()
+
+        return renew if path.endswith("/LeaseKeepAlive") else call
 
     def close(self) -> None:
         for call in self._calls:
