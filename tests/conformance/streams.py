@@ -92,6 +92,9 @@ class StreamPlayer:
         if due:
             self.progress_due.append(clock.revision)
             self.stream.wait(lambda: len(self.stream.progress()) > known, "a progress answer")
+        else:
+            # A refused watch shows that the request was read: after the next write it may be due.
+            assert self.stream.create(rpc_pb2.WatchCreateRequest(key=b"b", range_end=b"a")).canceled
 
     def marker_keys(self) -> set[bytes]:
         """One key inside the range of every open watch."""
