@@ -17,6 +17,8 @@ ELECTION_TIMEOUT = 1.0
 PAUSE = 3.0
 #: Some 8 s each.
 ROUNDS = int(os.environ.get("ROUNDS", "75"))
+#: On one cluster; so they fit the parts of `make long`.
+ROUNDS_TOGETHER = 5
 
 
 def time_without_leader(cluster: Cluster, dead: Member) -> float:
@@ -52,9 +54,9 @@ def test_killing_each_member_in_turn_loses_nothing() -> None:
 
 
 @pytest.mark.long
-@pytest.mark.timeout(0)
-def test_killing_each_member_in_turn_many_times_loses_nothing() -> None:
-    kill_in_turn(ROUNDS, 3 * ELECTION_TIMEOUT)
+@pytest.mark.parametrize("first", range(0, ROUNDS, ROUNDS_TOGETHER))
+def test_killing_each_member_in_turn_many_times_loses_nothing(first: int) -> None:
+    kill_in_turn(min(ROUNDS_TOGETHER, ROUNDS - first), 3 * ELECTION_TIMEOUT)
 
 
 def test_a_paused_leader_answers_nothing_stale(three: Cluster) -> None:
