@@ -1,9 +1,11 @@
 """Random transactions: every compare, nested branches, overlaps, malformed and oversized ones."""
 
+from collections.abc import Iterable
+
 from pykvd.pb import rpc_pb2
 from tests.conformance.kv_requests import random_delete, random_put, random_range
 from tests.conformance.revisions import now
-from tests.conformance.universe import KEYS, LEASES, UNKNOWN_LEASE, VALUES, Dice
+from tests.conformance.universe import EVERYTHING, KEYS, LEASES, UNKNOWN_LEASE, VALUES, Dice
 
 MAX_DEPTH = 3
 MAX_OPS = 128
@@ -19,7 +21,24 @@ def random_txn(dice: Dice, depth: int = 0) -> rpc_pb2.TxnRequest:
     txn = rpc_pb2.TxnRequest(compare=_compares(dice))
     txn.success.extend(_op(dice, depth) for _ in range(_count(dice)))
     txn.failure.extend(_op(dice, depth) for _ in range(_count(dice)))
+    for branch in (txn.success, txn.failure):
+        _spare_etcd(branch, [])
     return txn
+
+
+def _spare_etcd(ops: Iterable[rpc_pb2.RequestOp], deleted_from: list[bytes]) -> None:
+    """etcd 3.4 dies of a put that keeps the value or lease of a key that its transaction deleted.
+
+    Only a delete without an end passes the check for overlaps.
+    """
+    for op in ops:
+        put = op.request_put
+        if op.HasField("request_txn"):
+            _spare_etcd([*op.request_txn.success, *op.request_txn.failure], deleted_from)
+        elif op.request_delete_range.range_end == EVERYTHING:
+            deleted_from.append(op.request_delete_range.key)
+        elif op.HasField("request_put") and any(put.key >= each for each in deleted_from):
+            put.ignore_value = put.ignore_lease = False
 
 
 def random_compare(dice: Dice) -> rpc_pb2.Compare:
