@@ -305,34 +305,35 @@ class Hub:
         self, group: Group, events: list[bytes], revisions: list[int], last: int, budget: Budget
     ) -> Work[None]:
         """Send events that are brief, or else are one large response."""
-        first, shared = revisions[0], None
+        first, newest, shared = revisions[0], revisions[-1], None
         if len(events) <= 8 * budget.step and sum(map(len, events)) < self._brief_bytes(budget):
             shared = Responses(events, revisions, self._header, last)
             budget.left -= shared.count - 1
         for watcher in list(group.watchers):
             if not watcher.active:
                 continue
-            skipped = bisect_left(revisions, watcher.next) if watcher.next > first else 0
-            sent = 0
             if watcher.session.congested:
                 self._congested(watcher, first)
-            elif shared is None:
+            elif shared is None or watcher.next > newest:
+                wanted = events[bisect_left(revisions, watcher.next) :]
                 header = self._header(last or first)
-                yield from self._send(watcher, header, events[skipped:], (first, last), budget)
+                yield from self._send(watcher, header, wanted, (first, last), budget)
             else:
-                if skipped < len(events):
-                    own = shared
-                    if skipped:
-                        own = Responses(events[skipped:], revisions[skipped:], self._header, last)
-                        budget.left -= own.count
-                    framed = own.framed(watcher.id)
-                    sent = len(framed)
-                    watcher.noted = True
-                    self.events_sent += len(events) - skipped
-                    watcher.session.send_shared(framed, own.count)
+                own = shared
+                if watcher.next > first:
+                    skipped = bisect_left(revisions, watcher.next)
+                    own = Responses(events[skipped:], revisions[skipped:], self._header, last)
+                    budget.left -= own.count
+                # Two calls fewer for each watcher: the cache of `frame`, and `Budget.spend`.
+                framed = own.framed.get(watcher.id) or own.frame(watcher.id)
+                budget.left -= len(framed) // ITEM_BYTES
+                watcher.noted = True
+                self.events_sent += own.events
+                watcher.session.send_shared(framed, own.count)
                 if last:
                     self._advance(watcher, last)
-            if budget.spend(1, sent):
+            budget.left -= 1
+            if budget.left <= 0 and budget.spend(0):
                 yield
 
     def _congested(self, watcher: Watcher, revision: int) -> None:

@@ -52,22 +52,21 @@ class Responses:
             self._parts.append((header(revisions[start]), b"".join(events[start:end])))
             start = end
         self._parts.append((header(last or revisions[-1]), b"".join(events[start:])))
-        self.count = len(self._parts)
-        self._framed: dict[int, bytes] = {}
+        self.count, self.events = len(self._parts), len(events)
+        #: The results of `frame`, by watch id.
+        self.framed: dict[int, bytes] = {}
         #: What lies around the watch ids, by their length.
         self._around: dict[int, list[bytes]] = {}
 
-    def framed(self, watch_id: int) -> bytes:
+    def frame(self, watch_id: int) -> bytes:
         """All responses for a watch, with their gRPC prefixes."""
-        framed = self._framed.get(watch_id)
-        if framed is None:
-            if self.count == 1:
-                header, body = self._parts[0]
-                framed = response_head(header, watch_id, len(body)) + body
-            else:
-                identity = WATCH_ID + varint(watch_id) if watch_id else b""
-                framed = identity.join(self._around.get(len(identity)) or self._cut(len(identity)))
-            self._framed[watch_id] = framed
+        if self.count == 1:
+            header, body = self._parts[0]
+            framed = response_head(header, watch_id, len(body)) + body
+        else:
+            identity = WATCH_ID + varint(watch_id) if watch_id else b""
+            framed = identity.join(self._around.get(len(identity)) or self._cut(len(identity)))
+        self.framed[watch_id] = framed
         return framed
 
     def _cut(self, id_bytes: int) -> list[bytes]:
