@@ -84,7 +84,8 @@ def test_archive_verify_prune_and_restore(
         pykvd.serve(config, data_dir=tmp_path / "one", port=0) as server,
         server.client() as client,
     ):
-        wait_until(lambda: count("snapshot") >= 3, "snapshots in parts", timeout=120)
+        # Four: pruning takes one long interval, such as a slow upload, for a jump of the clock.
+        wait_until(lambda: count("snapshot") >= 4, "snapshots in parts", timeout=120)
         client.auth.add_role("kept")
         revision = client.put("last", "1").revision
         wait_until(lambda: count("log"), "a log")
