@@ -188,7 +188,8 @@ class Replication:
         if not was_paused or self.send_append(message.sender, even_if_empty=True):
             self.send_all(message.sender)
         if progress.catching_up and progress.next > self.raft.log.last_index:
-            progress.catching_up = False
+            # While a snapshot is being sent, `next` follows it already.
+            progress.catching_up = progress.state is ProgressState.SNAPSHOT
         return advanced
 
     def _back_off(self, progress: Progress, message: Message) -> None:
