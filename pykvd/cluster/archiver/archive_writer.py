@@ -213,8 +213,12 @@ class Writer:
     async def write_log(self) -> None:
         """Archive all changes up to now, in objects of a bounded size. Raises ArchiveError."""
         assert self.feed
+        begun = self._journal.index
         confirmed = await self._confirmed()
         now = self._journal.index, self._journal.revision
+        if confirmed is not None and begun < now[0] and self._journal.doubted >= begun:
+            # A wrong clock has dated a change that came meanwhile, so it cannot raise the label.
+            confirmed = self._machine.elapsed_ns()
         compress = self.feed.waiting_bytes < LOG_BYTES
         tip, end = self._checked(self.tip), None
         while end != now:

@@ -208,6 +208,27 @@ async def test_a_slow_write_is_not_dated_early_by_a_leader_without_a_majority(
         restore(member.archive, Moment(at=before), tmp_path)
 
 
+@pytest.mark.parametrize("held", [False])
+async def test_a_slow_write_during_the_confirmation_is_not_dated_before_it_began(
+    member: Member, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    began = {}
+
+    async def write_meanwhile() -> None:
+        monkeypatch.delattr(member.node.reads, "read_barrier")  # only once
+        member.skip(1)
+        with monkeypatch.context() as patch:
+            patch.setattr(member.node.proposals, "_time_ns", lambda: member.time_ns() - DAY)
+            time_ns = member.time_ns()
+            began[await member.do(put())] = time_ns
+
+    monkeypatch.setattr(member.node.reads, "read_barrier", write_meanwhile)
+    await archive(member, put())
+    ((revision, time_ns),) = began.items()
+    (history,) = member.archive.catalog().histories
+    assert min(name.until for name, _ in history.logs if name.last == revision) >= time_ns
+
+
 @pytest.mark.parametrize("error", [DAY, -DAY])
 async def test_a_cluster_stays_one_when_the_clock_jumps_as_its_level_rises(
     tmp_path: Path, error: int, monkeypatch: pytest.MonkeyPatch
