@@ -10,7 +10,7 @@ from functools import reduce
 from tests.conformance.compare import difference
 from tests.conformance.play import Answer, Player
 from tests.conformance.steps import Step
-from tests.harness import PYKVD, Client, Kind, Server, newest_etcd, running
+from tests.harness import PYKVD, Client, Kind, Server, methods, newest_etcd, running
 
 BATCH = 100
 PATIENCE = 5.0
@@ -49,8 +49,13 @@ class Duel:
 
     def play(self, steps: Sequence[Step]) -> Mismatch | None:
         """The first mismatch of the list. After one the two servers are no longer comparable."""
-        for start in range(0, len(steps), BATCH):
-            batch = steps[start : start + BATCH]
+        end = 0
+        while (start := end) < len(steps):
+            end += BATCH
+            # A short lease would expire while its side waits for the other.
+            while end < len(steps) and getattr(steps[end - 1], "method", None) is methods.GRANT:
+                end += 1
+            batch = steps[start:end]
             for index, answers in enumerate(zip(*self._both(batch), strict=True)):
                 one, other = reduce(lambda both, rule: rule(*both), self.rules, answers)
                 if (text := difference(one, other, self.same_release)) is not None:
