@@ -30,26 +30,32 @@ def hash_kv(environment: StoreFile, revision: int, compact_revision: int) -> int
 
     Records at or below `compact_revision` count only if a compaction at `revision` would keep them,
     unless that keeps nothing; tombstones of `compact_revision` itself never count. Before the first
-    compaction it is -1. No record has a negative revision.
+    compaction it is -1. No record has a negative revision. Records that the sweep has yet to remove
+    change nothing.
     """
     if revision < 0:
         return SEED
     last = (revision + 1 << MAIN_SHIFT) - 1
-    kept = _kept(environment, revision) if compact_revision >= 0 else set()
+    kept: set[int] = set()
+    if 0 <= compact_revision < revision:
+        kept = _kept(environment, revision, recreated=False)
+    if compact_revision >= 0 and not kept:
+        kept = _kept(environment, compact_revision, recreated=True)
     compacted = (compact_revision + 1 << MAIN_SHIFT) - 1
     crc = SEED
     for record_id, framed in environment.scan(0, last):
-        if record_id <= compacted and record_id not in kept and (kept or record_id & TOMBSTONE):
+        if record_id <= compacted and record_id not in kept:
             continue
         crc = google_crc32c.extend(crc, record_key(record_id))
         crc = google_crc32c.extend(crc, body_of(framed))
     return crc
 
 
-def _kept(environment: StoreFile, revision: int) -> set[int]:
+def _kept(environment: StoreFile, revision: int, *, recreated: bool) -> set[int]:
     """The newest record of each key that exists at a revision.
 
-    As in etcd, a key that the revision deletes is left out, even if it creates the key again.
+    A key that the revision deletes and creates again counts only with `recreated`: etcd's hash
+    leaves it out, but a compaction must keep it.
     """
     newest: dict[bytes, int] = {}
     deleted: set[bytes] = set()
@@ -57,7 +63,7 @@ def _kept(environment: StoreFile, revision: int) -> set[int]:
         key = key_of(framed)
         if record_id & TOMBSTONE:
             newest.pop(key, None)
-            if record_id >> MAIN_SHIFT == revision:
+            if record_id >> MAIN_SHIFT == revision and not recreated:
                 deleted.add(key)
         else:
             newest[key] = record_id

@@ -111,7 +111,8 @@ class Model:
         """HashKV as etcd's API describes it."""
         kept = self.kept(revision) if self.compacted >= 0 else set()
         # What the revision itself deletes does not count as there, even if it is made again.
-        deleted = {each.key for each in self.changes if each.main == revision and not each.kv}
+        # A compaction at it ends that. etcd is no model there: it loses the key.
+        deleted = {each.key for each in self.stored() if each.main == revision and not each.kv}
         gone = {(each.main, each.sub) for each in self.changes if each.key in deleted}
         kept -= gone
         crc = int(google_crc32c.value(b"key"))

@@ -75,6 +75,28 @@ def test_a_tombstone_that_a_compaction_keeps_never_counts(disk: Disk) -> None:
     assert number == model.hash_kv(3) == NO_RECORDS
 
 
+@pytest.mark.parametrize(
+    ("history", "compacted"),
+    [(["+k -k +k +l"], 2), (["+k", "+k", "-k"], 3), (["+k", "+k", "-k"], 4)],
+    ids=["made again at the compaction", "no key is left after it", "nor at it"],
+)
+def test_the_hash_is_the_same_before_and_after_the_sweep(disk: Disk, history, compacted) -> None:
+    store, model = disk.store, Model()
+    for revision in history:
+        store.begin()
+        for each in (store, model):
+            for sign, key in revision.split():
+                each.put(key.encode(), b"v", 0) if sign == "+" else each.delete(key.encode())
+            each.end()
+    store.compact(compacted)
+    model.compacted = compacted
+    disk.commit()
+    before = kv_hash(disk, store.revision, compacted)
+    list(store.sweep(10))
+    disk.commit()
+    assert before == kv_hash(disk, store.revision, compacted) == model.hash_kv(store.revision)
+
+
 def test_the_whole_hash_sees_tables_too(disk: Disk) -> None:
     disk.backend.set("alarm", b"x", None)
     disk.commit()  # the first commit also writes the seal

@@ -15,7 +15,6 @@ from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, pr
 from pykvd.common.keyrange import FROM_KEY
 from pykvd.pb.rpc_pb2 import RangeRequest
 from pykvd.store.mvcc.errors import CompactedError, FutureRevisionError
-from pykvd.store.mvcc.hash import hash_kv
 from pykvd.store.mvcc.record import MAIN_SHIFT, SUB_SHIFT, TOMBSTONE, parse
 from tests.harness.models import model_settings
 from tests.unit.store.mvcc.disk import Disk, since
@@ -239,15 +238,15 @@ class StoreMachine(RuleBasedStateMachine):
     @rule(data=st.data())
     def hash(self, data: st.DataObject) -> None:
         self._finish_defragmentation()
-        self._finish_sweep()
         self.disk.commit()
         self.committed = self.model.copy()
         model = self.model
         revision = data.draw(st.integers(max(0, model.compacted), model.revision))
-        number = self.disk.run(
-            self.disk.backend.read(lambda env: hash_kv(env, revision, model.compacted))
-        )
-        assert number == model.hash_kv(revision)
+        unswept = self.disk.run(self.disk.backend.hash_revision(revision, model.compacted))
+        self._finish_sweep()
+        self.disk.commit()
+        swept = self.disk.run(self.disk.backend.hash_revision(revision, model.compacted))
+        assert unswept == swept == model.hash_kv(revision)
         stored = [_as_change(*record) for record in self.disk.backend.scan(0, (1 << 96) - 1)]
         assert stored == model.stored()
 
