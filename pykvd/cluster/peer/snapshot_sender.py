@@ -98,13 +98,15 @@ class SnapshotSender:
 
     async def _attempt(self, offer: wire.Offer) -> None:
         """Send over a separate connection, so that heartbeats do not wait behind the file."""
-        urls = self._peer.urls
+        peer = self._peer
+        # A member that has moved has its new URL recorded only after it has caught up.
+        urls = peer.urls if peer.connected_since is None else (peer.url,)
         if not urls:
             raise RpcError(Code.UNAVAILABLE, "peer has no URLs")
         url = urls[self._attempts_left % len(urls)]
         channel = await Channel.connect(url, self._limits, self._context.tls)
         try:
-            metadata = self._context.handshake(self._peer.member_id).metadata()
+            metadata = self._context.handshake(peer.member_id).metadata()
             metadata.append((wire.SNAPSHOT_VERSION, "2"))
             transfer = _Transfer(channel, channel.open(wire.SNAPSHOT, metadata), self._confirm)
             transfer.send(wire.encode_offer(offer))

@@ -36,9 +36,13 @@ class Proxy:
     async def __aexit__(self, *error: object) -> None:
         self._server.close()
         while self.sides:
-            for side in list(self.sides):
-                side.transport.abort()
+            self.cut()
             await asyncio.sleep(0)
+
+    def cut(self) -> None:
+        """Cut all connections now."""
+        for side in list(self.sides):
+            side.transport.abort()
 
     def freeze(self) -> None:
         """Let nothing pass any more on the connections there are, and close none."""

@@ -61,6 +61,18 @@ async def test_arrives_whole(pair: tuple[Station, Station], tmp_path: Path, size
     assert one.network.statistics().peers[2].snapshot_size == 0
 
 
+async def test_a_member_that_has_moved_gets_it_where_it_is(build: Builder, tmp_path: Path) -> None:
+    """It has its new URL recorded only after it has caught up."""
+    one, two = await build(1), await build(2)
+    one.network.set_peer(2, [f"unix://{tmp_path}/gone"])
+    two.network.advertise([two.url])
+    two.network.set_peer(1, [one.url])
+    await until(lambda: one.network.connected_since(2) is not None, "the connection")
+    path, data = make_file(tmp_path, 100)
+    await one.network.send_snapshot(snapshot_message(2, 1), path)
+    assert [received for _, received in two.handler.snapshots] == [data]
+
+
 async def test_the_file_is_synced_while_it_arrives(
     pair: tuple[Station, Station], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -89,8 +101,8 @@ async def test_a_cut_in_the_middle_of_50_mib_resumes(
         proxy.cut_after = 25 * MIB
         await one.network.send_snapshot(snapshot_message(2, 1), path)
         assert proxy.connections >= 3  # messages, and the snapshot twice
-        # What was in flight at the cut is all that was sent again.
-        assert proxy.passed < 50 * MIB + 8 * MIB
+        # Sent again is only what was in flight: a window, 16 queued chunks and 8 in hand.
+        assert proxy.passed < 50 * MIB + QUICK.stream_window_bytes + 25 * QUICK.chunk_bytes
     assert one.handler.sent == [(2, True)]
     assert [received == data for _, received in two.handler.snapshots] == [True]
 
@@ -105,14 +117,16 @@ async def test_a_restarted_receiver_goes_on_with_what_it_had(
         one.network.set_peer(2, [proxy.url])
         await until(lambda: one.network.connected_since(2) is not None, "the connection")
         sending = asyncio.ensure_future(one.network.send_snapshot(snapshot_message(2, 1), path))
-        await until(lambda: proxy.passed > 10 * MIB, "half of it")
+        await until(lambda: one.network.statistics().peers[2].snapshot_sent, "a part of it")
         await two.stop()
         kept = sum(file.stat().st_size for file in two.scratch_files)
         assert kept > MIB
+        proxy.cut()
+        proxy.passed = 0
         await two.start()
         two.network.set_peer(1, [one.url])
         await sending
-        assert proxy.passed < 20 * MIB + 8 * MIB
+        assert proxy.passed < 20 * MIB - kept + QUICK.chunk_bytes
     assert one.handler.sent == [(2, True)]
     assert [received == data for _, received in two.handler.snapshots] == [True]
 
@@ -223,13 +237,12 @@ async def test_a_cut_while_installing_does_not_disturb_it(
     path, data = make_file(tmp_path, MIB)
     two.handler.install_gate = asyncio.Event()
     async with Proxy(two.port) as proxy:
-        # Messages take the first way, attempts to send a snapshot begin with the second.
         one.network.remove_peer(2)  # an open connection would stay
-        one.network.set_peer(2, [two.url, proxy.url])
+        one.network.set_peer(2, [proxy.url])
         await connected(one, two)
         sending = asyncio.ensure_future(one.network.send_snapshot(snapshot_message(2, 1), path))
         await until(lambda: two.network._receiver._installing is not None, "the installation")
-        proxy.cut_after = 0  # at the next byte, which is a ping
+        proxy.cut()
         await until(
             lambda: one.network.statistics().peers[2].snapshot_sent == MIB, "the receiver's word"
         )
