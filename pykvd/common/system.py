@@ -5,6 +5,7 @@ import fcntl
 import os
 import struct
 import sys
+from contextlib import suppress
 
 #: Errors of file systems that have no F_FULLFSYNC, such as SMB.
 _UNSUPPORTED = {errno.ENOTSUP, errno.EINVAL, errno.ENOTTY}
@@ -44,6 +45,14 @@ def sync_data(descriptor: int) -> None:
         os.fdatasync(descriptor)  # noqa: TID251 - the one place
     else:
         sync_file(descriptor)
+
+
+def start_writeback(descriptor: int, offset: int) -> None:
+    """Have the disk begin on what was just written from `offset` on, to shorten the next sync."""
+    # Linux starts writing dirty pages at this advice, and leaves them in the cache.
+    if hasattr(os, "posix_fadvise"):
+        with suppress(OSError):
+            os.posix_fadvise(descriptor, offset, 0, os.POSIX_FADV_DONTNEED)
 
 
 def allocate(descriptor: int, size: int) -> None:

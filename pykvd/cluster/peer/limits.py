@@ -27,6 +27,8 @@ class PeerLimits:
     """Receive window of a stream: the most that a stopped peer adds to the queue."""
     connection_window_bytes: int = 16 << 20
     """Receive window of a connection."""
+    max_frame_bytes: int = 64 << 10
+    """One HTTP/2 frame. With the default of 16 KiB a snapshot takes a fifth more time."""
     max_header_list_bytes: int = 16 << 10
     """Decoded headers of one response."""
 
@@ -79,6 +81,7 @@ class PeerLimits:
             max_buffered_request_bytes=self.max_message_bytes + self.connection_window_bytes,
             stream_window_bytes=self.stream_window_bytes,
             connection_window_bytes=self.connection_window_bytes,
+            max_frame_bytes=self.max_frame_bytes,
             paced=False,
             keepalive_min_time=self.keepalive_interval / 4,
             keepalive_min_time_idle=self.keepalive_interval / 4,

@@ -23,7 +23,7 @@ from pykvd.common.errors import Code, RpcError
 from pykvd.common.histogram import DISK_BOUNDS, Histogram, exponential, timing
 from pykvd.common.logs import get_logger
 from pykvd.common.shield import shield
-from pykvd.common.system import sync_data, sync_file
+from pykvd.common.system import start_writeback, sync_data, sync_file
 from pykvd.raft import MessageKind
 
 if TYPE_CHECKING:
@@ -243,6 +243,7 @@ class _Partial:
 
     def add(self, chunks: list[wire.Chunk], whole: int, max_bytes: int) -> None:
         """Add verified chunks. Raises RpcError if one does not fit, or the disk is full."""
+        first = self.size
         for chunk in chunks:
             try:
                 data = unpack(chunk.data, max_bytes) if chunk.is_packed else chunk.data
@@ -251,6 +252,9 @@ class _Partial:
             if chunk.offset != self.size or self.size + len(data) > whole:
                 raise RpcError(Code.DATA_LOSS, f"peer: chunk at {chunk.offset} is misplaced")
             self._append(data)
+        # Not after a sync: it would drop the pages before the index is built from them.
+        if first // SYNC_BYTES == self.size // SYNC_BYTES:
+            start_writeback(self.descriptor, first)
 
     def _append(self, data: bytes) -> None:
         written = 0

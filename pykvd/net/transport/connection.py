@@ -37,11 +37,6 @@ if TYPE_CHECKING:
     from pykvd.net.transport.statistics import Counters
     from pykvd.net.transport.stream import Http2Stream
 
-MAX_FRAME_SIZE: Final = frames.MIN_MAX_FRAME_SIZE
-"""The largest payload that is accepted.
-
-This is the default; with a larger one streams would alternate less often.
-"""
 
 _KEEPALIVE_PING: Final = b"pykvd ka"
 _PREFACE_AND_HEADER: Final = len(frames.CLIENT_PREFACE) + frames.HEADER_BYTES
@@ -66,6 +61,7 @@ class ServerConnection(ControlFrames):
         "_continuing",
         "_keepalive",
         "_last_received",
+        "_max_frame",
         "_max_whole_message",
         "_need",
         "_preface_done",
@@ -112,7 +108,8 @@ class ServerConnection(ControlFrames):
         self.secure = False
         """Whether the client came through TLS."""
         self.max_message_bytes = limits.max_message_bytes
-        self._max_whole_message = min(limits.max_message_bytes, MAX_FRAME_SIZE - grpc.PREFIX_BYTES)
+        self._max_frame = limits.max_frame_bytes
+        self._max_whole_message = min(limits.max_message_bytes, self._max_frame - grpc.PREFIX_BYTES)
         self.buffered_request_bytes = 0
         """Incomplete messages of all streams."""
         self.begun: list[Http2Stream] | None = None
@@ -196,6 +193,8 @@ class ServerConnection(ControlFrames):
         }
         if limits.max_concurrent_streams <= limits.max_streams_hard:
             settings[frames.SETTINGS_MAX_CONCURRENT_STREAMS] = limits.max_concurrent_streams
+        if self._max_frame > frames.MIN_MAX_FRAME_SIZE:
+            settings[frames.SETTINGS_MAX_FRAME_SIZE] = self._max_frame
         opening = frames.settings_frame(settings)
         extra = self.connection_window - frames.DEFAULT_WINDOW
         return opening + frames.window_update_frame(0, extra) if extra > 0 else opening
@@ -207,7 +206,7 @@ class ServerConnection(ControlFrames):
         while end - position >= 9:
             high, low, kind, flags, stream_id = _unpack_header(data, position)
             length = high << 8 | low
-            if length > MAX_FRAME_SIZE:
+            if length > self._max_frame:
                 raise Http2ConnectionError(ErrorCode.FRAME_SIZE_ERROR, f"frame of {length} bytes")
             start = position + 9
             stop = start + length

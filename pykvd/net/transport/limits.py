@@ -25,6 +25,8 @@ class Limits(NamedTuple):
     """One compressed header block over all its CONTINUATION frames; more ends the connection."""
     max_continuations: int = 80
     """CONTINUATION frames of one block: the longest block needs 64."""
+    max_frame_bytes: int = 16 << 10
+    """One frame's payload. This is HTTP/2's least; with more, streams alternate less often."""
 
     # Streams and windows.
     max_concurrent_streams: int = UNLIMITED_STREAMS

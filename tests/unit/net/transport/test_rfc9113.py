@@ -57,6 +57,18 @@ def test_frame_above_max_frame_size() -> None:
     assert connection_error(peer) == ErrorCode.FRAME_SIZE_ERROR
 
 
+def test_a_larger_frame_size_is_announced_and_is_the_limit() -> None:
+    """6.5.2: SETTINGS_MAX_FRAME_SIZE is the largest payload that its sender will receive."""
+    peer = Peer(Limits(max_frame_bytes=65_536), start=False)
+    peer.send(frames.CLIENT_PREFACE + frames.settings_frame({}))
+    setting = frames.settings_frame({frames.SETTINGS_MAX_FRAME_SIZE: 65_536})[9:]
+    assert setting in peer.frames[0].payload
+    peer.send(frames.frame_header(65_536, 0xFF, 0, 0) + bytes(65_536))
+    assert connection_error(peer) is None
+    peer.send(frames.frame_header(65_537, frames.DATA, 0, 1))
+    assert connection_error(peer) == ErrorCode.FRAME_SIZE_ERROR
+
+
 def test_reserved_bit_is_ignored() -> None:
     """4.1: the reserved bit before the stream identifier must be ignored."""
     peer = Peer()
