@@ -19,6 +19,7 @@ from pykvd.store.archive.history import RestorableHistory
 from pykvd.store.archive.names import History, Name
 from pykvd.store.mvcc.environment import Environment
 from pykvd.store.mvcc.export import Export
+from pykvd.store.mvcc.timeline import RESOLUTION_NS
 
 #: Format 1: when a log would repeat more table changes, the writer begins anew with all tables.
 REPEATED_MAX = 10_000
@@ -197,6 +198,8 @@ class Format1(Format2):
     def log(self, tip: Tip, end: Tip, since: int, earliest: int) -> tuple[int, int, Tables]:
         """With what is repeated."""
         until = self._in_order(end)
+        if max(until, tip.time_ns) - end.time_ns > RESOLUTION_NS:
+            since = 0  # its place among the labels would date it too early
         if since and self._keyless[0] == tip.revision:
             since = self._keyless[1]
         elif since:

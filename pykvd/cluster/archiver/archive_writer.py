@@ -30,7 +30,7 @@ from pykvd.store.datadir.storage import APPLIED
 from pykvd.store.mvcc.digest import Digest
 from pykvd.store.mvcc.export import Export
 from pykvd.store.mvcc.tables import APPLIED_KEY, COMPACT_KEY, DIGEST_KEY, META_TABLE
-from pykvd.store.mvcc.timeline import EMPTY, TOLERANCE_NS
+from pykvd.store.mvcc.timeline import EMPTY, RESOLUTION_NS, TOLERANCE_NS
 
 #: A log object is written once it has this many bytes of records. If that is before the lag is
 #: over, the load is high and the changes are not compressed.
@@ -339,7 +339,7 @@ class Writer:
         if tip and journal.covers(tip.entry) and not journal.steps(tip.entry, end.entry):
             first = first._replace(entry=min(tip.entry, end.entry))
         until = self.format.snapshot_until(end)
-        if abs(until - end.time_ns) > TOLERANCE_NS:
+        if not -TOLERANCE_NS <= until - end.time_ns <= RESOLUTION_NS:
             first = first._replace(time_ns=0)
         end = end._replace(time_ns=until)
         name = self._name(ObjectKind.SNAPSHOT, first, end)

@@ -10,6 +10,7 @@ from bisect import bisect_right
 from collections import deque
 from collections.abc import Sequence
 from itertools import pairwise
+from math import inf
 from operator import attrgetter
 
 from pykvd.cluster.archiver.source import Source
@@ -55,6 +56,8 @@ class Journal:
         self._changed = False
         self._applying = False
         self._origin = self._local.machine.time_ns() - self._local.machine.elapsed_ns()
+        #: When this member last had a leader and had applied its entries, on the monotonic clock.
+        self._current_at = -inf
         #: How often this member's clock was set.
         self.jumps = 0
         #: The last entry after which that happened, or a step followed with a wrong time.
@@ -88,8 +91,10 @@ class Journal:
         """Record a step if the entry has changed anything (BatchListener)."""
         if self._store.revision != self._before or self._changed:
             self._steps.extend((index, time_ns, self._before))
+            now_ns = self.now_ns()
             # Only a leader that has caught up applies an entry soon after it was proposed.
-            if self._local.keeps_leases and abs(self.now_ns() - time_ns) > TOLERANCE_NS:
+            since = now_ns if self._local.keeps_leases else self._origin + self._current_at
+            if not since - TOLERANCE_NS <= time_ns <= now_ns + TOLERANCE_NS:
                 self.doubted = max(self.doubted, index - 1)
         self._applying = self._changed = False
 
@@ -162,11 +167,14 @@ class Journal:
 
     def trim(self, now: float, needed: int | None) -> None:
         """Drop old steps, except those after the entry `needed`; `now` is monotonic."""
-        self.now_ns()
+        now_ns, raft = self.now_ns(), self._raft.status()
+        is_behind = self.index < raft.commit or self._raft.term_of(self.index) != raft.term
+        if self._local.leader and not is_behind:
+            self._current_at = now_ns - self._origin
         too_long = len(self._steps) > STEP * STEPS_MAX or len(self._tables) > TABLE_CHANGES_MAX
         if too_long or self._store.index is not self._keys:
             # The applied index follows a replaced store only some loop iterations later.
-            self._start_over(self._raft.status().commit)
+            self._start_over(raft.commit)
         if self._marks and now < self._marks[-1][0] + TRIM_S:
             return
         self._marks.append((now, self.index))

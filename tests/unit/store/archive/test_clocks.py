@@ -229,6 +229,50 @@ async def test_a_slow_write_during_the_confirmation_is_not_dated_before_it_began
     assert min(name.until for name, _ in history.logs if name.last == revision) >= time_ns
 
 
+@pytest.mark.parametrize("held", [False])
+@pytest.mark.parametrize("error", [0, -HOUR])
+async def test_a_follower_notes_a_slow_write_for_when_it_leads(
+    member: Member, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, error: int
+) -> None:
+    """After a quiet time its label still ascends (seed 7400249)."""
+    await archive(member, put())
+    with monkeypatch.context() as patch:
+        patch.setattr(LocalMember, "keeps_leases", False)
+        await until(lambda: member.archiver._writer is None and not member.archiver._tasks)
+        member.skip(7200)
+        await until(lambda: member.archiver._journal._marks[-1][0] > member.archiver._clock() - 60)
+        before = member.time_ns() - HOUR // 2
+        patch.setattr(member.node.proposals, "_time_ns", lambda: member.time_ns() + error)
+        await member.do(put())
+    await member.archived()
+    if error:
+        with pytest.raises(ArchiveError, match="a clock was wrong"):
+            restore(member.archive, Moment(at=before), tmp_path)
+    else:
+        assert restore(member.archive, Moment(at=before), tmp_path).revision == 2
+
+
+@pytest.mark.parametrize("held", [True])
+async def test_a_label_that_was_raised_to_keep_the_order_dates_nothing(
+    member: Member, tmp_path: Path
+) -> None:
+    """The next leader's clock is behind by a little more than has passed (seed 7402936)."""
+    await member.do(put())
+    await member.archived()
+    member.archiver.stop()
+    last = Name.parse(member.store.paths("log")[-1]).until
+    member.skip(3600)
+    await member.do(grant(1))
+    member.error_ns = last - 9 * SECOND - member.time_ns()
+    member.hand_over()
+    await member.archived()
+    await archive(member, put())
+    member.archiver.stop()
+    member.error_ns = 0
+    with pytest.raises(ArchiveError, match="a clock was wrong"):
+        restore(member.archive, Moment(at=last + SECOND // 1000), tmp_path)
+
+
 @pytest.mark.parametrize("error", [DAY, -DAY])
 async def test_a_cluster_stays_one_when_the_clock_jumps_as_its_level_rises(
     tmp_path: Path, error: int, monkeypatch: pytest.MonkeyPatch
