@@ -60,6 +60,27 @@ def test_only_the_old_release_can_lose_what_it_needs_for_an_upgrade(release: Rel
         script.put(member, b"k")
 
 
+@pytest.mark.parametrize("release", list(Release))
+def test_a_founder_that_crashes_before_its_first_entry_is_not_refused(release: Release) -> None:
+    """Its log hung, and the others knew its name (archiver's seed 7400859)."""
+    script = Script(autopilot=True)
+    for process in script.members:
+        process.next_release = release
+    late = script.members[2]
+    late.disk.hung.add("log")
+
+    def restart() -> None:
+        assert script.members[0].serving
+        late.crash()
+        late.disk.hung.clear()
+        late.start()
+
+    script.world.scheduler.at(2.0, restart)
+    with script:
+        assert late.life == 2
+        script.put(late, b"k")
+
+
 def test_a_watcher_whose_borrowed_token_is_bad_logs_in_itself() -> None:
     """The administrator waited for a lost call, and did not renew it in time (seed 810367)."""
     with Script() as script:

@@ -16,6 +16,7 @@ from pykvd.common.errors import RpcError
 from pykvd.common.steps import APPLY_SLICE_S
 from pykvd.server.wiring import make_autopilot, make_lookout
 from pykvd.store.auth.tokens import SimpleTokens
+from pykvd.store.datadir.storage import BOOTSTRAP_ENTRY
 from pykvd.store.mvcc.errors import StoreDamagedError
 from pykvd.store.wal import WalError
 from tests.simulation.simulator.call import InjectedError
@@ -70,7 +71,9 @@ class OldPublisher(Publisher):
     """The old release knows no identities."""
 
     async def offer_identity(self) -> None:
-        """Do nothing."""
+        """Only wait for an entry. 0.2.0 does not, and is refused after a crash without one."""
+        while self._committer.index == BOOTSTRAP_ENTRY[0]:  # noqa: ASYNC110 - virtual time
+            await asyncio.sleep(0.01)
 
 
 def _make_node(process: Process, config: NodeConfig, storage: Storage) -> Node:
