@@ -19,6 +19,8 @@ from tests.harness import Kind
 SEED = int(os.environ.get("PYKVD_CONFORMANCE_SEED", "1"))
 STEPS = int(os.environ.get("PYKVD_CONFORMANCE_N", "0"))
 EPISODE = 250
+#: Of each long test, so that none fills a part of `make long`.
+PARTS = 10
 #: The time limit grows with the steps: one of a watch takes up to 70 ms on a slow machine.
 LIMIT_S = max(600, STEPS // 5)
 
@@ -27,13 +29,14 @@ pytestmark = [pytest.mark.etcd, pytest.mark.timeout(LIMIT_S)]
 Generate = Callable[[random.Random, int], list[Step]]
 
 
-def run(reference: Kind, subject: Kind, generate: Generate, total: int) -> None:
+def run(reference: Kind, subject: Kind, generate: Generate, total: int, part: int = 0) -> None:
     """Episodes of `generate` until `total` steps: the first on fresh servers, the rest on reset."""
-    print(f"PYKVD_CONFORMANCE_SEED={SEED} PYKVD_CONFORMANCE_N={total}")
+    print(f"PYKVD_CONFORMANCE_SEED={SEED} PYKVD_CONFORMANCE_N={STEPS}")
+    episodes = -(-total // EPISODE)
     with fresh_duel(reference, subject) as duel:
-        for number in range(-(-total // EPISODE)):
+        for number in range(part * episodes, (part + 1) * episodes):
             steps = generate(random.Random(f"{SEED}/{number}"), min(EPISODE, total))
-            if number:
+            if number % episodes:
                 steps = [Reset(), *steps]
             found = duel.play(steps)
             if found is not None:
@@ -54,18 +57,18 @@ def test_requests_under_auth(reference_kind: Kind, subject_kind: Kind) -> None:
 
 
 @pytest.mark.long
-@pytest.mark.timeout(1800)
-def test_many_unary_requests(reference_kind: Kind, subject_kind: Kind) -> None:
-    run(reference_kind, subject_kind, unary_episode, STEPS or 50_000)
+@pytest.mark.parametrize("part", range(PARTS))
+def test_many_unary_requests(reference_kind: Kind, subject_kind: Kind, part: int) -> None:
+    run(reference_kind, subject_kind, unary_episode, (STEPS or 50_000) // PARTS or 1, part)
 
 
 @pytest.mark.long
-@pytest.mark.timeout(1800)
-def test_many_watch_streams(reference_kind: Kind, subject_kind: Kind) -> None:
-    run(reference_kind, subject_kind, watch_episode, STEPS or 10_000)
+@pytest.mark.parametrize("part", range(PARTS))
+def test_many_watch_streams(reference_kind: Kind, subject_kind: Kind, part: int) -> None:
+    run(reference_kind, subject_kind, watch_episode, (STEPS or 10_000) // PARTS or 1, part)
 
 
 @pytest.mark.long
-@pytest.mark.timeout(1800)
-def test_many_requests_under_auth(reference_kind: Kind, subject_kind: Kind) -> None:
-    run(reference_kind, subject_kind, auth_episode, STEPS or 20_000)
+@pytest.mark.parametrize("part", range(PARTS))
+def test_many_requests_under_auth(reference_kind: Kind, subject_kind: Kind, part: int) -> None:
+    run(reference_kind, subject_kind, auth_episode, (STEPS or 20_000) // PARTS or 1, part)

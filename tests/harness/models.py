@@ -38,6 +38,12 @@ def new_seed() -> int:
     return _drawer(given, os.environ.get("PYTEST_CURRENT_TEST")).getrandbits(32)
 
 
+def new_seeds(block: int, count: int) -> range:
+    """Successive seeds from a random one on; with SEED_VARIABLE set, the blocks follow that one."""
+    first = int(os.environ.get(SEED_VARIABLE) or new_seed()) + block * count
+    return range(first, first + count)
+
+
 @lru_cache(maxsize=1)
 def _drawer(seed: str, test: str | None) -> Random:
     return Random(f"{seed} {test}")

@@ -14,6 +14,7 @@ from pykvd.store.archive import retention
 from pykvd.store.archive.catalog import Catalog
 from pykvd.store.archive.history import RestorableHistory
 from pykvd.store.archive.names import Name, ObjectKind
+from tests.harness.models import new_seeds, seeds
 from tests.simulation.simulator.archive_world import (
     LAG_SECONDS,
     ArchiveWorld,
@@ -28,16 +29,19 @@ if TYPE_CHECKING:
     from pykvd.store.archive.changes import Changes
 
 
-def _seeds(quick: int, long: int) -> list[object]:
-    return [*range(quick), *(pytest.param(e, marks=pytest.mark.long) for e in range(quick, long))]
-
-
-@pytest.mark.parametrize("seed", _seeds(3, 160))
+@pytest.mark.parametrize("seed", seeds(160, short=3))
 def test_every_restore_equals_the_model_or_is_refused(seed: int) -> None:
     assert run_archive(seed).counts["restored"]
 
 
-@pytest.mark.parametrize("seed", _seeds(1, 40))
+@pytest.mark.long
+@pytest.mark.parametrize("block", range(8))
+def test_also_in_new_runs(block: int) -> None:
+    """A failure names its seed."""
+    assert sum(run_archive(seed).counts["restored"] for seed in new_seeds(block, 25))
+
+
+@pytest.mark.parametrize("seed", seeds(40, short=1))
 def test_also_in_format_1(seed: int) -> None:
     assert run_archive(seed, old_format=True).counts["restored"]
 

@@ -6,7 +6,7 @@ from collections import Counter
 
 import pytest
 
-from tests.harness.models import new_seed
+from tests.harness.models import new_seeds
 from tests.simulation.simulator.rare import never_reached
 from tests.simulation.simulator.run import attempt, run_seed
 
@@ -25,8 +25,8 @@ def test_clusters_keep_their_promises_whatever_goes_wrong(first: int) -> None:
 @pytest.mark.parametrize("chunk", range(40))
 def test_clusters_keep_their_promises_in_new_runs(chunk: int) -> None:
     """A failure names its seed."""
-    for _ in range(50):
-        run_seed(new_seed())
+    for seed in new_seeds(chunk, 50):
+        run_seed(seed)
 
 
 @pytest.mark.long
