@@ -5,7 +5,6 @@ import shlex
 import shutil
 import subprocess
 import sys
-import tarfile
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -19,6 +18,7 @@ from pykvd.store.etcdfiles.replay import replay
 from pykvd.store.mvcc.environment import Environment
 from pykvd.store.mvcc.hash import hash_kv
 from tests.harness import ETCD, PYKVD, Server
+from tests.harness.tarballs import unpack
 from tests.integration.migration.answers import answers, ctl
 from tests.integration.migration.filled import COMPACTED, ROOT, fill
 from tests.integration.migration.logs import write_log
@@ -30,8 +30,7 @@ LATE = 5
 
 @pytest.mark.parametrize("version", VERSIONS)
 def test_after_a_clean_stop(version: str, tmp_path: Path) -> None:
-    with tarfile.open(sample(version) / "data-dir.tgz") as archive:
-        archive.extractall(tmp_path, filter="data")
+    unpack(sample(version) / "data-dir.tgz", tmp_path)
     data = next(tmp_path.glob("*/member")).parent
     ctl("snapshot", "restore", f"--from-data-dir={data}", f"--data-dir={tmp_path / 'new'}")
     store = tmp_path / "new" / "member" / "db" / "1" / "data.mdb"
@@ -41,8 +40,7 @@ def test_after_a_clean_stop(version: str, tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("version", VERSIONS)
 def test_the_whole_log_makes_the_database(version: str, tmp_path: Path) -> None:
-    with tarfile.open(sample(version) / "data-dir.tgz") as archive:
-        archive.extractall(tmp_path, filter="data")
+    unpack(sample(version) / "data-dir.tgz", tmp_path)
     member = next(tmp_path.glob("*/member"))
     (tmp_path / "store").mkdir()
     assert replay(tmp_path / "store", read_tail(member / "wal", 1).entries) == 52

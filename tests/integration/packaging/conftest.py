@@ -7,11 +7,12 @@ environment by a path file, which does not lend what is installed from a checkou
 import shutil
 import subprocess
 import sys
-import tarfile
 import venv
 from pathlib import Path
 
 import pytest
+
+from tests.harness.tarballs import unpack
 
 ROOT = Path(__file__).resolve().parents[3]
 PACKAGES = Path(pytest.__file__).parents[1]
@@ -48,8 +49,7 @@ def sdist(tmp_path_factory: pytest.TempPathFactory) -> Path:
 def wheel(sdist: Path, tmp_path_factory: pytest.TempPathFactory) -> Path:
     """The wheel, made from the source distribution as an installer would."""
     home = tmp_path_factory.mktemp("wheel")
-    with tarfile.open(sdist) as archive:
-        archive.extractall(home, filter="data")
+    unpack(sdist, home)
     (source,) = home.iterdir()
     return build("wheel", source, home / "out")
 

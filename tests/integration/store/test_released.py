@@ -11,18 +11,19 @@ from pathlib import Path
 
 import pytest
 
+from tests.harness.tarballs import unpack
+
 FOLDER = Path(__file__).parents[2] / "data" / "format_1"
 ROOT = FOLDER.parents[2]
 #: In a network of its own: the three members know each other by fixed addresses.
 SCRIPT = """
-import json, subprocess, sys, tarfile, time
+import json, subprocess, sys, time
 from pathlib import Path
 sys.path.insert(0, sys.argv[1])
 import make
 
 home = Path(sys.argv[2])
 subprocess.run(["ip", "link", "set", "lo", "up"], check=True)
-tarfile.open(Path(sys.argv[1], "members.tar.xz")).extractall(home, filter="data")
 members = [make.start(home, number) for number in (1, 2, 3)]
 root = "root:secret"
 while not make.healthy(root) and all(member.poll() is None for member in members):
@@ -54,6 +55,7 @@ def may_unshare() -> bool:
 @pytest.mark.long
 @pytest.mark.skipif(not may_unshare(), reason="needs root and network namespaces")
 def test_a_released_cluster_goes_on(tmp_path: Path) -> None:
+    unpack(FOLDER / "members.tar.xz", tmp_path)
     command = ["unshare", "--net", "--pid", "--fork", "--kill-child", sys.executable, "-c", SCRIPT]
     child = subprocess.run(
         [*command, str(FOLDER), str(tmp_path)],

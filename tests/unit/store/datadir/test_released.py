@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 import lzma
-import tarfile
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -17,6 +16,7 @@ from pykvd.pb.auth_pb2 import Role, User
 from pykvd.store.auth.store import entry_key
 from pykvd.store.membership import Member
 from pykvd.store.mvcc.hash import hash_kv
+from tests.harness.tarballs import unpack
 from tests.unit.store.datadir.test_directory import closed, opened
 
 if TYPE_CHECKING:
@@ -31,8 +31,7 @@ COMPACTED = EXPECTED["hash"]["compact_revision"]
 @pytest.fixture
 def members(tmp_path: Path) -> Path:
     """The directories of three members, n3 of which was killed."""
-    with tarfile.open(FILES / "members.tar.xz") as archive:
-        archive.extractall(tmp_path, filter="data")
+    unpack(FILES / "members.tar.xz", tmp_path)
     return tmp_path
 
 
