@@ -14,6 +14,7 @@ from pykvd.common.methods import QUOTA_LIST
 from pykvd.common.version import build
 from pykvd.doctor.samples import Samples
 from pykvd.pb import rpc_pb2 as rpc
+from pykvd.pb.pykvd_pb2 import RevisionAtRequest, TimesRequest
 from pykvd.pb.quota_pb2 import QuotaListResponse, QuotaSetRequest
 from tests.simulation.simulator.call import ClientCall
 from tests.simulation.simulator.disaster import lose_all_but
@@ -80,6 +81,34 @@ def test_sums_do_not_show_half_of_a_write() -> None:
         assert shown_use(script, script.leader) == {KEYS}
         script.until(lambda: deletion.outcome is Outcome.ANSWERED)
         assert shown_use(script, script.leader) == {0}
+
+
+@pytest.mark.parametrize("method", [Method.REVISION_AT, Method.TIMES])
+def test_times_are_not_read_in_the_middle_of_an_entry(method: Method) -> None:
+    """Its first revisions show before the timeline has their time (seed 7500494)."""
+    with Script(size=1, step_seconds=0.03, keys=KEYS, patience=(20.0,)) as script:
+        member = script.leader
+        revision = script.put(member, b"k")
+        script.run(3.0)
+        before = member.time_of_day()
+        script.run(3.0)
+        script.world.plan.pauses = 1.0
+        # Behind entries that wait for the disk, the Puts share one.
+        member.disk.hung.add("log")
+        for _ in range(3):
+            script.ask(member, Method.DELETE_RANGE, rpc.DeleteRangeRequest(key=b"k1"))
+            script.run(0.1)
+        for _ in range(KEYS):
+            script.ask(member, Method.PUT, rpc.PutRequest(key=b"k", value=b"%d" % script.number))
+        script.run(0.3)
+        member.disk.hung.clear()
+        script.until_exactly(lambda: member.node.store.revision > revision)
+        assert member.node.committer.paused
+        if method is Method.TIMES:
+            times = script.do(member, method, TimesRequest(revisions=[revision + 1]))
+            assert times.times_ns[0] > before
+        else:
+            assert script.do(member, method, RevisionAtRequest(time_ns=before)).revision == revision
 
 
 def hurry(process: Process) -> None:

@@ -4,7 +4,6 @@ When revisions were written, when a key was changed, and which deleted keys are 
 """
 
 from collections.abc import Generator
-from functools import partial
 from itertools import islice
 from typing import Final
 
@@ -12,7 +11,7 @@ from pykvd.api.v3.access import Access, Caller
 from pykvd.api.v3.decode import decode
 from pykvd.api.v3.read_scheduler import ReadScheduler, check_still_wanted
 from pykvd.api.v3.tasks import CallTasks
-from pykvd.cluster.node.local_reads import LocalReads
+from pykvd.cluster.node.local_reads import LocalReads, Read
 from pykvd.cluster.node.machine import Machine
 from pykvd.common import methods
 from pykvd.common.errors import Code, Failure, RpcError
@@ -61,7 +60,7 @@ class TimelineService:
         """Return the newest revision at a given time."""
         request = decode(pb.RevisionAtRequest, payload)
         self._access.require_user(call, "revision_at")
-        return self._reads.read(call, lambda: self._revision_at(request))
+        return self._read(call, lambda: self._revision_at(request))
 
     def _revision_at(self, request: pb.RevisionAtRequest) -> bytes:
         asked, now = max(0, request.time_ns), self._time_ns()
@@ -84,14 +83,20 @@ class TimelineService:
         request = decode(pb.TimesRequest, payload)
         if len(request.revisions) > MOST_TIMES:
             raise RpcError(Code.INVALID_ARGUMENT, TOO_MANY_TIMES)
-        self._tasks.run(call, self._answer_times(call, caller, list(request.revisions)))
 
-    async def _answer_times(self, call: Call, caller: Caller, revisions: list[int]) -> None:
-        await self._reads.read_barrier()
+        def begin() -> None:
+            revisions, newest = list(request.revisions), self._store.revision
+            self._tasks.run(call, self._answer_times(call, caller, revisions, newest))
+
+        self._read(call, begin)
+
+    async def _answer_times(
+        self, call: Call, caller: Caller, revisions: list[int], newest: int
+    ) -> None:
         # An empty request only asks whether the server has this service.
         if revisions:
             caller = self._access.permit(call, "times", self._access.permissions.check_any_read)
-        newest, times = self._store.revision, pb.TimesResponse()
+        times = pb.TimesResponse()
         await self._read_scheduler.run(
             self._times(revisions, newest),
             times.times_ns.extend,
@@ -110,7 +115,7 @@ class TimelineService:
         request = decode(pb.HistoryRequest, payload)
         if not request.key:
             raise Failure.EMPTY_KEY.error()
-        return self._reads.read(call, lambda: self._history(call, request))
+        return self._read(call, lambda: self._history(call, request))
 
     def _history(self, call: Call, request: pb.HistoryRequest) -> bytes:
         self._permit(call, "history", request.key, b"")
@@ -137,8 +142,7 @@ class TimelineService:
         request = decode(pb.DeletedRequest, payload)
         if not request.key:
             raise Failure.EMPTY_KEY.error()
-        read = partial(self._deleted, call, request)
-        return self._reads.read(call, lambda: self._reads.between_writes(call, read))
+        return self._read(call, lambda: self._deleted(call, request))
 
     def _deleted(self, call: Call, request: pb.DeletedRequest) -> bytes:
         self._permit(call, "deleted", request.key, request.range_end)
@@ -151,6 +155,10 @@ class TimelineService:
             if revision:
                 response.keys.add(key=key, revision=revision, time_ns=time_of(revision, now) or 0)
         return self._applier.present_header() + response.SerializeToString()
+
+    def _read(self, call: Call, read: Read) -> bytes | None:
+        """Run a linearizable read. An entry's revisions have their time only once it is whole."""
+        return self._reads.read(call, lambda: self._reads.between_writes(call, read))
 
     def _permit(self, call: Call, action: str, key: bytes, end: bytes) -> None:
         """Check that the caller may read the keys."""

@@ -8,6 +8,7 @@ from pykvd.cluster.node.local_member import LocalMember
 from pykvd.cluster.node.reads import ReadQueue, run_read
 from pykvd.cluster.node.responder import FutureResponder, Responder
 from pykvd.common.errors import Failure
+from pykvd.store.datadir.committer import Committer
 from pykvd.store.mvcc.store import Store
 
 Read = Callable[[], bytes | None]
@@ -18,12 +19,18 @@ class LocalReads:
     """Runs reads once local state is recent enough (thesis 6.4)."""
 
     def __init__(
-        self, local: LocalMember, queue: ReadQueue, applying: ApplyQueue, store: Store
+        self,
+        local: LocalMember,
+        queue: ReadQueue,
+        applying: ApplyQueue,
+        store: Store,
+        committer: Committer,
     ) -> None:
         self._local = local
         self._queue = queue
         self._applying = applying
         self._store = store
+        self._committer = committer
         self._timeout = local.config.request_timeout
         self._now = asyncio.get_running_loop().time
 
@@ -57,11 +64,11 @@ class LocalReads:
             await responder.future
 
     def between_writes(self, responder: Responder, read: Read) -> bytes | None:
-        """Run a read that looks at the index or at the keys of leases, which have no past.
+        """Run a read of the index, the keys of leases or the timeline, which have no past.
 
-        During a long write it returns None, and the responder is answered after that.
+        While an entry is half applied it returns None, and the responder is answered after that.
         """
-        if not self._store.suspended:
+        if not (self._store.suspended or self._committer.paused):
             return read()
         if self._local.stopping:
             raise Failure.STOPPED.error()
