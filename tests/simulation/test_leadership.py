@@ -149,6 +149,21 @@ def test_priority_0_leads_when_no_other_can_and_hands_over_at_once() -> None:
         assert script.leader is behind
 
 
+def test_priority_0_does_not_hurry_back_to_a_leader_that_has_failed() -> None:
+    """One that kept crashing left the cluster without a leader most of the time (seed 7501087)."""
+    with Script(priorities=(0, 2, 0)) as script:
+        sick = script.members[1]
+        script.until(lambda: script.world.leader() is sick)
+        script.run(1.0)
+        sick.crash()
+        witness = script.leader
+        sick.start()
+        script.run(PAUSE_SECONDS / 2)
+        assert script.leader is witness
+        script.run(PAUSE_SECONDS)
+        assert script.leader is sick
+
+
 def test_a_defragmentation_that_hangs_is_noticed() -> None:
     with Script() as script:
         sick = script.leader

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, NamedTuple
 from pykvd.cluster.autopilot.changes import majority
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
+    from collections.abc import Container, Sequence
 
 DEFAULT_PRIORITY = 1
 #: Election timeouts for which a slow disk or a higher priority must last before a move.
@@ -74,8 +74,10 @@ class Move(NamedTuple):
 class Succession:
     """The decisions of one leader in one term. `timeout` is the election timeout in seconds."""
 
-    def __init__(self, member_id: int, timeout: float) -> None:
+    def __init__(self, member_id: int, timeout: float, failed: Container[int] = ()) -> None:
+        """`failed` has the members that have led lately, and may be crashing again and again."""
         self._id = member_id
+        self._failed = failed
         self._timeout = timeout
         #: Since when each move has been advisable without a break.
         self._since: dict[Move, float] = {}
@@ -100,7 +102,7 @@ class Succession:
         # Writes wait during a transfer, so one that failed is not repeated at once.
         if move.reason is Reason.STALLED:
             return now - self._tried >= self._timeout
-        urgent = own.corrupt or not own.priority
+        urgent = own.corrupt or not (own.priority or move.to in self._failed)
         begun = self._tried if urgent else max(self._since[move], self._tried)
         return now - begun >= PAUSE * self._timeout
 

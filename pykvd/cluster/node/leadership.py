@@ -6,7 +6,7 @@ import asyncio
 import json
 from typing import TYPE_CHECKING
 
-from pykvd.cluster.autopilot.leadership import Move, Reason, Report, Succession, Voter
+from pykvd.cluster.autopilot.leadership import PAUSE, Move, Reason, Report, Succession, Voter
 from pykvd.cluster.node.disks import DiskWatch, WatchedFile
 from pykvd.common.errors import Code, RpcError
 from pykvd.common.logs import get_logger
@@ -66,6 +66,8 @@ class Leadership:
         self._looking: asyncio.Task[None] | None = None
         self._voters: dict[int, Voter] = {}
         self._commit = 0
+        #: When each member was last known as the leader.
+        self._led: dict[int, float] = {}
         peers.serve(REPORT, self._answer)
 
     @property
@@ -82,6 +84,7 @@ class Leadership:
         self._raft.delay_campaigns(RELUCTANCE if self.reluctant else 0)
         if not self._local.is_leader:
             self._succession, self._voters = None, {}
+            self._led[self._local.leader] = now
         elif self.disks.stalled or now - self._looked >= self._timeout:
             idle = self._looking is None or self._looking.done()
             if idle and len(self._local.membership.members) > 1:
@@ -128,8 +131,10 @@ class Leadership:
         }
         if status.transferee:
             return
-        self._succession = self._succession or Succession(self._local.member_id, self._timeout)
         answered, now = list(self._voters.values()), self._loop.time()
+        if self._succession is None:
+            failed = {each for each, at in self._led.items() if now - at < PAUSE * self._timeout}
+            self._succession = Succession(self._local.member_id, self._timeout, failed)
         if move := self._succession.next_move(self._report(), answered, len(voters), now):
             self._hand_over(move)
 
