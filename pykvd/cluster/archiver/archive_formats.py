@@ -126,6 +126,7 @@ class Format1(Format2):
 
     def __init__(self, source: Source, journal: Journal) -> None:
         super().__init__(source, journal)
+        self._term = source.raft.term
         #: What the next log repeats. If complete, the tables were read at revision `_read_at`.
         self._repeated = Tables([])
         self._read_at = self._read_count = 0
@@ -220,7 +221,9 @@ class Format1(Format2):
 
     def _in_order(self, end: Tip) -> int:
         """A label that sorts an object by its entry among those of its revision."""
-        if history_of(self._source.local).format > 1 and not self._source.local.is_leader:
+        local = self._source.local
+        is_deposed = not local.is_leader or self._source.raft.term != self._term
+        if is_deposed and history_of(local).format > 1:
             raise ArchiveError("the next leader has begun a history of format 2")
         same = [(at, label) for revision, at, label in self._labelled if revision == end.revision]
         earlier = [label + _TICK_NS for at, label in same if at <= end.entry]

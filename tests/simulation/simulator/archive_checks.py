@@ -162,7 +162,7 @@ class Restores:
         whole = self._whole_revisions(lineage)
         for revision in self._rng.sample(everything, min(MOMENTS, len(everything))):
             found = self._restore(catalog, Moment(revision=revision))
-            if not found and revision in whole:
+            if not found and revision in whole and not self._is_in_a_fork(catalog, revision):
                 raise Violation(f"revision {revision} is refused, although its objects are whole")
             exact = revision not in revisions([e for e in promised if e.history.format == 1])
             _check_promise(revision, found, revision in revisions(promised), exact=exact)
@@ -171,6 +171,12 @@ class Restores:
             allowed = self._model.with_revision(revision)
             if found and not _among(found, allowed[-1:] if goes_on and exact else allowed):
                 raise Violation(f"revision {revision} gives {found}, not {allowed[-1]}")
+
+    def _is_in_a_fork(self, catalog: Catalog, revision: int) -> bool:
+        """Whether --history restores it: two histories of format 1 may be of two clusters."""
+        forks = [each.id.short for each in catalog.histories if each.id.format == 1]
+        moments = (Moment(revision, history=each) for each in forks)
+        return len(forks) > 1 and any(self._restore(catalog, each) for each in moments)
 
     def _check_times(self, catalog: Catalog, lineage: Lineage, promised: list[Stretch]) -> None:
         world, rng = self._world, self._rng

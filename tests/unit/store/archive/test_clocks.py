@@ -6,6 +6,7 @@
 from collections.abc import AsyncIterator
 from itertools import count
 from pathlib import Path
+from types import SimpleNamespace
 from typing import NamedTuple
 
 import pytest
@@ -14,11 +15,15 @@ import pykvd.backup
 from pykvd.backup.moments import Moment, rebuild_moment
 from pykvd.backup.rebuilding import read_log
 from pykvd.cluster.archiver import archive_state
+from pykvd.cluster.archiver.archive_formats import Format1, Tip
 from pykvd.cluster.archiver.archive_writer import Writer
 from pykvd.cluster.node.local_member import LocalMember
+from pykvd.common.levels import Level
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.store.archive import ArchiveError, StoreError
-from pykvd.store.archive.names import Name
+from pykvd.store.archive.catalog import Catalog
+from pykvd.store.archive.history import Plan
+from pykvd.store.archive.names import History, Name, ObjectKind
 from pykvd.store.archive.objects import Archive
 from pykvd.store.mvcc.environment import Environment
 from pykvd.store.mvcc.tables import LEASE_ID
@@ -244,7 +249,7 @@ async def test_a_follower_notes_a_slow_write_for_when_it_leads(
         before = member.time_ns() - HOUR // 2
         patch.setattr(member.node.proposals, "_time_ns", lambda: member.time_ns() + error)
         await member.do(put())
-    await member.archived()
+    await until(lambda: Name.parse(member.store.paths("log")[-1]).last == 3)
     if error:
         with pytest.raises(ArchiveError, match="a clock was wrong"):
             restore(member.archive, Moment(at=before), tmp_path)
@@ -269,7 +274,7 @@ async def test_a_label_that_was_raised_to_keep_the_order_dates_nothing(
     await archive(member, put())
     member.archiver.stop()
     member.error_ns = 0
-    with pytest.raises(ArchiveError, match="a clock was wrong"):
+    with pytest.raises(ArchiveError, match="the nearest that can be restored is --revision"):
         restore(member.archive, Moment(at=last + SECOND // 1000), tmp_path)
 
 
@@ -291,6 +296,17 @@ async def test_a_cluster_stays_one_when_the_clock_jumps_as_its_level_rises(
     assert restore(member.archive, Moment(), tmp_path).revision == 3
 
 
+def test_a_leader_that_is_elected_again_writes_no_more_in_format_1() -> None:
+    """The leader in between has begun format 2, so it looked like two clusters (seed 7500702)."""
+    local = SimpleNamespace(level=Level.V0_3, cluster_id=1, identity="12345678", is_leader=True)
+    source = SimpleNamespace(local=local, raft=SimpleNamespace(term=2))
+    writer, end = Format1(source, None), Tip(7, 5, 0, START_NS)
+    assert writer.snapshot_until(end) == START_NS
+    source.raft.term = 4
+    with pytest.raises(ArchiveError, match="the next leader has begun a history of format 2"):
+        writer.snapshot_until(end)
+
+
 @pytest.mark.parametrize("held", [False])
 async def test_a_refusal_for_damage_advises_nothing_damaged(member: Member, tmp_path: Path) -> None:
     for number in (2, 3):
@@ -303,6 +319,22 @@ async def test_a_refusal_for_damage_advises_nothing_damaged(member: Member, tmp_
         member.store.damage(path)
     with pytest.raises(ArchiveError, match=r"is damaged.* --revision 5,"):
         restore(member.archive, Moment(1), tmp_path)
+
+
+def test_a_hole_in_one_history_of_format_1_is_filled_from_another_only_by_name() -> None:
+    """Two leaders each began one, and nothing says that they are of one cluster (seed 7501281)."""
+    deposed, successor, later = History(1, 1, 1), History(1, 2, 1), History(1, 3, 1)
+    objects = [
+        (deposed, ObjectKind.SNAPSHOT, 1, 1),
+        (deposed, ObjectKind.LOG, 1, 4),
+        (successor, ObjectKind.SNAPSHOT, 2, 2),
+        (successor, ObjectKind.SNAPSHOT, 2, 4),
+        (later, ObjectKind.SNAPSHOT, 5, 5),
+    ]
+    names = [Name(*each, START_NS, START_NS, 0, 0) for each in objects]
+    catalog = Catalog([(str(each), 1) for each in names], START_NS)
+    assert catalog.plan(3).keys_only
+    assert catalog.only(deposed.short).plan(3) == Plan(names[0], [names[1]], 3)
 
 
 def written(name: str) -> Archive:
