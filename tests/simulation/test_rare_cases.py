@@ -81,6 +81,20 @@ def test_a_founder_that_crashes_before_its_first_entry_is_not_refused(release: R
         script.put(late, b"k")
 
 
+def test_a_member_may_be_removed_while_it_starts() -> None:
+    """Its start fails before the process has ended (seed 7500828)."""
+    with Script() as script:
+        leader, member = script.leader, script.followers[0]
+        member.crash()
+        script.world.network.cut([member.id], [leader.id])
+        member.start()
+        script.run(0.3)
+        assert not member.serving
+        script.world.operator.ask(leader, Action.REMOVE, Member(member.id, "", ()))
+        script.until(lambda: member.gone)
+        script.put(leader, b"k")
+
+
 def test_a_watcher_whose_borrowed_token_is_bad_logs_in_itself() -> None:
     """The administrator waited for a lost call, and did not renew it in time (seed 810367)."""
     with Script() as script:

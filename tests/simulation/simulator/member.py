@@ -232,10 +232,10 @@ class Process:
             await make_lookout(self.node, self.host.config, None, is_fresh=True).confirm()
         try:
             await self.node.start()
-        except RpcError:
-            # It may meet its error in what the log held already.
-            if not (self.stumbled or self.disk.failed):
-                raise
+        except RpcError as error:
+            # It may meet its error in what the log held already, or be removed meanwhile.
+            if not (self.stumbled or self.disk.failed or self.gone):
+                self.loop.fail(error)
         else:
             if self.world.plan.quota_bytes:
                 self.offered.space.start()
