@@ -135,11 +135,7 @@ class Catalog:
 
     def lacks(self, lineage: Lineage, what: str, near: int) -> ArchiveError:
         """The error for a moment that is not in the archive; it is close to revision `near`."""
-        there = "; ".join(
-            f"{show_time(each.since)} to {show_time(each.until)} (revisions {each.first} to "
-            f"{each.last})"
-            for each in self.restorable(lineage)[-3:]
-        )
+        there = "; ".join(map(_span, self.restorable(lineage)[-3:]))
         if not there:
             return ArchiveError("the archive holds no snapshot that can be read")
         return refusal(f"the archive does not hold {what}; it has {there}", lineage, near)
@@ -176,6 +172,12 @@ def _plan(lineage: Lineage, revision: int) -> Plan | None:
         if history.oldest.last < revision <= history.newest.last:
             break
     return next((each for each in plans if not each.keys_only), plans[-1] if plans else None)
+
+
+def _span(stretch: Stretch) -> str:
+    period = f"{show_time(stretch.since)} to {show_time(stretch.until)}"
+    revisions = f"revisions {stretch.first} to {stretch.last}"
+    return f"{period if stretch.dated else 'an unknown time'} ({revisions})"
 
 
 def _describe(history: RestorableHistory) -> str:

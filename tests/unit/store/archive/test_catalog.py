@@ -403,3 +403,19 @@ def test_a_wrong_clock_leaves_the_daily_snapshots(error: int) -> None:
     now, keep = wrong[-1].until / S, Keep(2 * HOUR, daily=14)
     gone = removed([*days, *today, *wrong], keep, now, every_ns=HOUR * S)
     assert gone == [*today[:-1], *wrong[:-3]]
+
+
+def test_a_refusal_gives_no_period_where_a_clock_was_wrong() -> None:
+    found = catalog(snapshot(1, DAY, history=A), log(1, 5, 0, 100, history=A))
+    with pytest.raises(ArchiveError, match=r"it has an unknown time \(revisions 1 to 5\);"):
+        found.plan(9)
+
+
+def test_a_history_of_format_1_without_a_link_outlives_the_parent_of_format_2() -> None:
+    """Only its label speaks, and by that it may be another cluster that still runs."""
+    stray = snapshot(1, DAY)
+    upgraded = snapshot(12, DAY - HOUR, history=A)._replace(parent=TWO.number)
+    found = catalog(stray, upgraded)
+    with pytest.raises(ArchiveError, match=f"choose with --history {A.short}"):
+        found.plan()
+    assert found.only(A.short).plan().snapshot == upgraded
