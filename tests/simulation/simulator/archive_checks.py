@@ -74,7 +74,8 @@ class Restores:
         ends = [each.newest if each.id.format == 1 else each.oldest for each in histories]
         is_upgraded = {each.id.format for each in histories} == {1, 2}
         is_wrong = not all(self._store.written[str(each)].is_right for each in ends)
-        return is_upgraded and is_wrong and not any(each.parent for each in histories)
+        numbers = {each.id.number for each in histories}
+        return is_upgraded and is_wrong and not any(each.parent in numbers for each in histories)
 
     def check_moments(self) -> None:
         """Restore the newest state, some revisions and some times of each lineage."""
