@@ -89,10 +89,10 @@ class ProcessLoop(asyncio.BaseEventLoop):
         self._in_turn = False
         super().__init__()
         self.alive = True
+        #: The `Process` or `Host` that runs on it.
         self.owner: Any = None
         #: How many of its calls to other members were answered.
         self.answered = 0
-        """The `Process` or `Host` that runs on it."""
         self.paused_until = 0.0
         self._busy_until = 0.0
         self._scheduler = scheduler
@@ -101,7 +101,7 @@ class ProcessLoop(asyncio.BaseEventLoop):
         self._wall_offset = wall_offset
         self._stepped = stepped
         self._ready: deque[asyncio.Handle] = deque()
-        self._tasks: list[asyncio.Task[Any]] = []
+        self._tasks: dict[asyncio.Task[Any], None] = {}
         self._error: BaseException | None = None
 
     # From outside
@@ -136,7 +136,7 @@ class ProcessLoop(asyncio.BaseEventLoop):
         self._ready.clear()
         before = asyncio._get_running_loop()
         asyncio._set_running_loop(self)
-        for task in self._tasks:
+        for task in list(self._tasks):
             if not task.done():
                 task._log_destroy_pending = False  # type: ignore[attr-defined]
                 # What its `finally` blocks do, a dead process does not: they may fail.
@@ -158,6 +158,7 @@ class ProcessLoop(asyncio.BaseEventLoop):
                 handle = self._ready.popleft()
                 if not handle.cancelled():
                     handle._run()
+                del handle  # it may hold a task that has ended
         finally:
             self._in_turn = False
             asyncio._set_running_loop(None)
@@ -244,8 +245,9 @@ class ProcessLoop(asyncio.BaseEventLoop):
     ) -> asyncio.Task[T]:
         """A task of this loop, ended by `kill`."""
         task = asyncio.Task(coro, loop=self, name=str(name) if name else None, context=context)
-        self._tasks = [each for each in self._tasks if not each.done()]
-        self._tasks.append(task)
+        self._tasks[task] = None
+        # A task reports an error that nobody has read when it is freed.
+        task.add_done_callback(self._tasks.pop)
         return task
 
     def get_debug(self) -> bool:
