@@ -286,7 +286,7 @@ async def test_a_slow_link_carries_zstd_if_the_receiver_knows_it(
     pair: tuple[Station, Station], tmp_path: Path, monkeypatch: pytest.MonkeyPatch, receiver: str
 ) -> None:
     one, two = pair
-    path, data = tmp_path / "state.db", b"a pod..." * (3 * MIB)
+    path, data = tmp_path / "state.db", b"a pod..." * (6 * MIB)
     path.write_bytes(data)
     monkeypatch.setattr(snapshot_receiver, "WAITING_SHARE", -1.0)
     packer = snapshot_packing.Packer()
@@ -300,8 +300,8 @@ async def test_a_slow_link_carries_zstd_if_the_receiver_knows_it(
         one.network.remove_peer(2)  # an open connection would stay
         one.network.set_peer(2, [proxy.url])
         await one.network.send_snapshot(snapshot_message(2, 1), path)
-        # The receiver first reports after 4 MiB, and 8 more may be under way or prepared.
-        assert proxy.passed < 18 * MIB if receiver == "new" else proxy.passed > len(data)
+        # The receiver first reports after 4 MiB, and 16 more may be under way or prepared.
+        assert proxy.passed < len(data) / 2 if receiver == "new" else proxy.passed > len(data)
     assert [received == data for _, received in two.handler.snapshots] == [True]
 
 
