@@ -308,6 +308,8 @@ class Writer:
                 first, end = self._describe(export, confirmed)
                 if begun < end.entry and self._journal.doubted >= begun:
                     first = first._replace(time_ns=0)  # a wrong clock has dated its last changes
+                if not self._journal.covers(begun):
+                    end = end._replace(time_ns=0)  # it is a later leader's, of an unknown time
                 yield partial(self._write_snapshot, export, first, end, self._journal.jumps)
         finally:
             self.export = None

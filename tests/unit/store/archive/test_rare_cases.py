@@ -105,3 +105,32 @@ async def test_only_labels_link_an_upgrade_after_an_unarchived_compaction(
         assert all(each.id.short in str(error.value) for each in (old, new))
     assert restore(member.archive, Moment(history=old.id.short), tmp_path).revision == 2
     assert restore(member.archive, Moment(history=new.id.short), tmp_path).revision == 5
+
+
+@pytest.mark.parametrize("is_confirmed", [False, True])
+async def test_a_state_from_the_next_leader_is_not_dated_by_the_one_it_replaced(
+    tmp_path: Path, is_confirmed: bool
+) -> None:
+    """A deposed leader installs a snapshot while it takes one for the archive (seed 7600038)."""
+    store = MemoryStore()
+    async with Member(tmp_path / "member", store, backup_log=False, backup_every=600.0) as member:
+        node, journal = member.node, member.archiver._journal
+        barrier, granted = node.reads.read_barrier, []
+
+        async def install_meanwhile() -> None:
+            node.reads.read_barrier = barrier
+            await member.do(put())
+            member.skip(2)
+            # The journal sees no entry of a snapshot, only that the store is another.
+            journal._batches.listeners.remove(journal)
+            granted.append(member.time_ns())
+            await member.do(grant(1))
+            journal._batches.listeners.append(journal)
+            journal._keys = None
+            if not is_confirmed:
+                raise TimeoutError
+
+        node.reads.read_barrier = install_meanwhile
+        member.skip(600)
+        await until(lambda: len(store.paths("snapshot")) == 2)
+    assert Name.parse(store.paths("snapshot")[-1]).until >= granted[0]
