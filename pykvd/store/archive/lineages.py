@@ -32,7 +32,7 @@ def replaces(later: RestorableHistory, history: RestorableHistory, now_ns: int) 
     # Format 1 has no identity: the later one must have continued or raised the revisions.
     if history.id.format > 1 or _place(later) <= _place(history):
         return False
-    if not later.snapshots and later.newest.last <= history.newest.last:
+    if (later.id.format == 1 or not later.snapshots) and later.newest.last <= history.newest.last:
         return False  # only its label would say that it is the later one
     raised = later.oldest.last - history.newest.last >= BUMP_REVISION // 2
     follows = _continues(later, history) or (raised and later.id.format == 1)

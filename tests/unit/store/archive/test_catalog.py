@@ -419,3 +419,13 @@ def test_a_history_of_format_1_without_a_link_outlives_the_parent_of_format_2() 
     with pytest.raises(ArchiveError, match=f"choose with --history {A.short}"):
         found.plan()
     assert found.only(A.short).plan().snapshot == upgraded
+
+
+@pytest.mark.parametrize("label", [105, 500])
+def test_histories_of_format_1_that_end_at_one_revision_are_not_ordered(label: int) -> None:
+    """A deposed leader began one, while leases went on changing in the other (seed 7701871)."""
+    names = snapshot(21, 100), log(21, 22, 100, 110), log(22, 22, 110, 120)
+    late = snapshot(22, label, history=TWO)
+    with pytest.raises(ArchiveError, match="choose with --history"):
+        catalog(*names, late).plan()
+    assert catalog(*names, late, log(22, 23, label, 600, TWO)).plan().snapshot == late
