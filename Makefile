@@ -130,7 +130,7 @@ crash: $(VENV)/.dev
 	$(BIN)/python -m tests.integration.crash --rounds $(ROUNDS)
 
 sim: $(VENV)/.dev
-	$(BIN)/python -m tests.simulation --seed $(SEED)
+	$(BIN)/python -m tests.simulation --seed $(SEED) $(FLAGS)
 
 sim-many: $(VENV)/.dev
 	$(BIN)/python -m tests.simulation --first $(FIRST) --many $(N)

@@ -11,7 +11,7 @@ import time
 from collections import Counter
 from multiprocessing import get_context
 
-from tests.simulation.simulator.archive_world import attempt_archive
+from tests.simulation.simulator.archive_world import archive_world, attempt_archive
 from tests.simulation.simulator.rare import never_reached
 from tests.simulation.simulator.run import SeedFailed, attempt, run_world
 from tests.simulation.simulator.world import World
@@ -19,9 +19,8 @@ from tests.simulation.simulator.world import World
 SHOWN_FAILURES = 5
 
 
-def show(seed: int, *, messages: bool) -> int:
+def show(world: World, *, messages: bool) -> int:
     """Print the trace of one run; returns the exit status."""
-    world = World(seed)
     failure = ""
     try:
         run_world(world)
@@ -29,7 +28,7 @@ def show(seed: int, *, messages: bool) -> int:
         failure = str(error).split("\n")[0]
     print(world.plan)
     print("\n".join(world.lines(messages=messages)))
-    print(failure or f"seed {seed} holds")
+    print(failure or f"seed {world.seed} holds")
     return 1 if failure else 0
 
 
@@ -76,12 +75,15 @@ def main() -> int:
     parser.add_argument("--first", type=int, default=0, help="begin with this seed")
     parser.add_argument("--processes", type=int, help="how many at a time (all cores)")
     parser.add_argument("--planted", action="store_true", help="plant faults and find them")
-    parser.add_argument("--archive", action="store_true", help="with --many: archive and restore")
+    parser.add_argument("--archive", action="store_true", help="archive and restore, too")
     options = parser.parse_args()
     if options.planted:
         return show_planted(options.first)
+    if options.seed is not None and options.archive:
+        with archive_world(options.seed) as world:
+            return show(world, messages=options.messages)
     if options.seed is not None:
-        return show(options.seed, messages=options.messages)
+        return show(World(options.seed), messages=options.messages)
     return run_many(options.first, options.many, options.processes, archive=options.archive)
 
 

@@ -83,7 +83,9 @@ class Left:
 
     def read(self) -> Storage:
         """What a start finds."""
-        return self._with_storage(lambda _: None)
+        found = self._with_storage(lambda _: None)
+        self.disk.log_files.forget()
+        return found
 
 
 @pytest.fixture

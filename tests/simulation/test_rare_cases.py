@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from pykvd.cluster import peer
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.store.membership import Action, Member
 from tests.simulation.simulator.host import peer_url
@@ -108,3 +109,17 @@ def test_a_watcher_whose_borrowed_token_is_bad_logs_in_itself() -> None:
         script.until(lambda: script.world.counts["watch refused"])
         assert watch.missing()
     assert not watch.missing()
+
+
+def test_a_member_asks_one_whose_machine_is_not_there_yet() -> None:
+    """It was added, and nobody has started it (seed 7600717)."""
+    with Script() as script:
+        loop, refusals = script.leader.loop, []
+
+        async def ask() -> None:
+            with pytest.raises(ConnectionRefusedError) as refusal:
+                await peer.ask(peer_url(4), "/pykvd.peer.Peer/Meet", b"", 1.0)
+            refusals.append(refusal)
+
+        loop.run(lambda: loop.create_task(ask()))
+        script.until(lambda: refusals)

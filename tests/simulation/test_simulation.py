@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
+from pathlib import Path
 
 import pytest
 
@@ -19,6 +20,13 @@ SEEDS_FOR_RARE_PATHS = 1000
 def test_clusters_keep_their_promises_whatever_goes_wrong(first: int) -> None:
     for seed in range(first, first + CHUNK):
         run_seed(seed)
+
+
+def test_a_run_leaves_no_file_open() -> None:
+    """Thousands of runs share a process."""
+    directory = run_seed(0).directory
+    files = [each.resolve() for each in Path("/dev/fd").iterdir()]
+    assert [each for each in files if each.is_relative_to(directory)] == []
 
 
 @pytest.mark.long

@@ -127,6 +127,8 @@ class WatchedStore(MemoryStore):
 class ArchiveWorld(worlds.World):
     """Make it within `archiving`. Unless `calm`, the seed chooses the troubles of the store."""
 
+    replay = "make sim SEED={} FLAGS=--archive"
+
     def __init__(self, seed: int, *, calm: bool = False, old_format: bool = False) -> None:
         rng = self._troubles = self.rng_of(seed, "archive")
         drawn = draw_plan(self.rng_of(seed, "plan"))
@@ -258,11 +260,17 @@ def other_cluster() -> dict[str, bytes]:
     return world.store.objects
 
 
-def run_archive(seed: int, *, old_format: bool = False) -> ArchiveWorld:
-    """Run a seed; one in four stays in format 1 anyway. Raises `SeedFailed`."""
+@contextmanager
+def archive_world(seed: int, *, old_format: bool = False) -> Iterator[ArchiveWorld]:
+    """The world of a seed; one in four stays in format 1 anyway."""
     old_format = old_format or seed % 4 == 3
     with archiving(old_format=old_format):
-        world = ArchiveWorld(seed, old_format=old_format)
+        yield ArchiveWorld(seed, old_format=old_format)
+
+
+def run_archive(seed: int, *, old_format: bool = False) -> ArchiveWorld:
+    """Run a seed. Raises `SeedFailed`."""
+    with archive_world(seed, old_format=old_format) as world:
         run_world(world)
     return world
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from pykvd.cluster.autopilot.rule import Stop
+from pykvd.cluster.autopilot.rule import Serve, Stop
 from pykvd.server.bootstrap import ask_others
 from pykvd.store.datadir.storage import Bootstrap, Identity
 from tests.simulation.simulator.loop import ProcessLoop
@@ -25,8 +25,9 @@ def begin_with_nothing(process: Process) -> None:
     )
 
     async def ask() -> None:
-        stops = isinstance(await ask_others(begun, None), Stop)
-        if loop.answered and not stops:
+        decision = await ask_others(begun, None)
+        stops = isinstance(decision, Stop)
+        if isinstance(decision, Serve) or (loop.answered and not stops):
             loop.fail(Violation(f"m{process.id} may begin with nothing, though it has run"))
         world.count("emptied member refused" if stops else "emptied member hears nothing")
 

@@ -91,7 +91,7 @@ class ProcessLoop(asyncio.BaseEventLoop):
         self.alive = True
         #: The `Process` or `Host` that runs on it.
         self.owner: Any = None
-        #: How many of its calls to other members were answered.
+        #: How many of its calls were answered by members with data.
         self.answered = 0
         self.paused_until = 0.0
         self._busy_until = 0.0

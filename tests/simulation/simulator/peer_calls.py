@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import asyncio
 from contextlib import ExitStack, contextmanager
+from functools import partial
 from typing import TYPE_CHECKING, Any, cast
 from unittest.mock import patch
 
@@ -44,20 +45,23 @@ def _asker() -> Process | Host:
 async def _ask(url: str, path: str, payload: bytes, limit: float, **_: object) -> bytes:
     """As `pykvd.cluster.peer.ask`."""
     source, loop = _asker(), cast("ProcessLoop", asyncio.get_running_loop())
+    if not any(each.url == url for each in source.world.fleet.hosts.values()):
+        raise ConnectionRefusedError(111, "Connection refused")
     network, target = source.world.network, source.world.fleet.at(url)
     answer: asyncio.Future[bytes] = loop.create_future()
 
-    def settle(result: bytes | Exception) -> None:
+    def settle(result: bytes | Exception, had_data: bool) -> None:
         if answer.done():
             return
         if isinstance(result, Exception):
             answer.set_exception(result)
         else:
-            loop.answered += 1
+            loop.answered += had_data
             answer.set_result(result)
 
     def reply(result: bytes | Exception) -> None:
-        network.send(target.address, source.id, lambda: loop.run(lambda: settle(result)), once=True)
+        arrives = partial(loop.run, partial(settle, result, target.is_member))
+        network.send(target.address, source.id, arrives, once=True)
 
     def arrive() -> None:
         target.serve(path, payload, reply)

@@ -42,7 +42,7 @@ def run_world(world: World, *, count_logs: bool = False) -> None:
         lines = "\n".join(world.lines(messages=True)[-TRACE_LINES:])
         raise SeedFailed(
             f"seed {world.seed}: {type(error).__name__}: {error}\n"
-            f"{world.plan}\nthe last of it (all: make sim SEED={world.seed}):\n{lines}"
+            f"{world.plan}\nthe last of it (all: {world.replay.format(world.seed)}):\n{lines}"
         ) from error
 
 

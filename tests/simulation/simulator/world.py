@@ -64,6 +64,9 @@ _numbers = count()
 class World:
     """A cluster on virtual time. `plan` is drawn from the seed unless given."""
 
+    replay = "make sim SEED={}"
+    """The command that shows the run of a seed."""
+
     def __init__(self, seed: int, plan: Plan | None = None) -> None:
         self.seed = seed
         self.rng = self.rng_for("world")
@@ -233,6 +236,7 @@ class World:
             if process.running:
                 process.loop.kill()
             process.disk.leave()
+            process.disk.log_files.forget()
         shutil.rmtree(self.directory, ignore_errors=True)
 
     def leader(self) -> Process | None:
