@@ -61,7 +61,8 @@ def programs(wheel: Path, tmp_path_factory: pytest.TempPathFactory) -> Path:
     venv.create(home, with_pip=False)
     pip = [sys.executable, "-m", "pip", "--python", str(home / "bin" / "python"), "--quiet"]
     offline = ["--no-index", "--no-deps", "--disable-pip-version-check"]
-    subprocess.run([*pip, "install", *offline, str(wheel)], check=True)
+    # PYTHONPATH may have the compiled build, which pip would take for this wheel.
+    subprocess.run([*pip, "install", "--ignore-installed", *offline, str(wheel)], check=True)
     (site,) = (home / "lib").glob("python*/site-packages")
     (site / "lent.pth").write_text(f"{PACKAGES}\n")
     return home / "bin"

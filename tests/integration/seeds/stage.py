@@ -213,7 +213,7 @@ class Stage:
         """Remember what later steps need."""
         for url in re.findall(r"http://\S+/[0-9a-f]{32}", output):
             self._token = url
-        for found in re.findall(r"\b(?:ID |Member )([0-9a-f]{12,16})\b", output):
+        for found in re.findall(r"\b(?:ID|Member) +([0-9a-f]{12,16})\b", output):
             self._member = found
         known = r"^([0-9a-f]{8,16})(?:, \w+, |: name=)([\w-]+)"
         for number, name in re.findall(known, output, re.MULTILINE):

@@ -91,7 +91,7 @@ def txns(depth: int) -> st.SearchStrategy[rpc.TxnRequest]:
     )
 
 
-def _is_valid(request: rpc.TxnRequest) -> bool:
+def is_valid(request: rpc.TxnRequest) -> bool:
     try:
         check_txn(txn_of(request), 128)
     except RpcError:
@@ -169,7 +169,7 @@ auth_requests: st.SearchStrategy[tuple[Command, Message]] = st.one_of(
 )
 
 _put_entries = _entries(Command.PUT, puts())
-_txn_entries = _entries(Command.TXN, txns(2).filter(_is_valid))
+_txn_entries = _entries(Command.TXN, txns(2).filter(is_valid))
 
 entries: st.SearchStrategy[tuple[Command, Message]] = st.one_of(
     _put_entries,

@@ -21,6 +21,7 @@ from tests.unit.store.apply.histories import (
     compares,
     deletes,
     entries,
+    is_valid,
     keys,
     puts,
 )
@@ -85,7 +86,7 @@ def everyday(draw: st.DrawFn) -> rpc.TxnRequest:
     return request
 
 
-txn_entries = st.tuples(st.just(Command.TXN), everyday())
+txn_entries = st.tuples(st.just(Command.TXN), everyday().filter(is_valid))
 logs = st.one_of(
     st.lists(st.one_of(txn_entries, txn_entries, entries), min_size=8, max_size=25),
     st.lists(

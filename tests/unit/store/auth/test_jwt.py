@@ -17,7 +17,8 @@ from pykvd.store.auth.jwt import METHODS, REMEMBERED, JwtTokens, UnusableKeyErro
 from tests.harness.models import model_settings
 from tests.unit.store.auth.keys import HMAC_SECRET, pair
 
-HOUR = 3600
+#: Also when the tests run hours after they were collected.
+FUTURE = time.time() + 365 * 86400
 
 
 def make(method: str = "HS256", **fields: Any) -> JwtTokens:
@@ -61,7 +62,7 @@ def test_a_token_ends() -> None:
     assert make().find(sign({"username": "u", "revision": 1, "exp": 1}), 1) is None
 
 
-GOOD = {"username": "u", "revision": 3, "exp": time.time() + HOUR}
+GOOD = {"username": "u", "revision": 3, "exp": FUTURE}
 
 
 @pytest.mark.parametrize(
@@ -79,7 +80,7 @@ GOOD = {"username": "u", "revision": 3, "exp": time.time() + HOUR}
         {**GOOD, "revision": 1e300},
         {**GOOD, "revision": None},
         {**GOOD, "exp": "tomorrow"},
-        {**GOOD, "nbf": time.time() + HOUR},
+        {**GOOD, "nbf": FUTURE},
     ],
 )
 def test_claims_that_say_nothing(claims: dict[str, Any]) -> None:
@@ -88,7 +89,7 @@ def test_claims_that_say_nothing(claims: dict[str, Any]) -> None:
 
 @pytest.mark.parametrize(
     "more",
-    [{"aud": "other"}, {"iss": "other"}, {"iat": time.time() + HOUR}, {"sub": 5}, {"jti": 5}],
+    [{"aud": "other"}, {"iss": "other"}, {"iat": FUTURE}, {"sub": 5}, {"jti": 5}],
 )
 def test_claims_that_etcd_does_not_look_at(more: dict[str, Any]) -> None:
     assert make().find(sign({**GOOD, "revision": 3.0, **more}), 1) == Identity("u", 3)
