@@ -5,6 +5,8 @@ from __future__ import annotations
 import pytest
 
 from pykvd.cluster import peer
+from pykvd.cluster.autopilot import rule
+from pykvd.cluster.autopilot.bootstrap import BootstrapMember
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.store.membership import Action, Member
 from tests.simulation.simulator.host import peer_url
@@ -123,3 +125,12 @@ def test_a_member_asks_one_whose_machine_is_not_there_yet() -> None:
 
         loop.run(lambda: loop.create_task(ask()))
         script.until(lambda: refusals)
+
+
+def test_an_emptied_member_waits_if_only_one_without_data_answers() -> None:
+    """That one cannot say that it has run, and makes no majority (seed 7702045)."""
+    members = tuple(Member(each, "", (peer_url(each),)) for each in (1, 2, 3))
+    disk = rule.Data(rule.Standing(1, members, member_id=2), is_blank=True)
+    newcomer = rule.Newcomer(BootstrapMember("m3", (peer_url(3),)), "nonce")
+    heard = rule.Heard({peer_url(1): None, peer_url(3): newcomer})
+    assert rule.decide(disk, heard) == rule.Wait("waiting for other members before voting")
