@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from functools import partial
+
 import pytest
 
 from pykvd.cluster import peer
@@ -10,6 +12,7 @@ from pykvd.cluster.autopilot.bootstrap import BootstrapMember
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.store.membership import Action, Member
 from tests.simulation.simulator.host import peer_url
+from tests.simulation.simulator.lease_check import RETRY_SECONDS
 from tests.simulation.simulator.operation import Method
 from tests.simulation.simulator.rollout import Release
 from tests.simulation.simulator.script import Script
@@ -134,3 +137,17 @@ def test_an_emptied_member_waits_if_only_one_without_data_answers() -> None:
     newcomer = rule.Newcomer(BootstrapMember("m3", (peer_url(3),)), "nonce")
     heard = rule.Heard({peer_url(1): None, peer_url(3): newcomer})
     assert rule.decide(disk, heard) == rule.Wait("waiting for other members before voting")
+
+
+def test_a_lease_that_could_not_end_under_corrupt_ends_after_it() -> None:
+    """Only refused commands showed how long the alarm lasted (seed 7801996)."""
+    with Script() as script:
+        leader, checks = script.leader, script.world.checks
+        alarm = partial(rpc.AlarmRequest, memberID=leader.id, alarm=rpc.CORRUPT)
+        script.do(leader, Method.GRANT, rpc.LeaseGrantRequest(ID=1, TTL=2))
+        script.do(leader, Method.ALARM, alarm(action="ACTIVATE"))
+        script.run(30.0)
+        assert 1 not in checks.truth.lease_ends
+        script.do(leader, Method.ALARM, alarm(action="DEACTIVATE"))
+        script.until(lambda: 1 in checks.truth.lease_ends)
+        assert checks.truth.lease_ends[1].time < checks.commands.corrupt_until + RETRY_SECONDS

@@ -87,14 +87,14 @@ class CommandChecks:
                     self._world.count(f"applied {command.name.lower()}")
                 self._compare(process, place, (command, caller, outcome))
                 self._check(process, place, expected, outcome)
+                if any(kind == rpc.CORRUPT for _, kind in applier.alarms):
+                    self.corrupt_until = self._world.scheduler.now
                 if isinstance(response, str):
                     return
                 if applier.store.revision > before and signed and caller is not None:
                     self.users[applier.store.revision] = caller.user
                 self._follow(applier)
                 process.step()
-                if any(kind == rpc.CORRUPT for _, kind in applier.alarms):
-                    self.corrupt_until = self._world.scheduler.now
 
             return following(lambda: apply_command(command, request, caller), ended)
 
