@@ -206,7 +206,8 @@ class Replication:
     def _advance(self, progress: Progress, index: int) -> bool:
         advanced = progress.maybe_update(index)
         if progress.state is ProgressState.PROBE:
-            if index == progress.match:
+            # An answer from before a snapshot must not move `next` back behind it.
+            if index == progress.match and index >= self.raft.log.offset:
                 progress.become_replicate()
         elif progress.state is ProgressState.SNAPSHOT:
             # Any snapshot will do if our log has all entries after it; the driver may have sent a

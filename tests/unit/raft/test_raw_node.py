@@ -413,3 +413,24 @@ def test_rounds_of_reads_probe_a_follower_once_a_tick() -> None:
     assert [probes_after_a_read() for _ in range(3)] == [1, 0, 0]
     node.tick()
     assert [probes_after_a_read() for _ in range(2)] == [1, 0]
+
+
+def test_an_answer_from_before_a_snapshot_causes_no_second_one() -> None:
+    """A slow disk acknowledges old entries after the transfer (seeds 7901177 and 7901890)."""
+    node = in_role(Role.LEADER)
+
+    def acknowledge(sender: int, index: int) -> list[MessageKind]:
+        run(node)
+        node.step(Message(MessageKind.APPEND_RESPONSE, to=1, sender=sender, term=2, index=index))
+        ready = node.ready()
+        node.persisted(ready.number)
+        for entry in ready.committed_entries:
+            node.applied_to(entry.index)
+        return [each.kind for each in ready.messages if each.to == 3]
+
+    node.propose(b"a")
+    acknowledge(2, 3)
+    node.compact(3)
+    assert acknowledge(3, 1) == [MessageKind.SNAPSHOT]
+    node.report_snapshot(3, ok=True)
+    assert acknowledge(3, 2) == [MessageKind.APPEND]
