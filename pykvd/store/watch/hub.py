@@ -81,7 +81,7 @@ class Hub:
         self._sending: Work[None] | None = None
         self._slice: tuple[int, Work[None]] | None = None
         self._when_served: list[Callable[[], None]] = []
-        self._catching_up = False
+        self._catching_up = self._stopped = False
         self._newest_next = False
         #: No lagging watcher needs revisions that a compaction up to here removed; -2 if unknown.
         self._compacted = -2
@@ -217,6 +217,7 @@ class Hub:
 
     def stop(self) -> None:
         """Stop sending queued events: the store is about to be closed."""
+        self._stopped = True
         self._sending = self._slice = None
         self._applied.clear()
 
@@ -372,6 +373,8 @@ class Hub:
 
     def catch_up(self) -> None:
         """Work on a slice of history for lagging watchers; repeats while any can take events."""
+        if self._stopped:
+            return
         self._catching_up = False
         if self._compacted != self._store.compact_revision:
             self._end_compacted()

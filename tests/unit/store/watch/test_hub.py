@@ -353,3 +353,15 @@ def test_a_long_write_is_read_only_for_watchers_of_its_keys(
     while server.hub.busy:
         server.turn()
     assert revisions(session) == [revision] * count
+
+
+def test_no_history_is_read_after_the_stop(server: Server, session: RecordingSession) -> None:
+    """The store is closed then (seed 7900331)."""
+    server.put(b"k")
+    server.hub.flush()
+    server.watch(session, start=2)
+    server.hub.stop()
+    server.turn()
+    server.hub.wake()
+    server.turn()
+    assert revisions(session) == []
