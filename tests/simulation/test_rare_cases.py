@@ -151,3 +151,11 @@ def test_a_lease_that_could_not_end_under_corrupt_ends_after_it() -> None:
         script.do(leader, Method.ALARM, alarm(action="DEACTIVATE"))
         script.until(lambda: 1 in checks.truth.lease_ends)
         assert checks.truth.lease_ends[1].time < checks.commands.corrupt_until + RETRY_SECONDS
+
+
+def test_an_initial_member_without_entries_needs_most_of_the_initial_members() -> None:
+    """One of four has left and one is lost; it cannot tell that it never voted (seed 7901172)."""
+    one, two, three, four = (Member(each, "", (peer_url(each),)) for each in (1, 2, 3, 4))
+    disk = rule.Data(rule.Standing(1, (one, two, three, four), member_id=2), is_blank=True)
+    heard = rule.Heard({peer_url(4): rule.Standing(1, (one, two, four), member_id=4)})
+    assert rule.decide(disk, heard) == rule.Wait("waiting for other members before voting")

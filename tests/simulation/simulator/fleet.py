@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING
 
 from pykvd.common.errors import RpcError
 from pykvd.raft import EntryKind
+from pykvd.store.datadir.storage import BOOTSTRAP_ENTRY
 from tests.simulation.simulator.host import Host
 from tests.simulation.simulator.raft_checks import Violation
 
@@ -136,7 +137,12 @@ class Fleet:
         left = [each for each in voters if not each.gone]
         if any(not each.running or is_changing(each) for each in left):
             return False
-        return 2 * len([each for each in left if each is not lost]) > len(voters)
+        left = [each for each in left if each is not lost]
+        # One without entries votes only after most of the initial members have answered (ADR 9).
+        size = self._world.plan.size
+        if 2 * sum(each.host.id <= size for each in left) <= size:
+            left = [each for each in left if each.node.raft.log_state().last != BOOTSTRAP_ENTRY]
+        return 2 * len(left) > len(voters)
 
     def _leave(self, host: Host) -> None:
         """It is told to leave the cluster, and stops."""
