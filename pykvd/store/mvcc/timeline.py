@@ -126,7 +126,7 @@ class Timeline:
             self._revisions.insert(first, revision)
             self._vague.add(since)
             entries.append((_U64.pack(since), _U64.pack(revision | _VAGUE)))
-        self._find_breaks({*self._breaks[:-1], first} - {0})
+        self._find_breaks(sorted({*self._breaks[:-1], first} - {0}))
         return entries
 
     def _remove(self, first: int, last: int) -> list[Entry]:

@@ -1,5 +1,7 @@
 """Samples of time against a list of every change."""
 
+from random import Random
+
 import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
@@ -178,3 +180,23 @@ def test_a_compaction_does_not_hide_that_clocks_disagree() -> None:
     timeline.forget(3)
     timeline.note(right + 3 * 10**9, 4)
     assert timeline.time_of(4, right + 5 * 10**9) is None
+
+
+@pytest.mark.parametrize("clocks", [2, 3, 5])
+def test_a_restart_changes_no_sample_however_many_clocks_are_wrong(clocks: int) -> None:
+    """Else members' tables differ (seed 7831300)."""
+    rng = Random(clocks)
+    for _ in range(100):
+        running, table, now = Timeline(), {}, 0
+        for revision in range(EMPTY, 60):
+            now += rng.randrange(3 * RESOLUTION_NS)
+            told = now + rng.randrange(clocks) * 3600 * RESOLUTION_NS
+            restarted = Timeline()
+            restarted.load(table.items())
+            assert restarted.is_due(told) == running.is_due(told)
+            if running.is_due(told):
+                entries = running.note(told, revision)
+                assert restarted.note(told, revision) == entries
+                save(table, entries)
+            if rng.random() < 0.05:
+                save(table, running.forget(rng.randint(0, revision)))
