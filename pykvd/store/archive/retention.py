@@ -80,7 +80,8 @@ def _ages(
         in_order = labels[before] == highest[before] and name.until <= lowest
         lowest = min(lowest, name.until)
         is_planned = usual // 2 <= interval <= 2 * usual
-        if interval <= 0 or not (name.since or is_planned):
+        is_dated = name.since and snapshots[before].since
+        if interval <= 0 or not (is_dated or is_planned):
             continue  # the clock was set
         if interval <= 2 * usual or (doubted and in_order):
             age += min(interval, usual)

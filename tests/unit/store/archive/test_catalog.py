@@ -429,3 +429,11 @@ def test_histories_of_format_1_that_end_at_one_revision_are_not_ordered(label: i
     with pytest.raises(ArchiveError, match="choose with --history"):
         catalog(*names, late).plan()
     assert catalog(*names, late, log(22, 23, label, 600, TWO)).plan().snapshot == late
+
+
+def test_an_early_snapshot_after_an_undated_one_makes_nothing_due() -> None:
+    """The clock was set back before the one, and forward during a restart (seed 7830352)."""
+    first, last = snapshot(1, HOUR, history=A), snapshot(3, 4 * HOUR, history=A)
+    for since, gone in ((HOUR, [first]), (0, [])):
+        names = [first, snapshot(2, 2 * HOUR, since=since, history=A), last]
+        assert removed(names, Keep(HOUR), 4 * HOUR, every_ns=DAY * S) == gone
