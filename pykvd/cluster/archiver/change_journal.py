@@ -15,7 +15,7 @@ from operator import attrgetter
 
 from pykvd.cluster.archiver.source import Source
 from pykvd.raft import EntryKind
-from pykvd.store.apply.commands import Command, decode_commands
+from pykvd.store.apply.commands import Command, decode_batch_head, decode_commands
 from pykvd.store.archive.changes import STEP, TableChange, is_kept, sampled_revision
 from pykvd.store.mvcc.tables import LEASE, LEASE_TABLE, TIME_TABLE
 from pykvd.store.mvcc.timeline import RESOLUTION_NS, TOLERANCE_NS
@@ -191,32 +191,36 @@ class Journal:
         The Raft log shows that. The times of those changes are then known to a second.
         """
         start = self._start
-        if index >= start or not await self._only_keys(index, start):
+        if index >= start or (latest := await self._time_of_keys(index, start)) is None:
             return self.covers(index)
         await self._committer.flush()
         samples = await self._store.backend.read(lambda environment: environment.table(TIME_TABLE))
         if self._start != start or not self.covers(start):
             return False
         end = self._steps[2] if self._steps else self.revision
-        self._add_samples(samples, revision, end)
+        self._add_samples(samples, revision, end, latest)
         self._start, self._reconstructed = index, start
         return True
 
-    async def _only_keys(self, after: int, last: int) -> bool:
+    async def _time_of_keys(self, after: int, last: int) -> int | None:
+        """The latest time of some entries; None unless the log shows that only keys changed."""
         entries = self._raft.entries(after, last)
-        size = 0
+        size = latest = 0
         for entry in entries or ():
             if entry.kind is EntryKind.CONF_CHANGE or not entry.data:
                 continue
             if any(command not in _OF_KEYS for command, _, _ in decode_commands(entry.data)):
-                return False
+                return None
+            latest = max(latest, decode_batch_head(entry.data)[1])
             size += len(entry.data)
             if size > ITERATION_BYTES:
                 size = 0
                 await asyncio.sleep(0)
-        return entries is not None
+        return None if entries is None else latest
 
-    def _add_samples(self, samples: list[tuple[bytes, bytes]], first: int, end: int) -> None:
+    def _add_samples(
+        self, samples: list[tuple[bytes, bytes]], first: int, end: int, latest: int
+    ) -> None:
         """Make steps for the revisions after `first` up to `end` from the store's timeline."""
         ordered = sorted((sampled_revision(value), key, value) for key, value in samples)
         # A time of 0 marks revisions that no sample dates.
@@ -225,6 +229,8 @@ class Journal:
         for (before, key, value), (following, _, _) in pairwise(bounds):
             if max(before, first) < min(following, end):
                 time_ns = int.from_bytes(key) + RESOLUTION_NS if key else 0
+                if time_ns - RESOLUTION_NS <= latest < time_ns:
+                    time_ns = latest  # exact steps may follow within the sample's second
                 steps.extend((self._start, time_ns, max(before, first)))
                 tables += [TableChange(before, TIME_TABLE, key, value, self._start)] if key else []
         self._steps[:0], self._tables[:0] = steps, tables

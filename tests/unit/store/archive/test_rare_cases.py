@@ -134,3 +134,16 @@ async def test_a_state_from_the_next_leader_is_not_dated_by_the_one_it_replaced(
         member.skip(600)
         await until(lambda: len(store.paths("snapshot")) == 2)
     assert Name.parse(store.paths("snapshot")[-1]).until >= granted[0]
+
+
+async def test_keys_from_before_a_crash_are_not_dated_after_the_next_change(tmp_path: Path) -> None:
+    """Their sample covers a second, in which a lease followed (seed 7840988)."""
+    async with Member(tmp_path / "member", MemoryStore()) as member:
+        member.archiver.stop()
+        await member.do(put())
+        member.hand_over()
+        await member.do(grant(1))
+        at = member.time_ns()
+        member.skip(2)
+        await archive(member, put())
+    assert restore(member.archive, Moment(at=at), tmp_path) == (2, [1])
