@@ -118,7 +118,9 @@ class WatchedStore(MemoryStore):
         locked = super().delete(paths)
         world.count("pruned")
         horizon = world.now_ns - int(world.keep_seconds * SECOND) + world.slack_ns
-        kept = world.model.during(horizon, world.now_ns)[0].revision
+        # A write counts from its label, which is the time of its proposal.
+        applied, *pending = world.model.during(horizon, horizon)
+        kept = max(each.revision for each in (applied, *(e for e in pending if e.proposed)))
         if lost := [e for e in before - revisions(world.catalog().stretches()) if e >= kept]:
             world.violations.append(f"pruning took revisions {sorted(lost)}")
         return locked

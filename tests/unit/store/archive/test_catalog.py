@@ -437,3 +437,11 @@ def test_an_early_snapshot_after_an_undated_one_makes_nothing_due() -> None:
     for since, gone in ((HOUR, [first]), (0, [])):
         names = [first, snapshot(2, 2 * HOUR, since=since, history=A), last]
         assert removed(names, Keep(HOUR), 4 * HOUR, every_ns=DAY * S) == gone
+
+
+def test_retention_counts_a_write_from_its_label_however_late_it_was_committed() -> None:
+    """No kept time gives the revision before it, with or without pruning (seed 7840221)."""
+    old = [snapshot(6, 8, history=A), log(6, 7, 8, 12, history=A)]
+    kept = [snapshot(7, 13, history=A), log(7, 8, 13, 18, history=A), snapshot(8, 23, history=A)]
+    assert removed(old + kept, Keep(6), 23, every_ns=10 * S) == old
+    assert plan_at(catalog(*old, *kept), 17).revision == plan_at(catalog(*kept), 17).revision == 7
