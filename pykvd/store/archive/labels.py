@@ -26,6 +26,10 @@ class Labels:
         wrong = ([each.until for each in group] for is_wrong, group in groups if is_wrong)
         #: The periods that the labels in doubt claim.
         self._claimed = [(min(each), max(each)) for each in wrong]
+        # A gap may hide most of a jump, so a label that descends across one is no mere skew.
+        for first in (run[0].name for history in lineage for run in history.runs):
+            if self.shown(first) - first.until > RESOLUTION_NS:
+                self._claimed.append((first.until, self.shown(first)))
         #: For each object, where the first log begins that is undated and does not end before it.
         self._undated_from: dict[Name, int] = {}
         for history in lineage:

@@ -221,7 +221,9 @@ def test_the_log_orders_objects_whatever_their_times() -> None:
 def test_a_label_s_own_time_gives_its_state_and_not_that_of_a_clock_a_little_behind() -> None:
     start = [snapshot(1, 100, history=A), log(1, 5, 100, 110, history=A)]
     behind = [snapshot(12, 101, history=A), log(12, 14, 101, 102, history=A)]
-    assert plan_at(catalog(*start, *behind), 110).revision == 5
+    assert plan_at(catalog(*start, log(5, 12, 110, 101, history=A), *behind), 110).revision == 5
+    with pytest.raises(ArchiveError, match=r"a clock was wrong .* --revision 5$"):
+        plan_at(catalog(*start, *behind), 110)  # after a gap it may be far behind
 
 
 def test_an_undated_label_that_goes_back_is_not_taken_for_clocks_that_differ_a_little() -> None:
@@ -445,3 +447,16 @@ def test_retention_counts_a_write_from_its_label_however_late_it_was_committed()
     kept = [snapshot(7, 13, history=A), log(7, 8, 13, 18, history=A), snapshot(8, 23, history=A)]
     assert removed(old + kept, Keep(6), 23, every_ns=10 * S) == old
     assert plan_at(catalog(*old, *kept), 17).revision == plan_at(catalog(*kept), 17).revision == 7
+
+
+@pytest.mark.parametrize("later", [A, B], ids=["one history", "two"])
+def test_labels_that_descend_across_a_gap_are_not_taken_for_skew(later: History) -> None:
+    """The time that the gap lasted hides a part of the jump (seed 7850748)."""
+    ahead = snapshot(1, 115, history=A), log(1, 2, 115, 117, history=A)
+    right = [snapshot(22, 112, history=later)]
+    right += [log(22 + n, 23 + n, 112 + 6 * n, 118 + 6 * n, history=later) for n in range(3)]
+    parent = {"parent": A.number, "writer": 0} if later is B else {}
+    found = catalog(*ahead, *(each._replace(**parent) for each in right))
+    with pytest.raises(ArchiveError, match="a clock was wrong"):
+        plan_at(found, 116)
+    assert plan_at(found, 125).revision == 24
