@@ -7,6 +7,7 @@ import pytest
 from pykvd.cluster.autopilot.leadership import PAUSE
 from pykvd.pb import rpc_pb2 as rpc
 from tests.simulation.simulator.disk import DiskSpeed
+from tests.simulation.simulator.lasting import RECOVERY_SECONDS
 from tests.simulation.simulator.member import Process
 from tests.simulation.simulator.operation import Method, Outcome
 from tests.simulation.simulator.script import Script
@@ -173,3 +174,16 @@ def test_a_defragmentation_that_hangs_is_noticed() -> None:
         script.put(sick, b"k")
         script.run(2 * ELECTION_SECONDS)
         assert script.leader is not sick
+
+
+def test_members_of_priority_0_recover_in_time_from_a_failed_election() -> None:
+    """Each round is three timeouts late (seed 8001661)."""
+    with Script(priorities=(2, 0, 0)) as script:
+        preferred, one, other = script.members
+        script.until(lambda: script.world.leader() is preferred)
+        script.cut([one], [other])
+        preferred.crash()
+        script.run(5.5)
+        script.reconnect()
+        script.run(RECOVERY_SECONDS - 5.5)
+        assert script.world.leader() in (one, other)

@@ -100,8 +100,13 @@ class Lasting(Client):
     def _check(self) -> None:
         world = self._world
         broken = ", ".join(f"m{each.id}: {kind}" for each, kind in self.broken.items())
+        # A disk that refuses only new files may first do so long after it was broken.
+        struck = max(
+            next((at for at in each.failed_as_leader if at >= BREAK_AT), BREAK_AT)
+            for each in self.broken
+        )
         for each in self._operations:
-            if each.invoked >= BREAK_AT + RECOVERY_SECONDS and each.outcome is not Outcome.ANSWERED:
+            if each.invoked >= struck + RECOVERY_SECONDS and each.outcome is not Outcome.ANSWERED:
                 raise Violation(f"{each} through m{each.member} fails ({each.error}) with {broken}")
         grants = [each for each in self._operations if each.method is Method.GRANT]
         granted = [each for each in grants if each.outcome is Outcome.ANSWERED]

@@ -153,6 +153,8 @@ class Process:
         """After this many steps of applying, one raises an unexpected error; 0 means never."""
         self.stumbled = False
         """Whether that has happened in this life."""
+        self.failed_as_leader: list[float] = []
+        """When an error has ended its leadership."""
         self.loop: ProcessLoop
         self.peers: SimulatedPeers
         self.node: Node
@@ -294,6 +296,8 @@ class Process:
         file = "log" if isinstance(error, WalError) else "store"
         self.world.count("stopped at an error" if self.stumbled else f"{file} failed")
         self.world.note("m%d has failed", self.id)
+        if self is self.world.leader():
+            self.failed_as_leader.append(self.world.scheduler.now)
         self.serving, self.stopping, loop = False, True, self.loop
         self.world.scheduler.after(0.0, lambda: self._exit() if self.loop is loop else None)
         self.world.faults.stumbled(self)
