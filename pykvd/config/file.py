@@ -129,6 +129,8 @@ def _read_text(path: str) -> str:
     except OSError as error:
         verb = "read" if isinstance(error, IsADirectoryError) else "open"
         raise ConfigError(f"{verb} {path}: {reason(error)}") from None
+    except ValueError as error:
+        raise ConfigError(f"open {path!r}: {error}") from None
     encoding = next((name for bom, name in _ENCODINGS.items() if data.startswith(bom)), "utf-8-sig")
     try:
         return data.decode(encoding)

@@ -6,7 +6,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from hypothesis import given
+from hypothesis import example, given
 from hypothesis import strategies as st
 
 import pykvd
@@ -110,6 +110,7 @@ def test_help_has_every_option() -> None:
         st.text("0123456789.:-=,/hms_xo[]*truefalsnixp", max_size=16),
     ),
 )
+@example("config-file", "\0")
 def test_any_value_is_taken_or_refused_in_one_line(name: str, value: str) -> None:
     try:
         Config.from_args([f"--{name}={value}"], {})
