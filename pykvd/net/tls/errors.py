@@ -53,6 +53,8 @@ def reason(error: BaseException) -> str:
     if isinstance(error, ssl.SSLCertVerificationError):
         text = _VERIFICATION.get(error.verify_code) or f"x509: {error.verify_message}"
         return f"tls: failed to verify certificate: {text}"
+    if isinstance(error, ssl.SSLZeroReturnError):
+        return "EOF"  # Python 3.11.2 raises it for an abrupt end too
     if isinstance(error, ssl.SSLError):
         name = error.reason or ""
         return _REASONS.get(name) or _ALERTS.get(name) or f"tls: {error.reason or error.strerror}"
