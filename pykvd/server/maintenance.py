@@ -124,11 +124,11 @@ class MaintenanceTasks:
             # On a thread: the advice looks for the newest backup.
             self._reporting = asyncio.create_task(asyncio.to_thread(report))
 
-    def start(self) -> None:
+    async def start(self) -> None:
         """Start the background tasks; the node must have started."""
+        await self._prober.start()
         self._compactor.start()
         self._space.start()
-        self._prober.start()
         self._monitor.start()
         self._scrubber.start()
         self.autopilot.start()

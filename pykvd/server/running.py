@@ -259,7 +259,7 @@ class RunningMember:
         await node.start()
         if self._network:
             await self._network.caught_up()
-        maintenance.start()
+        await maintenance.start()
         if self.endpoints:
             await self.endpoints.start()
 

@@ -2,21 +2,82 @@
 
 import pytest
 
+from pykvd.cluster.maintenance.prober import Prober
+from pykvd.pb import pykvd_pb2 as pb
 from tests.simulation.simulator.clocks import right_time
+from tests.simulation.simulator.operation import Method
 from tests.simulation.simulator.script import Script
 
 
 @pytest.mark.parametrize("error", [-86400.0, 86400.0])
 @pytest.mark.parametrize("unreachable", [1, 2])
-def test_lost_probes_do_not_delay_the_comparison(error, unreachable):
+def test_lost_probes_do_not_delay_the_comparison(error, unreachable, monkeypatch):
     with Script() as script:
         member, *others = script.members
+        start, probing = Prober.start, []
+
+        def start_cut_off(prober):
+            script.cut([member], others[:unreachable])
+            probing.append(prober)
+            return start(prober)
+
+        monkeypatch.setattr(Prober, "start", start_cut_off)
         member.crash()
         member.clock_error = error
-        script.cut([member], others[:unreachable])
         member.start()
+        script.until_exactly(lambda: probing)
         script.run(0.5)
         script.reconnect()
         script.run(0.5)
         shown = member.node.clock.time_ns()
         assert shown == pytest.approx(right_time(script.world.scheduler.now), abs=1e9)
+
+
+def restart_an_hour_behind(member):
+    member.crash()
+    member.clock_error = -3600.0
+    member.start()
+
+
+def assert_a_write_is_dated_now(script, member):
+    asked = pb.TimesRequest(revisions=[script.put(member, b"k")])
+    (time_ns,) = script.do(member, Method.TIMES, asked).times_ns
+    assert time_ns == pytest.approx(right_time(script.world.scheduler.now), abs=1e9)
+
+
+@pytest.mark.parametrize("alone_seconds", [0.0, 10.0])
+def test_the_first_write_waits_for_the_comparison(alone_seconds):
+    with Script() as script:
+        member, late = script.followers
+        script.isolate(member)
+        restart_an_hour_behind(member)
+        script.run(alone_seconds)
+        script.reconnect()
+        script.cut([member], [late])
+        script.world.scheduler.after(0.5, script.reconnect)
+        script.until_exactly(lambda: member.serving)
+        assert_a_write_is_dated_now(script, member)
+
+
+def test_answers_of_different_rounds_make_a_majority():
+    """Seed 8003993."""
+    with Script() as script:
+        leader, (member, late) = script.leader, script.followers
+        script.cut([member], [late])
+        restart_an_hour_behind(member)
+        script.until(lambda: member.serving)
+        script.reconnect()
+        script.cut([member], [leader])
+        script.run(0.5)
+        script.reconnect()
+        script.cut([member], [late])
+        assert_a_write_is_dated_now(script, member)
+
+
+def test_a_member_serves_though_no_majority_of_clocks_agrees():
+    with Script() as script:
+        member, dead = script.followers
+        dead.crash()
+        restart_an_hour_behind(member)
+        script.run(2.0)
+        assert script.put(member, b"k") == 2

@@ -2,6 +2,7 @@
 
 import asyncio
 from collections.abc import Coroutine
+from contextlib import suppress
 from itertools import count
 from time import perf_counter
 
@@ -16,6 +17,8 @@ INTERVAL = 3.0
 #: The same for the first rounds, until a majority agrees on the wall-clock time.
 FIRST_INTERVAL = 0.3
 FIRST_ROUNDS = 20
+#: Seconds that a start waits for that majority, which may not exist.
+PATIENCE = 1.0
 #: The peer call that a member answers at once, with its wall-clock time.
 PING = "ping"
 ROUND_TRIP_BOUNDS = exponential(0.0001, 2, 16)
@@ -30,11 +33,17 @@ class Prober:
         self._peers = peers
         self._clock = clock
         self._tasks: list[asyncio.Task[None]] = []
+        #: The others' clocks, as `ClusterClock.compare` takes them.
+        self._clocks_ns: dict[int, int] = {}
+        self._settled = asyncio.Event()
         peers.serve(PING, self._pong)
 
-    def start(self) -> None:
-        """Begin to probe."""
+    async def start(self) -> None:
+        """Begin to probe, and wait for the comparison so that the first writes get a right time."""
         self._begin(self._run())
+        with suppress(TimeoutError):
+            async with asyncio.timeout(PATIENCE):
+                await self._settled.wait()
 
     def stop(self) -> None:
         """Stop probing."""
@@ -51,20 +60,21 @@ class Prober:
             # Rounds may overlap, so that a lost probe does not delay the next comparison.
             self._begin(self._round())
             await asyncio.sleep(FIRST_INTERVAL)
-            agreed = self._clock.agreed or len(self._local.membership.members) == 1
-            if agreed or number >= FIRST_ROUNDS:
+            if self._settled.is_set() or number >= FIRST_ROUNDS:
                 await asyncio.sleep(INTERVAL - FIRST_INTERVAL)
 
     async def _round(self) -> None:
         members = [each for each in self._local.membership.members if each != self._local.member_id]
         for gone in self.seconds.keys() - set(members):
             del self.seconds[gone]
-        self._clock.compare((), len(members) + 1)
-        clocks_ns: dict[int, int] = {}
-        await asyncio.gather(*(self._probe(member, clocks_ns) for member in members))
+            self._clocks_ns.pop(gone, None)
+        # Until a majority agrees, old answers count too: no single round may reach enough members.
+        if self._clock.agreed:
+            self._clocks_ns.clear()
+        self._compare()
+        await asyncio.gather(*map(self._probe, members))
 
-    async def _probe(self, member: int, clocks_ns: dict[int, int]) -> None:
-        """Probe a member, and add its clock to this round's input for `ClusterClock.compare`."""
+    async def _probe(self, member: int) -> None:
         seconds = self.seconds.setdefault(member, Histogram(ROUND_TRIP_BOUNDS))
         clock = self._clock
         started, sent_ns = perf_counter(), clock.elapsed_ns()
@@ -76,8 +86,14 @@ class Prober:
         # Earlier versions answer without a time.
         if answer:
             answered_ns = (sent_ns + clock.elapsed_ns()) // 2
-            clocks_ns[member] = int.from_bytes(answer, "big") - answered_ns
-            clock.compare(clocks_ns.values(), len(self._local.membership.members))
+            self._clocks_ns[member] = int.from_bytes(answer, "big") - answered_ns
+            self._compare()
+
+    def _compare(self) -> None:
+        members = len(self._local.membership.members)
+        self._clock.compare(self._clocks_ns.values(), members)
+        if self._clock.agreed or members == 1:
+            self._settled.set()
 
     async def _pong(self, _payload: bytes) -> bytes:
         return self._clock.own_ns().to_bytes(8, "big")

@@ -229,7 +229,7 @@ class Process:
         self.loop.create_task(self._serve())
 
     async def _serve(self) -> None:
-        Prober(self.node.local, self.node.peers, self.node.clock).start()
+        prober = Prober(self.node.local, self.node.peers, self.node.clock)
         if self.world.plan.autopilot:
             await make_lookout(self.node, self.host.config, None, is_fresh=True).confirm()
         try:
@@ -239,6 +239,9 @@ class Process:
             if not (self.stumbled or self.disk.failed or self.gone):
                 self.loop.fail(error)
         else:
+            await prober.start()
+            if self.stopping:
+                return
             if self.world.plan.quota_bytes:
                 self.offered.space.start()
             if self.world.plan.autopilot:
