@@ -16,7 +16,7 @@ if TYPE_CHECKING:
     from tests.simulation.simulator.world import World
 
 MEND_AT, BREAK_AT, END_AT = 5.0, 9.0, LASTING_UNTIL
-"""When the passing faults of such a run end, when the lasting ones begin, and when they end."""
+"""When the passing faults of such a run end, when the lasting ones begin, and their least end."""
 RECOVERY_SECONDS = 12.0
 """Ten election timeouts: after these every request to a healthy member must be answered,"""
 ANSWER_SECONDS = 4.0
@@ -34,11 +34,26 @@ class Lasting(Client):
         self._operations: list[Operation] = []
 
     def begin(self) -> None:
-        """Plan the faults and the check."""
+        """Plan the faults."""
         scheduler = self._world.scheduler
         scheduler.at(MEND_AT, self._world.faults.heal)
         scheduler.at(BREAK_AT, self._strike)
-        scheduler.at(END_AT - 0.001, self._check)
+
+    @property
+    def _struck(self) -> float:
+        """When the faults took effect: a disk that refuses only new files may do so much later."""
+        return max(
+            next((at for at in each.failed_as_leader if at >= BREAK_AT), BREAK_AT)
+            for each in self.broken
+        )
+
+    def finish(self) -> None:
+        """Let faults that took effect late last their whole time, then check."""
+        world = self._world
+        while world.scheduler.now < (end := self._struck + END_AT - BREAK_AT):
+            world.plan.seconds = end
+            world.scheduler.run(end)
+        self._check()
 
     def _strike(self) -> None:
         world, rng = self._world, self._rng
@@ -83,7 +98,7 @@ class Lasting(Client):
 
     def _act(self) -> None:
         world = self._world
-        if world.scheduler.now >= END_AT - ANSWER_SECONDS - 0.1:
+        if world.healed:
             return
         last = self._operations[-1] if self._operations else None
         if last and last.method is Method.GRANT and last.outcome is Outcome.ANSWERED:
@@ -100,13 +115,11 @@ class Lasting(Client):
     def _check(self) -> None:
         world = self._world
         broken = ", ".join(f"m{each.id}: {kind}" for each, kind in self.broken.items())
-        # A disk that refuses only new files may first do so long after it was broken.
-        struck = max(
-            next((at for at in each.failed_as_leader if at >= BREAK_AT), BREAK_AT)
-            for each in self.broken
-        )
-        for each in self._operations:
-            if each.invoked >= struck + RECOVERY_SECONDS and each.outcome is not Outcome.ANSWERED:
+        since, now = self._struck + RECOVERY_SECONDS, world.scheduler.now
+        judged = [each for each in self._operations if since <= each.invoked < now - ANSWER_SECONDS]
+        assert judged, "no request was made after the time for recovery"
+        for each in judged:
+            if each.outcome is not Outcome.ANSWERED:
                 raise Violation(f"{each} through m{each.member} fails ({each.error}) with {broken}")
         grants = [each for each in self._operations if each.method is Method.GRANT]
         granted = [each for each in grants if each.outcome is Outcome.ANSWERED]
@@ -115,7 +128,7 @@ class Lasting(Client):
         # A new leader gives every lease its whole time again.
         elected = world.checks.raft.elections[-1].time
         due = max(granted[0].returned + ANSWER_SECONDS, elected) + 2 * TTL_SECONDS + 1
-        if due < END_AT and granted[0].request.ID not in world.checks.truth.lease_ends:
+        if due < now and granted[0].request.ID not in world.checks.truth.lease_ends:
             raise Violation(f"lease {granted[0].request.ID} does not expire with {broken}")
         leader = world.leader()
         if leader and self.broken.get(leader, "").startswith("hung"):

@@ -184,6 +184,8 @@ class World:
         if self.plan.autopilot:
             self.fleet.begin()
         self.scheduler.run(self.plan.seconds)
+        if self.plan.lasting:
+            self.lasting.finish()
 
     def _check(self) -> None:
         self.checks.settled()
