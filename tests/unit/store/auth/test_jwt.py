@@ -80,11 +80,14 @@ GOOD = {"username": "u", "revision": 3, "exp": FUTURE}
         {**GOOD, "revision": 1e300},
         {**GOOD, "revision": None},
         {**GOOD, "exp": "tomorrow"},
-        {**GOOD, "nbf": FUTURE},
     ],
 )
 def test_claims_that_say_nothing(claims: dict[str, Any]) -> None:
     assert make().find(sign(claims), 1) is None
+
+
+def test_a_token_that_is_not_valid_yet():
+    assert make().find(sign({**GOOD, "nbf": int(time.time()) + 3600}), 1) is None
 
 
 @pytest.mark.parametrize(
