@@ -49,7 +49,10 @@ class Fleet:
 
     def at(self, url: str) -> Host:
         """The host with a peer URL."""
-        return next(each for each in self.hosts.values() if each.url == url)
+        for each in self.hosts.values():
+            if each.url == url:
+                return each
+        raise ConnectionRefusedError(111, "Connection refused")
 
     def next_id(self, url: URL) -> int:
         """An id that no member has had, for the host with a peer URL."""

@@ -45,8 +45,6 @@ def _asker() -> Process | Host:
 async def _ask(url: str, path: str, payload: bytes, limit: float, **_: object) -> bytes:
     """As `pykvd.cluster.peer.ask`."""
     source, loop = _asker(), cast("ProcessLoop", asyncio.get_running_loop())
-    if not any(each.url == url for each in source.world.fleet.hosts.values()):
-        raise ConnectionRefusedError(111, "Connection refused")
     network, target = source.world.network, source.world.fleet.at(url)
     answer: asyncio.Future[bytes] = loop.create_future()
 
