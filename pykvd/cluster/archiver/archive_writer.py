@@ -309,7 +309,8 @@ class Writer:
                 if begun < end.entry and self._journal.doubted >= begun:
                     first = first._replace(time_ns=0)  # a wrong clock has dated its last changes
                 if not self._journal.covers(begun):
-                    end = end._replace(time_ns=0)  # it is a later leader's, of an unknown time
+                    # A snapshot from the next leader replaced the store, so its time is unknown.
+                    end = end._replace(time_ns=0)
                 yield partial(self._write_snapshot, export, first, end, self._journal.jumps)
         finally:
             self.export = None
