@@ -40,7 +40,7 @@ class Progress:
     index that was sent and `next` is past it; in REPLICATE `next` is past the last entry sent.
     `transferring` means that the driver has not reported the end of the last snapshot yet; that is
     possible in any state, since the follower may have acknowledged it already. `catching_up` lasts
-    from a snapshot until all entries after it were sent.
+    from a snapshot until the follower has acknowledged all committed entries.
     """
 
     __slots__ = (

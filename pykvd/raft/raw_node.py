@@ -235,7 +235,7 @@ class RawNode:
         """Forget entries up to `index`, which must be applied (section 7).
 
         Followers that still need them get a snapshot. A leader keeps the entries after a snapshot
-        that is being sent until they are sent too, as long as they have at most `spare_bytes`.
+        until its receiver has caught up, as long as they have at most `spare_bytes`.
         """
         log, role = self._raft.log, self._raft.role
         if spare_bytes and isinstance(role, Leader):

@@ -187,9 +187,8 @@ class Replication:
         # A follower that got no appends may also lack the commit index.
         if not was_paused or self.send_append(message.sender, even_if_empty=True):
             self.send_all(message.sender)
-        if progress.catching_up and progress.next > self.raft.log.last_index:
-            # While a snapshot is being sent, `next` follows it already.
-            progress.catching_up = progress.state is ProgressState.SNAPSHOT
+        if progress.match >= self.raft.log.commit:
+            progress.catching_up = False
         return advanced
 
     def _back_off(self, progress: Progress, message: Message) -> None:
