@@ -305,7 +305,7 @@ class Writer:
             await self._source.committer.flush()
             async with self._store.backend.export() as export:
                 self.export = export
-                first, end = self._describe(export, confirmed)
+                first, end = self._describe(export, begun, confirmed)
                 if begun < end.entry and self._journal.doubted >= begun:
                     first = first._replace(time_ns=0)  # a wrong clock has dated its last changes
                 if not self._journal.covers(begun):
@@ -317,19 +317,22 @@ class Writer:
             if self.tip is None:
                 self.drop()
 
-    def _describe(self, export: Export, confirmed: int | None) -> tuple[Tip, Tip]:
+    def _describe(self, export: Export, begun: int, confirmed: int | None) -> tuple[Tip, Tip]:
         """The oldest revision of an export and its time, and the exported state."""
         meta = export.table(META_TABLE)
         entry, _ = APPLIED.unpack(meta[APPLIED_KEY])
         crc = Digest.decode(meta[DIGEST_KEY]).newest.crc if DIGEST_KEY in meta else 0
         first, newest = max(int(meta.get(COMPACT_KEY, b"0")), EMPTY), revision_of(export.newest())
-        since = until = self._label(confirmed, 0, self._journal.steps(0, entry))
+        # Entries up to `begun` were applied before the confirmation, whatever their labels say.
+        steps = self._journal.steps(0 if confirmed is None else begun, entry)
+        now_ns = self._journal.now_ns()
+        since = until = self._label(confirmed, 0, steps)
         oldest = first + 1 if first == EMPTY else first
         # A restored store that was raised to a higher revision has no past.
         if oldest <= newest:
             since = min(until, self._source.applier.timeline.time_of(oldest, until) or until)
         # A label that no majority confirms is a proposer's, whose clock may be another.
-        is_off = confirmed is None and until < self._journal.now_ns() - TOLERANCE_NS
+        is_off = confirmed is None and not now_ns - TOLERANCE_NS <= until < now_ns
         since = 0 if is_off or self._journal.jumps > self._jumps else since
         return Tip(entry, first, 0, since), Tip(entry, max(newest, first), crc, until)
 

@@ -8,6 +8,7 @@ from pykvd.backup.moments import Moment
 from pykvd.backup.rebuilding import read_log
 from pykvd.backup.verbs import survey
 from pykvd.cluster.archiver import archive_state
+from pykvd.cluster.archiver.archive_writer import Writer
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.store.archive import ArchiveError
 from pykvd.store.archive.names import Name
@@ -147,3 +148,32 @@ async def test_keys_from_before_a_crash_are_not_dated_after_the_next_change(tmp_
         member.skip(2)
         await archive(member, put())
     assert restore(member.archive, Moment(at=at), tmp_path) == (2, [1])
+
+
+@pytest.mark.parametrize("is_confirmed", [True, False])
+async def test_a_write_from_the_future_does_not_date_a_snapshot_after_it_was_pinned(
+    tmp_path, monkeypatch, is_confirmed
+):
+    """The store may change while its export is opened (seed 8110340)."""
+    store = MemoryStore()
+    async with Member(tmp_path / "member", store, backup_log=False, backup_every=600.0) as member:
+        node, describe, pinned = member.node, Writer._describe, []
+
+        async def no_majority():
+            raise TimeoutError
+
+        def describe_late(*arguments):
+            pinned.append(member.time_ns())
+            member.skip(2)
+            return describe(*arguments)
+
+        with monkeypatch.context() as patch:
+            patch.setattr(node.proposals, "_time_ns", lambda: member.time_ns() + HOUR)
+            await member.do(put())
+        if not is_confirmed:
+            node.reads.read_barrier = no_majority
+        monkeypatch.setattr(Writer, "_describe", describe_late)
+        member.skip(600)
+        await until(lambda: len(store.paths("snapshot")) == 2)
+    name = Name.parse(store.paths("snapshot")[-1])
+    assert name.until <= pinned[0] if is_confirmed else not name.since
