@@ -44,7 +44,7 @@ def nobody_serves(site, seconds=12.0):
 
 
 def test_two_blank_disks_make_no_majority_with_an_old_one():
-    """One initial member has never run, so the cluster is still at level 1."""
+    """One initial member has never run, so the cluster is still at level 1 (seed 3067129222)."""
     with site_of(layout=Layout(joins=False, by_name=True)) as site:
         m0, m1, m2, m3, m4 = site.machines
         for machine in site.machines:
