@@ -39,10 +39,10 @@ def restart_an_hour_behind(member):
     member.start()
 
 
-def assert_a_write_is_dated_now(script, member):
+def error_of_a_write(script, member):
     asked = pb.TimesRequest(revisions=[script.put(member, b"k")])
     (time_ns,) = script.do(member, Method.TIMES, asked).times_ns
-    assert time_ns == pytest.approx(right_time(script.world.scheduler.now), abs=1e9)
+    return (time_ns - right_time(script.world.scheduler.now)) / 1e9
 
 
 @pytest.mark.parametrize("alone_seconds", [0.0, 10.0])
@@ -56,7 +56,7 @@ def test_the_first_write_waits_for_the_comparison(alone_seconds):
         script.cut([member], [late])
         script.world.scheduler.after(0.5, script.reconnect)
         script.until_exactly(lambda: member.serving)
-        assert_a_write_is_dated_now(script, member)
+        assert abs(error_of_a_write(script, member)) < 1
 
 
 def test_answers_of_different_rounds_make_a_majority():
@@ -71,13 +71,14 @@ def test_answers_of_different_rounds_make_a_majority():
         script.run(0.5)
         script.reconnect()
         script.cut([member], [late])
-        assert_a_write_is_dated_now(script, member)
+        assert abs(error_of_a_write(script, member)) < 1
 
 
 def test_a_member_serves_though_no_majority_of_clocks_agrees():
+    """It dates by its own clock, as the manual says (seed 8131997)."""
     with Script() as script:
         member, dead = script.followers
         dead.crash()
         restart_an_hour_behind(member)
         script.run(2.0)
-        assert script.put(member, b"k") == 2
+        assert error_of_a_write(script, member) == pytest.approx(-3600, abs=1)

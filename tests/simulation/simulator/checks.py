@@ -56,6 +56,8 @@ class Checks:
         def date() -> int:
             shown = time_ns()
             self._world.clocks.dated(process.id, shown, self._world.scheduler.now)
+            if 2 * len(process.peers.probed) <= len(node.local.membership.members):
+                self._world.clocks.without_majority.add((process.id, shown))
             return shown
 
         proposals._time_ns = date

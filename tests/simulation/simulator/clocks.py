@@ -25,6 +25,8 @@ class Clocks:
     def __init__(self) -> None:
         self._right: dict[tuple[int, int], int] = {}
         self._ahead = self._behind = 0
+        self.without_majority: set[tuple[int, int]] = set()
+        """Member and time of proposals from before enough others had answered to outvote it."""
         self.drift_ns = COMPARING_NS
         """The largest error of a clock that is not set wrongly, or is corrected."""
 
@@ -42,6 +44,12 @@ class Clocks:
     def right(self, member: int, time_ns: int) -> int:
         """The right time when a member dated something like this; 0 for no member."""
         return self._right[member, time_ns] if member else 0
+
+    def uncorrected(self, member: int, time_ns: int) -> int:
+        """The same, but `time_ns` if it is from a wrong clock that no majority could correct."""
+        right = self.right(member, time_ns)
+        stands = (member, time_ns) in self.without_majority and abs(time_ns - right) > DRIFT_NS
+        return time_ns if stands else right
 
     @property
     def agree(self) -> bool:

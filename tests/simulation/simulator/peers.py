@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from typing import TYPE_CHECKING
 
+from pykvd.cluster.maintenance.prober import PING
 from pykvd.common.errors import Failure, RpcError
 from pykvd.raft import MessageKind, decode_message, encode_message
 from pykvd.store.announcement import Announcement, is_foreign, refusal
@@ -32,6 +33,8 @@ class SimulatedPeers:
 
     def __init__(self, process: Process) -> None:
         self.removed: set[int] = set()
+        #: The members that have told this process their time.
+        self.probed: set[int] = set()
         self._process = process
         self._world = process.world
         self._peers: set[int] = set()
@@ -223,6 +226,8 @@ class SimulatedPeers:
                     answer.set_exception(result)
                 else:
                     answer.set_result(result)
+                    if kind == PING:
+                        self.probed.add(peer_id)
 
             world.network.send(target.id, source.id, lambda: loop.run(settle), once=True)
 

@@ -4,13 +4,14 @@ While all clocks agree, the time of a revision is the time of day of the member 
 that of an earlier revision where that is later: the timeline does not go back when clocks do.
 
 When one is wrong by more than that, answers are right but for what the other clocks differ by, or
-they say that nothing certain is known.
+they say that nothing certain is known. Only a member that has not heard a majority of clocks since
+its start may date by its wrong one, as `docs/cli.md` says.
 """
 
 from __future__ import annotations
 
 from bisect import bisect_right
-from itertools import accumulate
+from itertools import accumulate, starmap
 from typing import TYPE_CHECKING, NamedTuple
 
 from pykvd.api.v3.timeline import UNCERTAIN
@@ -33,6 +34,8 @@ class Times(NamedTuple):
     """How wrong they may be."""
     certain: bool = True
     """Whether the timeline has to know them."""
+    uncorrected: Sequence[int] = ()
+    """Like `of`, with the wrong times that no majority could correct; empty if there are none."""
 
     def newest(self, time_ns: int) -> int:
         """The newest revision at a time; 1 is there from the beginning."""
@@ -43,22 +46,32 @@ def times_by(clocks: Clocks, proposed: Sequence[tuple[int, int]]) -> Times:
     """The times of revisions, given who proposed each and what that member's clock showed."""
     if clocks.agree:
         return Times(list(accumulate((shown for _, shown in proposed), max)))
-    right = (clocks.right(*each) for each in proposed)
-    return Times(list(accumulate(right, max)), clocks.drift_ns, certain=False)
+    right = list(accumulate(starmap(clocks.right, proposed), max))
+    wrong = list(accumulate(starmap(clocks.uncorrected, proposed), max))
+    return Times(right, clocks.drift_ns, certain=False, uncorrected=wrong if wrong != right else ())
 
 
 def check_times(history: list[Operation], times: Times, compacted: int) -> None:
     """Check a finished run. Raises Violation."""
     for operation in history:
-        if operation.method is Method.REVISION_AT:
-            _check_revision(operation, times, compacted)
-        elif operation.method is Method.TIMES and operation.outcome is Outcome.ANSWERED:
-            newest = operation.header_revision
-            pairs = zip(operation.request.revisions, operation.response.times_ns, strict=True)
-            for revision, time_ns in pairs:
-                if revision > newest and time_ns:
-                    raise Violation(f"{operation} has a time of revision {revision}")
-                _check_time(operation, times, compacted, revision, time_ns)
+        try:
+            _check(operation, times, compacted)
+        except Violation:
+            if not times.uncorrected:
+                raise
+            _check(operation, times._replace(of=times.uncorrected), compacted)
+
+
+def _check(operation: Operation, times: Times, compacted: int) -> None:
+    if operation.method is Method.REVISION_AT:
+        _check_revision(operation, times, compacted)
+    elif operation.method is Method.TIMES and operation.outcome is Outcome.ANSWERED:
+        newest = operation.header_revision
+        pairs = zip(operation.request.revisions, operation.response.times_ns, strict=True)
+        for revision, time_ns in pairs:
+            if revision > newest and time_ns:
+                raise Violation(f"{operation} has a time of revision {revision}")
+            _check_time(operation, times, compacted, revision, time_ns)
 
 
 def _check_revision(operation: Operation, times: Times, compacted: int) -> None:
