@@ -6,7 +6,7 @@ future. Otherwise either side may be right, and neither is trusted.
 """
 
 from bisect import bisect_right
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from itertools import groupby
 
 from pykvd.store.archive.history import RestorableHistory
@@ -26,6 +26,9 @@ class Labels:
         wrong = ([each.until for each in group] for is_wrong, group in groups if is_wrong)
         #: The periods that the labels in doubt claim.
         self._claimed = [(min(each), max(each)) for each in wrong]
+        for before, log in _by_one_clock(names):
+            if (self.times[before] is None) != (self.times[log] is None):
+                self._claimed.append((log.since + 1, log.until - 1))
         # A gap may hide most of a jump, so a label that descends across one is no mere skew.
         for first in (run[0].name for history in lineage for run in history.runs):
             if self.shown(first) - first.until > RESOLUTION_NS:
@@ -57,6 +60,14 @@ class Labels:
         if any(low <= until and since <= high for low, high in self._claimed):
             return None
         return since, until
+
+
+def _by_one_clock(names: Sequence[Name]) -> Iterator[tuple[Name, Name]]:
+    """Objects and the dated logs after them in the same term: that leader's clock did not jump."""
+    ends = {(each.term, each.until): each for each in names if each.term}
+    for name in names:
+        if name.kind is ObjectKind.LOG and (before := ends.get((name.term, name.since))):
+            yield before, name
 
 
 def _trusted(names: Sequence[Name], now_ns: int) -> list[int | None]:

@@ -460,3 +460,29 @@ def test_labels_that_descend_across_a_gap_are_not_taken_for_skew(later: History)
     with pytest.raises(ArchiveError, match="a clock was wrong"):
         plan_at(found, 116)
     assert plan_at(found, 125).revision == 24
+
+
+def led(term: int, *names: Name) -> list[Name]:
+    return [each._replace(term=term) for each in names]
+
+
+def test_a_time_that_two_leaders_claim_is_refused() -> None:
+    """The first one's clock is ahead, and the second one's labels catch up (seed 8140656)."""
+    ahead = [log(n, n + 1, 100 + 4 * n, 104 + 4 * n, A) for n in range(1, 6)]
+    found = catalog(
+        *led(2, snapshot(1, 104, history=A), *ahead),
+        *led(3, log(6, 7, 0, 110, A), log(7, 8, 110, 130, A), log(8, 9, 130, 140, A)),
+    )
+    with pytest.raises(ArchiveError, match="a clock was wrong"):
+        plan_at(found, 118)
+    assert plan_at(found, 135).revision == 8
+
+
+def test_a_clock_that_is_set_right_between_leaders_claims_nothing() -> None:
+    right = [log(n, n + 1, 100 + 4 * n, 104 + 4 * n, A) for n in range(1, 6)]
+    found = catalog(
+        *led(2, snapshot(1, 104, history=A), *right),
+        *led(3, log(6, 7, 0, 10, A)),
+        *led(4, log(7, 8, 10, 130, A)),
+    )
+    assert plan_at(found, 118).revision == 4
