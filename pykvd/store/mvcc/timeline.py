@@ -82,6 +82,7 @@ class Timeline:
 
         Returns the changes of the table.
         """
+        time_ns = self._unused(time_ns)
         if self._times and time_ns < self._times[-1]:
             self._breaks.append(len(self._times))
         self._times.append(time_ns)
@@ -94,6 +95,16 @@ class Timeline:
             entries += self._remove(self._breaks[1], self._breaks[-1])
             self._find_breaks((self._breaks[0], self._breaks[1]))
         return entries
+
+    def _unused(self, time_ns: int) -> int:
+        """The first time from this one on that no sample has: times are the table's keys."""
+        times = self._times
+        while any(
+            bisect_left(times, time_ns, first, last) < bisect_right(times, time_ns, first, last)
+            for first, last in self._runs()
+        ):
+            time_ns += 1
+        return time_ns
 
     def _disputed(self, position: int) -> tuple[int, int]:
         """The range (from, to) of samples that contradict each other at a break."""
@@ -119,8 +130,8 @@ class Timeline:
     def _drop(self, first: int, last: int) -> list[Entry]:
         """Drop samples of a wrong clock; their changes become vague."""
         revision = self._revisions[first]
+        since = self._unused(self._times[first - 1] + RESOLUTION_NS) if first else 0
         entries = self._remove(first, last)
-        since = self._times[first - 1] + RESOLUTION_NS if first else 0
         if since < self._times[first]:
             self._times.insert(first, since)
             self._revisions.insert(first, revision)

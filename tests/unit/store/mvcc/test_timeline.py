@@ -183,14 +183,15 @@ def test_a_compaction_does_not_hide_that_clocks_disagree() -> None:
 
 
 @pytest.mark.parametrize("clocks", [2, 3, 5])
-def test_a_restart_changes_no_sample_however_many_clocks_are_wrong(clocks: int) -> None:
-    """Else members' tables differ (seed 7831300)."""
+@pytest.mark.parametrize(("tick", "apart"), [(1, 3600), (RESOLUTION_NS, 12)])
+def test_a_restart_changes_no_sample_however_many_clocks_are_wrong(clocks, tick, apart) -> None:
+    """Else members' tables differ (seed 7831300). Coarse clocks show the same time twice."""
     rng = Random(clocks)
     for _ in range(100):
         running, table, now = Timeline(), {}, 0
         for revision in range(EMPTY, 60):
-            now += rng.randrange(3 * RESOLUTION_NS)
-            told = now + rng.randrange(clocks) * 3600 * RESOLUTION_NS
+            now += rng.randrange(0, 3 * RESOLUTION_NS, tick)
+            told = now + rng.randrange(clocks) * apart * RESOLUTION_NS
             restarted = Timeline()
             restarted.load(table.items())
             assert restarted.is_due(told) == running.is_due(told)
@@ -200,3 +201,11 @@ def test_a_restart_changes_no_sample_however_many_clocks_are_wrong(clocks: int) 
                 save(table, entries)
             if rng.random() < 0.05:
                 save(table, running.forget(rng.randint(0, revision)))
+
+
+def test_two_samples_of_one_nanosecond_are_both_stored():
+    """A slow clock's two batches enclose another member's (seed 8141750)."""
+    timeline, table = Timeline(), {}
+    for revision, time_ns in enumerate((DAY, 2 * DAY, DAY), EMPTY):
+        save(table, timeline.note(time_ns, revision))
+    assert len(table) == len(timeline) == 3
