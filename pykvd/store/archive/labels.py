@@ -29,10 +29,10 @@ class Labels:
         for before, log in _by_one_clock(names):
             if (self.times[before] is None) != (self.times[log] is None):
                 self._claimed.append((log.since + 1, log.until - 1))
-        # A gap may hide most of a jump, so a label that descends across one is no mere skew.
-        for first in (run[0].name for history in lineage for run in history.runs):
-            if self.shown(first) - first.until > RESOLUTION_NS:
-                self._claimed.append((first.until, self.shown(first)))
+        # The time between two objects may hide most of a jump, so a descent is no mere skew.
+        for name in names:
+            if self.shown(name) - name.until > RESOLUTION_NS:
+                self._claimed.append((name.until, self.shown(name)))
         #: For each object, where the first log begins that is undated and does not end before it.
         self._undated_from: dict[Name, int] = {}
         for history in lineage:

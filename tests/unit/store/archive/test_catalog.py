@@ -221,7 +221,10 @@ def test_the_log_orders_objects_whatever_their_times() -> None:
 def test_a_label_s_own_time_gives_its_state_and_not_that_of_a_clock_a_little_behind() -> None:
     start = [snapshot(1, 100, history=A), log(1, 5, 100, 110, history=A)]
     behind = [snapshot(12, 101, history=A), log(12, 14, 101, 102, history=A)]
-    assert plan_at(catalog(*start, log(5, 12, 110, 101, history=A), *behind), 110).revision == 5
+    assert plan_at(catalog(*start, log(5, 12, 110, 109, history=A)), 110).revision == 5
+    # Further apart, either clock may be the wrong one.
+    with pytest.raises(ArchiveError, match=r"a clock was wrong .* --revision 5$"):
+        plan_at(catalog(*start, log(5, 12, 110, 101, history=A), *behind), 110)
     with pytest.raises(ArchiveError, match=r"a clock was wrong .* --revision 5$"):
         plan_at(catalog(*start, *behind), 110)  # after a gap it may be far behind
 
@@ -486,3 +489,14 @@ def test_a_clock_that_is_set_right_between_leaders_claims_nothing() -> None:
         *led(4, log(7, 8, 10, 130, A)),
     )
     assert plan_at(found, 118).revision == 4
+
+
+def test_a_time_that_later_labels_contradict_is_refused() -> None:
+    """A snapshot's clock is 15 s ahead, and the next label shows only 8 of them (seed 8142314)."""
+    found = catalog(
+        *(snapshot(1, 111, history=A), log(1, 3, 111, 117, A), snapshot(4, 129, history=A)),
+        *(log(3, 5, 117, 121, A), log(5, 6, 121, 131, A), log(6, 7, 131, 140, A)),
+    )
+    with pytest.raises(ArchiveError, match="a clock was wrong"):
+        plan_at(found, 125)
+    assert plan_at(found, 135).revision == 6
