@@ -90,12 +90,14 @@ class Journal:
     def batch_applied(self, index: int, time_ns: int) -> None:
         """Record a step if the entry has changed anything (BatchListener)."""
         if self._store.revision != self._before or self._changed:
-            self._steps.extend((index, time_ns, self._before))
             now_ns = self.now_ns()
             # Only a leader that has caught up applies an entry soon after it was proposed.
             since = now_ns if self._local.keeps_leases else self._origin + self._current_at
             if not since - TOLERANCE_NS <= time_ns <= now_ns + TOLERANCE_NS:
                 self.doubted = max(self.doubted, index - 1)
+            else:
+                time_ns = min(time_ns, now_ns)  # it was not proposed after it is applied
+            self._steps.extend((index, time_ns, self._before))
         self._applying = self._changed = False
 
     def now_ns(self) -> int:

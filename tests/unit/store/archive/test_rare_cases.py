@@ -177,3 +177,16 @@ async def test_a_write_from_the_future_does_not_date_a_snapshot_after_it_was_pin
         await until(lambda: len(store.paths("snapshot")) == 2)
     name = Name.parse(store.paths("snapshot")[-1])
     assert name.until <= pinned[0] if is_confirmed else not name.since
+
+
+async def test_a_change_is_not_dated_after_it_was_applied(tmp_path, monkeypatch):
+    """Its clock is 15 s ahead, and a commit 6 s late makes that look like skew (seed 8151230)."""
+    async with Member(tmp_path / "member", MemoryStore()) as member:
+        await archive(member, put())
+        with monkeypatch.context() as patch:
+            patch.setattr(member.node.proposals, "_time_ns", lambda: member.time_ns() + 9 * SECOND)
+            await member.do(grant(1))
+        granted = member.time_ns()
+        member.skip(2)
+        await archive(member, put())
+    assert restore(member.archive, Moment(at=granted + SECOND), tmp_path) == (2, [1])
