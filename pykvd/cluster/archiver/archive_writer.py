@@ -274,6 +274,8 @@ class Writer:
         end = Tip(entry, revision, crc, self._label(confirmed, tip.time_ns, steps))
         times = [*steps[1::STEP], end.time_ns]
         dated = self._journal.doubted < tip.entry and _ascend([tip.time_ns, *times])
+        if self.format.owes_log and confirmed is None and not steps:
+            dated = False  # its tables may have changed at any time since the tip
         if not dated and confirmed is None:
             # The steps do not say since when this state lasts, and the next log begins here.
             end = end._replace(time_ns=self._journal.now_ns())

@@ -16,6 +16,10 @@ from tests.unit.store.archive.cluster import LAG_S, Member, MemoryStore, until
 from tests.unit.store.archive.test_clocks import DAY, HOUR, SECOND, archive, grant, put, restore
 
 
+async def no_majority():
+    raise TimeoutError
+
+
 def is_listed(member: Member, time_ns: int) -> bool:
     """Whether `backup verify`, which reads every object, promises a time."""
     surveyed, _ = survey(member.archive, member.archive.catalog())
@@ -159,9 +163,6 @@ async def test_a_write_from_the_future_does_not_date_a_snapshot_after_it_was_pin
     async with Member(tmp_path / "member", store, backup_log=False, backup_every=600.0) as member:
         node, describe, pinned = member.node, Writer._describe, []
 
-        async def no_majority():
-            raise TimeoutError
-
         def describe_late(*arguments):
             pinned.append(member.time_ns())
             member.skip(2)
@@ -190,3 +191,20 @@ async def test_a_change_is_not_dated_after_it_was_applied(tmp_path, monkeypatch)
         member.skip(2)
         await archive(member, put())
     assert restore(member.archive, Moment(at=granted + SECOND), tmp_path) == (2, [1])
+
+
+async def test_all_tables_are_not_dated_by_the_previous_log_without_a_majority(tmp_path):
+    """Format 1. They have a lease from before this process, of an unknown time (seed 8152821)."""
+    store = MemoryStore()
+    async with Member(tmp_path / "member", store, hold_level=True) as member:
+        await archive(member, put())
+        member.archiver.stop()
+        await member.do(grant(1))
+        granted, logs = member.time_ns(), len(store.paths("log"))
+        member.skip(2)
+        member.node.reads.read_barrier = no_majority
+        member.hand_over()
+        await until(lambda: len(store.paths("log")) > logs)
+    newest = member.archive.catalog().histories[0].newest
+    assert not newest.since
+    assert newest.until > granted
