@@ -140,3 +140,14 @@ def test_a_lease_that_ends_early(world: World, history: list[Operation]) -> None
     truth.lease_ends[grant.request.ID] = LeaseEnd(grant.returned + 0.1, 1 << 40)
     with pytest.raises(Violation, match="ended at"):
         check_leases(history, truth, world.plan, world.scheduler.now)
+
+
+def test_a_lease_is_due_from_the_attempt_that_granted_it(world, history):
+    """The first attempt may hang until its deadline (seed 8164537)."""
+    truth, now = deepcopy(world.checks.truth), world.scheduler.now + 100
+    grant = pick(history, Method.GRANT, lambda _: True)
+    truth.lease_ends.pop(grant.request.ID, None)
+    with pytest.raises(Violation, match="never ended"):
+        check_leases([grant], truth, world.plan, now)
+    grant.sent = now - 1
+    check_leases([grant], truth, world.plan, now)

@@ -98,7 +98,7 @@ class Client:
     def _send(self, operation: Operation, process: Process) -> None:
         world = self._world
         world.note("%s -> m%d", operation, process.id)
-        operation.member, operation.pinned = process.id, 0.0
+        operation.member, operation.pinned, operation.sent = process.id, 0.0, world.scheduler.now
 
         def answered(*answer: Any) -> None:
             world.scheduler.after(self._delay(), lambda: self._answered(operation, *answer))

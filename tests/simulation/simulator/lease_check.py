@@ -51,7 +51,7 @@ def _check_lease(
 ) -> None:
     end = truth.lease_ends.get(lease_id)
     if end is None:
-        last = max(operation.invoked for operation in operations)
+        last = max(operation.sent for operation in operations)
         due = max(last, calm) + ttl / (1 - plan.clock_skew)
         if due + EXPIRY_SLACK_SECONDS < now:
             raise Violation(f"lease {lease_id} of {ttl}s, last renewed at {last:.3f}, never ended")

@@ -160,6 +160,8 @@ class Operation:
     """Where the check of the history found its effect."""
     repeated: int = 0
     """How often the client has sent it again."""
+    sent: float = 0.0
+    """When it did so last, or else `invoked`."""
     doubtful: bool = False
     """Whether an earlier attempt may have had an effect."""
     left: tuple[int, int] = (0, 0)
