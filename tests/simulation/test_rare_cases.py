@@ -159,3 +159,19 @@ def test_an_initial_member_without_entries_needs_most_of_the_initial_members() -
     disk = rule.Data(rule.Standing(1, (one, two, three, four), member_id=2), is_blank=True)
     heard = rule.Heard({peer_url(4): rule.Standing(1, (one, two, four), member_id=4)})
     assert rule.decide(disk, heard) == rule.Wait("waiting for other members before voting")
+
+
+def test_the_simulated_log_writes_nothing_after_its_stop():
+    """A sync ended between the close and the exit of a busy process (seed 8181412)."""
+    with Script() as script:
+        member, done = script.followers[0], []
+
+        def close_while_syncing():
+            for _ in range(2):
+                member.node.log.submit([], lambda: done.append(True))
+            member.node.close()
+
+        member.loop.run(close_while_syncing)
+        script.run(0.1)
+        member._exit()
+        assert not done

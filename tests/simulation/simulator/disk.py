@@ -198,7 +198,7 @@ class SimulatedWalWriter:
         self._loop = cast("ProcessLoop", asyncio.get_running_loop())
         self._queue: deque[tuple[Sequence[Record], Callable[[], None]]] = deque()
         self._release_before = 0
-        self._busy = False
+        self._busy = self._stopped = False
         self.sync_seconds = Histogram()
 
     def submit(self, records: Sequence[Record], done: Callable[[], None]) -> None:
@@ -237,6 +237,7 @@ class SimulatedWalWriter:
 
     def stop(self) -> None:
         """Close the log as it is."""
+        self._stopped = True
         try:
             self._wal.close()
         except WalError as error:
@@ -270,7 +271,9 @@ class SimulatedWalWriter:
             self._begin()
 
     def _attempt(self, work: Callable[..., None], *arguments: object) -> bool:
-        """Whether the log has done it; after a failure the writer does nothing more."""
+        """Whether the log has done it; after a failure or `stop` the writer does nothing."""
+        if self._stopped:
+            return False
         try:
             work(*arguments)
         except WalError as error:
