@@ -6,12 +6,15 @@ future. Otherwise either side may be right, and neither is trusted.
 """
 
 from bisect import bisect_right
-from collections.abc import Iterator, Sequence
-from itertools import groupby
+from collections.abc import Sequence
+from itertools import groupby, pairwise
 
 from pykvd.store.archive.history import RestorableHistory
 from pykvd.store.archive.names import Name, ObjectKind
 from pykvd.store.mvcc.timeline import RESOLUTION_NS, TOLERANCE_NS
+
+#: Between two writers' labels that are further apart, a wrong clock counts as set right.
+NEAR_NS = 60 * RESOLUTION_NS
 
 
 class Labels:
@@ -26,9 +29,10 @@ class Labels:
         wrong = ([each.until for each in group] for is_wrong, group in groups if is_wrong)
         #: The periods that the labels in doubt claim.
         self._claimed = [(min(each), max(each)) for each in wrong]
-        for before, log in _by_one_clock(names):
-            if (self.times[before] is None) != (self.times[log] is None):
-                self._claimed.append((log.since + 1, log.until - 1))
+        for before, name in pairwise(names):
+            is_edge = (self.times[before] is None) != (self.times[name] is None)
+            if is_edge and _may_be_one_clock(before, name):
+                self._claimed.append((before.until + 1, name.until - 1))
         # The time between two objects may hide most of a jump, so a descent is no mere skew.
         for name in names:
             if self.shown(name) - name.until > RESOLUTION_NS:
@@ -62,12 +66,10 @@ class Labels:
         return since, until
 
 
-def _by_one_clock(names: Sequence[Name]) -> Iterator[tuple[Name, Name]]:
-    """Objects and the dated logs after them in the same term: that leader's clock did not jump."""
-    ends = {(each.term, each.until): each for each in names if each.term}
-    for name in names:
-        if name.kind is ObjectKind.LOG and (before := ends.get((name.term, name.since))):
-            yield before, name
+def _may_be_one_clock(before: Name, name: Name) -> bool:
+    """Whether a clock may have run from one label to the next; a leader marks its own jumps."""
+    apart, is_one_leader = name.until - before.until, 0 < before.term == name.term
+    return bool(name.since) and apart > 0 and (is_one_leader or apart <= NEAR_NS)
 
 
 def _trusted(names: Sequence[Name], now_ns: int) -> list[int | None]:

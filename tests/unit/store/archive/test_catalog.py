@@ -500,3 +500,11 @@ def test_a_time_that_later_labels_contradict_is_refused() -> None:
     with pytest.raises(ArchiveError, match="a clock was wrong"):
         plan_at(found, 125)
     assert plan_at(found, 135).revision == 6
+
+
+def test_a_time_that_a_clock_showed_twice_is_refused_in_format_1() -> None:
+    """It was 15 s ahead, and names have no terms (seed 67)."""
+    ahead = [log(n, n + 1, 114 + n, 115 + n) for n in range(1, 6)]
+    right = [log(6, 7, 0, 109), snapshot(7, 115), snapshot(7, 121)]
+    with pytest.raises(ArchiveError, match="a clock was wrong"):
+        plan_at(catalog(snapshot(1, 115), *ahead, *right), 119)
