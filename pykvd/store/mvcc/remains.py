@@ -86,6 +86,8 @@ class Remains:
         """All records that can be found, in no particular order."""
         tree = self._trees.get(RECORD_TABLE)
         stack = [(tree.root, 0, NEVER)] if tree and tree.entries else []
+        damaged: list[tuple[int, int]] = []
+        all_checked = True
         while stack:
             number, low, high = stack.pop()
             try:
@@ -95,7 +97,12 @@ class Remains:
                 continue
             if is_leaf:
                 before = self._found.records
-                yield from map(self._counted, self._leaf(number, page))
+                verdicts = set[bool | None]()
+                for record in self._leaf(number, page):
+                    verdicts.add(record.intact)
+                    yield self._counted(record)
+                damaged += [(low, high)] if False in verdicts else []
+                all_checked &= None not in verdicts
                 if self._found.records - before < len(pointers(page)):
                     self.gaps.append((low, high))
                 continue
@@ -113,6 +120,9 @@ class Remains:
             yield from map(self._counted, self._orphans(with_free=not is_count_exact))
         if self.matches_seal or (is_count_exact and self._found.records == self._count):
             self.gaps.clear()
+        if self.matches_seal is False and not self.gaps:
+            # The count is right and the ids are not: a pointer may lead to a stale record.
+            self.gaps = damaged or ([(0, NEVER)] if all_checked else [])
 
     def _orphans(self, *, with_free: bool) -> Iterator[Remnant]:
         """The records of leaves to which no branch leads any more."""

@@ -28,6 +28,7 @@ from pykvd.pb.rpc_pb2 import RangeRequest
 from pykvd.server.loop_transport import LoopTransport
 from pykvd.server.member import Server
 from pykvd.store.mvcc.checking import check_file
+from pykvd.store.mvcc.page_format import pointers
 from tests.harness.damage import PAGE, damage, store_file
 from tests.harness.models import new_seed
 from tests.harness.server import memory_directory
@@ -213,3 +214,22 @@ async def test_a_member_is_refused_or_right_in_new_trials(sound: Sound, part: in
     first = new_seed()
     verdicts = Counter([await trial(sound, first + number) for number in range(50)])
     assert verdicts["right"]
+
+
+@pytest.mark.parametrize("is_intact", [True, False])
+async def test_a_record_whose_pointer_leads_to_a_stale_one_is_listed_as_lost(tmp_path, is_intact):
+    """A page's free space keeps old nodes, so the count stays right (seed 3558996549)."""
+    async with member(tmp_path / "data") as server, server.client() as client:
+        await client.put("k1", "first")
+        await client.put("k2", "second")
+        await client.maintenance.defragment()
+    file = store_file(tmp_path / "data")
+    content = bytearray(file.read_bytes())
+    page, stale = content.index(b"second") // PAGE * PAGE, PAGE // 2
+    node = content[page + pointers(content[page : page + PAGE])[0] : page + PAGE]
+    node = node if is_intact else node.replace(b"first", b"other")
+    content[page + stale : page + stale + len(node)] = node
+    content[page + 18 : page + 20] = stale.to_bytes(2, "little")  # the second pointer
+    file.write_bytes(content)
+    losses = salvage(file, tmp_path / "saved.db").losses
+    assert "changes between revision 1 and the last may be lost" in str(losses)
