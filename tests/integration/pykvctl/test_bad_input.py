@@ -12,7 +12,7 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 
 import pytest
-from hypothesis import HealthCheck, given
+from hypothesis import HealthCheck, example, given
 from hypothesis import strategies as st
 
 from pykvctl.commands import ROOT
@@ -219,6 +219,7 @@ words_of = st.lists(st.one_of(st.sampled_from(ODD), st.sampled_from(FLAGS), text
     suppress_health_check=[HealthCheck.function_scoped_fixture, HealthCheck.too_slow],
 )
 @given(command=st.sampled_from(COMMANDS), words=words_of, stdin=st.binary(max_size=30))
+@example(command=("snapshot", "verify"), words=["-"], stdin=b"\0")
 def test_any_words(
     tmp_path: Path,
     monkeypatch: pytest.MonkeyPatch,
@@ -231,10 +232,11 @@ def test_any_words(
     words = [
         word.encode("utf-8", "surrogateescape").decode("utf-8", "surrogateescape") for word in words
     ]
-    _, err, status = run_cli(["--endpoints=", *command, *words], {}, stdin)
+    out, err, status = run_cli(["--endpoints=", *command, *words], {}, stdin)
     assert status in {0, 1, 2, 3, 4, 5, 128}
     assert b"Traceback" not in err
-    assert status == 0 or err
+    # The verdict of `verify` is its output, not an error.
+    assert status == 0 or err or (command[-1] == "verify" and b"DAMAGED" in out)
 
 
 def test_a_full_disk_below_interactive_watches(server: Server) -> None:
