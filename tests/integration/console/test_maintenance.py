@@ -34,10 +34,9 @@ def fill(client: Client) -> None:
 
 
 def test_the_way_out_of_nospace(browser: Browser) -> None:
-    with (
-        running(PYKVD, [f"--quota-backend-bytes={2 << 20}"]) as server,
-        Client(server.endpoint) as client,
-    ):
+    # The member would otherwise race the third button.
+    flags = [f"--quota-backend-bytes={2 << 20}", "--auto-disarm=false"]
+    with running(PYKVD, flags) as server, Client(server.endpoint) as client:
         with pytest.raises(NoSpace):
             fill(client)
         with console(browser, server.url) as tab:
