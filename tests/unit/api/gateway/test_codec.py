@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 from google.protobuf import json_format
 from google.protobuf.message import Message
-from hypothesis import given
+from hypothesis import example, given
 from hypothesis import strategies as st
 
 from pykvd.api.gateway.codec import JsonError, codec, load, unique_fields
@@ -30,9 +30,10 @@ ANY_JSON = st.sampled_from(REQUESTS).flatmap(
 )
 
 #: What Python's json_format lets through: lists and texts for messages (it iterates over them),
-#: noise in base64, a field under both of its names, a truth value for an enum.
+#: noise in base64, a field under both of its names, a truth value or a fraction for an enum.
 LAXER = re.compile(
-    r'message field \w+: [\["]|bytes field|duplicate field|enum field \w+: (true|false)$'
+    r'message field \w+: [\["]|bytes field|duplicate field'
+    r'|enum field \w+: (true|false|"-?(\d+\.\d*[1-9]|[\d.]+E-\d+)")$'
 )
 
 
@@ -67,6 +68,8 @@ def test_lower_camel_names_are_read_too(message: Message) -> None:
 
 @model_settings(max_examples=300)
 @given(ANY_JSON)
+@example(("etcdserverpb.AlarmRequest", {"action": 0.5}))
+@example(("etcdserverpb.AlarmRequest", {"action": -1.5e-20}))
 def test_what_is_read_is_what_json_format_reads(case: tuple[str, Any]) -> None:
     """What it accepts we accept, and alike, but for what Go refuses too."""
     name, value = case
