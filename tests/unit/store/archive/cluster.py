@@ -135,6 +135,11 @@ class Member:
         self.archiver.start()
 
 
+async def no_majority() -> None:
+    """Stands in for a read barrier that times out."""
+    raise TimeoutError
+
+
 async def until(condition: Callable[[], object]) -> None:
     async with asyncio.timeout(60):
         while not condition():  # noqa: ASYNC110 - threads take part

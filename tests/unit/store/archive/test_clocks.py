@@ -27,7 +27,14 @@ from pykvd.store.archive.names import History, Name, ObjectKind
 from pykvd.store.archive.objects import Archive
 from pykvd.store.mvcc.environment import Environment
 from pykvd.store.mvcc.tables import LEASE_ID
-from tests.unit.store.archive.cluster import LAG_S, START_NS, Member, MemoryStore, until
+from tests.unit.store.archive.cluster import (
+    LAG_S,
+    START_NS,
+    Member,
+    MemoryStore,
+    no_majority,
+    until,
+)
 
 SECOND = 10**9
 HOUR, DAY = 3600 * SECOND, 86400 * SECOND
@@ -200,9 +207,6 @@ async def test_format_1_outlasts_a_deposed_leader_whose_clock_is_ahead(
 async def test_a_slow_write_is_not_dated_early_by_a_leader_without_a_majority(
     member: Member, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    async def no_majority() -> None:
-        raise TimeoutError
-
     before = await archive(member, put())
     with monkeypatch.context() as patch:
         patch.setattr(member.node.reads, "read_barrier", no_majority)

@@ -12,12 +12,8 @@ from pykvd.cluster.archiver.archive_writer import Writer
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.store.archive import ArchiveError
 from pykvd.store.archive.names import Name
-from tests.unit.store.archive.cluster import LAG_S, Member, MemoryStore, until
+from tests.unit.store.archive.cluster import LAG_S, Member, MemoryStore, no_majority, until
 from tests.unit.store.archive.test_clocks import DAY, HOUR, SECOND, archive, grant, put, restore
-
-
-async def no_majority():
-    raise TimeoutError
 
 
 def is_listed(member: Member, time_ns: int) -> bool:
