@@ -96,7 +96,7 @@ class Journal:
             if not since - TOLERANCE_NS <= time_ns <= now_ns + TOLERANCE_NS:
                 self.doubted = max(self.doubted, index - 1)
             else:
-                time_ns = min(time_ns, now_ns)  # it was not proposed after it is applied
+                time_ns = min(time_ns, now_ns)  # the proposer's clock may be ahead of this one
             self._steps.extend((index, time_ns, self._before))
         self._applying = self._changed = False
 

@@ -68,7 +68,7 @@ class Prober:
         for gone in self.seconds.keys() - set(members):
             del self.seconds[gone]
             self._clocks_ns.pop(gone, None)
-        # Until a majority agrees, old answers count too: no single round may reach enough members.
+        # Until a majority agrees, old answers count too: each round may miss some members.
         if self._clock.agreed:
             self._clocks_ns.clear()
         self._compare()

@@ -13,7 +13,7 @@ from pykvd.store.archive.history import RestorableHistory
 from pykvd.store.archive.names import Name, ObjectKind
 from pykvd.store.mvcc.timeline import RESOLUTION_NS, TOLERANCE_NS
 
-#: Between two writers' labels that are further apart, a wrong clock counts as set right.
+#: Successive labels that differ by at most this count as one clock's, even in different terms.
 NEAR_NS = 60 * RESOLUTION_NS
 
 
@@ -33,7 +33,7 @@ class Labels:
             is_edge = (self.times[before] is None) != (self.times[name] is None)
             if is_edge and _may_be_one_clock(before, name):
                 self._claimed.append((before.until + 1, name.until - 1))
-        # The time between two objects may hide most of a jump, so a descent is no mere skew.
+        # A label that goes back a few seconds may come from a clock that is wrong by many more.
         for name in names:
             if self.shown(name) - name.until > RESOLUTION_NS:
                 self._claimed.append((name.until, self.shown(name)))

@@ -34,7 +34,7 @@ def fill(client: Client) -> None:
 
 
 def test_the_way_out_of_nospace(browser: Browser) -> None:
-    # The member would otherwise race the third button.
+    # The member would otherwise lift the alarm before the test clicks the third button.
     flags = [f"--quota-backend-bytes={2 << 20}", "--auto-disarm=false"]
     with running(PYKVD, flags) as server, Client(server.endpoint) as client:
         with pytest.raises(NoSpace):

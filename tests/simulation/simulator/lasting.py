@@ -16,7 +16,7 @@ if TYPE_CHECKING:
     from tests.simulation.simulator.world import World
 
 MEND_AT, BREAK_AT, END_AT = 5.0, 9.0, LASTING_UNTIL
-"""When the passing faults of such a run end, when the lasting ones begin, and their least end."""
+"""When the passing faults end, when the lasting ones begin, and when those end at the earliest."""
 RECOVERY_SECONDS = 12.0
 """Ten election timeouts: after these every request to a healthy member must be answered,"""
 ANSWER_SECONDS = 4.0

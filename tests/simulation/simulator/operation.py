@@ -161,7 +161,7 @@ class Operation:
     repeated: int = 0
     """How often the client has sent it again."""
     sent: float = 0.0
-    """When it did so last, or else `invoked`."""
+    """When the client sent its last attempt."""
     doubtful: bool = False
     """Whether an earlier attempt may have had an effect."""
     left: tuple[int, int] = (0, 0)
