@@ -270,7 +270,11 @@ async def test_what_dashboards_and_alerts_name_exists_and_moves(
         async def expired() -> bool:
             return bool(cluster.node(leader).lease_keeper.expired)
 
+        async def probed() -> bool:
+            return scrapes.moved("etcd_network_peer_round_trip_time_seconds_bucket")
+
         await eventually(expired, "the lease to expire")
+        await eventually(probed, "a probe after the first scrape")
         await break_everything(cluster, leader, scrapes)
         scraping.cancel()
         scrapes.take()
