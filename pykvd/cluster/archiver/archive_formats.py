@@ -201,6 +201,8 @@ class Format1(Format2):
         until = self._in_order(end)
         if max(until, tip.time_ns) - end.time_ns > RESOLUTION_NS:
             since = 0  # its place among the labels would date it too early
+        if tip.revision < self._keyless[0] == end.revision:
+            since = 0  # it replaces a lost log; dated, it would look like a clock set back
         if since and self._keyless[0] == tip.revision:
             since = self._keyless[1]
         elif since:

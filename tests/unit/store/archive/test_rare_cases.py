@@ -1,6 +1,7 @@
 """Archives that simulated runs have left, written out so that they outlast the generator."""
 
 from pathlib import Path
+from unittest import mock
 
 import pytest
 
@@ -204,3 +205,25 @@ async def test_all_tables_are_not_dated_by_the_previous_log_without_a_majority(t
     newest = member.archive.catalog().histories[0].newest
     assert not newest.since
     assert newest.until > granted
+
+
+@pytest.mark.parametrize("leases", [[1], [1, 2]])
+async def test_the_next_leader_replaces_a_lost_log_before_those_without_keys(tmp_path, leases):
+    """Format 1. Its log reaches a revision after logs that stay there (seed 8400063)."""
+    store = MemoryStore()
+    async with Member(tmp_path / "member", store, hold_level=True) as member:
+        await archive(member, put())
+        await archive(member, put())
+        lost = store.paths("log")[-1]
+        for lease in leases:
+            await archive(member, grant(lease))
+        logs = len(store.paths("log"))
+        with mock.patch.object(Writer, "has_news", new=False):
+            await member.do(rpc.LeaseRevokeRequest(ID=1))
+        store.delete([lost])
+        # A new writer whose journal knows the lost changes, as a former follower's does.
+        member.archiver._leave()
+        await until(lambda: len(store.paths("log")) >= logs)
+    store.delete(store.paths("snapshot")[1:])
+    for moment in (Moment(), Moment(revision=3)):
+        assert restore(member.archive, moment, tmp_path) == (3, leases[1:])
