@@ -6,7 +6,7 @@ A start, every copy, a received snapshot and the offline tools all go through he
 import os
 from bisect import bisect_left
 from collections.abc import Callable, Collection, Iterator
-from mmap import ACCESS_READ, mmap
+from itertools import islice
 from pathlib import Path
 
 from pykvd.common import formats
@@ -33,6 +33,8 @@ from pykvd.store.mvcc.tables import (
 NEVER = (1 << 8 * ID_BYTES) - 1
 #: Records that are checked together.
 CHECKED_TOGETHER = 1000
+#: The size of each read in the search for a corrupt record.
+SEARCH_BYTES = 4 << 20
 _RECORD = slice(ID_BYTES, -CHECKSUM_BYTES)
 #: The most digits of a number in the table `meta`.
 _DIGITS_MAX = 20
@@ -80,7 +82,7 @@ def read_records(
         try:
             yield from checked(file, pages.records(tree, together), meta, tree.entries)
         except _RecordDiffersError as error:
-            # The search reads the whole file, and holds the interpreter lock.
+            # The search needs the whole file.
             offset = -1 if wait else offset_of(file, error.stored)
             raise StoreDamagedError(file, offset, error.reason) from None
         if free_list:
@@ -110,9 +112,20 @@ def offset_of(file: Path, stored: bytes) -> int:
     """The offset of bytes in a file; -1 if they are missing, or also in an old page."""
     if not stored:
         return -1
-    with file.open("rb") as source, mmap(source.fileno(), 0, access=ACCESS_READ) as data:
-        first = data.find(stored)
-        return first if data.find(stored, first + 1) < 0 else -1
+    try:
+        found = list(islice(_occurrences(file, stored), 2))
+    except OSError:
+        return -1  # the corruption is still reported
+    return found[0] if len(found) == 1 else -1
+
+
+def _occurrences(file: Path, wanted: bytes) -> Iterator[int]:
+    # Not `mmap.find`: before Python 3.11.5 it reads past the end of the map (gh-105235).
+    with file.open("rb") as source:
+        for start in range(0, file.stat().st_size, SEARCH_BYTES):
+            piece, at = os.pread(source.fileno(), SEARCH_BYTES + len(wanted) - 1, start), -1
+            while (at := piece.find(wanted, at + 1)) >= 0:
+                yield start + at
 
 
 def _number(file: Path, what: str, text: bytes) -> int:
