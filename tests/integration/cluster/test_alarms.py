@@ -12,7 +12,16 @@ import pytest
 
 from pykvd.pb import rpc_pb2
 from tests.harness import Client, Failure, wait_until
-from tests.harness.methods import ALARM, COMPACT, DEFRAGMENT, DELETE, MOVE_LEADER, PUT, STATUS
+from tests.harness.methods import (
+    ALARM,
+    COMPACT,
+    DEFRAGMENT,
+    DELETE,
+    HASH_KV,
+    MOVE_LEADER,
+    PUT,
+    STATUS,
+)
 from tests.integration.cluster.cluster import QUICK, clustered
 from tests.integration.cluster.requests import get, put
 
@@ -35,6 +44,7 @@ def fill(member: Member, limit: int) -> int:
                 assert reply == NO_SPACE
                 return revision
             revision = reply.header.revision
+            member.call(HASH_KV)  # forces a commit; the quota counts only the file
     raise AssertionError("the quota was never reached")
 
 
@@ -91,7 +101,7 @@ def test_the_quota_story_as_etcdctl_tells_it() -> None:
         cluster.start()
         cluster.leader()
         value = "x" * (MEBIBYTE // 10)
-        for _ in range(60):
+        for _ in range(600):  # far more than the quota, which is noticed only after a commit
             done = etcdctl(cluster, "put", "key", value)
             if done.returncode:
                 break

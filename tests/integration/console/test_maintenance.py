@@ -31,6 +31,7 @@ def fill(client: Client) -> None:
     """Write until the server is full."""
     for _ in range(100):
         client.put("big", b"x" * 100_000)
+        client.maintenance.hash_kv()  # forces a commit; the quota counts only the file
 
 
 def test_the_way_out_of_nospace(browser: Browser) -> None:
