@@ -116,3 +116,18 @@ def test_members_are_removed_added_and_promoted(browser: Browser, tmp_path: Path
                 page.get_by_role("button", name="Promote", exact=True).click()
                 page.get_by_text("votes now").wait_for()
                 card.get_by_text("follower").wait_for()
+
+
+def test_an_action_does_not_make_the_page_poll_more_often(browser: Browser, server) -> None:
+    with console(browser, server.url) as tab:
+        tab.page.clock.install()
+        page = tab.open("#/cluster")
+        for _ in range(3):
+            page.get_by_role("button", name="Defragment").click()
+            with page.expect_response("**/overview/log"):
+                page.get_by_role("dialog").get_by_role("button", name="Defragment").click()
+            page.get_by_role("dialog").wait_for(state="detached")
+        # Calls are counted and never answered, so each polling loop makes one.
+        page.evaluate("() => { calls = []; fetch = (url) => new Promise(() => calls.push(url)) }")
+        page.clock.run_for(3500)
+        assert page.evaluate("calls.filter((url) => /overview.members/.test(url)).length") <= 1

@@ -77,6 +77,7 @@ export function mount(root) {
         if (!signal.aborted) replace(alarms, failure(error));
       }
     }
+    clearTimeout(timer); // actions also call this function
     if (!signal.aborted) timer = setTimeout(look, LOOK_MS);
   }
 
