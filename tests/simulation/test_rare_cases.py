@@ -175,3 +175,14 @@ def test_the_simulated_log_writes_nothing_after_its_stop():
         script.run(0.1)
         member._exit()
         assert not done
+
+
+def test_hosts_that_wait_at_the_healing_join_one_after_the_other() -> None:
+    """Each needs a snapshot, so the last one took longer than the quiet phase (seed 8411577)."""
+    slow = {"snapshot_count": 20, "snapshot_catchup": 50, "snapshot_seconds": 2.5}
+    with Script(size=2, autopilot=True, max_learners=1, **slow) as script:
+        for _ in range(100):
+            script.put(script.leader, b"k")
+        for number in range(3, 7):
+            script.world.fleet.host(number).seek()
+    assert [each.serving for each in script.members] == [True] * 6

@@ -216,6 +216,9 @@ class World:
         self.faults.heal()
         if self.plan.autopilot:
             self.fleet.heal()
+            # The number of learners is limited, so hosts get their snapshots in turn.
+            waiting = sum(each.seeks for each in self.fleet.hosts.values())
+            self.end = end = end + waiting * self.plan.snapshot_seconds / self.plan.max_learners
         # A new member may need a request timeout to publish itself.
         self.scheduler.run(end - self.plan.quiet_seconds * 3 / 4)
         running = [each for each in self.members.values() if each.running]
