@@ -162,6 +162,7 @@ def open_storage(
             store = Store(backend)
             store.adopt(loaded)
             facts = _facts(meta)
+            applied, conf_state = state_of(meta)
         wal, replay = _open_log(directory, facts, segment_bytes=segment_bytes, sync=sync)
         undo.callback(wal.close)
         identity = Identity.decode(replay.metadata)
@@ -170,7 +171,6 @@ def open_storage(
         for key in (FORMAT_KEY, SNAPSHOT_KEY):
             if key not in meta:
                 backend.set(META_TABLE, key, b"1")
-        applied = APPLIED.unpack(meta[APPLIED_KEY])
         follow_store(wal, replay, applied)
         state = replay.hard_state
         undo.pop_all()
@@ -181,7 +181,7 @@ def open_storage(
         replay=replay,
         store=store,
         backend=backend,
-        conf_state=ConfState.decode(meta[CONF_STATE_KEY]),
+        conf_state=conf_state,
         hard_state=HardState(state.term, state.vote, state.commit) if state else HardState(),
         applied=applied,
         fresh=fresh,

@@ -10,10 +10,11 @@ import asyncio
 import re
 import shutil
 from collections import Counter
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, closing
 from random import Random
 from typing import TYPE_CHECKING, NamedTuple
 
+import lmdb
 import pytest
 
 from pykvd.client import AsyncClient, EtcdError
@@ -27,8 +28,11 @@ from pykvd.offline.verify import verify_snapshot
 from pykvd.pb.rpc_pb2 import RangeRequest
 from pykvd.server.loop_transport import LoopTransport
 from pykvd.server.member import Server
+from pykvd.store.datadir.storage import CONF_STATE_KEY
 from pykvd.store.mvcc.checking import check_file
+from pykvd.store.mvcc.environment import Environment
 from pykvd.store.mvcc.page_format import pointers
+from pykvd.store.mvcc.tables import SMALL_TABLES
 from tests.harness.damage import PAGE, damage, store_file
 from tests.harness.models import new_seed
 from tests.harness.server import memory_directory
@@ -233,3 +237,28 @@ async def test_a_record_whose_pointer_leads_to_a_stale_one_is_listed_as_lost(tmp
     file.write_bytes(content)
     losses = salvage(file, tmp_path / "saved.db").losses
     assert "changes between revision 1 and the last may be lost" in str(losses)
+
+
+async def test_an_unreadable_entry_without_a_checksum_is_reported_as_corruption(tmp_path):
+    """Before format 3 some tables have none, so only their decoders notice (seed 8434112)."""
+    config = Config(data_dir=str(data := tmp_path / "data"), unsafe_no_fsync=True, hold_level=True)
+    async with Server(config, port=None) as server, server.client() as client:
+        await client.put("key", "value")
+    for segment in data.glob("member/wal/*.wal"):
+        segment.write_bytes(segment.read_bytes().rstrip(b"\0") + bytes(1 << 16))
+    original, refused = shutil.copytree(data, tmp_path / "original"), set()
+    with closing(Environment.open_latest(data / "member/db", sync=False)) as store:
+        entries = [each for each in store.everything() if each[0] in SMALL_TABLES]
+    for table, key, value in entries:
+        shutil.rmtree(data)
+        shutil.copytree(original, data)
+        with lmdb.open(str(store_file(data).parent), max_dbs=1) as raw:
+            database = raw.open_db(table.encode())
+            with raw.begin(database, write=True) as transaction:
+                transaction.put(key, value + b"\xff")
+        try:
+            async with Server(config, port=None) as server, server.client() as client:
+                assert [each.value for each in await client.range("key")] == [b"value"]
+        except DamagedError:
+            refused.add(key)
+    assert CONF_STATE_KEY in refused
