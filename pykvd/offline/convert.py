@@ -15,9 +15,11 @@ from pykvd.offline.snapshot_file import (
     opened,
     opened_etcd,
 )
+from pykvd.store.datadir.storage import reading
 from pykvd.store.etcdfiles.conversion import QUOTAS_LEFT_OUT, fill_store, write_database
 from pykvd.store.etcdfiles.database import is_etcd
 from pykvd.store.mvcc.environment import fsync_directory
+from pykvd.store.mvcc.errors import StoreDamagedError
 from pykvd.store.mvcc.tables import META_TABLE, QUOTA_KEY
 
 Progress = Callable[[int, int], object]
@@ -55,8 +57,11 @@ def convert_snapshot(
             with opened(source, size, readonly=True) as environment:
                 if any(key.startswith(QUOTA_KEY) for key, _ in environment.table(META_TABLE)):
                     warn(QUOTAS_LEFT_OUT)
-            with part.open("xb", buffering=1 << 20) as file:
-                write_database(source, file, lambda done: progress(done, size))
+            try:
+                with part.open("xb", buffering=1 << 20) as file, reading(source):
+                    write_database(source, file, lambda done: progress(done, size))
+            except StoreDamagedError as error:
+                raise RestoreError(f"invalid database: {error.reason}") from None
     return format_of(target)
 
 

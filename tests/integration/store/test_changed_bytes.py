@@ -21,8 +21,9 @@ from pykvd.client import AsyncClient, EtcdError
 from pykvd.common.corruption import DamagedError
 from pykvd.common.formats import NewerFormatError
 from pykvd.config import Config
+from pykvd.offline.convert import convert_snapshot
 from pykvd.offline.salvage import salvage
-from pykvd.offline.snapshot_file import check_digest
+from pykvd.offline.snapshot_file import RestoreError, check_digest
 from pykvd.offline.snapshot_range import snapshot_range
 from pykvd.offline.verify import verify_snapshot
 from pykvd.pb.rpc_pb2 import RangeRequest
@@ -32,7 +33,7 @@ from pykvd.store.datadir.storage import CONF_STATE_KEY
 from pykvd.store.mvcc.checking import check_file
 from pykvd.store.mvcc.environment import Environment
 from pykvd.store.mvcc.page_format import pointers
-from pykvd.store.mvcc.tables import SMALL_TABLES
+from pykvd.store.mvcc.tables import APPLIED_KEY, SMALL_TABLES
 from tests.harness.damage import PAGE, damage, store_file
 from tests.harness.models import new_seed
 from tests.harness.server import memory_directory
@@ -256,6 +257,9 @@ async def test_an_unreadable_entry_without_a_checksum_is_reported_as_corruption(
             database = raw.open_db(table.encode())
             with raw.begin(database, write=True) as transaction:
                 transaction.put(key, value + b"\xff")
+        if key in (CONF_STATE_KEY, APPLIED_KEY):
+            with pytest.raises(RestoreError, match="invalid database: its content cannot be read"):
+                convert_snapshot(store_file(data), tmp_path / "etcd.db", lambda *_: None)
         try:
             async with Server(config, port=None) as server, server.client() as client:
                 assert [each.value for each in await client.range("key")] == [b"value"]
