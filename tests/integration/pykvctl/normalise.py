@@ -229,3 +229,8 @@ def _without_repetitions(lines: list[str], command: str) -> list[str]:
     if "--progress-notify" not in command:
         return lines
     return list(dict.fromkeys(lines))
+
+
+def masked_port(text: str, port: int | str, golden: int | str = 32379) -> str:
+    """Replace a port by that of the transcripts, but not the same digits in an ID or a hash."""
+    return re.sub(rf"(?<=:){port}(?!\d)", str(golden), text)

@@ -11,7 +11,7 @@ from _pytest.mark.structures import ParameterSet
 from pykvd.pb import rpc_pb2 as rpc
 from tests.harness import ETCD, Server, running
 from tests.integration.pykvctl.conftest import GOLDEN_IDS, environment, installed_kinds
-from tests.integration.pykvctl.normalise import recorded, replayed, without_revisions
+from tests.integration.pykvctl.normalise import masked_port, recorded, replayed, without_revisions
 from tests.integration.pykvctl.runner import Runner, run_cli
 from tests.integration.pykvctl.transcript import Outcome, Step, read_transcript
 
@@ -230,8 +230,8 @@ class Replay:
     def _to_golden_addresses(self, outcome: Outcome) -> Outcome:
         port = str(self.server.client_port)
         return Outcome(
-            [line.replace(port, "32379") for line in outcome.stdout],
-            [line.replace(port, "32379") for line in outcome.stderr],
+            [masked_port(line, port) for line in outcome.stdout],
+            [masked_port(line, port) for line in outcome.stderr],
             outcome.status,
         )
 

@@ -16,7 +16,7 @@ from tests.harness import Failure, wait_until
 from tests.harness.methods import STATUS
 from tests.integration.cluster.cluster import QUICK, Cluster, Member, clustered
 from tests.integration.pykvctl.conftest import environment
-from tests.integration.pykvctl.normalise import recorded, replayed
+from tests.integration.pykvctl.normalise import masked_port, recorded, replayed
 from tests.integration.pykvctl.runner import Runner, run_cli
 from tests.integration.pykvctl.transcript import Outcome, Step, read_transcript
 
@@ -121,7 +121,7 @@ class Replay:
             line = line.replace(f"{ours:x}", f"{golden:x}").replace(str(ours), str(golden))
         for name, member_ports in self._ports():
             for golden_port, port in zip(GOLDEN_PORTS[name], member_ports, strict=True):
-                line = line.replace(f":{port}", f":{golden_port}")
+                line = masked_port(line, port, golden_port)
         return line
 
     def _learn(self, expected: Outcome, outcome: Outcome) -> None:

@@ -13,7 +13,7 @@ import pytest
 
 from tests.harness import ETCD, PYKVD, Server, running
 from tests.integration.pykvctl.conftest import GOLDEN_IDS, environment
-from tests.integration.pykvctl.normalise import replayed
+from tests.integration.pykvctl.normalise import masked_port, replayed
 from tests.integration.pykvctl.runner import Runner
 from tests.integration.pykvctl.transcript import Outcome
 
@@ -234,7 +234,7 @@ class Side:
         return replayed(replace(outcome, stdout=stdout, stderr=stderr), command)
 
     def _masked(self, text: str) -> str:
-        text = text.replace(self._port, "PORT")
+        text = masked_port(text, self._port)
         # The raft term and what follows it in a binary header.
         return re.sub(r"(?<=\xb5\xf9\x01).*", "", text)
 

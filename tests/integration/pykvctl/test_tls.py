@@ -12,7 +12,7 @@ import pytest
 from tests.harness import PYKVD, Forked, Server, kind_from_environment, wait_until
 from tests.harness.certificates import CLIENT, DAY, LOCAL, CertificateAuthority, encrypt, to_der
 from tests.integration.pykvctl.conftest import GOLDEN_IDS, environment
-from tests.integration.pykvctl.normalise import recorded, replayed
+from tests.integration.pykvctl.normalise import masked_port, recorded, replayed
 from tests.integration.pykvctl.runner import Runner, run_cli
 from tests.integration.pykvctl.test_check import short_load
 from tests.integration.pykvctl.test_golden_locks import Live
@@ -84,10 +84,10 @@ def replay(server: Server, folder: Path, step: Step, timeout: str) -> Outcome:
     command = re.sub(r"--command-timeout=\S+", f"--command-timeout={timeout}", step.command)
     actual = Runner(folder, plain_environment(server)).run(command.replace("32379", port))
     actual = Outcome(
-        [line.replace(port, "32379") for line in actual.stdout],
+        [masked_port(line, port) for line in actual.stdout],
         []
         if "2> /dev/null" in step.command
-        else [line.replace(port, "32379") for line in actual.stderr],
+        else [masked_port(line, port) for line in actual.stderr],
         actual.status,
     )
     return replayed(actual, step.command)

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 import pytest
 
 from tests.integration.pykvctl.conftest import GOLDEN_IDS, environment
-from tests.integration.pykvctl.normalise import recorded, replayed
+from tests.integration.pykvctl.normalise import masked_port, recorded, replayed
 from tests.integration.pykvctl.runner import Runner
 from tests.integration.pykvctl.transcript import Outcome, Step, outcome_of, read_transcript
 from tests.integration.tls.processes import SecureServer, key_flags, secure
@@ -38,8 +38,8 @@ def check(step: Step, server: SecureServer, folder: Path) -> None:
         actual = outcome_of(done.stdout, done.stderr, done.returncode)
     port = str(server.client_port)
     golden = Outcome(
-        [line.replace(port, "32379") for line in actual.stdout],
-        [] if "2>" in command else [line.replace(port, "32379") for line in actual.stderr],
+        [masked_port(line, port) for line in actual.stdout],
+        [] if "2>" in command else [masked_port(line, port) for line in actual.stderr],
         actual.status,
     )
     got, expected = replayed(golden, step.command), recorded(step.outcome, step.command)

@@ -15,6 +15,7 @@ from pykvd.pb import rpc_pb2
 from tests.harness import PYKVD, Server, running, wait_until
 from tests.harness.methods import MOVE_LEADER
 from tests.integration.cluster.cluster import Cluster, clustered
+from tests.integration.pykvctl.normalise import masked_port
 from tests.integration.pykvctl.transcript import Outcome, Step, outcome_of, read_transcript
 from tests.integration.v2.exchanges import ask
 
@@ -84,7 +85,7 @@ def comparable(server: Server, step: Step, outcome: Outcome) -> tuple[list[str],
     """Lines without this run's port and member; those of directories come in any order."""
     lines = []
     for line in outcome.stdout:
-        line = STAMP.sub("", line.replace(str(server.client_port), "32379"))
+        line = STAMP.sub("", masked_port(line, server.client_port))
         line = re.sub(r"^(member )?[0-9a-f]{14,16}\b", r"\1ID", line)
         for varying in VARYING:
             line = varying.sub("N", line)
@@ -97,7 +98,7 @@ def comparable(server: Server, step: Step, outcome: Outcome) -> tuple[list[str],
         lines = [re.sub(r"\d+", "N", line) for line in lines]
     if "exec-watch --after-index" in step.command:  # its programs run side by side
         lines.sort()
-    errors = [line.replace(str(server.client_port), "32379") for line in outcome.stderr]
+    errors = [masked_port(line, server.client_port) for line in outcome.stderr]
     errors = [re.sub(r"\b[0-9a-f]{14,16}\b", "ID", line) for line in errors]
     return lines, errors, outcome.status
 
