@@ -101,10 +101,12 @@ def test_the_quota_story_as_etcdctl_tells_it() -> None:
         cluster.start()
         cluster.leader()
         value = "x" * (MEBIBYTE // 10)
-        for _ in range(600):  # far more than the quota, which is noticed only after a commit
+        for _ in range(60):
             done = etcdctl(cluster, "put", "key", value)
             if done.returncode:
                 break
+            for member in cluster:
+                member.call(HASH_KV)  # forces a commit
         assert "etcdserver: mvcc: database space exceeded" in done.stderr
         wait_until(lambda: "NOSPACE" in etcdctl(cluster, "alarm", "list").stdout, "the alarm")
         status = json.loads(etcdctl(cluster, "endpoint", "status", "--write-out=json").stdout)
