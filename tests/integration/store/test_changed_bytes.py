@@ -118,12 +118,17 @@ async def prepare(data: Path, *, compacted: bool) -> Sound:
     return Sound(data, told, {pair.key: pair.value for pair in told[0]})
 
 
+def trim_log(data: Path) -> None:
+    """Cut off the preallocated space, so that the directory is quick to copy."""
+    for segment in data.glob("member/wal/*.wal"):
+        segment.write_bytes(segment.read_bytes().rstrip(b"\0") + bytes(1 << 16))
+
+
 @pytest.fixture(scope="module", params=["compacted", "uncompacted"])
 def sound(request: pytest.FixtureRequest) -> Iterator[Sound]:
     with memory_directory() as home:
         made = asyncio.run(prepare(home / "sound", compacted=request.param == "compacted"))
-        for segment in made.data.glob("member/wal/*.wal"):  # without its room it is quick to copy
-            segment.write_bytes(segment.read_bytes().rstrip(b"\0") + bytes(1 << 16))
+        trim_log(made.data)
         yield made
 
 
@@ -245,8 +250,7 @@ async def test_an_unreadable_entry_without_a_checksum_is_reported_as_corruption(
     config = Config(data_dir=str(data := tmp_path / "data"), unsafe_no_fsync=True, hold_level=True)
     async with Server(config, port=None) as server, server.client() as client:
         await client.put("key", "value")
-    for segment in data.glob("member/wal/*.wal"):
-        segment.write_bytes(segment.read_bytes().rstrip(b"\0") + bytes(1 << 16))
+    trim_log(data)
     original, refused = shutil.copytree(data, tmp_path / "original"), set()
     with closing(Environment.open_latest(data / "member/db", sync=False)) as store:
         entries = [each for each in store.everything() if each[0] in SMALL_TABLES]
