@@ -226,7 +226,7 @@ async def break_everything(cluster: Together, leader: str, scrapes: Scrapes) -> 
         await node.proposals.execute(Command.PUT, request)
 
 
-async def mend_backups(cluster: Together, place: Path) -> None:
+async def mend_backups(cluster: Together, place: Path, scrapes: Scrapes) -> None:
     """Let the leader fail to archive, then succeed."""
 
     def counted(name: str) -> bool:
@@ -234,7 +234,8 @@ async def mend_backups(cluster: Together, place: Path) -> None:
         return any(getattr(each.backups, name) for each in metrics if each and each.backups)
 
     async def failed() -> bool:
-        return counted("failures")
+        # The first failure may come before the first scrape.
+        return counted("failures") and scrapes.moved("pykvd_backup_failures_total")
 
     async def archived() -> bool:
         return counted("bytes")
@@ -265,7 +266,7 @@ async def test_what_dashboards_and_alerts_name_exists_and_moves(
         scraping = asyncio.get_running_loop().create_task(keep_scraping(scrapes))
         leader = await cluster.leader()
         await use_everything(cluster, scrapes)
-        await mend_backups(cluster, archive)
+        await mend_backups(cluster, archive, scrapes)
 
         async def expired() -> bool:
             return bool(cluster.node(leader).lease_keeper.expired)
