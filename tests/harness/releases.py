@@ -11,8 +11,8 @@ import pytest
 from tests.harness.server import PYKVD, Kind
 
 REPOSITORY = Path(__file__).parents[2]
-RELEASES = {"0.1.0": "511c4d4", "0.2.0": "9d2c7df", "0.3.0": "94881fca"}
-HIGHEST_LEVELS = {"0.1.0": 1, "0.2.0": 1, "0.3.0": 2}
+RELEASES = {"0.1.0": "511c4d4", "0.2.0": "9d2c7df", "0.3.0": "94881fca", "0.4.0": "0b081b35"}
+HIGHEST_LEVELS = {"0.1.0": 1, "0.2.0": 1, "0.3.0": 2, "0.4.0": 3}
 
 
 def released(version: str, directory: Path) -> Kind:

@@ -24,6 +24,7 @@ from tests.integration.cluster.load import Load
 
 pytestmark = pytest.mark.interop
 
+BELOW_HIGHEST = [release for release, level in HIGHEST_LEVELS.items() if level < HIGHEST]
 HOLD = ("--hold-level",)
 SHORT_LOG = ("--snapshot-count=10", "--snapshot-catchup-entries=2")
 OPENER = build_opener(ProxyHandler({}))
@@ -104,6 +105,7 @@ def test_the_level_stays_at_that_of_the_oldest_member(old):
         assert cluster.wait_equal() == 3
 
 
+@pytest.mark.parametrize("old", BELOW_HIGHEST, indirect=True)
 def test_a_member_that_is_too_old_is_refused_when_it_starts_or_joins(old):
     with clustered(("n1", "n2")) as cluster:
         cluster.start()

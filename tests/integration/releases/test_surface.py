@@ -17,13 +17,17 @@ def today():
     return set(done.stdout.splitlines())
 
 
+def recorded(release):
+    """What the release added to those before it."""
+    return (REPOSITORY / "tests" / "data" / "surface" / f"{release}.txt").read_text().splitlines()
+
+
 @pytest.mark.parametrize("release", RELEASES)
 def test_no_name_signature_default_flag_or_route_is_missing(today, release):
-    recorded = (REPOSITORY / "tests" / "data" / "surface" / f"{release}.txt").read_text()
-    assert {"name", "parameter", "default", "flag", "route"} <= {
-        line.split()[0] for line in recorded.splitlines()
-    }
-    assert [line for line in recorded.splitlines() if line not in today] == []
+    kinds = {line.split()[0] for line in recorded(release)}
+    assert {"parameter", "default", "flag", "route"} <= kinds
+    assert "name" in kinds or release == "0.4.0"  # which added none
+    assert [line for line in recorded(release) if line not in today] == []
 
 
 def test_the_names_of_the_first_release_work_and_warn():
