@@ -14,6 +14,7 @@ import pytest
 from pykvd.client import AsyncClient, DeadlineExceeded, Times, Unavailable, version
 from pykvd.client import put as putting
 from tests.harness import Server, free_port
+from tests.harness.listener import listening
 from tests.integration.client.blocked import Loop, Making
 from tests.integration.peer.proxy import Proxy
 
@@ -177,27 +178,10 @@ def test_nobody_answers_there(make: Making) -> None:
 
 
 @pytest.mark.parametrize("greeting", [b"HTTP/1.1 400 Bad Request\r\n\r\n", b"\0" * 100, b""])
-def test_no_http2_there(make: Making, loop: Loop, greeting: bytes) -> None:
-    async def serve() -> Any:
-        import asyncio
-
-        async def greet(_: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-            writer.write(greeting)
-            writer.close()
-            await writer.wait_closed()
-
-        return await asyncio.start_server(greet, "127.0.0.1", 0)
-
-    async def stop(listener: Any) -> None:
-        listener.close()
-        await listener.wait_closed()
-
-    listener = loop.run(serve())
-    client = make(f"127.0.0.1:{listener.sockets[0].getsockname()[1]}")
-    with pytest.raises(Unavailable) as lost:
-        client.put("k", "v", timeout=0.5)
+def test_no_http2_there(make: Making, greeting: bytes) -> None:
+    with listening(lambda peer: peer.sendall(greeting)) as port, pytest.raises(Unavailable) as lost:
+        make(f"127.0.0.1:{port}").put("k", "v", timeout=0.5)
     assert not lost.value.maybe_applied
-    loop.run(stop(listener))
 
 
 async def test_a_failed_connection_is_quiet_after_its_callers_have_left() -> None:

@@ -2,6 +2,7 @@
 
 import asyncio
 import http.client
+import re
 from collections.abc import Iterator
 from dataclasses import replace
 from typing import Any
@@ -13,6 +14,7 @@ from pykvd.cluster.discovery.errors import DiscoveryError, FullError
 from pykvd.cluster.discovery.tokens import join
 from pykvd.config.urls import URL, format_urls
 from tests.harness import ETCD, PYKVD, Client, Kind, Server, WatchStream, running, wait_until
+from tests.harness.listener import forward, listening
 from tests.integration.auth.test_every_rpc import ROWS
 from tests.integration.discovery.processes import seekers
 from tests.integration.v2.exchanges import ask
@@ -95,21 +97,14 @@ async def test_through_a_proxy(service: Server) -> None:
     url = token(service, "proxied", "1").replace("127.0.0.1", "discovery.invalid")
     asked = []
 
-    async def forward(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        head = await reader.readuntil(b"\r\n\r\n")
-        asked.append(head.split()[1].decode())
-        upstream, sender = await asyncio.open_connection("127.0.0.1", service.client_port)
-        sender.write(head)
-        if b"PUT" in head[:3]:
-            sender.write(await reader.read(65536))
-        writer.write(await upstream.read())
-        writer.close()
-        sender.close()
+    def note(data: bytes) -> bytes:
+        asked.extend(re.findall(r"^\w+ (\S+) HTTP/", data.decode()))
+        return data
 
-    proxy = await asyncio.start_server(forward, "127.0.0.1", 0)
-    async with proxy, asyncio.timeout(30):
-        port = proxy.sockets[0].getsockname()[1]
-        found = await join(member(url, 1, discovery_proxy=f"http://127.0.0.1:{port}"))
+    with listening(lambda client: forward(client, service.client_port, requests=note)) as port:
+        async with asyncio.timeout(30):
+            found = await join(member(url, 1, discovery_proxy=f"http://127.0.0.1:{port}"))
+    assert asked
     assert list(found) == ["n1"]
     assert all(target.startswith("http://discovery.invalid") for target in asked)
 

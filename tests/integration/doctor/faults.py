@@ -1,14 +1,14 @@
 """Slow disks, wrong clocks and slow links for real processes; they can be mended at run time."""
 
 import shutil
-import socket
 import subprocess
 import time
-from contextlib import suppress
+from contextlib import ExitStack
 from dataclasses import replace
-from threading import Thread
 
 import pytest
+
+from tests.harness.listener import forward, listening
 
 #: Each fault lasts while a file of its name is in the folder $FAULTS.
 LIBRARY = r"""
@@ -64,31 +64,20 @@ class Link:
     def __init__(self, port):
         self.delay = 0.0
         self.cut = False
-        self._port = port
-        self._listener = socket.create_server(("127.0.0.1", 0))
-        self.url = f"http://127.0.0.1:{self._listener.getsockname()[1]}"
-        Thread(target=self._accept, daemon=True).start()
+        self._exits = ExitStack()
+        relay = listening(
+            lambda near: forward(near, port, requests=self._pass, answers=self._delay)
+        )
+        self.url = f"http://127.0.0.1:{self._exits.enter_context(relay)}"
 
     def close(self):
-        self._listener.shutdown(socket.SHUT_RDWR)
-        self._listener.close()
+        self._exits.close()
 
-    def _accept(self):
-        with suppress(OSError):
-            while True:
-                Thread(target=self._serve, args=self._listener.accept()[:1], daemon=True).start()
+    def _pass(self, data):
+        if self.cut:
+            raise ConnectionError
+        return data
 
-    def _serve(self, near):
-        with near, suppress(OSError), socket.create_connection(("127.0.0.1", self._port)) as far:
-            answers = Thread(target=self._pump, args=(far, near, True), daemon=True)
-            answers.start()
-            self._pump(near, far, False)
-            answers.join()
-
-    def _pump(self, source, target, is_delayed):
-        with suppress(OSError):
-            while (data := source.recv(1 << 16)) and not self.cut:
-                time.sleep(self.delay * is_delayed)
-                target.sendall(data)
-        with suppress(OSError):
-            target.shutdown(socket.SHUT_RDWR)
+    def _delay(self, data):
+        time.sleep(self.delay)
+        return self._pass(data)

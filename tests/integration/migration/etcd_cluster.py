@@ -1,32 +1,30 @@
 """Three real etcd members whose peer connections pass through relays that can be cut."""
 
 import re
-import select
 import socket
-import threading
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 
 from pykvd.client import Client, EtcdError
 from pykvd.client.values import Status
-from tests.harness import Server, free_port, newest_etcd, wait_until
+from tests.harness import Server, newest_etcd, wait_until
+from tests.harness.listener import forward, listening
 
 _SENDER = re.compile(rb"X-Server-From: (\w+)", re.IGNORECASE)
 
 
 class EtcdMember(Server):
-    """A member that its peers reach at `relay`; `isolated` has the ids of members that are cut."""
+    """A member that its peers reach by a relay; `isolated` has the ids of members that are cut."""
 
     def __init__(self, home: Path, flags: Sequence[str], isolated: set[int]) -> None:
         super().__init__(newest_etcd()[1], home, flags)
         home.mkdir()
         self.id = 0
-        self.relay = socket.create_server(("127.0.0.1", free_port()))
-        self.peer_url = f"http://127.0.0.1:{self.relay.getsockname()[1]}"
-        self.client = Client(self.endpoint)
         self._isolated = isolated
-        threading.Thread(target=self._accept, daemon=True).start()
+        self._exits = ExitStack()
+        self.peer_url = f"http://127.0.0.1:{self._exits.enter_context(listening(self._forward))}"
+        self.client = self._exits.enter_context(Client(self.endpoint))
 
     def status(self) -> Status | None:
         """None while it does not answer."""
@@ -36,27 +34,18 @@ class EtcdMember(Server):
 
     def close(self) -> None:
         self.kill()
-        self.client.close()
-        self.relay.shutdown(socket.SHUT_RDWR)
-        self.relay.close()
+        self._exits.close()
 
-    def _accept(self) -> None:
-        with suppress(OSError):
-            while True:
-                front, _ = self.relay.accept()
-                threading.Thread(target=self._forward, args=(front,), daemon=True).start()
-
-    def _forward(self, front: socket.socket) -> None:
+    def _forward(self, peer: socket.socket) -> None:
         senders: set[int] = set()
-        with front, socket.socket() as back, suppress(OSError):
-            back.connect(("127.0.0.1", self.peer_port))
-            while True:
-                for side in select.select([front, back], [], [])[0]:
-                    data = side.recv(1 << 16)
-                    senders.update(int(sender, 16) for sender in _SENDER.findall(data))
-                    if not data or {self.id, *senders} & self._isolated:
-                        return
-                    (back if side is front else front).sendall(data)
+
+        def unless_cut(data: bytes) -> bytes:
+            senders.update(int(sender, 16) for sender in _SENDER.findall(data))
+            if {self.id, *senders} & self._isolated:
+                raise ConnectionError
+            return data
+
+        forward(peer, self.peer_port, requests=unless_cut, answers=unless_cut)
 
 
 class EtcdCluster:

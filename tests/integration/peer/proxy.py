@@ -5,6 +5,8 @@ from __future__ import annotations
 import asyncio
 from typing import Self, cast
 
+from tests.harness.listener import listening_on_loop
+
 
 class Proxy:
     """Forwards to `target`. Cuts once after `cut_after` bytes, flips a bit at `damage_at`.
@@ -28,13 +30,12 @@ class Proxy:
         return f"http://127.0.0.1:{self.port}"
 
     async def __aenter__(self) -> Self:
-        loop = asyncio.get_running_loop()
-        self._server = await loop.create_server(lambda: _Front(self), "127.0.0.1", 0)
-        self.port = self._server.sockets[0].getsockname()[1]
+        self._listener = listening_on_loop(lambda: _Front(self))
+        self.port = await self._listener.__aenter__()
         return self
 
     async def __aexit__(self, *error: object) -> None:
-        self._server.close()
+        await self._listener.__aexit__(None, None, None)
         while self.sides:
             self.cut()
             await asyncio.sleep(0)

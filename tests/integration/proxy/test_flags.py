@@ -27,6 +27,7 @@ from pykvd.net.http.client import fetch
 from pykvd.proxy import commands
 from pykvd.proxy.forwarding import Forwarder
 from pykvd.proxy.front import FrontOptions
+from tests.harness.listener import listening_on_loop
 from tests.harness.ports import free_port
 from tests.integration.store.serving import eventually
 
@@ -260,18 +261,15 @@ async def test_members_are_followed(tmp_path: Path) -> None:
 async def test_silent_members_are_given_up(server: Server) -> None:
     """By default that takes fifteen seconds."""
 
-    async def greet(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        writer.write(bytes((0, 0, 0, 4, 0, 0, 0, 0, 0)))  # SETTINGS
-        await reader.read()
-        writer.close()
+    class Silent(asyncio.Protocol):
+        def connection_made(self, transport: asyncio.Transport) -> None:
+            transport.write(bytes((0, 0, 0, 4, 0, 0, 0, 0, 0)))  # SETTINGS
 
     async with server.client() as direct:
         await direct.put("a", "1")
-    silent = await asyncio.start_server(greet, "127.0.0.1", 0)
-    port = silent.sockets[0].getsockname()[1]
     flags = "--dial-keepalive-time=1s", "--dial-keepalive-timeout=1s"
     async with (
-        silent,
+        listening_on_loop(Silent) as port,
         started(f"--endpoints=127.0.0.1:{port},{server.endpoint}", *flags) as address,
         AsyncClient(address) as client,
     ):

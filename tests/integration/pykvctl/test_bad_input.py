@@ -3,12 +3,10 @@
 import io
 import os
 import signal
-import socket
 import subprocess
 import sys
-import threading
 from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
@@ -21,6 +19,7 @@ from pykvctl.options.command import Group
 from pykvctl.options.global_flags import GLOBAL_OPTIONS
 from pykvctl.terminal.streams import Streams
 from tests.harness import PYKVD, Server, kind_from_environment, running
+from tests.harness.listener import listening
 from tests.harness.models import model_settings
 from tests.integration.pykvctl.conftest import environment
 from tests.integration.pykvctl.runner import run_cli
@@ -71,20 +70,8 @@ def test_unreachable_servers(words: list[str]) -> None:
 @contextmanager
 def answering(reply: bytes) -> Iterator[str]:
     """The endpoint of a listener that is no gRPC server."""
-    with socket.create_server(("127.0.0.1", 0)) as listener:
-        thread = threading.Thread(target=_answer_all, args=(listener, reply))
-        thread.start()
-        yield f"127.0.0.1:{listener.getsockname()[1]}"
-        listener.shutdown(socket.SHUT_RDWR)
-        thread.join()
-
-
-def _answer_all(listener: socket.socket, reply: bytes) -> None:
-    with suppress(OSError):
-        while True:
-            connection, _ = listener.accept()
-            with connection, suppress(OSError):
-                connection.sendall(reply)
+    with listening(lambda client: client.sendall(reply)) as port:
+        yield f"127.0.0.1:{port}"
 
 
 def test_servers_that_speak_something_else() -> None:

@@ -16,6 +16,7 @@ from benchmarks.messages import framed
 from benchmarks.responder import Responder
 from benchmarks.workloads.put import put_calls, put_calls_with_deadline
 from pykvd.pb import rpc_pb2
+from tests.harness.listener import listening_on_loop
 
 METHOD = Method("/etcdserverpb.KV/Put", "localhost")
 MESSAGE = framed(rpc_pb2.PutRequest(key=b"k", value=b"v"))
@@ -62,20 +63,14 @@ async def connected(script: Script, settings: dict[int, int]) -> AsyncIterator[C
         await script(Peer(reader, writer))
         writer.close()
 
-    server = await asyncio.start_server(serve, "127.0.0.1", 0)
-    async with server:
-        connection = await connect(server.sockets[0].getsockname()[1])
+    async with listening_on_loop(
+        lambda: asyncio.StreamReaderProtocol(asyncio.StreamReader(), serve)
+    ) as port:
+        connection = await connect(port)
         try:
             yield connection
         finally:
             connection.close()
-
-
-@asynccontextmanager
-async def responder() -> AsyncIterator[int]:
-    loop = asyncio.get_running_loop()
-    async with await loop.create_server(Responder, "127.0.0.1", 0) as server:
-        yield server.sockets[0].getsockname()[1]
 
 
 def share(port: int, seconds: float) -> Share:
@@ -84,7 +79,7 @@ def share(port: int, seconds: float) -> Share:
 
 
 async def test_call_returns_the_reply() -> None:
-    async with responder() as port:
+    async with listening_on_loop(Responder) as port:
         connection = await connect(port)
         reply = rpc_pb2.PutResponse.FromString(await call(connection, METHOD, MESSAGE))
         connection.close()
@@ -94,7 +89,7 @@ async def test_call_returns_the_reply() -> None:
 
 @pytest.mark.parametrize("source", [put_calls, put_calls_with_deadline])
 async def test_closed_loop_counts_every_answer(source: Callable[[Share], CallSource]) -> None:
-    async with responder() as port:
+    async with listening_on_loop(Responder) as port:
         # 300 callers of 300 bytes outgrow the connection's first window of 65 535.
         outcome = await ClosedLoop(300, 1, source)(share(port, 0.2))
 
@@ -103,7 +98,7 @@ async def test_closed_loop_counts_every_answer(source: Callable[[Share], CallSou
 
 
 async def test_short_replies_are_an_error() -> None:
-    async with responder() as port:
+    async with listening_on_loop(Responder) as port:
         with pytest.raises(BenchmarkError, match="replies had"):
             await ClosedLoop(1, 1, put_calls, min_reply_bytes=1000)(share(port, 0.05))
 
