@@ -14,46 +14,13 @@ from pykvd.offline.filling import index_of
 from pykvd.pb.etcd_files_pb2 import HardState, Snapshot
 from pykvd.store.etcdfiles.database import EtcdDatabase
 from pykvd.store.etcdfiles.log import read_tail
-from pykvd.store.etcdfiles.replay import replay
-from pykvd.store.mvcc.environment import Environment
-from pykvd.store.mvcc.hash import hash_kv
 from tests.harness import ETCD, PYKVD, Server
-from tests.harness.tarballs import unpack
 from tests.integration.migration.answers import answers, ctl
 from tests.integration.migration.filled import COMPACTED, ROOT, fill
 from tests.integration.migration.logs import write_log
-from tests.integration.migration.samples import VERSIONS, hash_told, sample
 
 #: Changes that only the log has.
 LATE = 5
-
-
-@pytest.mark.parametrize("version", VERSIONS)
-def test_after_a_clean_stop(version: str, tmp_path: Path) -> None:
-    unpack(sample(version) / "data-dir.tgz", tmp_path)
-    data = next(tmp_path.glob("*/member")).parent
-    ctl("snapshot", "restore", f"--from-data-dir={data}", f"--data-dir={tmp_path / 'new'}")
-    store = tmp_path / "new" / "member" / "db" / "1" / "data.mdb"
-    assert ctl("hashkv", store) == f"{hash_told(sample(version))}, 42, 20\n"
-    assert ctl("snapshot", "verify", store).endswith("is sound\n")
-
-
-@pytest.mark.parametrize("version", VERSIONS)
-def test_the_whole_log_makes_the_database(version: str, tmp_path: Path) -> None:
-    unpack(sample(version) / "data-dir.tgz", tmp_path)
-    member = next(tmp_path.glob("*/member"))
-    (tmp_path / "store").mkdir()
-    assert replay(tmp_path / "store", read_tail(member / "wal", 1).entries) == 52
-    ours, theirs = Environment(tmp_path / "store"), EtcdDatabase(member / "snap" / "db")
-    try:
-        assert hash_kv(ours, 42, 20) == hash_kv(theirs, 42, 20)
-        for table in ("lease", "auth", "role", "alarm"):
-            assert ours.table(table) == theirs.table(table)
-        # 3.4 writes passwords to its log, which each member hashes with a salt of its own.
-        assert [k for k, _ in ours.table("user")] == [k for k, _ in theirs.table("user")]
-    finally:
-        ours.close()
-        theirs.close()
 
 
 def index_in(data: Path) -> int:

@@ -1,56 +1,62 @@
-"""Snapshots of etcd 3.4 and 3.7: the file, and a member made of it, answer as etcd did."""
+"""Files of Debian's etcd and of the newest: they, and a member made of them, answer as etcd did."""
 
-import json
+from contextlib import closing
 from pathlib import Path
 
 import pytest
 
-from tests.harness import PYKVD, Server
+from pykvd.store.etcdfiles.database import EtcdDatabase
+from pykvd.store.etcdfiles.log import read_tail
+from pykvd.store.etcdfiles.replay import replay
+from pykvd.store.mvcc.environment import Environment
+from pykvd.store.mvcc.hash import hash_kv
+from tests.harness import ETCD, PYKVD, Server, newest_etcd
 from tests.integration.migration.answers import ctl, hash_of, value
-from tests.integration.migration.samples import VERSIONS, hash_told, sample
+from tests.integration.migration.samples import (
+    CHANGES,
+    COMPACTED,
+    LISTINGS,
+    LIVE_KEYS,
+    NEWEST,
+    Sample,
+    make_sample,
+)
 
-#: As `etcdutl snapshot status` of 3.7.1 tells them.
-STATUS = {
-    "3.4.23": {"hash": 537605263, "totalSize": 53248, "version": ""},
-    "3.7.1": {"hash": 3759657815, "totalSize": 49152, "version": "3.7.0"},
-}
-REVISIONS = (20, 34, 36, 42)
+pytestmark = pytest.mark.etcd
 
 
-@pytest.mark.parametrize("version", VERSIONS)
-def test_files_answer_as_etcd_did(version: str) -> None:
-    folder = sample(version)
-    file = folder / "snapshot.db"
-    assert value("snapshot", "status", file) == STATUS[version] | {"revision": 42, "totalKey": 29}
-    expected = hash_told(folder)
+@pytest.fixture(scope="module", params=["debian", "newest"])
+def sample(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Sample:
+    kind = ETCD if request.param == "debian" else newest_etcd()[1]
+    if request.param == "newest" and kind == ETCD:
+        pytest.skip("needs an etcd that is newer than Debian's")
+    return make_sample(kind, tmp_path_factory.mktemp("sample"))
+
+
+def test_files_answer_as_etcd_did(sample: Sample) -> None:
+    file = sample.snapshot
+    # Before 3.6 the tool tells no version, and counts the rows of all tables as keys.
+    status = {"version": ""} | sample.status | {"totalKey": LIVE_KEYS}
+    assert value("snapshot", "status", file) == status
     for words in (["hashkv"], ["snapshot", "hashkv"]):
-        assert ctl(*words, file) == f"{expected}, 42, 20\n"
-    for revision in REVISIONS:
-        told = json.loads((folder / f"all-at-{revision}.json").read_text())
-        told.pop("header")
+        assert ctl(*words, file) == f"{sample.hash_kv}, {NEWEST}, {COMPACTED}\n"
+    for revision, told in sample.keys.items():
         assert value("snapshot", "get", file, f"--rev={revision}") == told
     assert ctl("snapshot", "get", file, "--rev=19", fails=True).endswith("has been compacted")
     assert ctl("snapshot", "verify", file).splitlines()[-1] == f"{file} is sound"
 
 
-@pytest.mark.parametrize("version", VERSIONS)
-def test_a_member_answers_as_etcd_did(version: str, tmp_path: Path) -> None:
-    folder = sample(version)
+def test_a_member_answers_as_etcd_did(sample: Sample, tmp_path: Path) -> None:
     server = Server(PYKVD, tmp_path)
-    ctl("snapshot", "restore", folder / "snapshot.db", "--data-dir", server.data)
+    ctl("snapshot", "restore", sample.snapshot, "--data-dir", server.data)
     try:
         server.start()
-        for revision in REVISIONS:
-            told = json.loads((folder / f"all-at-{revision}.json").read_text())
-            told.pop("header")
+        for revision, told in sample.keys.items():
             assert value("get", "", "--from-key", f"--rev={revision}", server=server) == told
-        assert hash_of(server, 42) == hash_told(folder)
-        found = ctl("lease", "list", server=server)
-        assert found.splitlines()[1:] == (folder / "leases.txt").read_text().splitlines()[1:3]
-        users = (folder / "users.txt").read_text()
-        role = ctl("role", "get", "reader", server=server)
-        assert role in users
-        assert ctl("user", "get", "alice", server=server) in users
+        assert hash_of(server, NEWEST) == sample.hash_kv
+        assert "found 2 leases" in sample.leases
+        assert sorted(ctl("lease", "list", server=server).splitlines()) == sample.leases
+        assert [ctl(*words, server=server) for words in LISTINGS] == sample.listings
         # The passwords, which only bcrypt knows, go on working.
         ctl("auth", "enable", server=server)
         assert ctl("--user", "alice:alicepw", "get", "app/001", server=server)
@@ -59,3 +65,24 @@ def test_a_member_answers_as_etcd_did(version: str, tmp_path: Path) -> None:
         )
     finally:
         server.kill()
+
+
+def test_after_a_clean_stop(sample: Sample, tmp_path: Path) -> None:
+    ctl("snapshot", "restore", f"--from-data-dir={sample.data}", f"--data-dir={tmp_path / 'new'}")
+    store = tmp_path / "new" / "member" / "db" / "1" / "data.mdb"
+    assert ctl("hashkv", store) == f"{sample.hash_kv}, {NEWEST}, {COMPACTED}\n"
+    assert ctl("snapshot", "verify", store).endswith("is sound\n")
+
+
+def test_the_whole_log_makes_the_database(sample: Sample, tmp_path: Path) -> None:
+    member = sample.data / "member"
+    assert replay(tmp_path, read_tail(member / "wal", 1).entries) == CHANGES
+    with (
+        closing(Environment(tmp_path)) as ours,
+        closing(EtcdDatabase(member / "snap" / "db")) as theirs,
+    ):
+        assert hash_kv(ours, NEWEST, COMPACTED) == hash_kv(theirs, NEWEST, COMPACTED)
+        for table in ("lease", "auth", "role", "alarm"):
+            assert ours.table(table) == theirs.table(table)
+        # 3.4 writes passwords to its log, which each member hashes with a salt of its own.
+        assert [k for k, _ in ours.table("user")] == [k for k, _ in theirs.table("user")]
