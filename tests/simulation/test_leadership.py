@@ -187,3 +187,21 @@ def test_members_of_priority_0_recover_in_time_from_a_failed_election() -> None:
         script.reconnect()
         script.run(RECOVERY_SECONDS - 5.5)
         assert script.world.leader() in (one, other)
+
+
+def test_a_member_without_a_leader_gives_requests_up_after_the_request_timeout() -> None:
+    with Script(patience=(30.0,)) as script:
+        lonely = script.followers[0]
+        script.do(lonely, Method.GRANT, rpc.LeaseGrantRequest(ID=7, TTL=20))
+        script.isolate(lonely)
+        script.until(lambda: not lonely.node.local.leader)
+        asked = [
+            script.ask(lonely, Method.PUT, rpc.PutRequest(key=b"k", value=b"%d" % script.number)),
+            script.ask(lonely, Method.RANGE, rpc.RangeRequest(key=b"k")),
+            script.ask(lonely, Method.ALARM, rpc.AlarmRequest()),
+            script.ask(lonely, Method.KEEP_ALIVE, rpc.LeaseKeepAliveRequest(ID=7)),
+        ]
+        script.run(5 + 2 * ELECTION_SECONDS - 0.5)
+        assert not any(each.error or each.repeated for each in asked)
+        script.run(1.5)
+        assert all(each.error or each.repeated for each in asked)

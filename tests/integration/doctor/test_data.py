@@ -22,6 +22,7 @@ def fill(server, key):
     with pykvd.Client(server.endpoint, timeout=60) as client, suppress(EtcdError):
         for number in range(1000):
             client.put(key(number), VALUE)
+            client.maintenance.hash_kv()  # forces a commit; the quota counts only the file
 
 
 def has_room(server):

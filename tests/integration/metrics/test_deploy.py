@@ -25,7 +25,7 @@ from tests.integration.cluster.together import NAMES, Together, together
 from tests.integration.store.serving import eventually
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import Awaitable, Callable, Iterator
 
 DEPLOY = Path(__file__).parents[3] / "deploy"
 SERIES = re.compile(r"\b(?:etcd|grpc|pykvd|process|os)_[a-z0-9_]+")
@@ -115,6 +115,17 @@ class Scrapes:
             len(values) > 1 or (name, labels) not in self._first for labels, values in found.items()
         )
 
+    async def move(self, name: str, cause: Callable[[], Awaitable[object]] | None = None) -> None:
+        """Scrape until a series has moved, each time right after `cause`."""
+
+        async def has_moved() -> bool:
+            if cause:
+                await cause()
+            self.take()
+            return self.moved(name)
+
+        await eventually(has_moved, f"{name} to move")
+
 
 def samples(text: bytes) -> Iterator[tuple[str, str, float]]:
     """Name, labels and value of each series; that the format is right is tested elsewhere."""
@@ -123,12 +134,6 @@ def samples(text: bytes) -> Iterator[tuple[str, str, float]]:
             series, _, value = line.rpartition(" ")
             name, _, labels = series.partition("{")
             yield name, labels, float(value)
-
-
-async def keep_scraping(scrapes: Scrapes) -> None:
-    while True:
-        scrapes.take()
-        await asyncio.sleep(0.3)  # reading the metrics takes the loop that serves them
 
 
 async def use_everything(cluster: Together, scrapes: Scrapes) -> None:
@@ -146,15 +151,10 @@ async def use_everything(cluster: Together, scrapes: Scrapes) -> None:
     for number in range(60):
         # Much more than the watcher, who does not read, is sent ahead of time.
         revision = await client.put(b"k%d" % (number % 5), b"v" * 100_000)
-
-    async def watcher_is_slow() -> bool:
-        """Scrape at once: the watcher may have caught up before the next periodic scrape."""
-        await client.put(b"k0", b"v" * 100_000)
-        scrapes.take()
-        return scrapes.moved("etcd_debugging_mvcc_slow_watcher_total")
-
-    await eventually(watcher_is_slow, "a slow watcher")
+    for name in ("etcd_debugging_mvcc_slow_watcher_total", "pykvd_backend_uncommitted_bytes"):
+        await scrapes.move(name, lambda: client.put(b"k0", b"v" * 100_000))
     await client.grant(7, 1)
+    await client.grant(8, 3600)
     quota = quota_pb2.QuotaSetRequest(prefix=b"k", max_bytes=1 << 30, max_keys=100)
     await cluster.node("n1").proposals.execute(Command.QUOTA_SET, quota)
     await client.delete(b"k1")
@@ -204,12 +204,9 @@ async def break_everything(cluster: Together, leader: str, scrapes: Scrapes) -> 
     odd.store.put(b"odd", b"", 0)
     odd.store.end()
     await cluster.clients[leader].put(b"after")
-
-    async def accused() -> bool:
-        return bool(cluster.node(leader).applier.alarms)
-
-    await eventually(accused, "an alarm")
-    scrapes.take()
+    await scrapes.move(
+        "pykvd_store_corrupt", cluster.servers[leader].metrics._monitor._compare_digest
+    )
     await cluster.servers[leader].kill()
     rest = {name: cluster.servers[name] for name in NAMES if name != leader}
     cluster.servers = rest
@@ -224,25 +221,6 @@ async def break_everything(cluster: Together, leader: str, scrapes: Scrapes) -> 
     request = rpc.PutRequest(key=b"never")
     with pytest.raises(Exception, match=r"timed out|deadline"):
         await node.proposals.execute(Command.PUT, request)
-
-
-async def mend_backups(cluster: Together, place: Path, scrapes: Scrapes) -> None:
-    """Let the leader fail to archive, then succeed."""
-
-    def counted(name: str) -> bool:
-        metrics = (server.metrics for server in cluster.servers.values())
-        return any(getattr(each.backups, name) for each in metrics if each and each.backups)
-
-    async def failed() -> bool:
-        # The first failure may come before the first scrape.
-        return counted("failures") and scrapes.moved("pykvd_backup_failures_total")
-
-    async def archived() -> bool:
-        return counted("bytes")
-
-    await eventually(failed, "a backup to fail")
-    await asyncio.to_thread(place.unlink)
-    await eventually(archived, "a backup")
 
 
 async def test_what_dashboards_and_alerts_name_exists_and_moves(
@@ -263,21 +241,21 @@ async def test_what_dashboards_and_alerts_name_exists_and_moves(
     async with together(tmp_path, **options) as cluster:
         scrapes = Scrapes(cluster)
         scrapes.remember_first()
-        scraping = asyncio.get_running_loop().create_task(keep_scraping(scrapes))
-        leader = await cluster.leader()
         await use_everything(cluster, scrapes)
-        await mend_backups(cluster, archive, scrapes)
-
-        async def expired() -> bool:
-            return bool(cluster.node(leader).lease_keeper.expired)
-
-        async def probed() -> bool:
-            return scrapes.moved("etcd_network_peer_round_trip_time_seconds_bucket")
-
-        await eventually(expired, "the lease to expire")
-        await eventually(probed, "a probe after the first scrape")
+        await scrapes.move("pykvd_backup_failures_total")
+        archive.unlink()
+        await scrapes.move("pykvd_backup_bytes_total")
+        await scrapes.move("pykvd_backup_failing")
+        await scrapes.move("etcd_debugging_server_lease_expired_total")
+        leader = await cluster.leader()
+        metrics = cluster.servers[leader].metrics
+        await scrapes.move(
+            "etcd_network_peer_round_trip_time_seconds_bucket", metrics._prober._round
+        )
+        await scrapes.move(
+            "pykvd_consistency_last_pass_timestamp_seconds", metrics._monitor._compare_slice
+        )
         await break_everything(cluster, leader, scrapes)
-        scraping.cancel()
         scrapes.take()
     assert ours | OF_ETCD <= scrapes.values.keys()
     still = {name for name in (ours | OF_ETCD) - CONSTANT - BY_DOCTOR if not scrapes.moved(name)}
