@@ -14,7 +14,8 @@ PLUGIN = ("-p", "no:pykvd", "-p", "pykvd.testing.plugin", "-p", "no:asyncio")
 
 def run(pytester: pytest.Pytester, source: str, *options: str) -> pytest.RunResult:
     pytester.makepyfile(source)
-    return pytester.runpytest_inprocess(*PLUGIN, "-W", "error", *options)
+    # In this process, pytester would unload the modules that the run imports first.
+    return pytester.runpytest_subprocess(*PLUGIN, "-W", "error", *options)
 
 
 def test_each_test_gets_a_server_of_its_own(pytester: pytest.Pytester) -> None:
@@ -125,9 +126,9 @@ def test_nothing_is_kept_by_default(
 
 
 def test_help_names_the_option_and_the_fixtures(pytester: pytest.Pytester) -> None:
-    result = pytester.runpytest_inprocess(*PLUGIN, "--help")
+    result = pytester.runpytest_subprocess(*PLUGIN, "--help")
     result.stdout.fnmatch_lines(["*--pykvd-keep-data=DIR*"])
-    result = pytester.runpytest_inprocess(*PLUGIN, "--fixtures")
+    result = pytester.runpytest_subprocess(*PLUGIN, "--fixtures")
     result.stdout.fnmatch_lines(["pykvd_server*", "pykvd_cluster*", "etcd_client*"])
 
 
