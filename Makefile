@@ -15,7 +15,10 @@ FIRST ?= 0
 N ?= 20000
 TESTS ?= tests
 SERVERS ?= pykvd,$(shell command -v cc >/dev/null && echo build/compiled,)etcd
-WORKERS := -n 6 --dist loadfile --no-loadscope-reorder
+BY_FILE := --dist loadfile --no-loadscope-reorder
+WORKERS := -n 6 $(BY_FILE)
+# Named, because collecting the other files takes time, and packages that `make test` lacks.
+QUICK = tests/unit $(shell grep -rl --include 'test_*.py' --exclude-dir unit 'mark\.quick' tests)
 ON_COMPILED := PYTHONSAFEPATH=1 PYTHONPATH="$(CURDIR)/build/compiled:$(CURDIR)"
 # Left out are tests that break a rule in the running code, which compiled code does not allow, and
 # those that count what the interpreter does.
@@ -30,18 +33,19 @@ BUILD ?= pure
 COMPILED_LONG := $(if $(filter compiled,$(BUILD)),$(COMPILED_PYTEST))
 LONG := -p tests.harness.long -n 3 --dist worksteal --hypothesis-profile=long --timeout 1800
 
-.PHONY: help run cluster test interop long lint format check protos twins conformance bench crash sim sim-many fuzz soak audit \
+.PHONY: help run cluster test integration interop long lint format check protos twins conformance bench crash sim sim-many fuzz soak audit \
 	lowest dist compiled docs clean
 
 help:
 	@echo "make run          one node on $(CLIENT_URL), data in ./$(DATA_DIR)"
 	@echo "make cluster      three members on this machine, data in ./cluster.etcd"
-	@echo "make test         the tests, without those of interop and long"
-	@echo "make interop      the tests with other programs: etcd, its clients, a browser, an object store"
+	@echo "make test         the unit tests, some simulated clusters, and what the README shows"
+	@echo "make integration  all other tests, except the long ones"
+	@echo "make interop      of those, the ones with etcd, its clients, a browser or an object store"
 	@echo "make long         the long tests, with new random runs of the models and simulations;"
 	@echo "                  PART=3/12 runs a part, and a stopped run goes on where it was"
 	@echo "make lint         ruff and mypy"
-	@echo "make check        lint, test and interop: what a change must pass"
+	@echo "make check        lint, test and integration: what a change must pass"
 	@echo "make format       let ruff format the code"
 	@echo "make protos       generate pykvd/pb and the gateway's description from protos/"
 	@echo "make twins        write the blocking client's calls from those for asyncio"
@@ -80,19 +84,16 @@ cluster: $(VENV)/.run
 	@exec $(BIN)/python -m pykvd.embedded $(FLAGS)
 
 # Without compiled modules every process that a test starts would compile pykvd anew.
-test interop long dist compiled bench: export PYTHONDONTWRITEBYTECODE =
+test integration interop long dist compiled bench: export PYTHONDONTWRITEBYTECODE =
 
-test: $(VENV)/.dev tests/__pycache__
-	$(BIN)/python -m pytest $(WORKERS) -m "not long and not interop"
+test: $(VENV)/.test
+	$(BIN)/python -m pytest -n 3 $(BY_FILE) -m "not long and quick" $(QUICK)
 
-interop: $(VENV)/.dev tests/__pycache__
+integration: $(VENV)/.dev
+	$(BIN)/python -m pytest $(WORKERS) -m "not long and not quick"
+
+interop: $(VENV)/.dev
 	$(BIN)/python -m pytest $(WORKERS) -m "not long and interop"
-
-# Compiled here, or every worker of a first run would compile all tests.
-tests/__pycache__: | $(VENV)/.dev
-	$(BIN)/python -m pytest --collect-only -q tests/unit >/dev/null & \
-	$(BIN)/python -m pytest --collect-only -q tests/conformance tests/integration tests/simulation \
-	  >/dev/null; wait
 
 long: $(VENV)/.dev $(if $(COMPILED_LONG),build/compiled)
 	PYKVD_TEST_SEED=$(LONG_SEED) $(or $(COMPILED_LONG),$(BIN)/python -m pytest) $(LONG) --part=$(PART) \
@@ -107,7 +108,7 @@ format: $(VENV)/.dev
 	$(BIN)/ruff check --fix .
 	$(BIN)/ruff format .
 
-check: lint test interop
+check: lint test integration
 
 protos: $(VENV)/.dev
 	$(BIN)/python scripts/protos.py
@@ -186,9 +187,13 @@ $(VENV)/.run: $(VENV)/.python pyproject.toml constraints.txt
 	$(INSTALL) --editable .
 	@touch $@
 
+$(VENV)/.test: $(VENV)/.python pyproject.toml constraints.txt
+	$(INSTALL) --editable '.[test]'
+	@touch $(VENV)/.run $@
+
 $(VENV)/.dev: $(VENV)/.python pyproject.toml constraints.txt
 	$(INSTALL) --editable '.[dev]'
-	@touch $(VENV)/.run $@
+	@touch $(VENV)/.run $(VENV)/.test $(VENV)/.docs $@
 
 $(VENV)/.docs: $(VENV)/.python pyproject.toml constraints.txt
 	$(INSTALL) --editable '.[docs]'

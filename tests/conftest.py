@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import gc
-import signal
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -14,6 +12,8 @@ from tests.harness import ETCD, stray
 
 if TYPE_CHECKING:
     from collections.abc import Generator
+
+pytest_plugins = ["tests.harness.isolation", "tests.harness.leaks", "tests.harness.skips"]
 
 _UNIT = Path(__file__).parent / "unit"
 
@@ -30,12 +30,6 @@ settings.register_profile(
 # `make test` draws the same examples at every run, `make long` more and new ones.
 settings.register_profile("busy", settings.get_profile("long"), derandomize=True, max_examples=50)
 settings.load_profile("busy")
-
-# Collecting the tests makes little garbage, and looking for it takes a quarter of that time.
-gc.disable()
-
-# After `make test &` in a script Ctrl-C is ignored, and the programs of tests would inherit that.
-signal.signal(signal.SIGINT, signal.default_int_handler)
 
 stray.watch_this_process()
 
@@ -55,19 +49,13 @@ def pytest_runtest_teardown() -> Generator[None]:
 
 
 def pytest_itemcollected(item: pytest.Item) -> None:
-    """Mark tests with a real etcd or a browser as `interop`, except those of conformance."""
+    """Mark tests with a real etcd or a browser as `interop`, and other unit tests as `quick`."""
     params = item.callspec.params.values() if hasattr(item, "callspec") else ()
     with_etcd = item.get_closest_marker("etcd") or any(param is ETCD for param in params)
-    if (with_etcd and item.path.parent.name != "conformance") or "browser" in item.fixturenames:
+    if with_etcd or "browser" in item.fixturenames:
         item.add_marker(pytest.mark.interop)
-
-
-def pytest_collection_finish() -> None:
-    """Exclude the imported modules and collected tests from later searches for garbage."""
-    gc.freeze()
-    # As the server does: with the default of 700 much time goes into looking for garbage.
-    gc.set_threshold(50_000, 5)
-    gc.enable()
+    elif item.path.is_relative_to(_UNIT):
+        item.add_marker(pytest.mark.quick)
 
 
 # Last, for pytest itself puts tests next to each other that share a fixture.

@@ -12,11 +12,18 @@ from tests.simulation.simulator.rare import never_reached
 from tests.simulation.simulator.run import attempt, run_seed
 
 SEEDS = 40
+QUICK_SEEDS = 10
 CHUNK = 5
 SEEDS_FOR_RARE_PATHS = 1000
 
 
-@pytest.mark.parametrize("first", range(0, SEEDS, CHUNK))
+@pytest.mark.parametrize(
+    "first",
+    [
+        pytest.param(first, marks=[pytest.mark.quick] if first < QUICK_SEEDS else [])
+        for first in range(0, SEEDS, CHUNK)
+    ],
+)
 def test_clusters_keep_their_promises_whatever_goes_wrong(first: int) -> None:
     for seed in range(first, first + CHUNK):
         run_seed(seed)

@@ -45,6 +45,7 @@ PLANTED = {
 
 
 @pytest.mark.parametrize("seed", range(2))
+@pytest.mark.quick
 def test_no_cluster_splits_or_takes_an_old_disk(seed):
     assert run_site(seed)["clusters"]
 

@@ -15,7 +15,7 @@ from pykvd.client.errors import ResourceExhausted
 from tests.harness import wait_until
 from tests.integration.client.test_cluster import endpoints, shared, three  # noqa: F401 - fixtures
 
-#: These wait for elections and for leases to end, so `make test` leaves them out.
+#: These wait for elections and for leases to end, so they are left to `make long`.
 slow = pytest.mark.interop
 
 

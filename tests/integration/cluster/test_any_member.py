@@ -5,6 +5,8 @@ from __future__ import annotations
 import itertools
 from typing import TYPE_CHECKING
 
+import pytest
+
 from pykvd.pb import rpc_pb2
 from tests.harness import Client, Failure, WatchStream
 from tests.harness.methods import DELETE, MEMBER_LIST, PUT, RANGE, REVOKE, TXN
@@ -16,6 +18,7 @@ if TYPE_CHECKING:
 READS = 150
 
 
+@pytest.mark.quick
 def test_what_one_member_writes_the_others_read_at_once(three: Cluster) -> None:
     for writer, reader in itertools.permutations(three, 2):
         value = f"{writer.name} to {reader.name}".encode()
@@ -62,6 +65,7 @@ def test_a_transaction_through_one_member_is_seen_whole_by_all(three: Cluster) -
     assert [kv.mod_revision for kv in both] == [reply.header.revision] * 2
 
 
+@pytest.mark.quick
 def test_all_members_tell_watchers_the_same(three: Cluster) -> None:
     n1, n2, n3 = three
     clients = [Client(member.endpoint) for member in three]
@@ -80,6 +84,7 @@ def test_all_members_tell_watchers_the_same(three: Cluster) -> None:
         client.close()
 
 
+@pytest.mark.quick
 def test_a_lease_belongs_to_the_cluster(three: Cluster) -> None:
     n1, n2, n3 = three
     lease = grant(n1, 600)

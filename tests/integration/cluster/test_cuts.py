@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from tests.integration.cluster.namespaces import NamespacedCluster, NamespacedMember
 
 #: Some 6 s each.
-ROUNDS = int(os.environ.get("ROUNDS", "30"))
+ROUNDS = int(os.environ.get("PYKVD_TEST_ROUNDS", "30"))
 
 pytestmark = [pytest.mark.long, pytest.mark.timeout(0)]
 

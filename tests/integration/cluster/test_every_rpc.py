@@ -1,5 +1,7 @@
 """Every method at a leader and at a follower. The compiled build has faults of its own there."""
 
+import pytest
+
 from pykvd.pb import rpc_pb2 as rpc
 from tests.harness import Client, Failure, methods
 from tests.integration.auth.accounts import FLAGS, as_ann, as_root, enable_auth
@@ -11,6 +13,7 @@ LEFT_OUT = {methods.AUTH_ENABLE.path, methods.AUTH_DISABLE.path}
 KEYS = 3000
 
 
+@pytest.mark.quick
 def test_every_method_is_answered_and_nothing_unexpected_is_logged():
     with clustered(flags=(*QUICK, *FLAGS, f"--max-txn-ops={KEYS}")) as cluster:
         cluster.start()

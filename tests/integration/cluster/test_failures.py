@@ -16,7 +16,7 @@ from tests.integration.cluster.load import Load
 ELECTION_TIMEOUT = 1.0
 PAUSE = 3.0
 #: Some 8 s each.
-ROUNDS = int(os.environ.get("ROUNDS", "75"))
+ROUNDS = int(os.environ.get("PYKVD_TEST_ROUNDS", "75"))
 #: On one cluster; so they fit the parts of `make long`.
 ROUNDS_TOGETHER = 5
 
@@ -49,6 +49,7 @@ def kill_in_turn(rounds: int, longest: float) -> None:
             assert load.reads > 100
 
 
+@pytest.mark.quick
 def test_killing_each_member_in_turn_loses_nothing() -> None:
     kill_in_turn(1, 30 * ELECTION_TIMEOUT)  # the machine may be busy with other tests
 

@@ -17,7 +17,7 @@ from tests.integration.cluster.requests import get, put
 if TYPE_CHECKING:
     from tests.integration.cluster.cluster import Member
 
-WRITES = int(os.environ.get("WRITES", "1000000"))
+WRITES = int(os.environ.get("PYKVD_TEST_WRITES", "1000000"))
 KEYS = 100_000
 #: Puts in one transaction, the most that a server takes unless told otherwise.
 BATCH = 128

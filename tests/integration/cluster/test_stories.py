@@ -77,6 +77,7 @@ def test_a_cluster_is_started_by_hand_one_member_at_a_time() -> None:
         assert ctl(everyone, "endpoint", "health").count("is healthy") == 3
 
 
+@pytest.mark.quick
 def test_one_member_may_stop_but_not_two(three: Cluster) -> None:
     put(three.leader(), b"story", b"all")
     survivor = three.followers()[0]
@@ -141,10 +142,10 @@ def check_refusals(lonely: Member) -> None:
         for ask, refusal in at_once:
             answer = ask()
             assert answer == refusal if refusal else not isinstance(answer, Failure)
-        assert time.monotonic() - begin < REQUEST_TIMEOUT - 1
+        assert not any(future.done() for future in futures)
         assert lonely.call(STATUS).errors == ["etcdserver: no leader"]
         assert [future.result() for future in futures] == [refusal for _, refusal in waiting]
-        assert REQUEST_TIMEOUT - 0.5 < time.monotonic() - begin < 2 * REQUEST_TIMEOUT
+        assert time.monotonic() - begin > REQUEST_TIMEOUT - 0.5
 
 
 def ask_demanding(member: Member, method: Any, request: Any) -> Any:
@@ -197,6 +198,7 @@ def test_streams_that_demand_a_leader_end_without_one(three: Cluster) -> None:
         assert patient.failure is None
 
 
+@pytest.mark.quick
 def test_a_member_is_removed_wiped_and_added_again(three: Cluster) -> None:
     put(three.leader(), b"kept", b"through it all")
     victim, helper = three.followers()

@@ -50,4 +50,4 @@ def test_the_checker_accepts_etcd(tmp_path: Path) -> None:
 def test_no_acknowledged_write_is_lost_in_many_rounds(
     kind: Kind, campaign: int, tmp_path: Path
 ) -> None:
-    assert play(kind, tmp_path, rounds=int(os.environ.get("ROUNDS", "25"))) > 0
+    assert play(kind, tmp_path, rounds=int(os.environ.get("PYKVD_TEST_ROUNDS", "25"))) > 0

@@ -4,7 +4,7 @@ import os
 import re
 import subprocess
 import sys
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import pytest
@@ -23,6 +23,13 @@ NO_ASYNCIO = ("-p", "no:asyncio", "-p", "no:cacheprovider")
 
 def name(page: Path) -> str:
     return str(page.relative_to(ROOT))
+
+
+def pages_with(has: Callable[[Path], object]) -> list[object]:
+    return [
+        pytest.param(page, marks=[pytest.mark.quick] if name(page) == "README.md" else [])
+        for page in filter(has, PAGES)
+    ]
 
 
 def has_tests(page: Path) -> bool:
@@ -49,7 +56,7 @@ def server() -> Iterator[pykvd.BackgroundServer]:
         yield server
 
 
-@pytest.mark.parametrize("page", [page for page in PAGES if program(page)], ids=name)
+@pytest.mark.parametrize("page", pages_with(program), ids=name)
 def test_programs_run(page: Path, tmp_path: Path, server: pykvd.BackgroundServer) -> None:
     script = tmp_path / f"{page.stem}.py"
     script.write_text(DEFAULT_ENDPOINT.sub(server.endpoint, program(page)))
@@ -76,7 +83,7 @@ def test_the_tutorial_can_be_pasted_into_the_prompt() -> None:
     assert "Error" not in done.stderr
 
 
-@pytest.mark.parametrize("page", [page for page in PAGES if has_tests(page)], ids=name)
+@pytest.mark.parametrize("page", pages_with(has_tests), ids=name)
 def test_files_pass(page: Path, tmp_path: Path) -> None:
     for title, text in files(page).items():
         (tmp_path / title).write_text(text)
@@ -86,7 +93,7 @@ def test_files_pass(page: Path, tmp_path: Path) -> None:
     assert done.returncode == 0, done.stdout
 
 
-@pytest.mark.parametrize("page", [page for page in PAGES if commands(page)], ids=name)
+@pytest.mark.parametrize("page", pages_with(commands), ids=name)
 def test_commands_print_what_is_shown(
     page: Path, tmp_path: Path, server: pykvd.BackgroundServer
 ) -> None:
@@ -112,7 +119,6 @@ def test_samples_are_found() -> None:
 
 def test_the_site_builds(tmp_path: Path) -> None:
     """As `make docs`: every link leads somewhere, every name in the reference exists."""
-    pytest.importorskip("mkdocs", reason="the extra `docs` is not installed")
     command = [sys.executable, "-m", "mkdocs", "build", "--strict", "--site-dir", str(tmp_path)]
     done = run(command, ROOT, NO_MKDOCS_2_WARNING="1")
     assert done.returncode == 0, done.stderr

@@ -25,9 +25,8 @@ def installed_kinds() -> list[Kind]:
 
 
 def environment(server: Server) -> dict[str, str]:
-    """The environment of this process with the server as the endpoint and no other variables."""
-    environ = {k: v for k, v in os.environ.items() if not k.startswith("ETCDCTL_")}
-    return environ | {"ETCDCTL_ENDPOINTS": server.endpoint}
+    """The environment of this process with the server as the endpoint."""
+    return os.environ | {"ETCDCTL_ENDPOINTS": server.endpoint}
 
 
 @pytest.fixture(scope="module", params=installed_kinds(), ids=lambda kind: kind.name)

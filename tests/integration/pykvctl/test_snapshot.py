@@ -219,6 +219,7 @@ def cluster(saved: Saved) -> Iterator[Cluster]:
         yield cluster
 
 
+@pytest.mark.quick
 def test_every_member_has_all_keys_at_all_revisions(saved: Saved, cluster: Cluster) -> None:
     for member in cluster:
         with Client(member.endpoint) as client:
@@ -243,6 +244,7 @@ def test_the_history_can_be_watched(saved: Saved, cluster: Cluster) -> None:
         )
 
 
+@pytest.mark.quick
 def test_leases_live_on_with_their_keys(cluster: Cluster) -> None:
     with Client(cluster.leader().endpoint) as client:
         assert [lease.ID for lease in client.call(LEASES).leases] == [LEASE]
@@ -259,6 +261,7 @@ def test_the_members_are_those_of_the_new_cluster(cluster: Cluster) -> None:
     }
 
 
+@pytest.mark.quick
 def test_the_new_cluster_goes_on_from_there(saved: Saved, cluster: Cluster) -> None:
     follower = cluster.followers()[0]
     answer = follower.call(PUT, rpc.PutRequest(key=b"new", value=b"z"))

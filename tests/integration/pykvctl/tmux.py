@@ -1,6 +1,5 @@
 """A terminal that a test can look at: one command in a tmux server of its own."""
 
-import os
 import shlex
 import shutil
 import subprocess
@@ -51,11 +50,8 @@ class Tmux:
         shutil.rmtree(self._folder, ignore_errors=True)
 
     def _tmux(self, *words: str) -> str:
-        environ = {k: v for k, v in os.environ.items() if not k.startswith(("TMUX", "ETCDCTL_"))}
         command = ["tmux", "-S", self._socket, *words]
-        return subprocess.run(
-            command, check=True, capture_output=True, env=environ | {"LANG": "C.UTF-8"}
-        ).stdout.decode()
+        return subprocess.run(command, check=True, capture_output=True).stdout.decode()
 
     def screen(self) -> str:
         """What is on the screen."""

@@ -132,9 +132,8 @@ class Stage:
         if name not in self.machines:
             home = self.home / f"{self._scene}-{name}"
             home.mkdir()
-            environ = {key: value for key, value in os.environ.items() if "ETCD" not in key}
-            environ |= {
-                "PATH": f"{self._programs}:{environ['PATH']}",
+            environ = os.environ | {
+                "PATH": f"{self._programs}:{os.environ['PATH']}",
                 "PYTHONPATH": os.pathsep.join(sys.path),
                 "HOME": str(home),
                 "ETCD_ENABLE_V2": "true",

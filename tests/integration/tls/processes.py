@@ -68,25 +68,20 @@ def put_and_get(endpoint: str, ca: CertificateAuthority, pair: Pair | None = Non
 
 
 def run(*command: str, check: bool = True) -> subprocess.CompletedProcess[str]:
-    """A client's command line, with nothing from the environment in its way."""
-    environment = {key: text for key, text in os.environ.items() if key[:4] != "ETCD"}
-    done = (_pykvctl if command[0] == "pykvctl" else _other_client)(command, environment)
+    """A client's command line."""
+    done = (_pykvctl if command[0] == "pykvctl" else _other_client)(command)
     assert not check or done.returncode == 0, f"{done.returncode}: {done.stderr}"
     return done
 
 
-def _pykvctl(
-    command: Sequence[str], environment: dict[str, str]
-) -> subprocess.CompletedProcess[str]:
+def _pykvctl(command: Sequence[str]) -> subprocess.CompletedProcess[str]:
     pipe = subprocess.PIPE
-    process = Forked("pykvctl", command[1:], stdout=pipe, stderr=pipe, env=environment)
+    process = Forked("pykvctl", command[1:], stdout=pipe, stderr=pipe)
     out, err = process.communicate(TIMEOUT)
     return subprocess.CompletedProcess(command, process.wait(), out.decode(), err.decode())
 
 
-def _other_client(
-    command: Sequence[str], environment: dict[str, str]
-) -> subprocess.CompletedProcess[str]:
+def _other_client(command: Sequence[str]) -> subprocess.CompletedProcess[str]:
     if shutil.which(command[0]) is None:
         pytest.skip(f"{command[0]} is not on the PATH")
     return subprocess.run(
@@ -96,7 +91,7 @@ def _other_client(
         text=True,
         timeout=TIMEOUT,
         check=False,
-        env=environment | ({"ETCDCTL_API": "3"} if command[0] == "etcdctl" else {}),
+        env=os.environ | ({"ETCDCTL_API": "3"} if command[0] == "etcdctl" else {}),
     )
 
 

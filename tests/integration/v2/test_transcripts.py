@@ -61,8 +61,7 @@ def type_again(server: Server, command: str) -> Outcome:
 
 
 def typed(command: str, endpoints: str) -> Outcome:
-    environ = {name: value for name, value in os.environ.items() if "ETCDCTL" not in name}
-    environ["ETCDCTL_API"] = "2"
+    environ = os.environ | {"ETCDCTL_API": "2"}
     if not re.search(r"-C |--peers|--endpoint |PEERS=", command):  # which it would hide
         environ["ETCDCTL_ENDPOINTS"] = endpoints
     done = subprocess.run(

@@ -1,0 +1,46 @@
+"""A pytest plugin: tests and their programs inherit no variables, shell, home, umask or signals."""
+
+import os
+import signal
+import tempfile
+import time
+
+import pytest
+
+#: These say where programs, modules and temporary files are.
+KEPT = {
+    "LD_LIBRARY_PATH",
+    "PATH",
+    "PYTHONDONTWRITEBYTECODE",
+    "PYTHONHOME",
+    "PYTHONPATH",
+    "PYTHONSAFEPATH",
+    "TMPDIR",
+}
+#: The settings of the tests themselves.
+KEPT_PREFIXES = ("PYKVD_", "PYTEST_")
+FIXED = {"LANG": "C.UTF-8", "SHELL": "/bin/sh", "TZ": "UTC"}
+
+
+# Before the test modules are imported, and after pytest has read the settings of its terminal.
+@pytest.hookimpl(tryfirst=True)
+def pytest_collection(session: pytest.Session) -> None:
+    home = tempfile.TemporaryDirectory(prefix="pykvd-test-home-", ignore_cleanup_errors=True)
+    session.config.add_cleanup(home.cleanup)
+    for name in os.environ.keys() - KEPT:
+        if not name.startswith(KEPT_PREFIXES):
+            del os.environ[name]
+    os.environ.update(FIXED, HOME=home.name)
+    time.tzset()
+    os.umask(0o022)
+    _reset_signals()
+
+
+def _reset_signals() -> None:
+    """Programs would inherit what is ignored: SIGHUP under `nohup`, SIGINT after a script's `&`."""
+    signal.pthread_sigmask(signal.SIG_SETMASK, ())
+    signal.signal(signal.SIGINT, signal.default_int_handler)
+    # Python ignores these two itself, and `subprocess` restores them.
+    for number in signal.valid_signals() - {signal.SIGPIPE, signal.SIGXFSZ}:
+        if signal.getsignal(number) is signal.SIG_IGN:
+            signal.signal(number, lambda *_: None)  # unlike SIG_IGN, a handler ends at exec

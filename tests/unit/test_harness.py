@@ -1,0 +1,94 @@
+"""The suite's own rules hold: on leaks, on skips, and on what tests inherit."""
+
+import os
+import re
+import subprocess
+import sys
+from pathlib import Path
+
+from tests.harness import skips
+
+ROOT = Path(__file__).parents[2]
+
+LEAKS = """
+import logging, socket, pytest
+
+def in_a_cycle():
+    cycle = [socket.socket()]
+    cycle.append(cycle)
+    return cycle
+
+@pytest.fixture
+def unclosed(): return in_a_cycle()
+
+def test_cycle(): in_a_cycle()
+def test_after_cycle(): pass
+def test_fixture(unclosed): pass
+def test_after_fixture(): pass
+def test_logged(): logging.getLogger().error("%s", in_a_cycle())
+def test_after_logged(): pass
+def test_failed(): held = in_a_cycle(); assert not held
+def test_after_failed(): pass
+"""
+SKIPS = """
+import pytest
+
+def test_expected(): pytest.skip("as usual")
+def test_called(): pytest.skip("no browser")
+@pytest.mark.skip(reason="no etcd")
+def test_marked(): pass
+"""
+INHERITED = """
+import os, pathlib, subprocess, pytest
+
+def test_variables():
+    assert not {"HTTPS_PROXY", "ETCD_NAME"} & os.environ.keys()
+    assert os.environ["SHELL"] == "/bin/sh"
+    assert not any(pathlib.Path.home().iterdir())
+
+@pytest.mark.parametrize("name", ["HUP", "INT", "TERM"])
+def test_signal(name):
+    assert subprocess.call(f"kill -{name} $$", shell=True) < 0
+"""
+
+
+def run(folder, plugin, source, prelude="", **variables):
+    """The names of the tests that failed, and of those that passed."""
+    (folder / "test_it.py").write_text(source)
+    options = "-p", f"tests.harness.{plugin}", "-Werror", "-rA", "--continue-on-collection-errors"
+    variables |= {"PYTHONPATH": str(ROOT), "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"}
+    shown = subprocess.run(
+        ["sh", "-c", f'{prelude}\nexec "$0" -m pytest "$@"', sys.executable, *options],
+        cwd=folder,
+        env=os.environ | variables,
+        capture_output=True,
+        text=True,
+        check=False,
+    ).stdout
+    found = re.findall(r"^(FAILED|ERROR|PASSED) \S*test_(\S+)", shown, re.MULTILINE)
+    failed = {name for outcome, name in found if outcome != "PASSED"}
+    return failed, {name for _, name in found} - failed
+
+
+def test_a_leak_fails_the_test_that_made_it_and_no_other(tmp_path):
+    leaking = {"cycle", "fixture", "logged", "failed"}
+    assert run(tmp_path, "leaks", LEAKS) == (leaking, {f"after_{each}" for each in leaking})
+
+
+def test_a_skip_fails_unless_it_is_expected(tmp_path):
+    (tmp_path / "expected").write_text("as usual\n")
+    (tmp_path / "test_whole.py").write_text("import pytest; pytest.importorskip('absent')")
+    failed, _ = run(tmp_path, "skips", SKIPS, **{skips.VARIABLE: "expected"})
+    assert failed == {"called", "marked", "whole.py"}
+
+
+def test_nothing_is_inherited(tmp_path):
+    variables = {"HTTPS_PROXY": "x", "ETCD_NAME": "x", "SHELL": "/bin/false", "HOME": str(ROOT)}
+    failed, passed = run(tmp_path, "isolation", INHERITED, "trap '' HUP INT TERM", **variables)
+    assert (failed, len(passed)) == (set(), 4)
+
+
+def test_only_test_files_have_the_mark_quick():
+    """The Makefile searches them for it; a test that got it elsewhere would run in no target."""
+    marking = [path for path in (ROOT / "tests").rglob("*.py") if "mark.quick" in path.read_text()]
+    assert [path for path in marking if not path.match("test_*")] == [ROOT / "tests/conftest.py"]
