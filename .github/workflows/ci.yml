@@ -1,5 +1,5 @@
-# Tests every change, runs the long tests each night, and builds a release at a tag.
-# Nothing is published: wheels and image are kept as artifacts of the run.
+# Tests every change, runs the long tests and the newest Python each night, and builds a release at
+# a tag. Nothing is published: wheels and image are kept as artifacts of the run.
 name: CI
 
 on:
@@ -14,26 +14,45 @@ on:
 permissions:
   contents: read
 
+env:
+  PYKVD_TEST_SKIPS: .ci/expected-skips
+
 jobs:
   check:
     if: github.event_name != 'schedule'
     runs-on: ubuntu-24.04
     timeout-minutes: 90
-    # Debian's etcd and Chromium are the tested ones, and as root .ci/run installs them.
+    # Debian's etcd and Chromium are the tested ones; tests make namespaces and mount small disks.
     container: &debian
       image: python:3.11-bookworm
-      options: --init --shm-size 4g
+      options: &options --init --shm-size 4g --privileged
     steps:
       - &checkout
         uses: actions/checkout@v4
         with:
           fetch-depth: 0 # the tests run earlier releases from the history
       - &trust
-        run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
+        run: git config --system --add safe.directory "$GITHUB_WORKSPACE"
+      - &micromamba
+        uses: mamba-org/setup-micromamba@v2
       - run: .ci/run
 
+  newest-python:
+    if: &nightly github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
+    runs-on: ubuntu-24.04
+    timeout-minutes: 90
+    container:
+      image: python:3.15-bookworm
+      options: *options
+    steps:
+      - *checkout
+      - *trust
+      - *micromamba
+      - run: .ci/programs
+      - run: make test integration
+
   long:
-    if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
+    if: *nightly
     runs-on: ubuntu-24.04
     timeout-minutes: 120
     container: *debian
@@ -45,6 +64,7 @@ jobs:
     steps:
       - *checkout
       - *trust
+      - *micromamba
       - run: .ci/programs
       - run: make long PART=${{ matrix.part }}/4 BUILD=${{ matrix.build }}
 
