@@ -73,7 +73,7 @@ def needs_package(error: ModuleNotFoundError) -> str:
     """The error text for a command that needs a module which `pykvd-client` lacks."""
     if not (error.name or "").startswith("pykvd"):
         return f"{error}: install pykvd-client with its extra `pykvctl`"
-    return f"this command needs the whole package, pykvd, in place of pykvd-client: {error}"
+    return f"this needs {error.name}, which pykvd-client lacks: install pykvd in its place"
 
 
 # Texts of the API that its reference client has no typed error for.

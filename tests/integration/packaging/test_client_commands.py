@@ -1,0 +1,256 @@
+"""In an installation of `pykvd-client[pykvctl]` every command works, or says what to install."""
+
+import contextlib
+import os
+import pty
+import shlex
+import shutil
+import subprocess
+import sys
+import venv
+from importlib.metadata import Distribution, distribution
+from pathlib import Path
+
+import pytest
+from packaging.requirements import Requirement
+
+from pykvctl.options.catalog import CATALOG
+from pykvd.client import Client
+from tests.harness import PYKVD, running
+from tests.harness.certificates import CertificateAuthority
+from tests.harness.ports import free_port
+from tests.harness.wait import wait_until
+from tests.integration.packaging.conftest import ROOT, build
+
+#: Run in this order. Behind `!` is a part of the error that the whole package gives, too.
+WORKING = """
+--help
+__complete g
+__complete member remove ''
+completion bash
+help get
+version
+put /a/k 1
+put /a/k 2
+get /a/k -w json
+get /a/k -w fields
+get /a/k -w protobuf
+get /a/k --cacert ca.pem --cert me.crt --key me.key
+txn
+tree /a/
+export /a/ a.yaml
+export /a/ a.json
+import a.yaml /a/
+import a.json /a/ --prune
+history /a/k
+diff 2 0 /a/ --prefix
+undo /a/k
+del /b/ --prefix
+compaction 2
+lease grant 600
+lease list
+lease timetolive {lease}
+lease keep-alive --once {lease}
+lease revoke {lease}
+lock l -- {python} -c pass
+init 127.0.0.1
+endpoint health
+endpoint status -w table
+endpoint hashkv
+top --interval=1ms
+slow
+cluster-health
+move-leader {member}
+member list
+member leave ! member
+member update {member} --peer-urls={peer}
+member promote {member} ! can only promote a learner
+member remove 1 ! member not found
+downgrade validate 1.0 ! etcdserver:
+downgrade enable 1.0 ! etcdserver:
+downgrade cancel
+alarm list
+alarm disarm
+defrag
+quota set /q/ --keys 1
+quota list
+quota delete /q/
+snapshot save s.db
+set os linux
+mk new linux
+update os bsd
+ls /
+rm os
+mkdir d ! put
+setdir d ! put
+updatedir d ! lease
+rmdir d ! del
+exec-watch d ! watch
+check datascale
+member add n2 --learner --peer-urls={unused}
+role add r
+role grant-permission r read k
+role get r
+role list
+role revoke-permission r k
+user add u:p
+user passwd u --interactive=false
+user grant-role u r
+user get u
+user list
+user revoke-role u r
+user delete u
+role delete r
+auth status
+user add root:p
+auth enable
+auth disable --user root:p
+user delete root
+auth app shop /shop/
+auth init
+""".strip().splitlines()
+#: Commands that go on or draw, and a part of what they show.
+ON_A_TERMINAL = {
+    "--help": "doctor",
+    "doctor": "default leads",
+    "top": "default",
+    "watch k --rev=1": "PUT",
+    "elect e candidate": "candidate",
+    "migrate-from {url}": "level",
+}
+#: Commands that print nothing for long, but write keys below /written/.
+WRITING = ("check perf --prefix /written/", "make-mirror --prefix k --dest-prefix /written/ {url}")
+NEED_THE_SERVER = """
+backup list .
+backup verify .
+backup prune . --keep=7d
+backup restore . --latest --data-dir new
+backup restore . --latest --into {url} --prefix /a/
+defrag --data-dir .
+get k --discovery-srv localhost
+hashkv s.db
+migrate --data-dir . --target-version 3.6
+migrate-from {url} --data-dir new
+snapshot convert s.db new
+snapshot get s.db k
+snapshot hashkv s.db
+snapshot restore s.db
+snapshot salvage s.db new
+snapshot save new --format etcd
+snapshot status s.db
+snapshot verify s.db
+ui
+verify --data-dir .
+""".strip().splitlines()
+
+
+def lend_requirements(package: Distribution, site: Path, extra: str = "") -> None:
+    """Link what a package requires from our own environment, so that nothing is downloaded."""
+    for required in map(Requirement, package.requires or ()):
+        if required.marker is None or required.marker.evaluate({"extra": extra}):
+            found = distribution(required.name)
+            for top in {file.parts[0] for file in found.files} - {"..", "__pycache__"}:
+                if not (site / top).exists():
+                    (site / top).symlink_to(found.locate_file(top))
+            lend_requirements(found, site)
+
+
+@pytest.fixture(scope="module")
+def program(tmp_path_factory) -> Path:
+    """The `pykvctl` of an environment that has only the client's wheel and its requirements."""
+    home = tmp_path_factory.mktemp("client")
+    for part in ("pykvd", "pykvctl", "packaging/client"):
+        shutil.copytree(ROOT / part, home / part, ignore=shutil.ignore_patterns("*.pyc", "build"))
+    wheel = build("wheel", home / "packaging/client", home / "out")
+    venv.create(home / "env", symlinks=True)
+    pip = [sys.executable, "-m", "pip", "--python", home / "env/bin/python", "--quiet"]
+    offline = ["--no-index", "--no-deps", "--disable-pip-version-check"]
+    subprocess.run([*pip, "install", *offline, wheel], check=True, env={})
+    (info,) = home.glob("env/lib/python*/site-packages/pykvd_client-*")
+    lend_requirements(Distribution.at(info), info.parent, "pykvctl")
+    return home / "env/bin/pykvctl"
+
+
+@pytest.fixture
+def server():
+    with running(PYKVD, ["--bcrypt-cost=4"]) as started:
+        yield started
+
+
+@pytest.fixture
+def process(program, server, tmp_path):
+    """Gives the arguments of `subprocess` for a command line, with a new server as the endpoint."""
+    with Client(server.endpoint) as client:
+        client.put("k", "v")
+        values = {
+            "url": server.url,
+            "peer": f"http://127.0.0.1:{server.peer_port}",
+            "unused": f"http://127.0.0.1:{free_port()}",
+            "member": f"{client.cluster.members()[0].id:x}",
+            "lease": f"{client.lease(600).id:x}",
+            "python": sys.executable,
+        }
+        yield lambda line: {
+            "args": [program, *(word.format(**values) for word in shlex.split(line))],
+            "env": {
+                "ETCDCTL_ENDPOINTS": server.url,
+                "ETCDCTL_DIAL_TIMEOUT": "30s",
+                "TERM": "xterm",
+            },
+            "cwd": tmp_path,
+            "text": True,
+            "errors": "replace",
+        }
+
+
+def test_no_command_is_left_out():
+    lines = [f"{line} " for line in (*WORKING, *ON_A_TERMINAL, *WRITING, *NEED_THE_SERVER)]
+    assert [name for name in CATALOG if not any(x.startswith(f"{name} ") for x in lines)] == []
+
+
+@pytest.mark.timeout(600)
+def test_commands_work(process, tmp_path):
+    CertificateAuthority(tmp_path).issue("me")
+    failed = {}
+    for entry in WORKING:
+        line, _, refusal = entry.partition(" ! ")
+        typed = "\nget k\n" if line == "txn" else "password\n"
+        done = subprocess.run(**process(line), input=typed, capture_output=True, check=False)
+        if bool(done.returncode) != bool(refusal) or refusal not in done.stderr:
+            failed[line] = done.stdout + done.stderr
+    assert failed == {}
+
+
+@pytest.mark.parametrize(("line", "expected"), ON_A_TERMINAL.items())
+def test_commands_work_on_a_terminal(process, line, expected):
+    ours, theirs = pty.openpty()
+    shown = b""
+    with subprocess.Popen(**process(line), stdin=theirs, stdout=theirs, stderr=theirs) as started:
+        os.close(theirs)
+        try:
+            with contextlib.suppress(OSError):  # the command has ended
+                while expected.encode() not in shown and (more := os.read(ours, 4096)):
+                    shown += more
+        finally:
+            started.kill()
+            os.close(ours)
+    assert expected.encode() in shown
+    assert b"Error" not in shown
+
+
+@pytest.mark.parametrize("line", WRITING)
+def test_commands_write(process, server, line):
+    with Client(server.endpoint) as client, subprocess.Popen(**process(line)) as started:
+        try:
+            wait_until(lambda: client.range("/written/", prefix=True).count, "a key")
+        finally:
+            started.kill()
+
+
+def test_the_other_commands_say_what_to_install(process, tmp_path):
+    subprocess.run(**process("snapshot save s.db"), capture_output=True, check=True)
+    for line in NEED_THE_SERVER:
+        done = subprocess.run(**process(line), input="", capture_output=True, check=False)
+        assert done.returncode == 1, line
+        assert "install pykvd in its place" in done.stderr.splitlines()[-1], line
+        assert os.listdir(tmp_path) == ["s.db"], line
