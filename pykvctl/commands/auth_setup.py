@@ -13,10 +13,9 @@ from pykvctl.errors import BadArgumentsError, CommandError
 from pykvctl.options.command import command
 from pykvctl.session import Session
 from pykvctl.site.hosts import check_user
-from pykvd.common import methods
+from pykvd.common import durable, methods
 from pykvd.common.gotext.quoting import quote
 from pykvd.common.oserrors import opening
-from pykvd.common.system import sync_file
 from pykvd.pb import auth_pb2 as authpb
 from pykvd.pb import rpc_pb2 as rpc
 
@@ -113,9 +112,11 @@ def _password(file: Path) -> str:
     """The password in a file, which is written if there is none."""
     try:
         if not os.path.lexists(file):
+            # In place: a rename could replace the password that a concurrent run has set.
             with open(os.open(file, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "w") as new:
-                print(os.urandom(16).hex(), file=new, flush=True)
-                sync_file(new.fileno())
+                print(os.urandom(16).hex(), file=new)
+            durable.sync(file)
+            durable.sync(file.parent)
         password = os.fsdecode(file.read_bytes()).rstrip("\r\n")
     except OSError as error:
         raise CommandError(opening(error)) from None

@@ -19,6 +19,7 @@ from pykvctl.options.new_member import new_member
 from pykvctl.session import Session
 from pykvctl.terminal.fancy import progress_of_bytes
 from pykvctl.terminal.interrupts import interruptible
+from pykvd.common import durable
 from pykvd.common.flags.values import BOOL, STRING, UINT
 from pykvd.common.keyrange import prefix_end
 from pykvd.common.methods import RANGE
@@ -108,7 +109,7 @@ def _restore(session: Session, source: Client, data_dir: Path, member: dict[str,
         session.log("info", message, caller=_CALLER, **fields)
 
     try:
-        data_dir.parent.mkdir(parents=True, exist_ok=True)
+        durable.make_directory(data_dir.parent)
         with tempfile.TemporaryDirectory(prefix=f".{data_dir.name}-", dir=data_dir.parent) as near:
             snapshot = Path(near) / "snapshot.db"
             with snapshot.open("wb") as file:

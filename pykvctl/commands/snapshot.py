@@ -17,12 +17,12 @@ from pykvctl.options.command import Group, flag
 from pykvctl.session import Session
 from pykvctl.terminal.fancy import progress_of_bytes
 from pykvctl.terminal.interrupts import interruptible
+from pykvd.common import durable
 from pykvd.common.flags.values import STRING
 from pykvd.common.gotext.durations import format_duration
 from pykvd.common.gotext.numbers import human_bytes
 from pykvd.common.gotext.quoting import quote
 from pykvd.common.methods import SNAPSHOT
-from pykvd.common.system import sync_file
 from pykvd.pb import rpc_pb2 as rpc
 
 if TYPE_CHECKING:
@@ -92,18 +92,13 @@ def _save_file(session: Session, path: str, wanted: str) -> str:
     part = f"{path}.part"
     with _worded(lambda why: f"could not open {part} (open {part}: {why})"):
         descriptor = os.open(part, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600)
-    with _removed_on_failure(part):
-        with _worded(lambda why: f"write {part}: {why}"), os.fdopen(descriptor, "wb") as file:
+    with _removed_on_failure(part), _worded(lambda why: f"write {part}: {why}"):
+        with os.fdopen(descriptor, "wb") as file:
             _log(session, "created temporary db file", path=part)
             version = fetch(session, session.client, file)
-            file.flush()
-            sync_file(descriptor)
         if wanted:
             _convert(session, part, wanted)
-        with _worded(
-            lambda why: f"could not rename {part} to {path} (rename {part} {path}: {why})"
-        ):
-            os.replace(part, path)
+        durable.publish(part, path)
     return version
 
 
@@ -164,14 +159,18 @@ def _removed_on_failure(part: str) -> Iterator[None]:
 
 @contextmanager
 def _worded(text: Callable[[str], str]) -> Iterator[None]:
-    """Turn an OSError into a CommandError, whose message `text` makes from the reason."""
+    """Turn an OSError into a CommandError; `text` words all but a failed rename."""
     try:
         yield
     except BrokenPipeError:
         raise
     except OSError as error:
         reason = (error.strerror or str(error)).lower()
-        raise CommandError(text(reason), ExitCode.INTERRUPTED) from None
+        old, new = error.filename, error.filename2
+        renaming = f"could not rename {old} to {new} (rename {old} {new}: {reason})"
+        raise CommandError(
+            text(reason) if new is None else renaming, ExitCode.INTERRUPTED
+        ) from None
 
 
 def _convert(session: Session, part: str, wanted: str) -> None:

@@ -3,12 +3,12 @@
 import os
 import sqlite3
 import stat
-import tempfile
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import closing, contextmanager, nullcontext, suppress
 from functools import partial
 from itertools import chain
+from pathlib import Path
 from typing import BinaryIO
 
 import click
@@ -27,10 +27,10 @@ from pykvctl.tasks.importing import Import, Wanted, moved
 from pykvctl.tasks.keyfiles import FORMATS, READ_FORMATS, read_pairs, write_pairs
 from pykvctl.terminal.fancy import progress_of_keys
 from pykvctl.terminal.interrupts import interruptible
+from pykvd.common import durable
 from pykvd.common.flags.values import BOOL, INT, STRING
 from pykvd.common.gotext.quoting import quote
 from pykvd.common.oserrors import reason
-from pykvd.common.system import sync_file
 
 _V2_FLAGS = {"--snap", "-snap", "--hidden", "-c"}
 
@@ -104,18 +104,11 @@ def _output(session: Session, name: str) -> Iterator[BinaryIO]:
             with open(name, "wb") as file:
                 yield file
             return
-        path = os.path.realpath(name)
-        descriptor, part = tempfile.mkstemp(".part", dir=os.path.dirname(path))
-        try:
-            with open(descriptor, "wb") as file:
-                yield file
-                sync_file(descriptor)
+        path = Path(os.path.realpath(name))
+        with durable.atomic_write(path, 0o600, path.parent / f"{os.urandom(8).hex()}.part") as new:
+            yield new
             with suppress(FileNotFoundError):
-                os.chmod(part, stat.S_IMODE(os.stat(path).st_mode))
-            os.replace(part, path)
-        except BaseException:
-            os.unlink(part)
-            raise
+                os.fchmod(new.fileno(), stat.S_IMODE(path.stat().st_mode))
 
 
 @contextmanager

@@ -23,8 +23,8 @@ from pathlib import Path
 from pykvctl.errors import CommandError
 from pykvctl.site.authority import Authority, read_certificates
 from pykvctl.site.hosts import MEMBER, settings, shared_part, url
+from pykvd.common import durable
 from pykvd.net.tls.issuing import certificate_pem
-from pykvd.net.tls.self_signed import make_private, write_file
 
 #: By suffix. Other files are for their owner alone: settings, too, may get credentials.
 _MODES = {".crt": 0o644, ".service": 0o644, ".sh": 0o755}
@@ -167,7 +167,7 @@ class ClusterFolder:
         kept = next(each for each in places if not each.exists())
         for path in filter(Path.exists, new):
             copy = kept / path.relative_to(self.path)
-            make_private(copy.parent.absolute())
+            durable.make_directory(copy.parent.absolute(), 0o700, 0o700)
             _write(copy, path.read_bytes())
         for path, data in new.items():
             _write(path, data)
@@ -190,16 +190,16 @@ def _packaged(name: str) -> bytes:
 
 
 def _write(path: Path, data: bytes) -> None:
-    write_file(path, data, _MODES.get(path.suffix, 0o600))
+    durable.write_file(path, data, _MODES.get(path.suffix, 0o600))
 
 
 def _write_folder(path: Path, content: Mapping[str, bytes]) -> None:
     """Write a new folder, whole or not at all."""
-    make_private(path.parent.absolute())
+    durable.make_directory(path.parent.absolute(), 0o700, 0o700)
     unfinished = Path(tempfile.mkdtemp(prefix=".", dir=path.parent))
     try:
         for name, data in content.items():
             _write(unfinished / name, data)
-        unfinished.rename(path)
+        durable.rename(unfinished, path)
     finally:
         shutil.rmtree(unfinished, ignore_errors=True)

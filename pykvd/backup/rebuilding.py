@@ -9,7 +9,6 @@ from typing import NamedTuple
 import google_crc32c
 
 from pykvd.backup.replay import Entries, Replay, ReplayOfFormat1
-from pykvd.common.system import sync_file
 from pykvd.offline.snapshot_file import opened
 from pykvd.offline.snapshot_file import revision_of as store_revision
 from pykvd.pb.rpc_pb2 import CORRUPT
@@ -69,8 +68,6 @@ def fetch(archive: Archive, snapshot: Name, directory: Path) -> Path:
         with file.open("xb") as copy:
             for block in archive.read(snapshot):
                 copy.write(block)
-            copy.flush()
-            sync_file(copy.fileno())
     return file
 
 

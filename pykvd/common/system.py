@@ -39,6 +39,15 @@ def sync_file(descriptor: int) -> None:
     os.fsync(descriptor)  # noqa: TID251 - the one place
 
 
+def sync_path(path: os.PathLike[str] | str) -> None:
+    """As `sync_file`, by name."""
+    descriptor = os.open(path, os.O_RDONLY)
+    try:
+        sync_file(descriptor)
+    finally:
+        os.close(descriptor)
+
+
 def sync_data(descriptor: int) -> None:
     """Make the content and the size of a file durable. Raises OSError."""
     if hasattr(os, "fdatasync"):

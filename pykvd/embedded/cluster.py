@@ -15,6 +15,7 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Self, TypeAlias
 
+from pykvd.common import durable
 from pykvd.config.config import Config
 from pykvd.config.urls import URL
 from pykvd.embedded.background import BackgroundServer
@@ -259,8 +260,9 @@ def _reserve(home: Path, size: int) -> Ports:
     else:
         known = [(0, 0)] * size
     ports = [(ReservedPort(client), ReservedPort(peer)) for client, peer in known]
-    home.mkdir(parents=True, exist_ok=True)
-    file.write_text(json.dumps([(client.number, peer.number) for client, peer in ports]))
+    numbers = [(client.number, peer.number) for client, peer in ports]
+    durable.make_directory(home)
+    durable.write_file(file, json.dumps(numbers).encode())
     return ports
 
 

@@ -6,8 +6,8 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
+from pykvd.common import durable
 from pykvd.common.oserrors import reason
-from pykvd.common.system import sync_file
 from pykvd.offline.snapshot_file import (
     RestoreError,
     check_digest,
@@ -18,7 +18,6 @@ from pykvd.offline.snapshot_file import (
 from pykvd.store.datadir.storage import reading
 from pykvd.store.etcdfiles.conversion import QUOTAS_LEFT_OUT, fill_store, write_database
 from pykvd.store.etcdfiles.database import is_etcd
-from pykvd.store.mvcc.environment import fsync_directory
 from pykvd.store.mvcc.errors import StoreDamagedError
 from pykvd.store.mvcc.tables import META_TABLE, QUOTA_KEY
 
@@ -74,9 +73,6 @@ def appearing(target: Path) -> Iterator[Path]:
             yield part
             with part.open("r+b") as file:
                 file.write(digest_of(file, part.stat().st_size))
-                file.flush()
-                sync_file(file.fileno())
-            part.rename(target)
-            fsync_directory(target.parent)
+            durable.publish(part, target)
     except OSError as error:
         raise RestoreError(f"write {target}: {reason(error)}") from None

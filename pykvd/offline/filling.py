@@ -5,7 +5,6 @@ from pathlib import Path
 from typing import Protocol
 
 from pykvd.common.oserrors import opening, reason
-from pykvd.common.system import sync_file
 from pykvd.offline.snapshot_file import (
     DIGEST_BYTES,
     RestoreError,
@@ -20,7 +19,6 @@ from pykvd.store.etcdfiles.conversion import fill_store
 from pykvd.store.etcdfiles.database import EtcdDatabase, is_etcd
 from pykvd.store.etcdfiles.log import LogError, LogTail, read_tail
 from pykvd.store.etcdfiles.replay import replay
-from pykvd.store.mvcc.environment import fsync_directory
 from pykvd.store.mvcc.tables import APPLIED_KEY, META_TABLE
 
 _WAY_OUT = (
@@ -62,14 +60,11 @@ def fill_from_snapshot(
         else:
             with (directory / "data.mdb").open("xb") as copy:
                 found = digest_of(source, size, copy.write)
-                copy.flush()
-                sync_file(copy.fileno())
         if digest and not skip_hash_check and found != digest:
             raise RestoreError(mismatch(digest, found))
     if is_etcd(snapshot):
         with opened_etcd(snapshot) as database:
             _copy(database, size, directory, progress)
-    fsync_directory(directory)
 
 
 def fill_from_member(
@@ -118,7 +113,6 @@ def fill_from_member(
     )
     if not skip_v2:
         _add_v2(snap, wal, tail, directory, report, alone=alone)
-    fsync_directory(directory)
 
 
 def _add_v2(

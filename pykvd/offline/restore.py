@@ -12,6 +12,7 @@ from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 
+from pykvd.common import durable
 from pykvd.config.urls import parse_members, parse_urls
 from pykvd.config.values import quote
 from pykvd.offline.filling import (
@@ -34,7 +35,7 @@ from pykvd.server.bootstrap import BootstrapError, check_named, new_cluster
 from pykvd.server.peer_urls import look_up, same_listeners
 from pykvd.store.datadir.directory import ASIDE, Directory, State
 from pykvd.store.datadir.storage import Bootstrap, bootstrap_again
-from pykvd.store.mvcc.environment import Environment, fsync_directory
+from pykvd.store.mvcc.environment import Environment
 from pykvd.store.mvcc.tables import ALARM, ALARM_TABLE, COMPACT_KEY, META_TABLE
 
 __all__ = [
@@ -141,7 +142,9 @@ def make_member(
             _lift_corrupt(environment, report)
             if bump_revision:
                 _bump(environment, bump_revision, report)
+        # Its commit syncs the whole data file, so `fill` need not.
         bootstrap_again(Directory(member_dir, wal_dir), bootstrap, sync=True)
+        durable.sync(store)
         for member in bootstrap.members:
             report(
                 "added member",
@@ -195,18 +198,18 @@ def _appearing(target: Target) -> Iterator[tuple[Path, Path]]:
         else:
             new_wal = new_member / target.wal.relative_to(member_dir)
         yield new_member, new_wal
-        fsync_directory(new_member)
-        target.data_dir.mkdir(parents=True, exist_ok=True, mode=0o700)
+        durable.make_directory(target.data_dir, 0o700)
         moves = _log_moves(new_wal, target.wal) if apart else {}
         for source, destination in moves.items():
-            _move(source, destination)
+            durable.make_directory(destination.parent, 0o700)
+            durable.rename(source, destination)
         try:
-            _move(new_member, member_dir)
+            durable.publish(new_member, member_dir)
         except OSError:
             for source, destination in moves.items():
-                destination.rename(source)
+                durable.rename(destination, source)
             raise
-    fsync_directory(target.data_dir.parent)
+    durable.sync(target.data_dir.parent)
 
 
 @contextmanager
@@ -222,12 +225,6 @@ def _log_moves(source: Path, target: Path) -> dict[Path, Path]:
     if not target.exists():
         return {source: target}
     return {path: target / path.name for path in source.iterdir()}
-
-
-def _move(source: Path, target: Path) -> None:
-    target.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
-    source.rename(target)
-    fsync_directory(target.parent)
 
 
 def _lift_corrupt(environment: Environment, report: RestoreReport) -> None:

@@ -11,6 +11,7 @@ from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
 
+from pykvd.common import durable
 from pykvd.common.corruption import DamagedError
 from pykvd.common.errors import RpcError
 from pykvd.common.formats import NewerFormatError
@@ -27,7 +28,6 @@ from pykvd.server.descriptors import raise_limit
 from pykvd.server.member import Server
 from pykvd.server.rejoining import left_file, may_rejoin, set_aside, stay_out
 from pykvd.server.running import RemovedError
-from pykvd.store.mvcc.environment import fsync_directory
 from pykvd.store.wal import WalError
 
 #: The switch interval: threads that return from the disk should not wait 5 ms for a busy loop
@@ -187,7 +187,7 @@ async def _live(server: Server, signalled: asyncio.Task[bool]) -> int:
 def _started(config: Config) -> None:
     if config.force_new_cluster:
         (Path(config.data_dir) / FORCE_ONCE).unlink(missing_ok=True)
-        fsync_directory(Path(config.data_dir))
+        durable.sync(Path(config.data_dir))
     left_file(config).unlink(missing_ok=True)  # still a member, so a request to leave has failed
     gc.freeze()
     _keep_freed_memory()

@@ -10,6 +10,7 @@ import asyncio
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from pykvd.common import durable
 from pykvd.common.corruption import DamagedError
 from pykvd.common.logs import get_logger
 from pykvd.store.datadir.directory import ASIDE, LEFT, Directory
@@ -60,9 +61,9 @@ def set_aside(config: Config, reason: BaseException) -> None:
     with DataDirLock(directory.member):
         segments = segment_paths(directory.wal) if directory.has_own_log_directory else ()
         for segment in segments:
-            kept_log.mkdir(exist_ok=True, mode=0o700)
-            segment.rename(kept_log / segment.name)
-        directory.member.rename(kept)
+            durable.make_directory(kept_log, 0o700)
+            durable.rename(segment, kept_log / segment.name)
+        durable.rename(directory.member, kept)
     _log.warn(
         "set the data of this member aside; joining the cluster as a new one",
         path=directory.member,

@@ -20,9 +20,10 @@ from pykvd.cluster.autopilot.bootstrap import (
 from pykvd.cluster.autopilot.rule import HAS_SEEN, Empty, Newcomer, Standing
 from pykvd.cluster.discovery.survey import Caller, caller_of
 from pykvd.cluster.peer import wire
+from pykvd.common import durable
 from pykvd.common.errors import Code, RpcError
 from pykvd.common.levels import HIGHEST
-from pykvd.store.datadir.known_cluster import KnownCluster, write_durably
+from pykvd.store.datadir.known_cluster import KnownCluster
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -59,7 +60,8 @@ class BootstrapAcceptor:
 
     def _remember(self, acceptor: Acceptor) -> None:
         """Write the promise before it is sent: it must survive a crash."""
-        write_durably(self._path, acceptor.encode())
+        durable.make_directory(self._path.parent, 0o700)
+        durable.write_file(self._path, acceptor.encode())
         self.acceptor = acceptor
 
     def disk(self, expected: int) -> Empty:

@@ -18,6 +18,8 @@ from logging.handlers import WatchedFileHandler
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from pykvd.common import durable
+
 if TYPE_CHECKING:
     from logging import LogRecord
 
@@ -85,7 +87,7 @@ class RotatingFile(WatchedFileHandler):
         now = time.time()
         while (backup := self._backup(now)).exists():
             now += 0.001
-        self._path.rename(backup)
+        durable.rename(self._path, backup)
         self.reopenIfNeeded()
         self._tidy_up()
 
@@ -140,9 +142,10 @@ def _is_time(text: str) -> bool:
 
 
 def _pack(path: Path) -> None:
-    packed = path.with_name(path.name + _PACKED)
-    temporary = packed.with_suffix(".tmp")
-    with path.open("rb") as source, gzip.open(temporary, "wb") as target:
+    with (
+        path.open("rb") as source,
+        durable.atomic_write(path.with_name(path.name + _PACKED)) as file,
+        gzip.open(file, "wb") as target,
+    ):
         shutil.copyfileobj(source, target)
-    temporary.rename(packed)
     path.unlink()

@@ -7,15 +7,15 @@ import os
 import re
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
+from pathlib import Path
 from typing import TYPE_CHECKING
 
+from pykvd.common import durable
 from pykvd.common.logs import get_logger
-from pykvd.common.system import sync_file
 from pykvd.net.tls.errors import TlsError
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
-    from pathlib import Path
 
 _DAYS_A_YEAR = 365
 _END = re.compile(rb"-----END [A-Z ]+-----")
@@ -42,11 +42,11 @@ def self_signed(directory: Path, hosts: Sequence[str], years: int) -> KeyPair:
     try:
         if _is_complete(pair.certificate) and _is_complete(pair.key):
             return pair
-        make_private(directory.absolute())
+        durable.make_directory(directory.absolute(), 0o700, 0o700)
         with contextlib.suppress(FileNotFoundError):
             os.unlink(pair.certificate)
             _log.warn("the generated certificate or its key is incomplete", path=str(directory))
-            _sync(directory)
+            durable.sync(directory)
         _make(pair, hosts, years)
     except (OSError, OverflowError, ValueError) as error:
         raise TlsError(f"cannot generate cert: {error}") from error
@@ -59,14 +59,6 @@ def _is_complete(path: str) -> bool:
             return _END.search(file.read()) is not None
     except (FileNotFoundError, NotADirectoryError):
         return False
-
-
-def make_private(directory: Path) -> None:
-    """Make a directory and missing parents, accessible only to the owner."""
-    if not directory.is_dir():
-        make_private(directory.parent)
-        directory.mkdir(mode=0o700, exist_ok=True)
-        _sync(directory.parent)
 
 
 def _make(pair: KeyPair, hosts: Sequence[str], years: int) -> None:
@@ -85,28 +77,7 @@ def _make(pair: KeyPair, hosts: Sequence[str], years: int) -> None:
         certificate_validity_bound_not_after=certificate.not_valid_after_utc.isoformat(),
     )
     # Write the key first, so that an existing certificate implies an existing key.
-    write_file(pair.key, key_pem(key), 0o600)
+    durable.write_file(Path(pair.key), key_pem(key), 0o600)
     _log.info("created key file", path=pair.key)
-    write_file(pair.certificate, certificate_pem(certificate), 0o644)
+    durable.write_file(Path(pair.certificate), certificate_pem(certificate), 0o644)
     _log.info("created cert file", path=pair.certificate)
-
-
-def write_file(path: Path | str, data: bytes, mode: int) -> None:
-    """Write a file atomically and durably."""
-    temporary = f"{path}.tmp"
-    with contextlib.suppress(FileNotFoundError):
-        os.unlink(temporary)
-    with open(os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_EXCL, mode), "wb") as file:
-        file.write(data)
-        file.flush()
-        sync_file(file.fileno())
-    os.replace(temporary, path)
-    _sync(os.path.dirname(path))
-
-
-def _sync(directory: Path | str) -> None:
-    descriptor = os.open(directory, os.O_RDONLY)
-    try:
-        sync_file(descriptor)
-    finally:
-        os.close(descriptor)

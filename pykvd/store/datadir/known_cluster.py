@@ -2,20 +2,7 @@
 
 from pathlib import Path
 
-from pykvd.common.system import sync_file
-from pykvd.store.mvcc.environment import fsync_directory
-
-
-def write_durably(path: Path, content: bytes) -> None:
-    """Replace a small file in one step that survives a crash. Raises OSError."""
-    path.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
-    new = path.with_suffix(".new")
-    with new.open("wb") as file:
-        file.write(content)
-        file.flush()
-        sync_file(file.fileno())
-    new.replace(path)
-    fsync_directory(path.parent)
+from pykvd.common import durable
 
 
 class KnownCluster:
@@ -34,7 +21,8 @@ class KnownCluster:
     def note(self, evidence: str) -> None:
         """Remember the first evidence of a cluster. Raises OSError."""
         if not self._path.exists():
-            write_durably(self._path, evidence.encode(errors="replace"))
+            durable.make_directory(self._path.parent, 0o700)
+            durable.write_file(self._path, evidence.encode(errors="replace"))
 
     def forget(self) -> None:
         """Allow a bootstrap again."""

@@ -12,6 +12,7 @@ from typing import NamedTuple
 import lmdb
 from google.protobuf.message import DecodeError
 
+from pykvd.common import durable
 from pykvd.common.corruption import DamagedError
 from pykvd.common.system import check_machine
 from pykvd.raft import ConfState, HardState
@@ -19,7 +20,7 @@ from pykvd.store.datadir.agreement import MismatchError, StoreFacts, check_toget
 from pykvd.store.datadir.directory import Directory, State
 from pykvd.store.membership import Member
 from pykvd.store.mvcc.backend import Backend
-from pykvd.store.mvcc.environment import Environment, check_lmdb, fsync_directory, latest
+from pykvd.store.mvcc.environment import Environment, check_lmdb, latest
 from pykvd.store.mvcc.errors import StoreDamagedError
 from pykvd.store.mvcc.loading import Loaded
 from pykvd.store.mvcc.store import Store
@@ -137,7 +138,7 @@ def open_storage(
     check_lmdb()
     named = Directory.of(data_dir, wal_dir)
     directory = replace(named, log_files=log_files) if log_files else named
-    directory.member.mkdir(parents=True, exist_ok=True, mode=0o700)
+    durable.make_directory(directory.member, 0o700)
     data_dir.chmod(0o700)
     with ExitStack() as undo:
         lock = undo.enter_context(DataDirLock(directory.member))
@@ -289,10 +290,11 @@ def fill(
     environment = Environment(path, sync=sync)
     _write_store(environment, bootstrap)
     environment.close()
-    _write_log(directory, bootstrap, segment_bytes=segment_bytes, sync=sync)
     if sync:
+        # Before the log appears: a log without its store is refused as damaged.
         for each in (path, directory.db, directory.member, directory.member.parent):
-            fsync_directory(each)
+            durable.sync(each)
+    _write_log(directory, bootstrap, segment_bytes=segment_bytes, sync=sync)
     directory.complete()
 
 

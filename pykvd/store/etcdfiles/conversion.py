@@ -9,7 +9,6 @@ from pathlib import Path
 from struct import Struct
 from typing import BinaryIO
 
-from pykvd.common.system import sync_file
 from pykvd.pb.auth_pb2 import Role, User
 from pykvd.pb.etcd_files_pb2 import Lease
 from pykvd.pb.rpc_pb2 import AlarmMember
@@ -64,11 +63,10 @@ _TABLES = (
 
 
 def fill_store(database: EtcdDatabase, directory: Path, progress: Progress) -> None:
-    """Copy a whole database to a new store in `directory`, synced.
+    """Copy a whole database to a new store in `directory`; the caller syncs it.
 
     Raises BoltError for corruption, OSError and lmdb.Error if it cannot be written.
     """
-    # The directory is not used before it is complete, so one sync at the end is enough.
     environment = Environment(directory, sync=False)
     try:
         for table in _TABLES:
@@ -89,8 +87,6 @@ def fill_store(database: EtcdDatabase, directory: Path, progress: Progress) -> N
         environment.write(batch, [], {})
     finally:
         environment.close()
-    with (directory / "data.mdb").open("rb") as file:
-        sync_file(file.fileno())
 
 
 def write_database(

@@ -11,7 +11,8 @@ import os
 from pathlib import Path
 from typing import TYPE_CHECKING, Protocol
 
-from pykvd.common.system import sync_data, sync_file
+from pykvd.common.durable import make_directory
+from pykvd.common.system import sync_data, sync_path
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -93,11 +94,7 @@ class OsFileSystem:
 
     def make_dirs(self, path: Path) -> None:
         """See `FileSystem`; every directory made is synced into its parent."""
-        if path.is_dir():
-            return
-        self.make_dirs(path.parent)
-        path.mkdir(mode=0o700, exist_ok=True)
-        self.fsync_dir(path.parent)
+        make_directory(path, 0o700, 0o700)
 
     def list_dir(self, path: Path) -> list[str]:
         """See `FileSystem`."""
@@ -154,9 +151,5 @@ class OsFileSystem:
         os.unlink(path)
 
     def fsync_dir(self, path: Path) -> None:
-        """See `FileSystem`."""
-        fd = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
-        try:
-            sync_file(fd)
-        finally:
-            os.close(fd)
+        """See `FileSystem`; a file system that refuses this cannot hold a log."""
+        sync_path(path)

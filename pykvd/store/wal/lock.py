@@ -6,6 +6,7 @@ import fcntl
 import os
 from typing import TYPE_CHECKING, Self
 
+from pykvd.common import durable
 from pykvd.store.wal.errors import DataDirLocked
 
 if TYPE_CHECKING:
@@ -24,7 +25,7 @@ class DataDirLock:
 
     def __init__(self, data_dir: Path) -> None:
         """Create the directory (mode 0700) if need be; raises `DataDirLocked`, `OSError`."""
-        data_dir.mkdir(mode=0o700, parents=True, exist_ok=True)
+        durable.make_directory(data_dir, 0o700)
         self.path = data_dir / LOCK_NAME
         self._owner = os.getpid()
         self._fd = os.open(self.path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
