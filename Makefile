@@ -102,6 +102,7 @@ long: $(VENV)/.dev $(if $(COMPILED_LONG),build/compiled)
 lint: $(VENV)/.dev
 	$(BIN)/ruff check .
 	$(BIN)/ruff format --check .
+	$(BIN)/python scripts/lint_renames.py pykvd pykvctl
 	$(BIN)/mypy
 
 format: $(VENV)/.dev
