@@ -1,0 +1,74 @@
+"""Syncs of the log and the store on paths that a running member seldom takes."""
+
+import errno
+import os
+from contextlib import closing
+from pathlib import Path
+
+import pytest
+
+from pykvd.store.datadir.storage import follow_store
+from pykvd.store.mvcc.environment import Environment
+from pykvd.store.wal import EntryRecord, HardState, Snapshot, Wal
+from tests.unit.store.mvcc.test_checksums import raise_format
+
+
+@pytest.fixture
+def store(disk):
+    with closing(Environment.open_latest(disk.root)) as store:
+        store.write([(1, b"record")], [], {})
+        yield store
+
+
+def test_an_adopted_file_is_synced_whoever_wrote_it(disk, store):
+    Path("received").write_bytes(Path("1/data.mdb").read_bytes())
+    store.successor(lambda path: store.adopt(Path("received"), path)).close()
+    assert disk.unsynced(Path("2")) == []
+    assert disk.names(disk.root) == {"1", "2"}
+
+
+def test_a_copy_that_adds_checksums_is_synced(disk, store):
+    raise_format(store)
+    store.successor(store.copy_to).close()
+    assert disk.unsynced(Path("2")) == []
+
+
+def test_a_failed_switch_is_undone_durably(disk, store):
+    def fail(_: Path) -> None:
+        if Path("2").exists():
+            raise OSError(errno.EIO, "the disk fails")
+
+    disk.before_sync = fail
+    with pytest.raises(OSError, match="the disk fails"):
+        store.successor(store.copy_to)
+    assert disk.names(disk.root) == {"1", "2.tmp"}
+
+
+def test_a_release_syncs_its_mark_and_its_removals(disk):
+    with closing(Wal.create(disk.root, b"", segment_bytes=4096)) as wal:
+        (oldest,) = disk.names(disk.root)
+        for index in (1, 2, 3):
+            wal.commit([EntryRecord(1, index, 0, b"x" * 4096)])
+        wal.append([Snapshot(3, 1)])
+        wal.release(3)
+        assert disk.unsynced() == []
+        assert oldest not in disk.names(disk.root)
+
+
+def test_the_rest_of_a_short_write_is_synced(disk, monkeypatch):
+    def short(descriptor, buffers, *args, write=os.pwritev):
+        return write(descriptor, [b"".join(buffers)[:10]], *args)
+
+    with closing(Wal.create(disk.root, b"")) as wal:
+        monkeypatch.setattr(os, "pwritev", short)
+        wal.commit([HardState(1, 2, 0)])
+        assert disk.unsynced() == []
+
+
+def test_the_mark_of_an_interrupted_installation_is_synced(disk):
+    Wal.create(disk.root, b"").close()
+    wal, replay = Wal.open(disk.root)
+    with closing(wal):
+        follow_store(wal, replay, (9, 2))
+        assert replay.snapshot == Snapshot(9, 2)
+        assert disk.unsynced() == []

@@ -1,0 +1,106 @@
+"""What a command has written is synced when it reports success."""
+
+import errno
+import shutil
+from pathlib import Path
+
+import pytest
+
+import pykvd
+from tests.integration.pykvctl.runner import run_cli
+
+DATA = Path(__file__).parents[2] / "data"
+
+
+def run(*words: object) -> None:
+    _, error, status = run_cli([str(each) for each in words], {}, b"")
+    assert status == 0, error
+
+
+@pytest.fixture(scope="module")
+def endpoint():
+    with pykvd.serve() as server:
+        server.client().put("key", "value")
+        yield server.endpoint
+
+
+@pytest.fixture(scope="module")
+def inputs(endpoint, tmp_path_factory):
+    home = tmp_path_factory.mktemp("inputs")
+    for kind in ("pykvd", "etcd"):
+        run("--endpoints", endpoint, "snapshot", "save", home / kind, "--format", kind)
+    shutil.copytree(DATA / "archive_1" / "plain", home / "archive")
+    return home
+
+
+@pytest.mark.parametrize(
+    "command",
+    [
+        "snapshot save out",
+        "snapshot save out --format etcd",
+        "snapshot convert {}/pykvd out",
+        "snapshot convert {}/etcd out",
+        "snapshot salvage {}/pykvd out",
+        "snapshot restore {}/pykvd --data-dir out",
+        "snapshot restore {}/etcd --data-dir out/with/parents",
+        "snapshot restore {}/pykvd --data-dir out --wal-dir logs/of/member",
+        "snapshot restore {}/pykvd --data-dir out --wal-dir out/member/own/log",
+        "backup restore {}/archive --latest --data-dir out/with/parents",
+        "export key out --format json",
+        "init --dir out/cluster one.example",
+    ],
+)
+def test_the_output_is_synced(endpoint, inputs, disk, command):
+    run("--endpoints", endpoint, *(word.format(inputs) for word in command.split()))
+    assert "out" in disk.names(disk.root)
+    assert disk.unsynced() == []
+
+
+def test_a_restore_syncs_a_directory_that_was_just_made_for_it(inputs, disk):
+    Path("out").mkdir()
+    run("snapshot", "restore", inputs / "pykvd", "--data-dir=out")
+    assert disk.unsynced() == []
+
+
+def test_the_log_of_a_failed_restore_does_not_return(inputs, disk):
+    def fail(path: Path) -> None:
+        if path.name == "member" and "log" in disk.names(disk.root):
+            raise OSError(errno.EIO, "the disk fails")
+
+    disk.before_sync = fail
+    with pytest.raises(AssertionError, match=r"the disk fails|input/output error"):
+        run("snapshot", "restore", inputs / "pykvd", "--data-dir=out", "--wal-dir=log")
+    assert "log" not in disk.names(disk.root)
+
+
+def test_the_directory_of_a_migration(endpoint, disk):
+    # It ends after the restore, because the destination has other data.
+    with pykvd.serve() as other:
+        words = ["migrate-from", endpoint, "--data-dir=out/with/parents", "--until-level"]
+        other.client().put("other", "value")
+        output, _, _ = run_cli(["--endpoints", other.endpoint, *words], {}, b"")
+    assert b"restored to out" in output
+    assert disk.unsynced() == []
+
+
+def test_a_defragmentation_of_a_stopped_member(inputs, disk):
+    run("snapshot", "restore", inputs / "pykvd", "--data-dir=out")
+    run("defrag", "--data-dir=out")
+    assert "2" in disk.names(Path("out/member/db"))
+    assert disk.unsynced() == []
+
+
+def test_renewed_certificates_and_the_copies_of_the_old_ones(disk):
+    run("init", "one.example")
+    run("init", "--renew")
+    assert "replaced" in disk.names(Path("pykvd-cluster"))
+    assert disk.unsynced() == []
+
+
+def test_a_password_is_synced_before_its_user_exists(disk):
+    users = []
+    with pykvd.serve(pykvd.Config(bcrypt_cost=4), data_dir="../data", port=0) as server:
+        disk.before_sync = lambda _: users.extend(server.client().auth.users())
+        run("--endpoints", server.endpoint, "auth", "app", "shop", "shop/")
+    assert disk.names(disk.root) == {"shop.password"}
+    assert disk.unsynced() == users == []
