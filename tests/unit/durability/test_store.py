@@ -42,6 +42,7 @@ def test_a_failed_switch_is_undone_durably(disk, store):
     with pytest.raises(OSError, match="the disk fails"):
         store.successor(store.copy_to)
     assert disk.names(disk.root) == {"1", "2.tmp"}
+    assert os.listdir() == ["1"]
 
 
 def test_a_release_syncs_its_mark_and_its_removals(disk):
