@@ -7,7 +7,7 @@ import stat
 import tempfile
 import time
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from hashlib import sha256
 from pathlib import Path
 from typing import TYPE_CHECKING, BinaryIO
@@ -17,7 +17,7 @@ from pykvctl.options.command import Group, flag
 from pykvctl.session import Session
 from pykvctl.terminal.fancy import progress_of_bytes
 from pykvctl.terminal.interrupts import interruptible
-from pykvd.common import durable
+from pykvd.common.durable import publishing
 from pykvd.common.flags.values import STRING
 from pykvd.common.gotext.durations import format_duration
 from pykvd.common.gotext.numbers import human_bytes
@@ -92,13 +92,12 @@ def _save_file(session: Session, path: str, wanted: str) -> str:
     part = f"{path}.part"
     with _worded(lambda why: f"could not open {part} (open {part}: {why})"):
         descriptor = os.open(part, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600)
-    with _removed_on_failure(part), _worded(lambda why: f"write {part}: {why}"):
+    with interruptible(), _worded(lambda why: f"write {part}: {why}"), publishing(part, path):
         with os.fdopen(descriptor, "wb") as file:
             _log(session, "created temporary db file", path=part)
             version = fetch(session, session.client, file)
         if wanted:
             _convert(session, part, wanted)
-        durable.publish(part, path)
     return version
 
 
@@ -146,18 +145,6 @@ def stream_output(session: Session, name: str) -> Iterator[BinaryIO]:
 
 
 @contextmanager
-def _removed_on_failure(part: str) -> Iterator[None]:
-    """Remove an unfinished file when the command fails or is interrupted."""
-    try:
-        with interruptible():
-            yield
-    except BaseException:
-        with suppress(OSError):
-            os.unlink(part)
-        raise
-
-
-@contextmanager
 def _worded(text: Callable[[str], str]) -> Iterator[None]:
     """Turn an OSError into a CommandError; `text` words all but a failed rename."""
     try:
@@ -168,9 +155,8 @@ def _worded(text: Callable[[str], str]) -> Iterator[None]:
         reason = (error.strerror or str(error)).lower()
         old, new = error.filename, error.filename2
         renaming = f"could not rename {old} to {new} (rename {old} {new}: {reason})"
-        raise CommandError(
-            text(reason) if new is None else renaming, ExitCode.INTERRUPTED
-        ) from None
+        message = text(reason) if new is None else renaming
+        raise CommandError(message, ExitCode.INTERRUPTED) from None
 
 
 def _convert(session: Session, part: str, wanted: str) -> None:

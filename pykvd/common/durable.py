@@ -46,21 +46,25 @@ def rename(source: Path | str, target: Path | str) -> None:
 
 
 @contextmanager
-def atomic_write(target: Path, mode: int = 0o666, part: Path | None = None) -> Iterator[BinaryIO]:
-    """Yield a new file that is published as `target` after the block, or removed if that fails.
-
-    Until then it is called `part`, by default TARGET.tmp. The umask applies to `mode`.
-    """
-    part = part or Path(f"{target}.tmp")
-    part.unlink(missing_ok=True)  # a killed writer left it
+def publishing(part: Path | str, target: Path | str) -> Iterator[None]:
+    """Publish the file `part` after the block, or remove it if either fails."""
     try:
-        with open(os.open(part, os.O_WRONLY | os.O_CREAT | os.O_EXCL, mode), "wb") as file:
-            yield file
+        yield
         publish(part, target)
     except BaseException:
         with suppress(OSError):
-            part.unlink()
+            os.unlink(part)
         raise
+
+
+@contextmanager
+def atomic_write(target: Path, mode: int = 0o666, part: Path | None = None) -> Iterator[BinaryIO]:
+    """Yield the new file `part`, by default TARGET.tmp, within `publishing`."""
+    part = part or Path(f"{target}.tmp")
+    part.unlink(missing_ok=True)  # a killed writer left it
+    flags = os.O_WRONLY | os.O_CREAT | os.O_EXCL
+    with publishing(part, target), open(os.open(part, flags, mode), "wb") as file:
+        yield file
 
 
 def write_file(target: Path, data: bytes, mode: int = 0o666) -> None:
