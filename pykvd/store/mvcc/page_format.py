@@ -42,6 +42,7 @@ KEY_BYTES_MAX: Final = 511
 #: The first pages of a file, which do not belong to a table.
 META_PAGES: Final = 2
 PAGE_BYTES_MAX: Final = 1 << 16
+PAGE_SIZES: Final = tuple(PAGE_BYTES_MAX >> shift for shift in range(8))
 
 #: Ids and values.
 Records = tuple[list[int], list[bytes]]
@@ -133,7 +134,7 @@ def read_meta(file: Path, descriptor: int, offset: int) -> Meta:
         raise StoreDamagedError(file, offset, "this is not the head of an LMDB file")
     trees = HEAD_BYTES + _META.size
     size = TREE.unpack_from(page, trees)[0]
-    if not 512 <= size <= PAGE_BYTES_MAX or size & (size - 1):
+    if size not in PAGE_SIZES:
         raise StoreDamagedError(file, offset, f"it says that pages have {size} bytes")
     last, transaction = _END.unpack_from(page, trees + 2 * TREE.size)
     return Meta(transaction, last, size, tree_at(page, trees), tree_at(page, trees + TREE.size))

@@ -1,6 +1,6 @@
 """Reads what is left of a corrupt data file, and notes what is not."""
 
-import mmap
+import os
 from collections.abc import Iterator
 from contextlib import suppress
 from itertools import pairwise, repeat
@@ -9,13 +9,29 @@ from typing import NamedTuple
 
 from pykvd.store.mvcc.checking import NEVER
 from pykvd.store.mvcc.errors import StoreDamagedError
-from pykvd.store.mvcc.page_format import Meta, Tree, children_of, current_meta, pointers, read_meta
+from pykvd.store.mvcc.page_format import (
+    BRANCH,
+    LEAF,
+    META_PAGES,
+    OVERFLOW,
+    PAGE,
+    PAGE_SIZES,
+    Meta,
+    Tree,
+    children_of,
+    current_meta,
+    pointers,
+    read_meta,
+)
 from pykvd.store.mvcc.pages import Pages
 from pykvd.store.mvcc.record import ID_BYTES
 from pykvd.store.mvcc.record_checksum import CHECKSUM_BYTES, is_intact
 from pykvd.store.mvcc.seal import Seal, stored_seal
 from pykvd.store.mvcc.table_seal import CHECKSUMS_KEY, Checksums, TableCheck
 from pykvd.store.mvcc.tables import META_TABLE, RECORD_TABLE, SMALL_TABLES
+
+#: Pages that are read for each possible page size, if no meta page tells it.
+_SAMPLES = 10_000
 
 
 class Remnant(NamedTuple):
@@ -27,7 +43,7 @@ class Remnant(NamedTuple):
 
 
 class Remains:
-    """The first `size` bytes of a file. Raises StoreDamagedError if it has no head, OSError."""
+    """The first `size` bytes of a file. Raises StoreDamagedError if it has no pages, OSError."""
 
     def __init__(self, file: Path, descriptor: int, size: int) -> None:
         #: Whether the state may be that before the last commit.
@@ -58,13 +74,16 @@ class Remains:
     def _open(self, file: Path, descriptor: int, size: int) -> tuple[Pages, dict[str, Tree]]:
         """Begin at the newest meta page that leads to the tables."""
         metas: list[Meta] = []
-        for offset in (0, mmap.PAGESIZE):
+        for offset in (0, *PAGE_SIZES):
             with suppress(StoreDamagedError):
-                metas.append(read_meta(file, descriptor, offset))
+                meta = read_meta(file, descriptor, offset)
+                if offset in (0, meta.page_size):
+                    metas.append(meta)
         metas.sort(reverse=True)
         try:
             current = current_meta(file, descriptor)
         except StoreDamagedError:
+            metas = metas or _inferred_metas(descriptor, size)
             if not metas:
                 raise
             current = None
@@ -158,3 +177,18 @@ class Remains:
             record_id = int.from_bytes(key)
             intact = is_intact(key, stored) or (None if record_id < self._checked_from else False)
             yield Remnant(record_id, stored[:-CHECKSUM_BYTES] if intact else stored, intact)
+
+
+def _inferred_metas(descriptor: int, size: int) -> list[Meta]:
+    """One with the page size at which most pages begin with their own number, or none."""
+
+    def pages_found(page_size: int) -> int:
+        found, count = 0, size // page_size
+        for number in range(META_PAGES, count, count // _SAMPLES + 1):
+            stored, _, kind, _, _ = PAGE.unpack(os.pread(descriptor, PAGE.size, number * page_size))
+            found += stored == number and kind in (BRANCH, LEAF, OVERFLOW)
+        return found
+
+    found, page_size = max((pages_found(each), each) for each in PAGE_SIZES)
+    lost = Tree(0, 0, 0, 0, 0, 0, 0, root=0)  # reads as damaged: page 0 belongs to no tree
+    return [Meta(0, size // page_size - 1, page_size, lost, lost)] if found else []
