@@ -1,0 +1,170 @@
+"""The tables of docs/adr/0009-forming-a-cluster.md, row by row, as member `a` of `a`, `b`, `c`."""
+
+import pytest
+
+from pykvd.cluster.autopilot.bootstrap import BootstrapMember
+from pykvd.cluster.autopilot.rule import (
+    HAS_SEEN,
+    LISTENING,
+    Bootstrap,
+    Bootstrapped,
+    Cause,
+    Data,
+    Empty,
+    Heard,
+    Join,
+    Newcomer,
+    Serve,
+    Standing,
+    Stop,
+    Wait,
+    decide,
+    is_another_cluster,
+)
+from pykvd.store.membership import Member, cluster_id, member_id
+
+# A member's name is also its URL and its nonce.
+ID = {name: member_id((name,), "") for name in "abcd"}
+A, B, C, D = (Newcomer(BootstrapMember(name, (name,)), name) for name in "abcd")
+INITIAL = (A.member, B.member, C.member)
+CLUSTER = cluster_id(ID[name] for name in "abc")
+
+
+def blank(name, listed="abc"):
+    members = tuple(Member(ID[each], "", (each,)) for each in listed)
+    return Standing(CLUSTER, members, member_id=ID[name])
+
+
+def running(name, voters="abc", learners="", removed="", **fields):
+    members = tuple(Member(ID[n], n, (n,), is_learner=n in learners) for n in voters + learners)
+    gone = frozenset(ID[each] for each in removed)
+    usual = blank(name)._replace(members=members, removed=gone, identity="ours", applied=(10, 2))
+    return usual._replace(**fields)
+
+
+def empty(expected=3, **fields):
+    return Empty(A, expected, **fields)
+
+
+def no_entry(listed="abc", **fields):
+    return Data(blank("a", listed), is_blank=True, **fields)
+
+
+def entries(voters="abc", learners="", **fields):
+    return Data(running("a", voters, learners), (10, 2), **fields)
+
+
+def heard(seconds=3.0, calling=None, **answers):
+    return Heard(answers, calling or {}, seconds)
+
+
+ALL = {"a": A, "b": B, "c": C}
+AS_INITIAL = Bootstrap(Bootstrapped(INITIAL, CLUSTER))
+TOO_FEW = Wait("")
+SAME_NAME = Wait("several members without data have the same --name")
+OUTSIDE = Wait("no address of --join is this member, so others must bootstrap the cluster")
+NO_MAJORITY = Wait("waiting for other members before voting")
+BEHIND = Wait(f"member {ID['b']:x} has entries that this member lacks")
+AHEAD = running("b", applied=(11, 2))
+WITHOUT_A = running("b", "bc", removed="a")
+SUCCEEDED = running("b", members=(Member(9, "a", ("a",)),))
+
+#: On disk, heard, and the result. Many cases also fit a later row, which must not count.
+ROWS = {
+    "chosen": (empty(accepted=INITIAL, is_chosen=True), heard(0), AS_INITIAL),
+    "chosen, and not told": (empty(accepted=INITIAL), heard(b=running("b")), AS_INITIAL),
+    "accepted only": (empty(accepted=INITIAL), heard(), TOO_FEW),
+    "others were chosen": (empty(accepted=INITIAL[1:], is_chosen=True), heard(), TOO_FEW),
+    "awaited": (empty(), heard(b=blank("b")), AS_INITIAL),
+    "not awaited": (empty(), heard(b=blank("b", "bcd")), Join(["b"])),
+    "awaited, has met data": (empty(remembered="met"), heard(b=blank("b")), Join(["b"])),
+    "awaited, meets data": (empty(), heard(b=blank("b"), c=running("c")), Join(["b", "c"])),
+    "data answer": (empty(), heard(**ALL, d=running("d")), Join(["d"])),
+    "data call": (empty(), heard(**ALL, calling={"d": running("d")}), Join(["d"])),
+    "a leader is known": (empty(), heard(b=AHEAD, c=running("c", leader=1)), Join(["c", "b"])),
+    "it has met data": (empty(remembered="met"), heard(**ALL), Wait("met")),
+    "another has": (
+        empty(),
+        heard(**ALL, d=D._replace(has_seen_cluster=True)),
+        Wait(f"d: {HAS_SEEN}"),
+    ),
+    "fewer than N": (empty(), heard(a=A, b=B, c=None), TOO_FEW),
+    "one at two addresses": (empty(), heard(a=A, b=B, c=B), TOO_FEW),
+    "behind 2N-1 addresses": (empty(2), heard(a=A, b=None, c=None, d=D), TOO_FEW),
+    "no N": (empty(0), heard(**ALL), TOO_FEW),
+    "two with one name": (empty(), heard(a=A, b=B, c=B._replace(nonce="c")), SAME_NAME),
+    "not one of them": (empty(), heard(b=B, c=C, d=D), OUTSIDE),
+    "N for less than 3 s": (empty(), heard(2.99, **ALL), LISTENING),
+    "N for 3 s": (empty(), heard(**ALL), Bootstrap(None, ALL)),
+    # The initial members, no entry
+    "seen running": (no_entry(joins=True), heard(b=running("b")), Cause.FORGOTTEN),
+    "its successor was": (no_entry(), heard(b=SUCCEEDED), Cause.FORGOTTEN),
+    "no longer listed": (no_entry(joins=True), heard(b=SUCCEEDED), Cause.REMOVED),
+    "a minority": (no_entry(), heard(b=None), NO_MAJORITY),
+    "a half": (no_entry("abcd"), heard(b=blank("b", "abcd")), NO_MAJORITY),
+    "a majority": (no_entry(), heard(elsewhere=blank("b")), Serve()),
+    # Entries
+    "removed": (entries(), heard(b=WITHOUT_A), Cause.REMOVED),
+    "removed by another cluster": (entries(), heard(b=WITHOUT_A._replace(identity="x")), Serve()),
+    "removed by force": (
+        entries(),
+        heard(b=WITHOUT_A._replace(identity="x", former=("ours",))),
+        Cause.REMOVED,
+    ),
+    "alone, lacks an entry": (
+        entries("a", "b"),
+        heard(b=running("b", "a", "b", applied=(11, 2))),
+        Cause.OLD_COPY,
+    ),
+    "alone, lacks a change": (entries("a"), heard(calling={"b": running("b")}), Cause.OLD_COPY),
+    "alone, has the change": (entries("a", is_changing=True), heard(b=running("b")), Serve()),
+    "alone no longer": (entries("a", is_changing=True), heard(b=AHEAD), BEHIND),
+    "lacks an index": (entries(), heard(b=AHEAD), BEHIND),
+    "lacks a term": (entries(), heard(b=running("b", applied=(10, 3))), BEHIND),
+    "lacks a promotion": (entries("ab", "c"), heard(b=running("b")), BEHIND),
+    # Either
+    "stopped before": (entries(remembered="old", joins=True), heard(0), Cause.REMEMBERED),
+    "stopped before, no entry": (
+        no_entry(remembered="lost"),
+        heard(b=blank("b")),
+        Cause.REMEMBERED,
+    ),
+    "stopped before, removed": (entries(remembered="old"), heard(b=WITHOUT_A), Cause.REMOVED),
+    "stopped before, behind": (entries(remembered="old"), heard(b=AHEAD), Cause.REMEMBERED),
+    "restarted": (entries(joins=True), heard(2.99), LISTENING),
+    "restarted, no entry": (no_entry(joins=True), heard(2.99, b=blank("b")), LISTENING),
+    "restarted, removed": (entries(joins=True), heard(0, b=WITHOUT_A), Cause.REMOVED),
+    "first start": (entries(joins=True, is_fresh=True), heard(0), Serve()),
+    "else": (entries(), heard(b=running("b")), Serve()),
+    # What cannot be known
+    "N is 1": (empty(1), heard(a=A, b=None), Bootstrap(None, {"a": A})),
+    "alone for 3 s": (entries("a", joins=True), heard(b=None), Serve()),
+    "alone without --join": (entries("a"), heard(0), Serve()),
+    "another cluster id": (entries("a"), heard(b=AHEAD._replace(cluster_id=1)), Serve()),
+    "another identity": (entries("a"), heard(b=AHEAD._replace(identity="x")), Serve()),
+    "other changes": (entries(), heard(b=running("b", "abd")), Serve()),
+    "0.3.0 against a bootstrap": (empty(), heard(**ALL, d=Standing(*AHEAD[:3])), Join(["d"])),
+    "0.3.0 against an old copy": (entries("a"), heard(b=Standing(*AHEAD[:3])), Serve()),
+}
+
+
+@pytest.mark.parametrize(("disk", "news", "expected"), ROWS.values(), ids=ROWS)
+def test_the_table(disk, news, expected):
+    decision = decide(disk, news)
+    found = decision.cause if isinstance(decision, Stop) else decision
+    assert (type(found), found) == (type(expected), expected)
+
+
+@pytest.mark.parametrize(
+    ("other", "expected"),
+    [
+        (running("b", cluster_id=1), True),
+        (running("b", identity="x"), True),
+        (running("b", "abd"), True),
+        (running("b", "abcd"), False),
+        (running("b", "ab"), False),
+        (running("b", "abd", identity=""), False),
+    ],
+)
+def test_what_counts_as_another_cluster(other, expected):
+    assert is_another_cluster(running("a"), other) == expected
