@@ -359,9 +359,11 @@ class _KeepAlive:
 
     async def _ask_leader(self, lease_id: int, message: bytes, renewal: "_Renewal") -> None:
         try:
-            if self._local.is_leader:
+            # The leader does not learn who renews, so this member must know the lease's keys.
+            unchecked = self._applier.auth.enabled and lease_id not in self._applier.lessor.leases
+            if self._local.is_leader or unchecked:
                 await self._service.look_again(lease_id)
-                self._permit(lease_id)
+            self._permit(lease_id)
             renewal.reply(await self._peers.ask_leader(KEEP_ALIVE, message, repeatable=True))
         except RpcError as error:
             renewal.fail(error.code, error.message)
