@@ -5,6 +5,7 @@ import itertools
 import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
+from sortedcontainers import SortedList
 
 from pykvd.common.keyrange import FROM_KEY
 from pykvd.store.auth.intervals import EVERYTHING, IntervalSet, is_valid
@@ -108,3 +109,11 @@ def test_everything_is_everything() -> None:
 )
 def test_what_may_be_granted(key: bytes, range_end: bytes, valid: bool) -> None:
     assert is_valid(key, range_end) == valid
+
+
+@pytest.mark.parametrize("key", [b"a\xff", b"b", b"d", b"d\0", b"e\xff", b"f", b"\xff"])
+def test_ordered_keys_are_covered_up_to_the_ends_of_each_range(key: bytes) -> None:
+    granted = IntervalSet([(b"b", b"d\0"), (b"f", b"\0")])
+    for keys in ([key], [b"c", key, b"g"]):
+        covered = granted.covers_ordered(SortedList(keys).irange)
+        assert covered == (key in (b"b", b"d", b"f", b"\xff"))
