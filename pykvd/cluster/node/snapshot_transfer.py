@@ -45,8 +45,8 @@ class SnapshotTransfer:
         self._sending: dict[int, asyncio.Task[None]] = {}
         #: Members in `_sending` for which the end is already reported.
         self._reported: set[int] = set()
-        #: Consecutive failed snapshots, by member.
-        self._failures: dict[int, int] = {}
+        #: The pause after the next failure, by member.
+        self._pauses: dict[int, float] = {}
         self._retries: set[asyncio.TimerHandle] = set()
         self._stopped = False
 
@@ -82,8 +82,10 @@ class SnapshotTransfer:
                 await network.send_snapshot(message, export)
         except (OSError, lmdb.Error, CorruptStoreError) as error:
             _log.warn("cannot send a snapshot", to=self._name(message.to), error=str(error))
-            if not handed_on:
-                self.ended(message.to, ok=False)
+        except Exception:  # noqa: BLE001 - nobody awaits this task
+            _log.exception("cannot send a snapshot", to=self._name(message.to))
+        if not handed_on:
+            self.ended(message.to, ok=False)
 
     def ended(self, member: int, *, ok: bool) -> None:
         """Report the outcome of a snapshot to Raft; a failure only after a pause."""
@@ -92,17 +94,16 @@ class SnapshotTransfer:
         if member in self._sending:
             self._reported.add(member)
         if ok:
-            self._failures.pop(member, None)
+            self._pauses.pop(member, None)
             self._report(member, True)
             return
-        failures = self._failures.get(member, 0)
-        self._failures[member] = failures + 1
+        pause = self._pauses.get(member, RETRY_MIN)
+        self._pauses[member] = min(2 * pause, RETRY_MAX)
 
         def report() -> None:
             self._retries.discard(timer)
             self._report(member, False)
 
-        pause = min(RETRY_MIN * 2**failures, RETRY_MAX)
         timer = asyncio.get_running_loop().call_later(pause, report)
         self._retries.add(timer)
 

@@ -6,10 +6,11 @@ compresses for as long as it would have waited, so that compressing never become
 
 from __future__ import annotations
 
-import sys
 from functools import cache
 from time import perf_counter
 from typing import TYPE_CHECKING
+
+from pykvd.common.optional import import_zstd, remedy, warn_once
 
 if TYPE_CHECKING:
     from types import ModuleType
@@ -34,17 +35,24 @@ class Packer:
 
     def pack(self, data: bytes) -> bytes | None:
         """A chunk as a frame of zstd; None if it is better sent as it is."""
-        if not self.receiver_waits or self._spare <= 0:
+        if not self.receiver_waits or self._spare <= 0 or not (zstd := _zstd()):
             return None
         begin = perf_counter()
-        packed: bytes = _zstd().compress(data, LEVEL)
+        packed: bytes = zstd.compress(data, LEVEL)
         self._spare -= perf_counter() - begin
         return packed if len(packed) < len(data) else None
+
+
+def can_unpack() -> bool:
+    """Whether this member may ask for compressed chunks."""
+    return _zstd() is not None
 
 
 def unpack(packed: bytes, limit: int) -> bytes:
     """The content of one frame. Raises ValueError if it is malformed or above `limit` bytes."""
     zstd = _zstd()
+    if zstd is None:
+        raise ValueError("this member has no zstd")
     reader = zstd.ZstdDecompressor()
     try:
         data: bytes = reader.decompress(packed, limit + 1)
@@ -56,10 +64,10 @@ def unpack(packed: bytes, limit: int) -> bytes:
 
 
 @cache
-def _zstd() -> ModuleType:
+def _zstd() -> ModuleType | None:
     """Imported when it is needed, which for most members is never."""
-    if sys.version_info >= (3, 14):
-        from compression import zstd  # noqa: PLC0415
-    else:
-        from backports import zstd  # noqa: PLC0415
-    return zstd
+    try:
+        return import_zstd()
+    except ImportError as error:
+        warn_once("snapshots cross slow links uncompressed", remedy(error))
+        return None

@@ -18,10 +18,11 @@ from typing import TYPE_CHECKING
 from pykvd.cluster.peer import wire
 from pykvd.cluster.peer.blocking import off_loop
 from pykvd.cluster.peer.handler import peer_fields
-from pykvd.cluster.peer.snapshot_packing import WAITING_SHARE, unpack
+from pykvd.cluster.peer.snapshot_packing import WAITING_SHARE, can_unpack, unpack
 from pykvd.common.errors import Code, RpcError
 from pykvd.common.histogram import DISK_BOUNDS, Histogram, exponential, timing
 from pykvd.common.logs import get_logger
+from pykvd.common.logs.repeats import Repeats
 from pykvd.common.shield import shield
 from pykvd.common.system import start_writeback, sync_data, sync_file
 from pykvd.raft import MessageKind
@@ -61,6 +62,7 @@ class SnapshotReceiver:
         self._current: asyncio.Task[None] | None = None
         self._installed_id = b""
         self._installing: asyncio.Task[None] | None = None
+        self._failures = Repeats()
         self.received: Counter[int] = Counter()
         """Snapshots installed, by sender."""
         self.fsync_seconds = Histogram(DISK_BOUNDS)
@@ -132,13 +134,22 @@ class SnapshotReceiver:
                 with timing(self.fsync_seconds):
                     await off_loop(sync_file, partial.descriptor)
                 undo.pop_all()
+        except OSError as error:
+            self._note_failure(offer, error)
+            raise RpcError(Code.UNAVAILABLE, f"peer: snapshot: {error}") from error
         except RpcError as error:
+            self._note_failure(offer, error)
             if error.code == Code.ABORTED:  # the digest is wrong, so every part is suspect
                 await off_loop(_remove, path)
             raise
         finally:
             partial.close()
         return path, arrival
+
+    def _note_failure(self, offer: wire.Offer, error: Exception) -> None:
+        if self._failures.wants(str(error)):
+            fields = peer_fields(self._handler.name_of, offer.message.sender)
+            _log.warn("receiving a snapshot failed", **fields, error=str(error))
 
     async def _receive_chunks(
         self, stream: AsyncStream, partial: _Partial, size: int, arrival: Arrival
@@ -169,7 +180,7 @@ class SnapshotReceiver:
             if partial.size - told >= self._limits.progress_bytes:
                 waits = partial.is_version_2 and busy < (1 - WAITING_SHARE) * (now - since)
                 told, since, busy = partial.size, now, 0.0
-                await stream.send(wire.encode_progress(told, is_waiting=waits))
+                await stream.send(wire.encode_progress(told, is_waiting=waits and can_unpack()))
         raise RpcError(Code.DATA_LOSS, "peer: snapshot ended early")
 
     async def _install(self, offer: wire.Offer, path: Path, arrival: Arrival) -> None:

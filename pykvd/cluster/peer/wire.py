@@ -19,7 +19,7 @@ installed.
 Version 2 of that is used if the sender has the header `SNAPSHOT_VERSION`, which 0.3 and older
 ignore, and the receiver answers with `RESUME_2`. The digest is then a CRC32C instead of a SHA-256,
 a chunk may be `PACKED` with zstd, and the receiver says `WAITING` instead of `PROGRESS` if it could
-take more.
+take more and has zstd.
 """
 
 from __future__ import annotations

@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 import asyncio
+import errno
 import hashlib
 import os
 import random
 import shutil
+import sys
 import threading
 from dataclasses import replace
+from functools import cache
 from types import SimpleNamespace
 from typing import TYPE_CHECKING
 
@@ -16,6 +19,7 @@ import pytest
 
 from pykvd.cluster.peer import snapshot_packing, snapshot_receiver, snapshot_sender, wire
 from pykvd.cluster.peer.channel import Channel
+from pykvd.common.optional import import_zstd, warn_once
 from tests.integration.peer.harness import (
     QUICK,
     Builder,
@@ -370,3 +374,48 @@ async def test_broken_transfers(
     assert call.text == text
     assert two.handler.snapshots == []
     await channel.wait_closed()
+
+
+@pytest.mark.parametrize("lacking", ["sender", "receiver"])
+async def test_without_zstd_at_one_end_a_slow_link_carries_plain_chunks(
+    build: Builder, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog, lacking: str
+) -> None:
+    one, two = await build(1), await build(2, limits=replace(QUICK, progress_bytes=1))
+    introduce(one, two)
+    path, data = tmp_path / "state.db", b"a pod..." * (4 * MIB)
+    path.write_bytes(data)
+    compress, pack = import_zstd().compress, snapshot_packing.Packer.pack
+
+    def pack_with_spare_time(packer: snapshot_packing.Packer, chunk: bytes) -> bytes | None:
+        if lacking == "receiver":
+            return compress(chunk) if packer.receiver_waits else None
+        packer.receiver_waits = True
+        packer.waited(1)
+        return pack(packer, chunk)
+
+    monkeypatch.setattr(snapshot_packing.Packer, "pack", pack_with_spare_time)
+    monkeypatch.setattr(snapshot_receiver, "WAITING_SHARE", -1.0)
+    for name in ("backports.zstd", "compression.zstd"):
+        monkeypatch.setitem(sys.modules, name, None)
+    monkeypatch.setattr(snapshot_packing, "_zstd", cache(snapshot_packing._zstd.__wrapped__))
+    warn_once.cache_clear()
+    await one.network.send_snapshot(snapshot_message(2, 1), path)
+    assert [received == data for _, received in two.handler.snapshots] == [True]
+    (line,) = (each for each in caplog.messages if "snapshot" in each and "received" not in each)
+    assert line.startswith("snapshots cross slow links uncompressed")
+
+
+@pytest.mark.parametrize("reason", ["no room", "Input/output error"])
+async def test_both_ends_log_why_a_transfer_failed(
+    pair: tuple[Station, Station], tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog, reason
+) -> None:
+    def disk_usage(_path: Path) -> SimpleNamespace:
+        if reason != "no room":
+            raise OSError(errno.EIO, reason)
+        return SimpleNamespace(free=0)
+
+    monkeypatch.setattr(shutil, "disk_usage", disk_usage)
+    await pair[0].network.send_snapshot(snapshot_message(2, 1), make_file(tmp_path, 100)[0])
+    for text in ("gave up sending a snapshot", "receiving a snapshot failed"):
+        assert any(text in line and reason in line for line in caplog.messages)
+    assert "Traceback" not in caplog.text

@@ -4,6 +4,7 @@ import asyncio
 from collections.abc import Callable
 from pathlib import Path
 from typing import cast
+from unittest.mock import Mock, patch
 
 from pykvd.cluster.node.network import Network
 from pykvd.raft import ConfState, Message, MessageKind, Snapshot
@@ -46,3 +47,26 @@ async def test_raft_asks_again_as_soon_as_it_is_told_of_the_end(tmp_path: Path) 
         await done.wait()
     assert link.sent == 3
     await node.stop()
+
+
+async def test_an_unexpected_failure_is_logged_at_once(tmp_path: Path, caplog) -> None:
+    node, _ = await start_node(tmp_path)
+
+    def fail(_number: int) -> None:
+        raise LookupError("nobody expects this")
+
+    before = asyncio.all_tasks()
+    node.snapshot_transfer.send(SNAPSHOT, cast(Network, Link(fail)))
+    await asyncio.wait(asyncio.all_tasks() - before)
+    await node.stop()
+    assert "cannot send a snapshot" in caplog.text
+    assert "nobody expects this" in caplog.text
+
+
+async def test_retries_go_on_after_hours_of_failures(tmp_path: Path) -> None:
+    node, _ = await start_node(tmp_path)
+    with patch.object(asyncio.get_running_loop(), "call_later", return_value=Mock()) as later:
+        for _ in range(1100):  # a float holds no 2 ** 1024
+            node.snapshot_transfer.ended(2, ok=False)
+    await node.stop()
+    assert [call.args[0] for call in later.call_args_list[5:]] == [8.0] + [10.0] * 1094
