@@ -6,22 +6,46 @@ from collections.abc import Iterable, Iterator
 from contextlib import contextmanager, suppress
 
 from pykvd.common.logs import get_logger
+from pykvd.common.optional import warn_once
 from pykvd.common.oserrors import reason
 from pykvd.config.urls import URL
 
 _log = get_logger("server")
 
 
+def bindable(host: str) -> str:
+    """The host to listen on: without IPv6, `localhost` and `::` mean IPv4, as in Go.
+
+    Raises OSError for another IPv6 address if the kernel lacks that family.
+    """
+    if host == "localhost" and not _has_ipv6("::1"):
+        return "127.0.0.1"
+    if host == "::" and not _has_ipv6(host):
+        warn_once("this machine has no IPv6: listening on IPv4 only", "write 0.0.0.0 for [::]")
+        return "0.0.0.0"  # noqa: S104 - a wildcard was asked for
+    if ":" in host:
+        socket.socket(socket.AF_INET6).close()  # an event loop would silently listen on nothing
+    return host
+
+
+def _has_ipv6(address: str) -> bool:
+    with suppress(OSError), socket.socket(socket.AF_INET6) as probe:
+        probe.bind((address, 0))
+        return True
+    return False
+
+
 def other_wildcard(host: str, port: int, beside: Iterable[URL] = ()) -> str:
     """The wildcard of the other IP family if `host` is a wildcard: as in etcd, either means both.
 
-    Empty for other hosts, and if a URL in `beside` has the same port and may need that family.
+    Empty for other hosts, without IPv6, and if a URL in `beside` has the same port and may need
+    that family.
     """
     for family, other in ((socket.AF_INET, "::"), (socket.AF_INET6, "0.0.0.0")):  # noqa: S104
         with suppress(OSError, ValueError):
             if not any(socket.inet_pton(family, host)):
                 shared = port and any(url.port == port and url.host != host for url in beside)
-                return "" if shared else other
+                return "" if shared or not _has_ipv6("::") else other
     return ""
 
 
@@ -55,7 +79,7 @@ def by_address(urls: Iterable[URL]) -> list[list[URL]]:
 
 def _try(url: URL) -> None:
     try:
-        found = socket.getaddrinfo(url.host, url.port, type=socket.SOCK_STREAM)
+        found = socket.getaddrinfo(bindable(url.host), url.port, type=socket.SOCK_STREAM)
         for family, kind, _, _, address in found:
             with socket.socket(family, kind) as probe:
                 probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)

@@ -10,7 +10,7 @@ from pykvd.common.dialling import open_socket
 from pykvd.common.hostport import join_host_port
 from pykvd.common.logs import get_logger
 from pykvd.config.values import format_duration
-from pykvd.net.listening import if_available, other_wildcard
+from pykvd.net.listening import bindable, if_available, other_wildcard
 from pykvd.net.transport.splice import SplicedSocket
 
 if TYPE_CHECKING:
@@ -65,7 +65,7 @@ class Forwarder:
         if not self._tasks:
             self._run(self._monitor())
         loop = asyncio.get_running_loop()
-        server = await loop.create_server(self._accept, host or None, port)
+        server = await loop.create_server(self._accept, bindable(host) or None, port)
         self._servers.append(server)
         port = int(server.sockets[0].getsockname()[1])
         if other := other_wildcard(host, port):

@@ -15,7 +15,7 @@ import time
 from typing import TYPE_CHECKING, Any, cast
 
 from pykvd.common.beat import on_beat
-from pykvd.net.listening import if_available, other_wildcard
+from pykvd.net.listening import bindable, if_available, other_wildcard
 from pykvd.net.transport.budget import MemoryBudget
 from pykvd.net.transport.connection import ServerConnection
 from pykvd.net.transport.cutoffs import Limit
@@ -130,7 +130,7 @@ class Server:
             self._listeners.append(listener)
             return cast("Any", listener.sockets)[0].getsockname()[:2]  # type: ignore[no-any-return]
 
-        address = await bind(host, port)
+        address = await bind(bindable(host), port)
         if other := other_wildcard(host, port, beside):
             with if_available(other, address[1]):
                 await bind(other, address[1])

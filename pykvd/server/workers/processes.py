@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, NamedTuple
 from pykvd.common.interpreter import module_command
 from pykvd.common.logs import get_logger
 from pykvd.common.version import VERSION
-from pykvd.net.listening import check_free, if_available, listen_error, other_wildcard
+from pykvd.net.listening import bindable, check_free, if_available, listen_error, other_wildcard
 from pykvd.net.transport.statistics import Counters
 from pykvd.server.workers import channel as kind
 from pykvd.server.workers.http_relay import RelayedConnection
@@ -95,7 +95,7 @@ class Workers:
         found: list[tuple[str, int]] = []
         for sockets in self._sockets:
             try:
-                bound = _bind(url.host, found[0][1] if found else (url.port or 0))
+                bound = _bind(bindable(url.host), found[0][1] if found else (url.port or 0))
             except OSError as error:
                 raise listen_error(url, error) from None
             found += [one.getsockname()[:2] for one in bound]
