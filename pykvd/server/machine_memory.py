@@ -42,6 +42,6 @@ def _limits(cgroups: Path, membership: Path) -> Iterator[int]:
 def _read(path: Path) -> str:
     """The text of a file; empty if there is none."""
     try:
-        return path.read_text()
+        return os.fsdecode(path.read_bytes())
     except OSError:
         return ""

@@ -77,7 +77,7 @@ def _thread_cpu() -> tuple[float, float]:
 def families() -> Iterator[Family]:
     """Yield metrics of memory, CPU time and file descriptors; none without /proc."""
     try:
-        fields = (_PROC / "stat").read_text().rpartition(")")[2].split()
+        fields = (_PROC / "stat").read_bytes().rpartition(b")")[2].split()
         descriptors = len(os.listdir(_PROC / "fd"))
         booted = _boot_time()
     except OSError:

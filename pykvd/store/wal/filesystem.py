@@ -72,16 +72,16 @@ class FileSystem(Protocol):
 def kind_of_file_system(path: Path) -> str:
     """The type of the mounted file system that an existing path is on; "" if that is not known."""
     try:
-        lines = Path("/proc/self/mountinfo").read_text().splitlines()
+        lines = Path("/proc/self/mountinfo").read_bytes().split(b"\n")[:-1]
     except OSError:
         return ""
     resolved, found, kind = path.resolve(), 0, ""
     for line in lines:
-        left, _, right = line.partition(" - ")
-        mounted = Path(left.split()[4].encode().decode("unicode_escape"))
+        left, _, right = line.partition(b" - ")
+        mounted = Path(os.fsdecode(left.split(b" ")[4].decode("unicode_escape").encode("latin-1")))
         # Of several mounts on one path the last one is visible.
         if resolved.is_relative_to(mounted) and len(mounted.parts) >= found:
-            found, kind = len(mounted.parts), right.split()[0]
+            found, kind = len(mounted.parts), os.fsdecode(right.split()[0])
     return kind
 
 
