@@ -24,7 +24,7 @@ def main() -> NoReturn:
     gc.set_threshold(50_000)
     try:
         from pykvctl.dispatch import run  # noqa: PLC0415
-    except ModuleNotFoundError as error:
+    except ImportError as error:
         from pykvctl.errors import needs_package  # noqa: PLC0415
 
         sys.exit(f"Error: {needs_package(error)}")

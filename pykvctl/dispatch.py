@@ -30,7 +30,7 @@ def run(words: Sequence[str], streams: Streams, environ: Mapping[str, str]) -> i
         return _dispatch(words, streams, environ)
     except BrokenPipeError:
         raise
-    except ModuleNotFoundError as error:
+    except ImportError as error:
         streams.error_line(f"Error: {needs_package(error)}")
         return ExitCode.ERROR
     except OSError as error:

@@ -69,8 +69,12 @@ class RequestError(Exception):
         return f"rpc error: code = {self.code} desc = {visible(self.details)}"
 
 
-def needs_package(error: ModuleNotFoundError) -> str:
-    """The error text for a command that needs a module which `pykvd-client` lacks."""
+def needs_package(error: ImportError) -> str:
+    """The error text for a command that needs a module which Python or `pykvd-client` lacks."""
+    from pykvd.common.optional import remedy  # noqa: PLC0415 - brings logging along
+
+    if not isinstance(error, ModuleNotFoundError) or remedy(error):
+        return remedy(error) or str(error)
     if not (error.name or "").startswith("pykvd"):
         return f"{error}: install pykvd-client with its extra `pykvctl`"
     return f"this needs {error.name}, which pykvd-client lacks: install pykvd in its place"

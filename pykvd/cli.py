@@ -6,6 +6,7 @@ import gc
 import os
 import signal
 import sys
+import warnings
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any, NoReturn
 
@@ -13,6 +14,7 @@ import click
 
 from pykvd.common.flags.commands import HELP, Group, Line
 from pykvd.common.logs import STREAMS, get_logger, open_log
+from pykvd.common.optional import remedy
 from pykvd.common.oserrors import opening, reason
 from pykvd.common.version import API_VERSION, VERSION, build
 from pykvd.config import (
@@ -75,6 +77,8 @@ def main(argv: Sequence[str] | None = None) -> int:
     """
     for number in (signal.SIGTERM, signal.SIGINT):
         signal.signal(number, _end)
+    # `warn_of_fallbacks` says the same as a log line.
+    warnings.filterwarnings("ignore", category=RuntimeWarning, module="google_crc32c")
     return run(sys.argv[1:] if argv is None else argv)
 
 
@@ -90,6 +94,8 @@ def run(arguments: Sequence[str]) -> int:
         _report(error)
     except click.ClickException as error:
         error.show()
+    except ImportError as error:
+        sys.stderr.write(f"{remedy(error) or error}\n")
     except click.Abort:
         return 128 + signal.SIGINT
     return 1

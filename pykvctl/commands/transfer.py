@@ -1,7 +1,6 @@
 """export and import: keys as files that people can read and keep in git."""
 
 import os
-import sqlite3
 import stat
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator
@@ -233,6 +232,8 @@ def _load(
     place: Callable[[Pair], Pair],
 ) -> None:
     """Read and check the whole file; `place` gives a pair its key in the store."""
+    import sqlite3  # noqa: PLC0415 - a Python may lack it
+
     limit = session.flags.max_request_bytes or MAX_REQUEST_BYTES
     with (
         _named(name),

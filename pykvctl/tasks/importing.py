@@ -1,6 +1,5 @@
 """Brings the store to the state of a file, by guarded transactions."""
 
-import sqlite3
 from collections.abc import Callable, Iterable, Iterator
 from typing import TypeVar
 
@@ -44,6 +43,8 @@ class Wanted:
     """The checked pairs of a file, in a temporary database: sorted, and not all in memory."""
 
     def __init__(self) -> None:
+        import sqlite3  # noqa: PLC0415 - a Python may lack it
+
         self._db = sqlite3.connect("")
         self._db.execute("create table pairs (key blob primary key, value blob, line integer)")
         self.count = 0
@@ -60,7 +61,7 @@ class Wanted:
                 raise too_large(line, max_bytes)
             try:
                 self._db.execute("insert into pairs values (?, ?, ?)", pair)
-            except sqlite3.IntegrityError:
+            except self._db.IntegrityError:
                 text = f"{quote(key)} is also in line {self.line_of(key)}"
                 raise KeyFileError(line, text) from None
             self.count += 1

@@ -2,7 +2,6 @@
 
 import fnmatch
 import re
-import sqlite3
 from collections.abc import Iterator, Sequence
 from contextlib import closing, contextmanager
 from pathlib import Path
@@ -35,6 +34,8 @@ class Selection:
 @contextmanager
 def selected(file: Path, selection: Selection) -> Iterator[Iterator[KeyValue]]:
     """The selected live pairs of a data file in the order of keys, sorted in a file beside it."""
+    import sqlite3  # noqa: PLC0415 - a Python may lack it
+
     try:
         with closing(sqlite3.connect(file.with_name("selected.sqlite"))) as database:
             database.executescript(

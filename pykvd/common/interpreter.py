@@ -8,4 +8,5 @@ def module_command(module: str, *arguments: str) -> list[str]:
     """Return `python -m`, without imports from the current directory unless pykvd is there."""
     here = Path(__file__).absolute().parents[2]
     safe = () if here.is_dir() and here.samefile(".") else ("-P",)
-    return [sys.executable, *safe, "-m", module, *arguments]
+    quiet = "-Wignore::RuntimeWarning:google_crc32c"  # the parent has warned of its fallback
+    return [sys.executable, *safe, quiet, "-m", module, *arguments]

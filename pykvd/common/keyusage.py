@@ -10,28 +10,23 @@ ctypes returns an undefined value, which OpenSSL reads as "accept".
 """
 
 import _ssl
-import ctypes
 import ssl
 import sys
-from ctypes import POINTER, byref, c_char_p, c_int, c_long, c_uint32, c_ulong, c_void_p
 from functools import cache, lru_cache
 from typing import Any, Final
+
+try:
+    from ctypes import CDLL, POINTER, byref, c_char_p, c_int, c_long, c_uint32, c_ulong, c_void_p
+except ImportError:
+    _HAS_CTYPES = False
+else:
+    _HAS_CTYPES = True
 
 #: From OpenSSL's x509_vfy.h and x509v3.h.
 _INVALID_PURPOSE: Final = 26
 _PURPOSE_ANY: Final = 7
 _XKU_SERVER, _XKU_CLIENT, _XKU_ANY = 0x1, 0x2, 0x100
 _DER: Final = 2  # `_ssl.ENCODING_DER`
-
-#: Types of result and arguments.
-_FUNCTIONS: Final[dict[str, tuple[Any, ...]]] = {
-    "OpenSSL_version_num": (c_ulong,),
-    "SSL_CTX_get_options": (c_ulong, c_void_p),
-    "SSL_CTX_set_purpose": (c_int, c_void_p, c_int),
-    "X509_free": (None, c_void_p),
-    "X509_get_extended_key_usage": (c_uint32, c_void_p),
-    "d2i_X509": (c_void_p, c_void_p, POINTER(c_char_p), c_long),
-}
 
 
 def is_supported() -> bool:
@@ -127,14 +122,25 @@ def _extended_usage(der: bytes) -> int:
 
 
 @cache
-def _openssl() -> ctypes.CDLL | None:
+def _openssl() -> "CDLL | None":
     """The library that the `ssl` module uses, if that module also shows verified chains."""
     connection = getattr(_ssl, "_SSLSocket", None)
     if sys.implementation.name != "cpython" or not hasattr(connection, "get_verified_chain"):
         return None
+    if not _HAS_CTYPES:
+        return None
+    # Types of result and arguments.
+    functions: dict[str, tuple[Any, ...]] = {
+        "OpenSSL_version_num": (c_ulong,),
+        "SSL_CTX_get_options": (c_ulong, c_void_p),
+        "SSL_CTX_set_purpose": (c_int, c_void_p, c_int),
+        "X509_free": (None, c_void_p),
+        "X509_get_extended_key_usage": (c_uint32, c_void_p),
+        "d2i_X509": (c_void_p, c_void_p, POINTER(c_char_p), c_long),
+    }
     try:
-        library = ctypes.CDLL(getattr(_ssl, "__file__", None))
-        for name, (result, *arguments) in _FUNCTIONS.items():
+        library = CDLL(getattr(_ssl, "__file__", None))
+        for name, (result, *arguments) in functions.items():
             function = getattr(library, name)
             function.restype, function.argtypes = result, arguments
     except (OSError, AttributeError):

@@ -4,23 +4,22 @@ The content decides what a file is, not its name. Each layer (`.tar.gz` has two)
 temporary file, because both databases are read through a memory map.
 """
 
-import bz2
 import gzip
-import lzma
 import re
-import sys
 import tarfile
 import tempfile
 import zipfile
 import zlib
 from collections.abc import Callable, Iterator, Mapping
-from contextlib import AbstractContextManager, ExitStack, contextmanager
+from contextlib import AbstractContextManager, ExitStack, contextmanager, suppress
 from functools import partial
+from importlib import import_module
 from io import BufferedIOBase
 from pathlib import Path
 from typing import IO
 
 from pykvd.common.formats import NewerFormatError
+from pykvd.common.optional import import_zstd, remedy
 from pykvd.common.oserrors import reason
 from pykvd.offline.snapshot_file import DIGEST_BYTES, RestoreError
 from pykvd.store.etcdfiles.bolt.pages import BoltError
@@ -38,6 +37,9 @@ _LMDB = re.compile(rb".{16}\xde\xc0\xef\xbe", re.DOTALL)
 _PAGE = re.compile(
     rb"(?:\xef\xbb\xbf)?\s*(?:(<!doctype html|<html)|(<[?\w])|\{\s*\")", re.IGNORECASE
 )
+_UNPACKING_ERRORS: tuple[type[Exception], ...] = (OSError, ValueError, RuntimeError, zlib.error)
+with suppress(ImportError):
+    _UNPACKING_ERRORS += (import_module("lzma").LZMAError,)
 
 
 class _ArchiveError(Exception):
@@ -125,16 +127,16 @@ def _naming_errors(name: str, kind: str) -> Iterator[None]:
         raise RestoreError(f"{name} is cut short: its {kind} data end early") from None
     except (tarfile.TarError, zipfile.BadZipFile) as error:
         raise RestoreError(f"{name} is a {kind} archive, cut short or corrupt: {error}") from None
-    except (OSError, ValueError, RuntimeError, zlib.error, lzma.LZMAError) as error:
+    except ImportError as error:
+        advice = f"{remedy(error) or error}, or unpack the file first"
+        raise RestoreError(f"{name} has {kind} data, and {advice}") from None
+    except _UNPACKING_ERRORS as error:
         raise RestoreError(f"{name} has {kind} data that cannot be unpacked: {error}") from None
 
 
 @contextmanager
 def _open_zstd(file: Path) -> Iterator[Reader]:
-    if sys.version_info >= (3, 14):
-        from compression import zstd  # noqa: PLC0415
-    else:
-        from backports import zstd  # noqa: PLC0415
+    zstd = import_zstd()
     try:
         with zstd.open(file) as reader:
             yield reader
@@ -189,8 +191,8 @@ _FORMATS: dict[str, tuple[bytes, Callable[[Path], AbstractContextManager[Reader]
     "zip": (rb"PK(\x03\x04|\x05\x06)", _open_zip),
     # `pzstd` starts with a skippable frame.
     "zstd": (rb"\x28\xb5\x2f\xfd|[\x50-\x5f]\x2a\x4d\x18", _open_zstd),
-    "xz": (rb"\xfd7zXZ\x00", lzma.LZMAFile),
-    "bzip2": (rb"BZh[1-9]", bz2.BZ2File),
+    "xz": (rb"\xfd7zXZ\x00", lambda file: import_module("lzma").open(file)),
+    "bzip2": (rb"BZh[1-9]", lambda file: import_module("bz2").open(file)),
 }
 
 

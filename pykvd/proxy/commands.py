@@ -11,6 +11,7 @@ from pykvd.common.flags.commands import Command, Group
 from pykvd.common.flags.values import BOOL, STRING, UINT, FlagType, ListType, Option
 from pykvd.common.logs import get_logger, open_log
 from pykvd.common.logs.unhandled import new_event_loop
+from pykvd.common.optional import warn_of_fallbacks
 from pykvd.config.values import format_duration, parse_duration
 from pykvd.proxy.front import FrontOptions, start_front
 from pykvd.proxy.gateway import GatewayError, start_gateway
@@ -160,6 +161,7 @@ def grpc_proxy_start(*, debug: bool, **options: Any) -> int:
     async def work(stop: asyncio.Event) -> None:
         for flag in given:
             _log.warn(f"--{flag} has no effect: {_WITHOUT_EFFECT[flag][1]}", flag=flag)
+        warn_of_fallbacks()
         await start_front(stop, FrontOptions(**options))
 
     return serve(work, "debug" if debug else "info")

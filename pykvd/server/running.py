@@ -16,6 +16,7 @@ from pykvd.cluster.node.machine import THIS_MACHINE
 from pykvd.cluster.node.node import Node
 from pykvd.common.corruption import DamagedError
 from pykvd.common.logs import get_logger
+from pykvd.common.optional import warn_of_fallbacks
 from pykvd.common.version import API_VERSION
 from pykvd.config import Config, ConfigError
 from pykvd.config.sizes import RECOMMENDED_REQUEST_BYTES, message_bytes
@@ -112,6 +113,7 @@ class RunningMember:
         """Run the phases of a start; raises what `Server.start` lists."""
         config = self._config
         _warn_of_large_requests(config)
+        warn_of_fallbacks()
         # First the steps that can reject the configuration without leaving anything behind.
         archive = open_archive(config)
         self._tls = None if config.needs_no_tls else _member_tls(config)

@@ -95,5 +95,6 @@ def check_strength(files: Mapping[str, str]) -> None:
     if files and not keyusage.is_supported():
         _log.warn(
             "this build of Python refuses certificates with anyExtendedKeyUsage, and client "
-            "certificates whose keyUsage lacks digitalSignature"
+            "certificates whose keyUsage lacks digitalSignature",
+            advice="use a CPython that has ctypes and a shared OpenSSL",
         )

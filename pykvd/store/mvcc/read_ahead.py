@@ -11,6 +11,8 @@ from contextlib import suppress
 from pathlib import Path
 from threading import Lock
 
+from pykvd.common.optional import remedy, warn_once
+
 #: A smaller file is read quickly either way.
 LARGE_BYTES = 16 << 20
 
@@ -40,8 +42,11 @@ class ReadAhead:
 
 def _advise(file: Path, advice: int) -> None:
     """Call madvise(2) for the map of a file, whose address py-lmdb does not expose."""
-    import ctypes  # noqa: PLC0415 - only for large stores
-
+    try:
+        import ctypes  # noqa: PLC0415 - only for large stores
+    except ImportError as error:
+        warn_once("scans of a store that is not in memory are slow", remedy(error))
+        return
     madvise = ctypes.CDLL(None).madvise
     madvise.argtypes = (ctypes.c_void_p, ctypes.c_size_t, ctypes.c_int)
     name = b" " + os.fsencode(file.resolve())
