@@ -62,11 +62,3 @@ def start_writeback(descriptor: int, offset: int) -> None:
     if hasattr(os, "posix_fadvise"):
         with suppress(OSError):
             os.posix_fadvise(descriptor, offset, 0, os.POSIX_FADV_DONTNEED)
-
-
-def allocate(descriptor: int, size: int) -> None:
-    """Give an empty file `size` bytes of the disk. Raises OSError."""
-    if hasattr(os, "posix_fallocate"):
-        os.posix_fallocate(descriptor, 0, size)
-    else:
-        os.pwrite(descriptor, bytes(size), 0)

@@ -12,9 +12,7 @@ from pathlib import Path
 
 import lmdb
 
-from pykvd.common.system import allocate
-
-#: Bytes to allocate as a test for free space: more than a failed write could leave over.
+#: Bytes to write as a test for free space: more than a failed write could leave over.
 PROBE_BYTES = 1 << 20
 
 
@@ -42,10 +40,10 @@ def _limit(member: Path) -> str:
 
 
 def _room(directory: Path) -> str:
-    """The system's error when a little space is allocated as a test; empty if that works."""
+    """The system's error when a small file is written as a test; empty if that works."""
     try:
         with tempfile.TemporaryFile(dir=directory) as file:
-            allocate(file.fileno(), PROBE_BYTES)
+            file.write(os.urandom(PROBE_BYTES))  # zeros may be compressed away
     except OSError as error:
         return _words(error.errno or errno.EIO)
     return ""
