@@ -13,7 +13,8 @@ import fcntl, os, socket, sys
 from pathlib import Path
 import uvloop  # compiled for Linux
 
-del os.fdatasync, os.RWF_DSYNC, os.posix_fallocate, os.posix_fadvise, fcntl.F_SETPIPE_SZ
+vars(os).pop("RWF_DSYNC", None)  # a Python that was built on an old Linux lacks it too
+del os.fdatasync, os.posix_fallocate, os.posix_fadvise, fcntl.F_SETPIPE_SZ
 del socket.SOCK_CLOEXEC, socket.TCP_USER_TIMEOUT
 fcntl.F_FULLFSYNC, synced = 51, set()
 fsync, os.fsync = os.fsync, None

@@ -1,5 +1,6 @@
 """The recorder and the model together, on small programs."""
 
+import os
 from pathlib import Path
 
 import pytest
@@ -29,7 +30,11 @@ def replayed(trial, program):
         ("os.write(file, b'ab')", b""),
         ("os.writev(file, [b'a', b'b']); os.fsync(file); os.write(file, b'c')", b"ab"),
         ("os.pwrite(file, b'abc', 1); os.ftruncate(file, 3); os.fdatasync(file)", b"\0ab"),
-        ("os.pwritev(file, [b'ab'], 0, os.RWF_DSYNC); os.open('file', os.O_TRUNC)", b"ab"),
+        pytest.param(
+            "os.pwritev(file, [b'ab'], 0, os.RWF_DSYNC); os.open('file', os.O_TRUNC)",
+            b"ab",
+            marks=pytest.mark.skipif(not hasattr(os, "RWF_DSYNC"), reason="needs os.RWF_DSYNC"),
+        ),
         ("os.write(os.open('file', os.O_WRONLY | os.O_DSYNC), b'ab')", b"ab"),
         ("os.mkdir('a'); os.rename('file', 'a/b'); os.unlink('a/b'); os.rmdir('a')", b""),
     ],
