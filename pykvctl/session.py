@@ -36,6 +36,7 @@ from pykvd.common.gotext.quoting import visible
 if TYPE_CHECKING:
     from pykvctl.connection.client import Client
     from pykvctl.connection.diagnosis import Leaderless
+    from pykvd.client.wire.proxy import Router
 
 LOGGER = "etcd-client"
 #: Codes of calls that a cluster without a leader does not answer.
@@ -116,6 +117,16 @@ class Session:
         return parse_endpoints(found or flags.endpoints)
 
     @cached_property
+    def router(self) -> "Router":
+        """Chooses between `HTTPS_PROXY` and direct connections, for all clients of the command."""
+        from pykvd.client.wire.proxy import Router  # noqa: PLC0415  # help does without
+
+        try:
+            return Router(self.flags.proxy, self.environ, partial(self.log, "warn"))
+        except ValueError as error:
+            raise BadArgumentsError(f"--{error}") from None
+
+    @cached_property
     def client(self) -> "Client":
         """A client that is ready to call; made at the first use."""
         return self._connect_to_own(login=True)
@@ -153,7 +164,7 @@ class Session:
         client = Client(
             endpoints,
             flags,
-            self.environ,
+            self.router,
             credentials,
             partial(self._log_failure, endpoints),
             self._tell_waiting,

@@ -38,6 +38,13 @@ PASSAGES = {
         "import asyncio": "import threading",
         "asyncio.Event": "threading.Event",
         ", for coroutines of one event loop.": ". Any number of threads may share one.",
+        "Any, Self,": "Any, Literal, Self,",
+        "import Watcher": "import Watcher\nfrom pykvd.client.wire.proxy import Router",
+        "times: Times | None = None,": """times: Times | None = None,
+        proxy: Literal["auto", "always", "never"] = "auto",""",
+        "keepalive timeouts.": """keepalive timeouts.
+            proxy: whether to use `HTTPS_PROXY`; "auto" connects directly where the proxy fails.""",
+        "transport, tls, times)": "transport, tls, times, Router(proxy))",
         "transport: AsyncTransport |": "transport: Transport | Callable[..., Transport] |",
         "(see `pykvd.client.transport`).": """(see `pykvd.client.transport`); or a
                 class such as `GrpcioTransport`, called with each endpoint, `tls` and `times`.""",

@@ -5,7 +5,7 @@ endpoint that answered last; while none can be reached, all are tried in turn un
 """
 
 import math
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from copy import copy
 from typing import TYPE_CHECKING, TypeVar
@@ -24,7 +24,7 @@ from pykvd.client.pool import Pool
 from pykvd.client.steps import Plan, Send
 from pykvd.client.sync.runner import Runner
 from pykvd.client.transport import CallError, Metadata, decode
-from pykvd.client.wire.proxy import proxy_for
+from pykvd.client.wire.proxy import Router
 from pykvd.common.gotext.durations import SECOND
 from pykvd.common.methods import AUTHENTICATE, Method, Req, Resp
 from pykvd.pb import rpc_pb2 as rpc
@@ -51,14 +51,14 @@ class Client:
         self,
         endpoints: list[Endpoint],
         flags: GlobalFlags,
-        environ: Mapping[str, str],
+        router: Router,
         credentials: tuple[str, str] | None,
         on_failure: Callable[[str, str, RequestError], None],
         on_waiting: Tell,
     ) -> None:
         self.endpoints = endpoints
         self.flags = flags
-        self._environ = environ
+        self._router = router
         if flags.cacert or flags.cert or flags.key:
             from pykvctl.connection.tls import check_files  # noqa: PLC0415  # slow to import
 
@@ -82,15 +82,7 @@ class Client:
         self.runner = Runner(self._dial)
 
     def _dial(self, text: str) -> FlagTransport:
-        endpoint = parse_endpoint(text)
-        return FlagTransport(endpoint, self.flags, self.proxy(endpoint), self.out_of_space)
-
-    def proxy(self, endpoint: Endpoint) -> str:
-        """The URL of the HTTP proxy in front of an endpoint; empty if there is none."""
-        try:
-            return proxy_for(endpoint.locate(), self._environ)
-        except ValueError:  # dialling reports the address
-            return ""
+        return FlagTransport(parse_endpoint(text), self.flags, self._router, self.out_of_space)
 
     def only(self, endpoint: Endpoint) -> "Client":
         """The same client for calls of one endpoint."""
@@ -120,7 +112,7 @@ class Client:
         user, password = self._credentials or (None, None)
         try:
             return AsyncClient(
-                map(self.url, self.endpoints),
+                self._direct_urls(),
                 tls=tls_settings(self.flags),
                 user=user,
                 password=password,
@@ -137,10 +129,15 @@ class Client:
 
         tls = tls_settings(self.flags)
         try:
-            found = [locate(self.url(endpoint), tls) for endpoint in self.endpoints]
+            found = [locate(url, tls) for url in self._direct_urls()]
         except ValueError as error:
             raise CommandError(str(error)) from None
         return [AsyncioTransport(*address) for address in found]
+
+    def _direct_urls(self) -> list[str]:
+        if self.flags.proxy == "always":
+            raise CommandError("--proxy=always: this command can only connect directly")
+        return [self.url(endpoint) for endpoint in self.endpoints]
 
     def url(self, endpoint: Endpoint) -> str:
         """The endpoint with the scheme that the flags imply."""

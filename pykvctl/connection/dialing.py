@@ -8,6 +8,7 @@ from pykvd.common.status import Code
 
 #: The error when plain text is sent to a TLS port.
 HUNG_UP = "error reading server preface: EOF"
+_PROXIED = "; through HTTPS_PROXY: "
 _DIAL = "transport: Error while dialing: dial {network}"
 _HANDSHAKE = "transport: authentication handshake failed: "
 _UNTRUSTED = _HANDSHAKE + "tls: failed to verify certificate: x509: "
@@ -36,8 +37,9 @@ def reworded(failure: CallError, endpoint: Endpoint) -> CallError:
         return failure
     if failure.code == Code.DEADLINE_EXCEEDED:
         return CallError(failure.code, "context deadline exceeded", sent=False)
-    reason = failure.message.removeprefix(f"cannot connect to {endpoint.text}: ")
-    text = f'connection error: desc = "{_dial_text(reason, endpoint)}"'
+    reasons = failure.message.replace(f"cannot connect to {endpoint.text}: ", "").split(_PROXIED)
+    reason = _PROXIED.join(_dial_text(each, endpoint) for each in reasons)
+    text = f'connection error: desc = "{reason}"'
     return CallError(failure.code, text, sent=False)
 
 

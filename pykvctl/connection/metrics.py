@@ -2,8 +2,10 @@
 
 import json
 import os
+import re
 import socket
 from base64 import b64encode
+from contextlib import closing, suppress
 from http.client import HTTPConnection, HTTPException, HTTPSConnection
 from urllib.parse import unquote, urlsplit
 
@@ -11,7 +13,7 @@ from pykvctl.connection.endpoints import Endpoint
 from pykvctl.connection.tls import tls_settings
 from pykvctl.connection.transport import uses_tls
 from pykvctl.options.global_flags import GlobalFlags
-from pykvd.client.wire.proxy import proxy_for
+from pykvd.client.wire.proxy import URL_PATTERN, proxy_for
 from pykvd.common.dialling import accepts_connections
 from pykvd.doctor.samples import Samples
 from pykvd.doctor.windows import Snapshots
@@ -42,10 +44,10 @@ def read_history(
         return []
 
 
-def is_listening(endpoint: Endpoint, timeout_s: float) -> bool:
-    """Whether its port accepts a connection; behind an HTTP proxy that is not known."""
+def is_listening(endpoint: Endpoint, flags: GlobalFlags, timeout_s: float) -> bool:
+    """Whether its port accepts a connection; only a direct connection shows that."""
     address = endpoint.locate()
-    if proxy_for(address, os.environ):
+    if "" not in _routes(endpoint, flags):
         return False
     return accepts_connections(address.path or (address.host, address.port), timeout_s)
 
@@ -65,19 +67,29 @@ def http_get(
     endpoint: Endpoint, flags: GlobalFlags, timeout_s: float, path: str
 ) -> tuple[int, str]:
     """Status and text of a page of the client port; 0 if there is no answer."""
-    try:
-        connection = _connect(endpoint, flags, timeout_s)
-        try:
+    routes = _routes(endpoint, flags)
+    for proxy in routes:
+        with (
+            suppress(OSError, ValueError, HTTPException),
+            closing(_connect(endpoint, flags, proxy, timeout_s / len(routes))) as connection,
+        ):
             connection.request("GET", path)
+            connection.sock.settimeout(timeout_s)
             answer = connection.getresponse()
             return answer.status, answer.read().decode("utf-8", "replace")
-        finally:
-            connection.close()
-    except (OSError, ValueError, HTTPException):
-        return 0, ""
+    return 0, ""
 
 
-def _connect(endpoint: Endpoint, flags: GlobalFlags, timeout_s: float) -> HTTPConnection:
+def _routes(endpoint: Endpoint, flags: GlobalFlags) -> list[str]:
+    """What to try in turn: the proxy's URL, and "" for directly. The command's calls warn."""
+    with suppress(ValueError):  # a malformed address fails when it is dialled
+        if flags.proxy != "never" and (url := proxy_for(endpoint.locate(), os.environ)):
+            proxied = [url] if re.fullmatch(URL_PATTERN, url) else []
+            return proxied if flags.proxy == "always" else [*proxied, ""]
+    return [""]
+
+
+def _connect(endpoint: Endpoint, flags: GlobalFlags, url: str, timeout_s: float) -> HTTPConnection:
     address = endpoint.locate()
     context = tls_settings(flags).context if uses_tls(endpoint, flags) else None
     if context:
@@ -91,7 +103,7 @@ def _connect(endpoint: Endpoint, flags: GlobalFlags, timeout_s: float) -> HTTPCo
                 context.wrap_socket(sock, server_hostname="localhost") if context else sock.dup()
             )
         return local
-    proxy = urlsplit(proxy_for(address, os.environ))
+    proxy = urlsplit(url)
     host, port = (
         (proxy.hostname, proxy.port or 80) if proxy.hostname else (address.host, address.port)
     )

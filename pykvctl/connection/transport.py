@@ -10,7 +10,6 @@ from pykvctl.errors import CommandError
 from pykvd.client.arguments import MAX_SECONDS
 from pykvd.client.errors import NoSpace
 from pykvd.client.transport import CallError
-from pykvd.client.wire.blocking import BlockingTransport
 from pykvd.client.wire.limits import Times
 from pykvd.common.gotext.durations import SECOND
 from pykvd.common.status import Code
@@ -19,6 +18,7 @@ if TYPE_CHECKING:
     from pykvctl.connection.endpoints import Endpoint
     from pykvctl.options.global_flags import GlobalFlags
     from pykvd.client.transport import Metadata, Stream, Transport
+    from pykvd.client.wire.proxy import Router
 
 #: The API level spoken; servers may refuse clients that are too old.
 API_VERSION = ("client-api-version", "3.6.0")
@@ -36,13 +36,13 @@ def uses_tls(endpoint: Endpoint, flags: GlobalFlags) -> bool:
 
 
 class FlagTransport:
-    """See `pykvd.client.transport.Transport`. With a `proxy` grpcio carries the calls.
+    """See `pykvd.client.transport.Transport`.
 
     A request that fails with "database space exceeded" is stored in `out_of_space`, by its path.
     """
 
     def __init__(
-        self, endpoint: Endpoint, flags: GlobalFlags, proxy: str, out_of_space: dict[str, bytes]
+        self, endpoint: Endpoint, flags: GlobalFlags, router: Router, out_of_space: dict[str, bytes]
     ) -> None:
         self._out_of_space = out_of_space
         self._endpoint = endpoint
@@ -50,7 +50,7 @@ class FlagTransport:
         self._metadata: Metadata = (API_VERSION,)
         if flags.auth_jwt_token:
             self._metadata += (("token", flags.auth_jwt_token),)
-        self._inner = _transport(endpoint, flags, proxy)
+        self._inner = _transport(endpoint, flags, router)
 
     def unary(self, path: str, request: bytes, deadline: float, metadata: Metadata) -> bytes:
         """Return the reply; raises CallError."""
@@ -115,7 +115,7 @@ def _check_size(message: bytes, limit: int) -> None:
         raise CallError(Code.RESOURCE_EXHAUSTED, text)
 
 
-def _transport(endpoint: Endpoint, flags: GlobalFlags, proxy: str) -> Transport | str:
+def _transport(endpoint: Endpoint, flags: GlobalFlags, router: Router) -> Transport | str:
     """The transport, or what is wrong with the address: then each call fails, as in etcdctl."""
     try:
         address = endpoint.locate()
@@ -131,11 +131,7 @@ def _transport(endpoint: Endpoint, flags: GlobalFlags, proxy: str) -> Transport 
         keepalive_interval=max(flags.keepalive_time / SECOND, KEEPALIVE_MIN_S),
         keepalive_timeout=max(flags.keepalive_timeout / SECOND, 0) or Times().keepalive_timeout,
     )
-    if not proxy:
-        return BlockingTransport(address, tls, times)
-    from pykvd.client.wire.grpcio import GrpcioTransport  # noqa: PLC0415  # slow to import
-
     try:
-        return GrpcioTransport(address, tls, times, proxy)
+        return router.transport(address, tls, times)
     except ValueError as error:
-        raise CommandError(f"{error}; name {address.host} in NO_PROXY to avoid the proxy") from None
+        raise CommandError(f"--proxy=always: {error}") from None

@@ -32,6 +32,7 @@ class GlobalFlags(NamedTuple):
     max_recv_bytes: int
     max_request_bytes: int
     password: str
+    proxy: str
     user: str
     write_out: str
 
@@ -67,6 +68,7 @@ GLOBAL_OPTIONS: list[Option] = [
     _flag("--max-recv-bytes", INT, 0, "largest answer accepted, in bytes (0: 2147483647)"),
     _flag("--max-request-bytes", INT, 0, "largest request sent, in bytes (0: 2097152)"),
     _flag("--password", STRING, "", "password (--user then holds the name only)"),
+    _flag("--proxy", STRING, "auto", "use HTTPS_PROXY: always, never, or auto (unless it fails)"),
     _flag("--user", STRING, "", "username[:password] (prompts if there is no password)"),
     _flag(
         "-w --write-out",

@@ -139,7 +139,7 @@ class Examination:
             error = reason_of(failure.details).rpartition("connect: ")[2]
             if failure.code == "DeadlineExceeded":
                 error = f"silent for {self._timeout_s:g}s"
-                frozen = is_listening(endpoint, self._timeout_s)
+                frozen = is_listening(endpoint, self._flags, self._timeout_s)
                 return MemberFacts(rpc.Member(name=endpoint.text), error=error, frozen=frozen)
         health = read_health(endpoint, self._flags, self._timeout_s)
         before = time.time()

@@ -6,7 +6,7 @@ from __future__ import annotations
 
 import threading
 from functools import partial
-from typing import TYPE_CHECKING, Any, Self, TypeVar, Unpack, overload
+from typing import TYPE_CHECKING, Any, Literal, Self, TypeVar, Unpack, overload
 
 from pykvd.client import arguments, calls, formats, leases, requests, settings
 from pykvd.client.engine import DEFAULT_TIMEOUT
@@ -21,6 +21,7 @@ from pykvd.client.sync.runner import Runner
 from pykvd.client.sync.watch import Watch
 from pykvd.client.txn import Draft, commit
 from pykvd.client.watching import Watcher
+from pykvd.client.wire.proxy import Router
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator, Mapping
@@ -63,6 +64,7 @@ class Client:
         sync_interval: float | None = None,
         wait_for_server: bool = False,
         times: Times | None = None,
+        proxy: Literal["auto", "always", "never"] = "auto",
         transport: Transport | Callable[..., Transport] | None = None,
     ) -> None:
         """Create a client; it connects with the first call.
@@ -79,6 +81,7 @@ class Client:
             wait_for_server: wait for the first answer even if no server listens; by default that
                 raises `Unavailable` at once. After the first answer the client always waits.
             times: the dial and keepalive timeouts.
+            proxy: whether to use `HTTPS_PROXY`; "auto" connects directly where the proxy fails.
             transport: carries the calls instead of sockets (see `pykvd.client.transport`); or a
                 class such as `GrpcioTransport`, called with each endpoint, `tls` and `times`.
 
@@ -96,7 +99,7 @@ class Client:
             wait_for_server=wait_for_server,
             signal=threading.Event,
         )
-        dial = partial(dialing.dial, transport, tls, times)
+        dial = partial(dialing.dial, transport, tls, times, Router(proxy))
         self._runner = Runner(dial, redials=transport is None)
         self._leases = Renewer(self._runner, leases.Keeper(self._engine))
         self.cluster = Cluster(self._runner, self._engine)

@@ -1,6 +1,7 @@
 """grpcio as a transport for blocking callers; unlike our own it can go through an HTTP proxy."""
 
 import math
+import sys
 import threading
 import time
 from collections.abc import Callable
@@ -10,6 +11,7 @@ from queue import Empty, SimpleQueue
 
 import grpc
 
+from pykvd.client.threads import in_greenlet
 from pykvd.client.transport import CallError, Metadata
 from pykvd.client.wire.endpoint import Endpoint
 from pykvd.client.wire.limits import CLOSED, DEADLINE, Times
@@ -73,6 +75,9 @@ class GrpcioTransport:
 
     def stream(self, path: str, deadline: float, metadata: Metadata) -> "GrpcioStream":  # noqa: ARG002
         """Open a stream; a server that cannot be reached fails the first `receive`."""
+        if in_greenlet() and "grpc.experimental.gevent" not in sys.modules:  # it would hang
+            text = "under gevent, grpcio's streams need grpc.experimental.gevent.init_gevent()"
+            raise CallError(Code.UNAVAILABLE, text, sent=False)
         try:
             return GrpcioStream(self._failure, self._channel.stream_stream(path), metadata)
         except ValueError:
@@ -126,6 +131,7 @@ def _options(times: Times, tls: TLS | None, proxy: str) -> list[tuple[str, int |
         ("grpc.initial_reconnect_backoff_ms", 100),
         ("grpc.max_reconnect_backoff_ms", 2000),
         ("grpc.min_reconnect_backoff_ms", _ms(times.dial)),  # the timeout of connecting
+        ("grpc.use_local_subchannel_pool", 1),  # or a child would use its parent's connection
     ]
     if proxy:
         options.append(("grpc.http_proxy", proxy))

@@ -220,8 +220,8 @@ def test_a_second_holder_waits(replay: Replay, tmp_path: Path) -> None:
 
 INTERRUPTED_IN_GRPC = """
 import runpy, signal, grpc._channel
-import pykvctl.connection.transport as transport, pykvd.client.wire.grpcio as grpcio
-transport.BlockingTransport = grpcio.GrpcioTransport  # as behind a proxy
+import pykvd.client.wire.blocking as blocking, pykvd.client.wire.grpcio as grpcio
+blocking.BlockingTransport = grpcio.GrpcioTransport  # as behind a proxy
 # At this point grpcio has registered a stream, but has not started the thread that ends it.
 grpc._channel._run_channel_spin_thread = lambda _state: signal.raise_signal(signal.SIGINT)
 runpy.run_module("pykvctl", run_name="__main__")

@@ -1,57 +1,86 @@
-"""Behind an HTTP proxy grpcio carries the calls; programs can choose it, too."""
+"""With `HTTPS_PROXY`, clients and commands use the proxy, and connect directly where it fails."""
 
+import importlib.util
 import json
-import select
-import socket
-import socketserver
+import os
+import subprocess
 import sys
-import threading
+from base64 import b64encode
 
 import pytest
 
-from pykvd.client import TLS, Client
+from pykvd.client import TLS, AsyncClient, Client, Times, Unavailable
 from pykvd.client.wire.endpoint import Endpoint
 from pykvd.client.wire.grpcio import GrpcioTransport
 from pykvd.client.wire.proxy import proxy_for
+from tests.harness import PYKVD, running, wait_until
+from tests.harness.certificates import CertificateAuthority, encrypt
+from tests.harness.http_proxy import FAULTS, http_proxy
 from tests.harness.ports import free_port
 from tests.integration.pykvctl.runner import run_cli
 
-NAME = "store.invalid:2379"
+#: 127.0.0.1 to the resolver, but not by the rules that exempt loopback from the proxy.
+HOST = "127.1"
+#: For tests that are about the client alone.
+ours = pytest.mark.parametrize("server", [PYKVD], ids=["pykvd"], indirect=True)
 
 
 @pytest.fixture
-def proxy(server):
-    """Leads every CONNECT to the server; yields its URL and the requests."""
-    asked = []
-
-    class Tunnel(socketserver.StreamRequestHandler):
-        def handle(self):
-            asked.append(self.rfile.readline().split()[:2])
-            while self.rfile.readline().strip():
-                pass
-            with socket.create_connection(("127.0.0.1", server.client_port)) as far:
-                self.wfile.write(b"HTTP/1.0 200 OK\r\n\r\n")
-                other = {far: self.request, self.request: far}
-                while data := (ready := select.select(list(other), [], [])[0][0]).recv(1 << 16):
-                    other[ready].sendall(data)
-
-    with socketserver.ThreadingTCPServer(("127.0.0.1", 0), Tunnel) as listener:
-        listener.daemon_threads = True
-        threading.Thread(target=listener.serve_forever, args=(0.05,), daemon=True).start()
-        yield f"http://127.0.0.1:{listener.server_address[1]}", asked
-        listener.shutdown()
+def proxy(server, monkeypatch):
+    """A proxy in `HTTPS_PROXY` that leads every tunnel to the server."""
+    for name in ("NO_PROXY", "no_proxy", "https_proxy", "no_grpc_proxy", "GRPC_VERBOSITY"):
+        monkeypatch.delenv(name, raising=False)
+    with http_proxy(server.client_port) as started:
+        monkeypatch.setenv("HTTPS_PROXY", f"http://me:secret%21@{started.address}")
+        yield started
 
 
-def test_calls_streams_and_pages_go_through_the_proxy(proxy, monkeypatch):
-    url, asked = proxy
-    monkeypatch.setenv("HTTPS_PROXY", url)
-    environ = {"HTTPS_PROXY": url, "ETCDCTL_ENDPOINTS": NAME}
-    assert run_cli(["put", "behind", "v"], environ) == (b"OK\n", b"", 0)
-    assert asked == [[b"CONNECT", NAME.encode()]]
-    watch = ["watch", "behind", "--rev=1"]
-    assert run_cli(watch, environ, enough=lambda out: out.count(b"\n") == 3)[0].startswith(b"PUT\n")
-    top = ["top", "--cluster=false", "--interval=1ms", "-w", "json"]
-    assert json.loads(run_cli(top, environ)[0])[0]["requestsPerSecond"] is not None
+@pytest.fixture
+def near(server):
+    """An endpoint that can be reached directly, too."""
+    return f"{HOST}:{server.client_port}"
+
+
+@pytest.fixture
+def far():
+    """An endpoint that only the proxy reaches."""
+    return f"{HOST}:{free_port()}"
+
+
+@pytest.fixture
+def connect(request):
+    """Makes a client; returns a function that puts a key and returns its version."""
+
+    def connect(endpoints, **options):
+        client = Client(endpoints, timeout=30, **options)
+        request.addfinalizer(client.close)
+
+        def put(timeout=None):
+            client.put(request.node.name, "v", timeout=timeout)
+            return client.get(request.node.name).version
+
+        return put
+
+    return connect
+
+
+def fallbacks(caplog):
+    assert "secret" not in caplog.text
+    return [text for text in caplog.messages if "connecting directly" in text]
+
+
+def pykvctl(endpoint, line, **options):
+    environ = {"HTTPS_PROXY": os.environ["HTTPS_PROXY"], "ETCDCTL_ENDPOINTS": endpoint}
+    return run_cli(line.split(), environ, **options)
+
+
+def test_calls_streams_and_pages_go_through_the_proxy(proxy, far):
+    assert pykvctl(far, "put behind v") == (b"OK\n", b"", 0)
+    assert proxy.targets == [far]
+    watched = pykvctl(far, "watch behind --rev=1", enough=lambda out: out.count(b"\n") == 3)
+    assert watched[0].startswith(b"PUT\n")
+    top = pykvctl(far, "top --cluster=false --interval=1ms -w json")
+    assert json.loads(top[0])[0]["requestsPerSecond"] is not None
 
 
 @pytest.mark.parametrize(
@@ -82,22 +111,269 @@ def test_a_program_chooses_grpcio(server):
             assert next(iter(watch)).kv.value == b"v"
 
 
-def test_the_client_takes_the_proxy_by_itself(proxy, server, monkeypatch):
-    url, asked = proxy
-    monkeypatch.setenv("HTTPS_PROXY", url)
-    with Client(NAME, timeout=30) as client, client.watch("proxied") as watch, client.lock("p"):
+def test_the_client_takes_the_proxy_by_itself(proxy, server, far):
+    with Client(far, timeout=30) as client, client.watch("proxied") as watch, client.lock("p"):
         client.put("proxied", "v")
         assert watch.get(30).value == b"v"
     with Client(server.endpoint) as client:
         assert client.get_text("proxied") == "v"
-    with Client(NAME, tls=TLS(verify=False)) as client, pytest.raises(ValueError, match="NO_PROXY"):
-        client.get("proxied")
-    assert asked == [[b"CONNECT", NAME.encode()]]
+    assert proxy.targets == [far]
 
 
-def test_without_grpcio_the_client_stays_direct(server, monkeypatch, caplog):
-    monkeypatch.setattr("pykvd.client.sync.dialing.proxy_for", lambda *_: "http://127.0.0.1:1")
+@ours
+async def test_the_asyncio_client_is_direct(proxy, near):
+    async with AsyncClient(near) as client:
+        assert await client.get("absent") is None
+    assert proxy.targets == []
+
+
+@ours
+def test_a_working_proxy_is_preferred(proxy, near, connect, caplog):
+    assert connect(near)() == 1
+    assert proxy.logins == [f"Basic {b64encode(b'me:secret!').decode()}"]
+    assert caplog.messages == []
+
+
+@ours
+@pytest.mark.usefixtures("proxy")
+def test_without_grpcio_the_client_stays_direct(near, connect, monkeypatch, caplog):
     monkeypatch.setitem(sys.modules, "pykvd.client.wire.grpcio", None)
-    with Client(server.endpoint) as client:
-        assert client.get("absent") is None
-    assert "needs grpcio" in caplog.text
+    assert connect(near)() == 1
+    assert "needs grpcio" in fallbacks(caplog)[0]
+
+
+@ours
+def test_tls_takes_the_proxy_where_grpcio_has_the_settings(proxy, far, connect, tmp_path, caplog):
+    authority = CertificateAuthority(tmp_path)
+    pair = authority.issue("server")
+    proxy.port = free_port()
+    urls = f"client-urls=https://127.0.0.1:{proxy.port}"
+    files = [f"--cert-file={pair.cert}", f"--key-file={pair.key}"]
+    with running(PYKVD, [f"--listen-{urls}", f"--advertise-{urls}", *files]):
+        assert connect(far, tls=TLS(authority.file, server_name="localhost"))() == 1
+        own, near = authority.issue("client"), f"{HOST}:{proxy.port}"
+        encrypt(own.key, "word")
+        locked = TLS(authority.file, own.cert, own.key, password="word", server_name="localhost")
+        assert [connect(near, tls=tls)() for tls in (TLS(verify=False), locked)] == [2, 3]
+        assert len(fallbacks(caplog)) == 2
+        with pytest.raises(ValueError, match="skip verification"):
+            connect(near, tls=TLS(verify=False), proxy="always")()
+        assert pykvctl(near, "put k v --insecure-skip-tls-verify")[0] == b"OK\n"
+
+
+@ours
+@pytest.mark.parametrize("fault", FAULTS)
+def test_where_the_proxy_fails_the_client_is_direct(proxy, near, connect, caplog, fault):
+    proxy.fault = fault
+    put = connect([near, near.replace(HOST, "127.0.1")], times=Times(dial=0.5))
+    assert [put(), put()] == [1, 2]
+    assert len(fallbacks(caplog)) == 1
+
+
+@ours
+def test_a_watch_moves_to_the_direct_route(proxy, near, server):
+    with Client(near, timeout=30) as client, client.watch("moved") as watch:
+        proxy.fault = "503"
+        proxy.cut()
+        pykvctl(server.endpoint, "put moved v")
+        assert watch.get(30).value == b"v"
+
+
+@ours
+def test_a_silent_proxy_leaves_time_for_the_call(proxy, near, connect):
+    proxy.fault = "silence"
+    assert connect(near, times=Times(dial=600))(timeout=6) == 1
+    wait_until(lambda: all(each.fileno() < 0 for each in proxy.accepted), "grpcio to hang up")
+
+
+@ours
+@pytest.mark.usefixtures("proxy")
+@pytest.mark.parametrize(
+    "value",
+    [
+        "me:secret@127.0.0.1:{port}",
+        "http://me:secret@" + "x" * 64,  # too long for DNS, so no name server is asked
+        "http://me:secret%40@127.0.0.1:{port}",
+        "socks5://me:secret@127.0.0.1:{port}",
+        "https://me:secret@127.0.0.1:{port}",
+        "http://secret:1/2@127.0.0.1:{port}",
+        "http://me:secret",
+        "http://[secret",
+        "http://",
+    ],
+)
+def test_without_a_usable_proxy_the_client_is_direct(near, connect, monkeypatch, caplog, value):
+    monkeypatch.setenv("HTTPS_PROXY", value.format(port=free_port()))
+    assert connect(near)() == 1
+    assert len(fallbacks(caplog)) == 1
+
+
+@ours
+@pytest.mark.parametrize("fault", ["503", "silence"])
+def test_the_client_recovers_when_the_proxy_does(proxy, far, connect, caplog, fault):
+    put = connect(far)
+    proxy.fault = fault
+    with pytest.raises(Unavailable) as raised:
+        put(timeout=0.5)
+    assert raised.value.timed_out
+    assert not raised.value.maybe_applied
+    proxy.fault = None
+    assert put() == 1
+    assert fallbacks(caplog) == []
+
+
+@ours
+def test_the_client_recovers_when_the_member_does(proxy, far, server, connect):
+    put = connect(far)
+    proxy.port = free_port()
+    with pytest.raises(Unavailable):
+        put(timeout=0.5)
+    proxy.port = server.client_port
+    assert put() == 1
+
+
+@ours
+def test_the_client_returns_to_the_proxy_when_the_direct_route_fails(proxy):
+    proxy.fault = "403"
+    with running(PYKVD) as other, Client(f"{HOST}:{other.client_port}") as client:
+        client.put("only on the other server", "v")
+        other.kill()
+        proxy.fault = None
+        assert client.get("only on the other server") is None
+
+
+@ours
+def test_a_write_whose_answer_the_proxy_loses_is_not_repeated(proxy, near):
+    with Client(near, timeout=30) as client:
+        client.put("once", "the first value")
+        proxy.fault, proxy.loses = "503", b"the first value"
+        with pytest.raises(Unavailable) as raised:
+            client.put("once", "v", prev_kv=True)
+        assert raised.value.maybe_applied
+        assert client.get("once").version == 2
+
+
+@ours
+@pytest.mark.usefixtures("proxy")
+def test_the_error_names_both_routes(far, connect, monkeypatch):
+    monkeypatch.setenv("HTTPS_PROXY", f"me:secret@127.0.0.1:{free_port()}")
+    with pytest.raises(Unavailable, match=r"refused; through HTTPS_PROXY: .*refused") as raised:
+        connect(far)()
+    assert not raised.value.timed_out
+
+
+@ours
+def test_an_argument_forces_either_route(proxy, near, connect):
+    assert connect(near, proxy="never")() == 1
+    assert proxy.targets == []
+    assert connect(near, proxy="always")() == 2
+    proxy.fault = "403"
+    with pytest.raises(Unavailable):
+        connect(near, proxy="always")(timeout=0.5)
+
+
+@pytest.mark.parametrize(
+    ("mode", "value", "text"),
+    [
+        ("sometimes", "", "expected auto, always or never"),
+        ("always", "", "HTTPS_PROXY is not set"),
+    ],
+)
+def test_a_mode_that_cannot_be_followed_is_refused(far, monkeypatch, mode, value, text):
+    monkeypatch.delenv("https_proxy", raising=False)
+    monkeypatch.setenv("HTTPS_PROXY", value)
+    with pytest.raises(ValueError, match=text):
+        Client(far, proxy=mode)
+    _, errors, status = pykvctl(far, f"get k --proxy={mode}")
+    assert status == 128
+    assert text in errors.decode()
+
+
+@ours
+@pytest.mark.parametrize("fault", ["403", "closed tunnel"])
+def test_a_command_falls_back_with_one_warning(proxy, near, fault):
+    proxy.fault = fault
+    out, errors, _ = pykvctl(near, "top --cluster=false --interval=1ms -w json")
+    assert json.loads(out)[0]["requestsPerSecond"] is not None
+    for said in (errors, pykvctl(near, "doctor")[1]):
+        (warning,) = said.splitlines()
+        assert b"connecting directly" in warning
+        assert b"secret" not in warning
+
+
+@ours
+def test_a_flag_forces_either_route(proxy, near):
+    assert pykvctl(near, "put k v --proxy=never") == (b"OK\n", b"", 0)
+    assert pykvctl(near, "top --cluster=false --interval=1ms -w json --proxy=never")[2] == 0
+    assert proxy.targets == []
+    assert (
+        b"only connect directly"
+        in pykvctl(near, f"migrate-from {near} --until-level --proxy=always")[1]
+    )
+    proxy.fault = "403"
+    assert pykvctl(near, "put k v --proxy=always --command-timeout=0.5s")[2] == 1
+
+
+PROGRAM = """
+import os, sys, warnings
+endpoint, *steps = sys.argv[1:]
+if "gevent" in steps:
+    import gevent.monkey
+    gevent.monkey.patch_all()
+from pykvd.client import Client, DeadlineExceeded, Unavailable
+warnings.filterwarnings("ignore", ".*multi-threaded.*")
+
+def work():
+    client.put("k", "v")
+    if "no streams" in steps:
+        try:
+            client.watch("k", timeout=2)
+        except (DeadlineExceeded, Unavailable):
+            return
+    with client.watch("k") as watch:
+        client.put("k", "w")
+        assert watch.get(30).value == b"w"
+
+with Client(endpoint, timeout=30, proxy="always" if "always" in steps else "auto") as client:
+    client.put("k", "v")
+    if "fork" in steps:
+        work()
+        if not (child := os.fork()):
+            work()
+            os._exit(0)
+        assert os.waitpid(child, 0)[1] == 0
+    work()
+"""
+gevent = pytest.mark.skipif(
+    not importlib.util.find_spec("gevent"), reason="gevent is not installed"
+)
+
+
+def run_program(*arguments):
+    command = [sys.executable, "-c", PROGRAM, *arguments]
+    done = subprocess.run(command, check=False, capture_output=True, text=True, timeout=60)
+    assert (done.returncode, done.stderr) == (0, "")
+
+
+@ours
+def test_a_child_prefers_the_direct_route(proxy, near, far):
+    run_program(near, "fork")
+    run_program(far, "fork")
+    assert proxy.targets == [near, far, far]
+    run_program(far, "fork", "always")
+    proxy.fault = "403"
+    run_program(near, "fork")
+
+
+@ours
+@gevent
+def test_a_greenlet_prefers_the_direct_route(proxy, near, far):
+    run_program(near, "gevent")
+    run_program(far, "gevent", "no streams")
+    assert proxy.targets == [far]
+
+
+@ours
+def test_clients_share_no_tunnel_which_a_child_could_inherit(proxy, far, connect):
+    assert [connect(far)(), connect(far)()] == [1, 2]
+    assert proxy.targets == [far, far]

@@ -1,0 +1,127 @@
+"""A transport that goes through the HTTP proxy, or directly where that fails.
+
+A health check finds a route that works before a request is sent, so no request is sent twice.
+"""
+
+import threading
+import time
+from collections.abc import Callable
+
+from pykvd.client.transport import CallError, Metadata, Stream, Transport
+from pykvd.client.wire.limits import CLOSED, DEADLINE
+from pykvd.common.methods import HEALTH_CHECK
+from pykvd.common.status import Code
+
+_NO_ANSWER = (Code.UNAVAILABLE, Code.DEADLINE_EXCEEDED, Code.CANCELLED)
+
+
+class FallbackTransport:
+    """See `pykvd.client.transport.Transport`. It keeps a route until a call gets no answer.
+
+    `open_proxied` may raise ValueError. A probe takes at most `dial_s` seconds. `objection` is a
+    reason to try the direct route first, or empty. `warn` is told why the direct route is taken.
+    """
+
+    def __init__(
+        self,
+        direct: Transport,
+        open_proxied: Callable[[], Transport],
+        dial_s: float,
+        objection: str,
+        warn: Callable[[str], None],
+    ) -> None:
+        self._direct = direct
+        self._open_proxied = open_proxied
+        self._dial_s = dial_s
+        self._objection = objection
+        self._warn = warn
+        self._proxied: Transport | None = None
+        self._chosen: Transport | None = None
+        self._choosing = threading.Lock()
+        self._proxy_has_worked = False
+        self._closed = False
+
+    def unary(self, path: str, request: bytes, deadline: float, metadata: Metadata) -> bytes:
+        """Return the reply; raises CallError."""
+        route = self._chosen or self._choose(deadline)
+        try:
+            return route.unary(path, request, deadline, metadata)
+        except CallError as failure:
+            if failure.code in _NO_ANSWER:
+                self._chosen = None
+            raise
+
+    def stream(self, path: str, deadline: float, metadata: Metadata) -> Stream:
+        """Open a stream; always probes, because grpcio opens one even without a connection."""
+        route = self._choose(deadline)
+        try:
+            return route.stream(path, deadline, metadata)
+        except CallError as failure:  # as grpcio's under gevent
+            self._objection = failure.message
+            raise
+
+    def close(self) -> None:
+        """End all calls."""
+        self._closed = True
+        self._direct.close()
+        if proxied := self._proxied:
+            proxied.close()
+
+    def _choose(self, deadline: float) -> Transport:
+        if not self._choosing.acquire(timeout=max(0.0, deadline - time.monotonic())):
+            raise CallError(Code.DEADLINE_EXCEEDED, DEADLINE, sent=False)
+        try:
+            route = self._chosen = self._find(deadline)
+            if route is not self._direct:
+                self._objection, self._proxy_has_worked = "", True
+            elif self._proxied and not self._proxy_has_worked:  # so it carries no calls
+                self._proxied.close()  # or grpcio would keep dialling
+                self._proxied = None
+            objection = self._objection
+        finally:
+            self._choosing.release()
+        if objection:
+            self._warn(objection)
+        return route
+
+    def _find(self, deadline: float) -> Transport:
+        turns = ["direct", "proxy"] if self._objection else ["proxy", "direct"]
+        failures: dict[str, CallError] = {}
+        while turns:
+            name = turns.pop(0)
+            try:
+                route = self._direct if name == "direct" else self._through_proxy()
+                now = time.monotonic()
+                _probe(route, now + min(self._dial_s, (deadline - now) / (len(turns) + 1)))
+            except CallError as failure:
+                if self._closed:
+                    raise CallError(Code.CANCELLED, CLOSED, sent=False) from None
+                failures[name] = failure
+                if turns == ["direct"] and failure.code == Code.DEADLINE_EXCEEDED:
+                    turns.append("proxy")  # it may only be slow, and grpcio goes on connecting
+            else:
+                if "proxy" in failures:
+                    self._objection = failures["proxy"].message
+                return route
+        direct, proxy = failures["direct"], failures["proxy"]
+        code = Code.UNAVAILABLE if time.monotonic() < deadline else Code.DEADLINE_EXCEEDED
+        text = f"{direct.message}; through HTTPS_PROXY: {proxy.message}"
+        raise CallError(code, text, sent=False, absent=direct.absent and proxy.absent)
+
+    def _through_proxy(self) -> Transport:
+        try:
+            self._proxied = self._proxied or self._open_proxied()
+        except (OSError, ValueError) as error:
+            raise CallError(Code.UNAVAILABLE, str(error), absent=True) from None
+        if self._closed:  # closed while opening
+            self._proxied.close()
+        return self._proxied
+
+
+def _probe(route: Transport, deadline: float) -> None:
+    """Raise CallError unless a server answers; a refusal is an answer, too."""
+    try:
+        route.unary(HEALTH_CHECK, b"", deadline, ())
+    except CallError as failure:
+        if failure.code in _NO_ANSWER:
+            raise

@@ -1,0 +1,34 @@
+"""The choice between proxy and direct route, in cases that real sockets show only by timing."""
+
+import time
+from unittest.mock import Mock
+
+import pytest
+
+from pykvd.client.transport import CallError
+from pykvd.client.wire.fallback import FallbackTransport
+from pykvd.common.status import Code
+
+LATE = CallError(Code.DEADLINE_EXCEEDED, "late")
+
+
+@pytest.fixture
+def routes():
+    direct, proxied = Mock(), Mock()
+    return direct, proxied, FallbackTransport(direct, lambda: proxied, 3, "", Mock())
+
+
+def test_a_slow_proxy_gets_a_second_turn(routes):
+    direct, proxied, transport = routes
+    direct.unary.side_effect = LATE
+    proxied.unary.side_effect = [LATE, CallError(Code.UNIMPLEMENTED, "no health"), b"reply"]
+    assert transport.unary("/put", b"", time.monotonic() + 60, ()) == b"reply"
+
+
+def test_after_grpcio_refuses_a_stream_the_next_is_direct(routes):
+    direct, proxied, transport = routes
+    proxied.stream.side_effect = CallError(Code.UNAVAILABLE, "gevent", sent=False)
+    with pytest.raises(CallError):
+        transport.stream("/watch", time.monotonic() + 60, ())
+    assert transport.stream("/watch", time.monotonic() + 60, ()) is direct.stream.return_value
+    proxied.close.assert_not_called()  # it may still carry calls
