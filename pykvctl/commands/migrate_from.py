@@ -72,6 +72,7 @@ def migrate_from(
     source = session.connect(
         parse_endpoints(args[0].split(",")), source_flags, prompt="Source Password: "
     )
+    source.direct_urls()  # refuse before anything is restored
     with interruptible():
         if not skip_v2 and _has_v2_keys(session, source, source_flags):
             raise CommandError(

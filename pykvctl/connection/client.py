@@ -112,7 +112,7 @@ class Client:
         user, password = self._credentials or (None, None)
         try:
             return AsyncClient(
-                self._direct_urls(),
+                self.direct_urls(),
                 tls=tls_settings(self.flags),
                 user=user,
                 password=password,
@@ -129,12 +129,13 @@ class Client:
 
         tls = tls_settings(self.flags)
         try:
-            found = [locate(url, tls) for url in self._direct_urls()]
+            found = [locate(url, tls) for url in self.direct_urls()]
         except ValueError as error:
             raise CommandError(str(error)) from None
         return [AsyncioTransport(*address) for address in found]
 
-    def _direct_urls(self) -> list[str]:
+    def direct_urls(self) -> list[str]:
+        """The endpoints for an event loop, which takes no proxy; raises CommandError if it must."""
         if self.flags.proxy == "always":
             raise CommandError("--proxy=always: this command can only connect directly")
         return [self.url(endpoint) for endpoint in self.endpoints]

@@ -28,8 +28,7 @@ ours = pytest.mark.parametrize("server", [PYKVD], ids=["pykvd"], indirect=True)
 @pytest.fixture
 def proxy(server, monkeypatch):
     """A proxy in `HTTPS_PROXY` that leads every tunnel to the server."""
-    for name in ("NO_PROXY", "no_proxy", "https_proxy", "no_grpc_proxy", "GRPC_VERBOSITY"):
-        monkeypatch.delenv(name, raising=False)
+    monkeypatch.delenv("GRPC_VERBOSITY", raising=False)
     with http_proxy(server.client_port) as started:
         monkeypatch.setenv("HTTPS_PROXY", f"http://me:secret%21@{started.address}")
         yield started
@@ -377,3 +376,10 @@ def test_a_greenlet_prefers_the_direct_route(proxy, near, far):
 def test_clients_share_no_tunnel_which_a_child_could_inherit(proxy, far, connect):
     assert [connect(far)(), connect(far)()] == [1, 2]
     assert proxy.targets == [far, far]
+
+
+@ours
+def test_a_move_that_cannot_use_the_proxy_restores_nothing(proxy, near, tmp_path):
+    _, err, status = pykvctl(near, f"migrate-from {near} --data-dir={tmp_path}/new --proxy=always")
+    assert (status, b"can only connect directly" in err) == (1, True)
+    assert not list(tmp_path.iterdir())
