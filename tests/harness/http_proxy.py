@@ -2,11 +2,10 @@
 
 import contextlib
 import http.client
-import select
 import socket
-import socketserver
-import threading
 from collections.abc import Iterator
+
+from tests.harness.listener import forward, listening, shut_down
 
 OPENED = b"HTTP/1.0 200 OK\r\n\r\n"
 #: What the proxy sends, and whether it keeps the connection open afterwards.
@@ -21,12 +20,11 @@ FAULTS = {
 }
 
 
-class HttpProxy(socketserver.ThreadingTCPServer):
+class HttpProxy:
     """`fault` is a key of FAULTS, for new tunnels; a reply that contains `loses` cuts one."""
 
     def __init__(self, port: int) -> None:
-        super().__init__(("127.0.0.1", 0), _Tunnel)
-        self.address = f"127.0.0.1:{self.server_address[1]}"
+        self.address = ""
         self.port = port
         self.fault: str | None = None
         self.loses = b""
@@ -34,53 +32,36 @@ class HttpProxy(socketserver.ThreadingTCPServer):
         self.logins: list[str | None] = []
         self.accepted: list[socket.socket] = []
 
-    def get_request(self) -> tuple[socket.socket, object]:
-        connection, address = super().get_request()
-        self.accepted.append(connection)
-        return connection, address
-
     def cut(self) -> None:
         """End all connections."""
-        for connection in self.accepted:
-            with contextlib.suppress(OSError):  # closed already
-                connection.shutdown(socket.SHUT_RDWR)
+        shut_down(*self.accepted)
 
-
-class _Tunnel(socketserver.StreamRequestHandler):
-    server: HttpProxy
-
-    def handle(self) -> None:
-        with contextlib.suppress(OSError):
-            words = self.rfile.readline().decode().split()
+    def serve(self, client: socket.socket) -> None:
+        self.accepted.append(client)
+        with client.makefile("rb") as request:
+            words = request.readline().decode().split()
             if words[:1] != ["CONNECT"]:
                 return
-            self.server.targets.append(words[1])
-            self.server.logins.append(http.client.parse_headers(self.rfile)["Proxy-Authorization"])
-            if fault := self.server.fault:
+            self.targets.append(words[1])
+            self.logins.append(http.client.parse_headers(request)["Proxy-Authorization"])
+            if fault := self.fault:
                 answer, stays = FAULTS[fault]
-                self.wfile.write(answer)
+                client.sendall(answer)
                 if stays:
-                    self.rfile.read()
+                    request.read()
             else:
-                self._relay()
+                client.sendall(OPENED)
+                forward(client, self.port, answers=self._unless_lost)
 
-    def _relay(self) -> None:
-        with socket.create_connection(("127.0.0.1", self.server.port)) as far:
-            self.wfile.write(OPENED)
-            other = {far: self.request, self.request: far}
-            while data := (ready := select.select(list(other), [], [])[0][0]).recv(1 << 16):
-                if ready is far and self.server.loses and self.server.loses in data:
-                    return
-                other[ready].sendall(data)
+    def _unless_lost(self, data: bytes) -> bytes:
+        if self.loses and self.loses in data:
+            raise ConnectionError
+        return data
 
 
 @contextlib.contextmanager
 def http_proxy(port: int) -> Iterator[HttpProxy]:
-    """A running proxy; at the end it closes all its connections."""
-    with HttpProxy(port) as proxy:
-        threading.Thread(target=proxy.serve_forever, args=(0.01,), daemon=True).start()
-        try:
-            yield proxy
-        finally:
-            proxy.shutdown()
-            proxy.cut()
+    proxy = HttpProxy(port)
+    with listening(proxy.serve) as own:
+        proxy.address = f"127.0.0.1:{own}"
+        yield proxy

@@ -33,9 +33,9 @@ def listening(handle: Callable[[socket.socket], object]) -> Iterator[int]:
         try:
             yield listener.getsockname()[1]
         finally:
-            _shut_down(listener)
+            shut_down(listener)
             acceptor.join()
-            _shut_down(*accepted)
+            shut_down(*accepted)
             for thread in accepted.values():
                 thread.join()
 
@@ -54,7 +54,7 @@ def _pump(source: socket.socket, target: socket.socket, change: Filter) -> None:
     with suppress(OSError):
         while data := source.recv(1 << 16):
             target.sendall(change(data))
-    _shut_down(source, target)
+    shut_down(source, target)
 
 
 def _start(function: Callable[..., None], *arguments: object) -> Thread:
@@ -63,7 +63,7 @@ def _start(function: Callable[..., None], *arguments: object) -> Thread:
     return thread
 
 
-def _shut_down(*sockets: socket.socket) -> None:
+def shut_down(*sockets: socket.socket) -> None:
     """Unlike `close`, this wakes a thread that waits on the socket."""
     for each in sockets:
         with suppress(OSError):

@@ -1,4 +1,4 @@
-"""How much of the random tests `make test` runs, and how much `make long`."""
+"""How much of the random tests `make check` runs, and how much `make long`."""
 
 from __future__ import annotations
 
