@@ -118,9 +118,9 @@ class Disk:
 class _Environment:
     """A real LMDB environment that reports its synced commits."""
 
-    def __init__(self, disk: Disk, path: str, **options) -> None:
+    def __init__(self, disk: Disk, path: bytes, **options) -> None:
         self._disk, self._real = disk, lmdb.Environment(path, **options)
-        self._inode = os.stat(f"{path}/data.mdb" if options["subdir"] else path).st_ino
+        self._inode = os.stat(path + b"/data.mdb" if options["subdir"] else path).st_ino
 
     def __getattr__(self, name: str):
         return getattr(self._real, name)
