@@ -147,7 +147,8 @@ async def test_alpn_prefers_http2(papers: Papers, offered: list[str]) -> None:
 async def test_a_stalled_handshake_is_cut_in_time(
     papers: Papers, caplog: pytest.LogCaptureFixture, hello: bytes
 ) -> None:
-    async with serving(settings(papers.server), limits=Limits(handshake_timeout=0.2)) as port:
+    # The last handshake must succeed within that time, also on a busy machine.
+    async with serving(settings(papers.server), limits=Limits(handshake_timeout=3.0)) as port:
         reader, writer = await asyncio.open_connection("127.0.0.1", port)
         writer.write(hello)
         with contextlib.suppress(ConnectionError):

@@ -4,6 +4,7 @@ import asyncio
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
+from itertools import count
 
 import pytest
 
@@ -71,6 +72,12 @@ async def connected(script: Script, settings: dict[int, int]) -> AsyncIterator[C
             yield connection
         finally:
             connection.close()
+
+
+@pytest.fixture(autouse=True)
+def stepping_clock(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A millisecond passes at each reading, so a stall cannot use up the measured time."""
+    monkeypatch.setattr(time, "monotonic_ns", count(step=1_000_000).__next__)
 
 
 def share(port: int, seconds: float) -> Share:

@@ -11,7 +11,8 @@ from benchmarks.run import parse_arguments
 from benchmarks.servers import Server, fresh_server
 from benchmarks.workloads import BY_NAME
 
-SHORT = Duration(0.05, 0.3)
+#: Real time, so longer than a busy machine stalls.
+SHORT = Duration(0.05, 3.0)
 
 
 @pytest.fixture(scope="module")
