@@ -19,6 +19,8 @@ from pykvd.proxy.upstream import Upstream
 from tests.harness.certificates import CertificateAuthority
 from tests.integration.proxy.test_commands import secure_config
 
+pytestmark = pytest.mark.quick
+
 
 class Caller:
     """Calls methods at an endpoint; returns replies, or the texts of errors."""
