@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Self, TypeAlias
 
 from pykvd.api.v3.in_process import ForkedError
 from pykvd.common.logs.unhandled import new_event_loop
-from pykvd.server.member import Server
+from pykvd.server.member import STOPPED, Server
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Coroutine
@@ -40,10 +40,12 @@ class BackgroundServer:
 
     def __init__(self, server: Server, timeout: float | None = None) -> None:
         self._server = server
-        self._timeout = timeout
+        if timeout is not None:
+            server.timeout = timeout
         self._owner = os.getpid()
         self._life: _Life | None = None
-        self._lock = threading.Lock()
+        # Reentrant, because a signal handler may call `close`.
+        self._lock = threading.RLock()
 
     def __enter__(self) -> Self:
         try:
@@ -107,12 +109,19 @@ class BackgroundServer:
     @property
     def ready(self) -> bool:
         """Whether the start has finished, with success or an error."""
-        return self._life is not None and self._life.started.is_set()
+        return self._life is not None and self._life.started.is_set() and not self._life.ending
 
     @property
     def failure(self) -> BaseException | None:
         """Why it stopped by itself: a disk that failed, or it was removed from its cluster."""
         return self._life.failure if self._life else None
+
+    def wait_failed(self, timeout: float | None = None) -> BaseException | None:
+        """Wait until the server has stopped, at most `timeout` seconds; returns `failure`."""
+        self._check_process()
+        if (life := self._life) and life.ended.wait(timeout):
+            life.thread.join()
+        return life.failure if life else None
 
     def client(self) -> Client:
         """A client in this process: no socket, the same checks. It outlives restarts."""
@@ -129,22 +138,33 @@ class BackgroundServer:
         return ThreadTransport(self)
 
     def start(self) -> None:
-        """Start, and return when the server is serving; does nothing if it is running.
+        """Start, and return when calls work; does nothing if it is running.
 
-        Raises what `Server.start` raises, TimeoutError, and ForkedError in a fork of the process
-        that made it.
+        Raises what `Server.start` raises, and ForkedError in a fork of the process that made it.
+        An interruption, such as Ctrl-C, stops the server.
         """
-        self.begin()
-        with self._lock:
-            if self._life:
-                self._life.wait_started()
+        life = self._begin()
+        try:
+            life.started.wait()
+        except BaseException:
+            self.stop()
+            raise
+        if not life.served:
+            life.thread.join()
+            raise life.failure or RuntimeError(STOPPED)
 
     def begin(self) -> None:
         """Start without waiting; call `start` later to wait, which also raises errors."""
+        self._begin()
+
+    def _begin(self) -> _Life:
         self._check_process()
         with self._lock:
-            if not self.running:
-                self._life = _Life(self._server, self._timeout)
+            if self._life and self._life.ending:
+                self._life.thread.join()
+            if not (self._life and self.running):
+                self._life = _Life(self._server)
+            return self._life
 
     def stop(self, grace: float = GRACE) -> None:
         """Stop, and return when its thread has ended; does nothing if it is not running.
@@ -172,7 +192,7 @@ class BackgroundServer:
         if os.getpid() != self._owner:
             return
         with self._lock:
-            life, self._life = self._life, None
+            life = self._life
         if life:
             life.end(ending)
 
@@ -184,26 +204,18 @@ class BackgroundServer:
 class _Life:
     """One run of a server: its thread and its loop."""
 
-    def __init__(self, server: Server, timeout: float | None) -> None:
-        self._timeout = timeout
-        self.started = threading.Event()
+    def __init__(self, server: Server) -> None:
+        self.started, self.ended = threading.Event(), threading.Event()
+        self.served = False
         self.failure: BaseException | None = None
+        self.ending: Ending | None = None
         self._server = server
-        self._start_error: BaseException | None = None
-        self._ending: Ending = partial(server.stop, 0)
-        self._asked = asyncio.Event()
         self._loop = new_event_loop()
+        self._living = self._loop.create_task(self._live())
         self.thread = threading.Thread(
             target=self._run, name=f"{THREAD} {server.config.name}", daemon=True
         )
         self.thread.start()
-
-    def wait_started(self) -> None:
-        """Wait until the server is serving; raises the error if it fails to start."""
-        self.started.wait()
-        if self._start_error:
-            self.thread.join()
-            raise self._start_error
 
     def post(self, step: Callable[[], object]) -> None:
         """Run a step on the loop, if it still runs."""
@@ -211,41 +223,31 @@ class _Life:
             self._loop.call_soon_threadsafe(step)
 
     def end(self, ending: Ending) -> None:
-        """End the server with `how`, even while it starts, and join the thread."""
-        self._ending = ending
-        self.post(self._asked.set)
+        """End the server by `ending`, even while it starts, and join the thread."""
+        self.ending = ending
+        self.post(self._living.cancel)
         self.thread.join()
 
     def _run(self) -> None:
-        with asyncio.Runner(loop_factory=lambda: self._loop) as runner:
-            try:
-                runner.run(self._serve())
-            except BaseException as error:  # noqa: BLE001 - raised to the caller of start
-                self._start_error = self.failure = error
-            finally:
-                self.started.set()
-
-    async def _serve(self) -> None:
-        loop = asyncio.get_running_loop()
-        asked = loop.create_task(self._asked.wait())
-        failing = loop.create_task(self._server.wait_failed())
-        starting = loop.create_task(self._server.start())
-        done, _ = await asyncio.wait(
-            (starting, asked, failing), timeout=self._timeout, return_when=asyncio.FIRST_COMPLETED
-        )
-        late = "" if done else self._server.waiting_for
-        if starting in done:
-            starting.result()
+        try:
+            with asyncio.Runner(loop_factory=lambda: self._loop) as runner:
+                runner.run(asyncio.wait([self._living]))
+                runner.run(self.ending() if self.ending else self._server.stop(0))
+        except Exception as error:  # noqa: BLE001 - the program reads it
+            self.failure = self.failure or error
+        finally:
             self.started.set()
-            await asyncio.wait((asked, failing), return_when=asyncio.FIRST_COMPLETED)
-        if failing.done():
-            self.failure = failing.result()
-        for task in (starting, asked, failing):
-            task.cancel()
-        await asyncio.wait((starting, asked, failing))
-        await self._ending()
-        if not done:
-            raise TimeoutError(f"the server is not serving after {self._timeout:g} s: {late}")
+            self.ended.set()
+
+    async def _live(self) -> None:
+        try:
+            await self._server.start()
+        except Exception as error:  # noqa: BLE001 - raised to the caller of start
+            self.failure = error
+            return
+        self.served = True
+        self.started.set()
+        self.failure = await self._server.wait_failed()
 
 
 def serve(
@@ -272,8 +274,4 @@ def serve(
         TypeError, ValueError: an argument cannot be used; the text names it.
 
     """
-    if timeout is not None:
-        from pykvd.client.arguments import seconds  # noqa: PLC0415 - servers run without it
-
-        seconds("timeout", timeout)
-    return BackgroundServer(Server(config, data_dir=data_dir, port=port), timeout)
+    return BackgroundServer(Server(config, data_dir=data_dir, port=port, timeout=timeout))

@@ -85,7 +85,7 @@ class ClusterMember(BackgroundServer):
     def pause(self) -> None:
         """Pause it as SIGSTOP does a process: it does not answer, and its connections stay open."""
         life = self._life
-        if life is None or self.paused:
+        if life is None or not self.running or self.paused:
             return
         stopped, gate = threading.Event(), threading.Event()
 
@@ -196,7 +196,7 @@ class BackgroundCluster:
                 raise TimeoutError(f"the members elected no leader in {LEADER_TIMEOUT:g} s")
             for member in self.members:
                 if member.ready and member.failure:
-                    member.start()  # raises now: the others may never get a majority without it
+                    raise member.failure  # now: the others may never get a majority without it
             # All are new, so no election timeout has to pass first.
             self.members[0].campaign()
             time.sleep(POLL_INTERVAL)

@@ -7,15 +7,14 @@ import contextlib
 import warnings
 from typing import TYPE_CHECKING, Self
 
-from pykvd.common.corruption import DamagedError
 from pykvd.common.hostport import join_host_port
 from pykvd.common.shield import shield
-from pykvd.raft import InvariantError
+from pykvd.server.lifecycle import Lifecycle, OnFailure
 from pykvd.server.running import RunningMember
 from pykvd.server.settings import EmbeddedSettings, PathLike
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Sequence
+    from collections.abc import Callable
     from types import EllipsisType
 
     from pykvd.api.metrics import Metrics
@@ -23,9 +22,13 @@ if TYPE_CHECKING:
     from pykvd.client import AsyncClient
     from pykvd.cluster.node.node import Node
     from pykvd.cluster.peer import PeerNetwork
+    from pykvd.common.corruption import DamagedError
     from pykvd.config import Config
     from pykvd.server.workers.processes import Workers
-    from pykvd.store.membership import Member
+
+#: Seconds between checks of whether a learner has been promoted.
+PROMOTION_INTERVAL = 0.05
+STOPPED = "the server was stopped before it was ready"
 
 
 class Server:
@@ -34,6 +37,7 @@ class Server:
     Use `async with`, or `start` and `stop` any number of times and finally `close`. Without a
     `config` it is a lone member that listens on a free loopback port, with a temporary directory;
     `data_dir` and `port` override that, or the values in `config` (`pykvd.server.settings`).
+    `timeout` is how many seconds a start may wait for other members.
     """
 
     def __init__(
@@ -42,15 +46,22 @@ class Server:
         *,
         data_dir: PathLike | None = None,
         port: int | EllipsisType | None = ...,
+        timeout: float | None = None,
     ) -> None:
+        if timeout is not None:
+            from pykvd.client.arguments import seconds  # noqa: PLC0415 - servers run without it
+
+            seconds("timeout", timeout)
+        self.timeout = timeout
         self._settings = EmbeddedSettings(config, data_dir, port)
         self.config = self._settings.config
         #: Replaces `PeerNetwork` as the network between the members.
         self.network_type: Callable[..., PeerNetwork] | None = None
         #: Makes the processes of --workers. Embedded servers start no subprocesses.
         self.workers_type: type[Workers] | None = None
-        self._running: RunningMember | None = None
-        self._failure: BaseException | None = None
+        #: Why the server has failed since its last start, if it has.
+        self.failure: BaseException | None = None
+        self._life: Lifecycle | None = None
         self._ended = asyncio.Event()
 
     async def __aenter__(self) -> Self:
@@ -68,7 +79,8 @@ class Server:
     @property
     def in_process(self) -> InProcessServices | None:
         """The entry point for calls from this process, while the server runs."""
-        return self._running.in_process if self._running else None
+        running = self._running
+        return running.in_process if running and not self._awaits_promotion else None
 
     @property
     def metrics(self) -> Metrics | None:
@@ -80,15 +92,26 @@ class Server:
         )
 
     @property
+    def _running(self) -> RunningMember | None:
+        life = self._life  # other threads read this while the loop changes it
+        return life.member if life else None
+
+    @property
+    def _awaits_promotion(self) -> bool:
+        node = self._node
+        return bool(node and node.local.is_learner and self.config.join)
+
+    @property
     def _node(self) -> Node | None:
-        return self._running.node if self._running else None
+        running = self._running
+        return running.node if running else None
 
     @property
     def endpoint(self) -> str:
         """The address for clients, `host:port` or `unix:path`. Raises RuntimeError without one."""
         if self.addresses:
             return join_host_port(*self.addresses[0])
-        if self.in_process and self.config.listen_client_urls:
+        if self._running and self._running.in_process and self.config.listen_client_urls:
             return f"unix:{self.config.listen_client_urls[0].socket_path}"
         raise RuntimeError("the server has no endpoint: it is not running or has no port")
 
@@ -126,8 +149,7 @@ class Server:
     @property
     def damage(self) -> DamagedError | None:
         """Corruption that the member has detected and keeps running with; it serves no keys."""
-        text = self._node.local.corruption if self._node else ""
-        return DamagedError(text) if text else None
+        return self._life.damage if self._life else None
 
     @property
     def waiting_for(self) -> str:
@@ -135,11 +157,9 @@ class Server:
         node = self._node
         if node is None:
             return self._running.waiting_for if self._running else "its start"
-        return (
-            "catching up with the leader"
-            if node.local.leader
-            else node.event_log.leaderless(node.peers.network)
-        )
+        if not node.local.leader:
+            return node.event_log.leaderless(node.peers.network)
+        return "waiting to be promoted" if self._awaits_promotion else "catching up with the leader"
 
     def campaign(self) -> None:
         """Start an election now if this member knows no leader and no election is in progress."""
@@ -153,61 +173,67 @@ class Server:
 
         return AsyncClient(transport=LoopTransport(self))
 
-    async def start(self) -> None:
-        """Open the data directory, become ready, then listen.
+    async def start(self, *, as_learner: bool = False) -> None:
+        """Open the data directory, catch up, listen, and unless `as_learner` also `wait_ready`.
 
-        Raises ConfigError, DataDirLocked, DamagedError (the log, the store or both cannot be
-        trusted), NewerFormatError, BootstrapError, RpcError (no member to join answers), TlsError,
-        OSError.
+        Raises ConfigError, DataDirLockedError, DamagedError (the log, the store or both cannot be
+        trusted), NewerFormatError, BootstrapError, RemovedError, RpcError (no member to join
+        answers), TlsError, OSError, TimeoutError, and RuntimeError if it is stopped meanwhile.
         """
-        if self._node or self.closed:
+        if self._life or self.closed:
             raise RuntimeError(f"the server {'is closed' if self.closed else 'runs already'}")
         self.config.validate()
-        running = RunningMember(self.config, self._failed, self.network_type, self.workers_type)
-        self._running = running
+        self.failure = None
+        self._life = life = Lifecycle(self.config, self._make_member, self._failed)
+        limit = asyncio.timeout(self.timeout)
         try:
-            await running.start()
-        except BaseException as error:
-            await self._clean_up(running)
-            if isinstance(error, DamagedError):
-                _advise(self.config, error)
+            async with limit:
+                await asyncio.wait((life.up, life.task), return_when=asyncio.FIRST_COMPLETED)
+                if not (as_learner and life.up.done()):
+                    await self.wait_ready()
+        except BaseException:
+            late = self.waiting_for if limit.expired() else ""
+            # Stop completely, even if the start is cancelled: the directory must be released.
+            while not life.end(None).done():
+                with contextlib.suppress(asyncio.CancelledError):
+                    await self.stop()
+            if late:
+                text = f"the server is not serving after {self.timeout:g} s: {late}"
+                raise TimeoutError(text) from None
             raise
-        # Set it again: a stop during the bootstrap found nothing to close and did not end the
-        # start.
-        self._running = running
 
-    async def _clean_up(self, running: RunningMember) -> None:
-        """Stop completely, even if the start is cancelled: the directory must be released."""
-        self._running = running
-        stopping = asyncio.ensure_future(self.stop())
-        while not stopping.done():
-            with contextlib.suppress(asyncio.CancelledError):
-                await shield(stopping)
-        stopping.result()
+    async def wait_ready(self) -> None:
+        """Wait until calls work: a member that came by `join` refuses them until it is promoted.
+
+        Raises the error that ends the server meanwhile, or RuntimeError if it is stopped.
+        """
+        life = self._life
+        while life and not life.task.done():
+            if life.serving and not self._awaits_promotion:
+                return
+            await asyncio.wait([life.task], timeout=PROMOTION_INTERVAL)
+        raise life.task.result() if life and not life.task.cancelled() else RuntimeError(STOPPED)
+
+    def _make_member(self, config: Config, on_failure: OnFailure) -> RunningMember:
+        return RunningMember(config, on_failure, self.network_type, self.workers_type)
 
     def _failed(self, error: BaseException) -> None:
-        if isinstance(error, InvariantError):
-            error = DamagedError(f"the log does not fit what the other members have: {error}")
-        if isinstance(error, DamagedError):
-            _advise(
-                self.config, error, self._node.local.membership.in_order() if self._node else ()
-            )
-        self._failure = self._failure or error
+        self.failure = error
         self._ended.set()
 
     async def wait_failed(self) -> BaseException:
         """Wait until the server fails, and return why: an error of its storage, or RemovedError."""
         await self._ended.wait()
-        assert self._failure
-        return self._failure
+        assert self.failure
+        return self.failure
 
     async def leave(self) -> None:
         """Remove this member from its cluster, unless the others would lose their majority.
 
         Raises RpcError. Its data cannot be used afterwards; `stop` it then.
         """
-        if self._running and self._running.maintenance:
-            await self._running.maintenance.autopilot.leave()
+        if self._life:
+            await self._life.leave()
 
     async def stop(self, grace: float | None = None) -> None:
         """Hand leadership over, drain the listeners, finish what was proposed, close.
@@ -215,20 +241,22 @@ class Server:
         `grace` is how many seconds the calls of clients may take to end, by default as long as a
         request may take. `start` may follow.
         """
-        if running := self._running:
-            await running.stop(grace)
-            self._forget(running)
+        await self._end(grace, kill=False)
 
     async def kill(self) -> None:
         """Stop as in a crash: nothing is announced or finished, the directory stays as it is."""
-        if running := self._running:
-            await running.kill()
-            self._forget(running)
+        await self._end(0, kill=True)
 
-    def _forget(self, running: RunningMember) -> None:
-        if self._running is running:
+    async def _end(self, grace: float | None, *, kill: bool) -> None:
+        if life := self._life:
+            ending = life.end(grace, kill=kill)
+            ending.add_done_callback(lambda _: self._forget(life))
+            await shield(ending)
+
+    def _forget(self, life: Lifecycle) -> None:
+        if self._life is life:
             # The next start may be on another event loop, where this event could not be used.
-            self._running, self._failure, self._ended = None, None, asyncio.Event()
+            self._life, self._ended = None, asyncio.Event()
 
     async def close(self) -> None:
         """Stop for good, and remove the directory if it was a temporary one."""
@@ -238,9 +266,3 @@ class Server:
     def vacate(self) -> None:
         """Remove the directory of a stopped server if it was a temporary one; release its port."""
         self._settings.close()
-
-
-def _advise(config: Config, error: DamagedError, members: Sequence[Member] = ()) -> None:
-    from pykvd.server.advice import advise  # noqa: PLC0415 - sound members start without
-
-    advise(config, error, members)

@@ -40,17 +40,16 @@ def left_file(config: Config) -> Path:
     return Directory.of(Path(config.data_dir)).member / LEFT
 
 
-async def stay_out(config: Config, stop: asyncio.Task[bool]) -> bool:
-    """Wait until a member that has left may return; False if `stop` finishes first."""
+async def stay_out(config: Config) -> None:
+    """Wait until a member that has left may return."""
     path = left_file(config)
     if path.exists():
         _log.warn(
             "this member has left its cluster and stays out; to let it join, delete the file",
             file=path,
         )
-    while path.exists() and not stop.done():
-        await asyncio.wait([stop], timeout=LOOK_INTERVAL)
-    return not stop.done()
+    while path.exists():  # noqa: ASYNC110 - another process deletes it
+        await asyncio.sleep(LOOK_INTERVAL)
 
 
 def set_aside(config: Config, reason: BaseException) -> None:

@@ -1,0 +1,170 @@
+"""The life of a member from a start to a stop: rejoining as a new member, failing, leaving."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+from dataclasses import replace
+from pathlib import Path
+from typing import TYPE_CHECKING, TypeAlias
+
+from pykvd.common import durable
+from pykvd.common.corruption import DamagedError
+from pykvd.common.errors import RpcError
+from pykvd.common.logs import get_logger
+from pykvd.common.logs.repeats import Repeats
+from pykvd.common.shield import shield
+from pykvd.raft import InvariantError
+from pykvd.server.rejoining import left_file, may_rejoin, set_aside, stay_out
+from pykvd.server.running import RemovedError, RunningMember
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Coroutine
+
+    from pykvd.config import Config
+
+OnFailure: TypeAlias = "Callable[[BaseException], None]"
+
+#: A file of this name in --data-dir stands for --force-new-cluster at the next start only.
+FORCE_ONCE = "force-new-cluster"
+#: Seconds between checks for corruption that the running member has detected.
+CORRUPTION_INTERVAL = 1.0
+
+_log = get_logger()
+
+
+class Lifecycle:
+    """Starts a member on the running loop, and replaces it if it may rejoin. `end` closes it.
+
+    `on_failure` gets the error that ends the member, unless its first start raised that.
+    """
+
+    def __init__(
+        self,
+        config: Config,
+        make: Callable[[Config, OnFailure], RunningMember],
+        on_failure: OnFailure,
+    ) -> None:
+        if os.path.exists(Path(config.data_dir) / FORCE_ONCE):
+            config = replace(config, force_new_cluster=True)
+        self._config = config
+        self._make = make
+        self._on_failure = on_failure
+        self._closing: asyncio.Task[None] | None = None
+        self._ending: asyncio.Task[None] | None = None
+        self._renew()
+        #: Done when the member listens for the first time.
+        self.up: asyncio.Future[None] = asyncio.Future()
+        #: Returns the error that ended the member; `end` cancels it.
+        self.task = asyncio.create_task(self._live())
+
+    def _renew(self) -> None:
+        failed: asyncio.Future[BaseException] = asyncio.Future()
+        self._failed = failed
+        self.serving = False
+        self.member = self._make(
+            self._config, lambda error: None if failed.done() else failed.set_result(error)
+        )
+
+    @property
+    def damage(self) -> DamagedError | None:
+        """Corruption that the member has detected and keeps running with."""
+        node = self.member.node
+        return DamagedError(node.local.corruption) if node and node.local.corruption else None
+
+    async def _live(self) -> BaseException:
+        try:
+            while self._rejoins(error := await self._run()):
+                await self._replace(error)
+        except Exception as raised:  # noqa: BLE001 - the owner reports it
+            error = raised
+        self.serving = False
+        if self.up.done() or self._failed.done():
+            self._on_failure(error)
+        return error
+
+    async def _run(self) -> BaseException:
+        """Start the member and wait until it fails; returns why."""
+        error = await self._unless_failed(self._serve())
+        if isinstance(error, InvariantError):
+            error = DamagedError(f"the log does not fit what the other members have: {error}")
+        if isinstance(error, DamagedError):
+            from pykvd.server.advice import advise  # noqa: PLC0415 - sound members start without
+
+            node = self.member.node if self._failed.done() else None
+            advise(self._config, error, node.local.membership.in_order() if node else ())
+        if isinstance(error, RemovedError) and self.damage and self._rejoins(self.damage):
+            return self.damage
+        assert error
+        return error
+
+    async def _unless_failed(self, work: Coroutine[None, None, None]) -> BaseException | None:
+        """Run `work` until the member fails; returns that failure, or else what `work` raised."""
+        task = asyncio.create_task(work)
+        try:
+            await asyncio.wait((task, self._failed), return_when=asyncio.FIRST_COMPLETED)
+        finally:
+            task.cancel()
+            (error,) = await asyncio.gather(task, return_exceptions=True)
+        return self._failed.result() if self._failed.done() else error
+
+    async def _serve(self) -> None:
+        config = self._config
+        await self.member.start()
+        if config.force_new_cluster:
+            (Path(config.data_dir) / FORCE_ONCE).unlink(missing_ok=True)
+            durable.sync(Path(config.data_dir))
+        left_file(config).unlink(missing_ok=True)  # still a member, so a request to leave failed
+        self.serving = True
+        if not self.up.done():
+            self.up.set_result(None)
+        await (self._leave_when_corrupt() if config.on_damage == "rejoin" else asyncio.Future())
+
+    def _rejoins(self, error: BaseException) -> bool:
+        removed_before = isinstance(error, RemovedError) and not self.serving
+        unusable = removed_before or isinstance(error, DamagedError)
+        return unusable and may_rejoin(self._config, error)
+
+    async def _replace(self, error: BaseException) -> None:
+        self.serving = False
+        self._closing = asyncio.create_task(self.member.stop(None))
+        await shield(self._closing)
+        if isinstance(error, RemovedError):
+            self.member.waiting_for = f"it has left its cluster; delete {left_file(self._config)}"
+            await stay_out(self._config)
+        set_aside(self._config, error)
+        self._renew()
+
+    async def _leave_when_corrupt(self) -> None:
+        """Leave the cluster once corruption is detected, if the others can keep a quorum."""
+        repeats = Repeats()
+        while True:
+            try:
+                if self.damage and self._rejoins(self.damage):
+                    await self.leave()
+            except RpcError as error:
+                if repeats.wants(text := error.message):
+                    _log.warn("cannot leave the cluster to replace corrupt data", error=text)
+            await asyncio.sleep(CORRUPTION_INTERVAL)
+
+    async def leave(self) -> None:
+        """Have the member removed from its cluster. Raises RpcError."""
+        if self.member.maintenance:
+            await self.member.maintenance.autopilot.leave()
+
+    def end(self, grace: float | None, *, kill: bool = False) -> asyncio.Task[None]:
+        """Stop or kill the member in whatever state it is; later calls return the same task."""
+        self._ending = self._ending or asyncio.create_task(self._end(grace, kill=kill))
+        return self._ending
+
+    async def _end(self, grace: float | None, *, kill: bool) -> None:
+        self.task.cancel()
+        await asyncio.wait({self.task, self._closing or self.task})
+        if self.serving and self._config.leave_on_stop and not kill:
+            # The removal may be seen before the response, or without it.
+            error = await self._unless_failed(self.leave())
+            if isinstance(error, RpcError):
+                await asyncio.wait([self._failed], timeout=self._config.election_timeout / 1000)
+                if not (self._failed.done() and isinstance(self._failed.result(), RemovedError)):
+                    _log.warn("stopping without leaving the cluster", error=error.message)
+        await (self.member.kill() if kill else self.member.stop(grace))
