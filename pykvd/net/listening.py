@@ -1,31 +1,80 @@
 """Addresses to listen on, with the wildcards and the errors of Go's net package."""
 
+import asyncio
 import errno
 import socket
-from collections.abc import Iterable, Iterator
-from contextlib import contextmanager, suppress
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import ExitStack, contextmanager, suppress
 
+from pykvd.common.forks import close_in_forks
 from pykvd.common.logs import get_logger
 from pykvd.common.optional import warn_once
 from pykvd.common.oserrors import reason
 from pykvd.config.urls import URL
 
+#: Connections that the kernel queues while the loop is busy.
+BACKLOG = 1024
+
 _log = get_logger("server")
 
 
 def bindable(host: str) -> str:
-    """The host to listen on: without IPv6, `localhost` and `::` mean IPv4, as in Go.
-
-    Raises OSError for another IPv6 address if the kernel lacks that family.
-    """
+    """The host to listen on: without IPv6, `localhost` and `::` mean IPv4, as in Go."""
     if host == "localhost" and not _has_ipv6("::1"):
         return "127.0.0.1"
     if host == "::" and not _has_ipv6(host):
         warn_once("this machine has no IPv6: listening on IPv4 only", "write 0.0.0.0 for [::]")
         return "0.0.0.0"  # noqa: S104 - a wildcard was asked for
-    if ":" in host:
-        socket.socket(socket.AF_INET6).close()  # an event loop would silently listen on nothing
     return host
+
+
+def bind(host: str, port: int, *, reuse_port: bool = False) -> list[socket.socket]:
+    """Listen on all addresses of a host, at one port. Raises OSError.
+
+    Event loops get the sockets, never the host: `pykvd.common.dialling.resolve` says why.
+    """
+    # As bytes, because text is encoded with the codec `idna`, which takes milliseconds to load.
+    name = host.encode() or None
+    found = socket.getaddrinfo(name, port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE)
+    bound = []
+    with ExitStack() as undo:
+        for family, kind, protocol, _, address in dict.fromkeys(found):
+            if family == socket.AF_INET6 and not (name or _has_ipv6("::")):
+                continue
+            one = undo.enter_context(socket.socket(family, kind, protocol))
+            if family == socket.AF_INET6:
+                one.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 1)
+            # Always, as in Go: a restart must not wait for old connections to end.
+            one.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+            if reuse_port:
+                one.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)
+            one.setblocking(False)
+            one.bind((address[0], port, *address[2:]))
+            one.listen(BACKLOG)
+            port = one.getsockname()[1]
+            bound.append(one)
+        undo.pop_all()
+    return bound
+
+
+async def accept(
+    sockets: list[socket.socket],
+    factory: Callable[[], asyncio.Protocol],
+    listeners: list[asyncio.Server],
+) -> tuple[str, int]:
+    """Accept connections on the sockets of `bind`, adding to `listeners`; returns the address."""
+    address: tuple[str, int] = sockets[0].getsockname()[:2]
+    loop = asyncio.get_running_loop()
+    # This does not wait, so the caller has all listeners even if it is cancelled.
+    made = [
+        await loop.create_server(factory, sock=each, backlog=BACKLOG, start_serving=False)
+        for each in sockets
+    ]
+    listeners += made
+    for listener in made:
+        close_in_forks(listener)
+        await listener.start_serving()
+    return address
 
 
 def _has_ipv6(address: str) -> bool:
@@ -79,14 +128,8 @@ def by_address(urls: Iterable[URL]) -> list[list[URL]]:
 
 def _try(url: URL) -> None:
     try:
-        found = socket.getaddrinfo(bindable(url.host), url.port, type=socket.SOCK_STREAM)
-        for family, kind, _, _, address in found:
-            with socket.socket(family, kind) as probe:
-                probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-                if family == socket.AF_INET6:
-                    probe.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 1)
-                probe.bind(address)
-                probe.listen(1)
+        for probe in bind(bindable(url.host), url.port or 0):
+            probe.close()
     except OSError as error:
         raise listen_error(url, error) from None
 

@@ -10,7 +10,7 @@ from pykvd.common.dialling import open_socket
 from pykvd.common.hostport import join_host_port
 from pykvd.common.logs import get_logger
 from pykvd.config.values import format_duration
-from pykvd.net.listening import bindable, if_available, other_wildcard
+from pykvd.net.listening import accept, bind, bindable, if_available, other_wildcard
 from pykvd.net.transport.splice import SplicedSocket
 
 if TYPE_CHECKING:
@@ -64,13 +64,10 @@ class Forwarder:
         """Accept connections; returns the port. Raises OSError."""
         if not self._tasks:
             self._run(self._monitor())
-        loop = asyncio.get_running_loop()
-        server = await loop.create_server(self._accept, bindable(host) or None, port)
-        self._servers.append(server)
-        port = int(server.sockets[0].getsockname()[1])
+        _, port = await accept(bind(bindable(host), port), self._accept, self._servers)
         if other := other_wildcard(host, port):
             with if_available(other, port):
-                self._servers.append(await loop.create_server(self._accept, other, port))
+                await accept(bind(other, port), self._accept, self._servers)
         return port
 
     async def close(self) -> None:

@@ -46,7 +46,6 @@ async def listen(
             url.host,
             url.port or 0,
             reuse_port=config.socket_reuse_port,
-            reuse_address=config.socket_reuse_address,
             tls=tls,
             plain=plain,
             beside=config.listen_urls,

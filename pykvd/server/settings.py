@@ -12,6 +12,7 @@ from pathlib import Path
 from types import EllipsisType
 from typing import TYPE_CHECKING, TypeAlias
 
+from pykvd.common.forks import close_in_forks
 from pykvd.config.config import Config
 from pykvd.config.member import DEFAULT_PEER_URLS
 from pykvd.config.urls import URL
@@ -36,6 +37,7 @@ class ReservedPort:
     def __init__(self, number: int = 0) -> None:
         """Reserve port `number`, or any if it is 0. Raises OSError if another program has it."""
         self._socket = socket.socket()
+        close_in_forks(self._socket)
         self._socket.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)
         try:
             self._socket.bind((LOOPBACK, number))

@@ -21,8 +21,8 @@ from pykvd.cluster.archiver.archive_writer import Parts, Run, Writer
 from pykvd.cluster.archiver.change_feed import ChangeFeed
 from pykvd.cluster.archiver.change_journal import Journal
 from pykvd.cluster.archiver.source import Source
-from pykvd.cluster.archiver.threads import in_thread
 from pykvd.common.logs import get_logger
+from pykvd.common.threads import in_thread
 from pykvd.config.backup import Keep
 from pykvd.store.archive.objects import Archive
 from pykvd.store.archive.retention import to_remove

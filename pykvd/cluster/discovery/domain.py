@@ -140,9 +140,8 @@ async def _resolve_all(urls: Sequence[URL]) -> list[Places]:
 
 async def _resolve(url: URL) -> Places:
     port = url.port or 0
-    loop = asyncio.get_running_loop()
     try:
-        found = await loop.getaddrinfo(url.host, port, type=socket.SOCK_STREAM)
+        found = await asyncio.to_thread(socket.getaddrinfo, url.host, port, type=socket.SOCK_STREAM)
     except OSError as error:
         _log.warn("failed to resolve URL Host", url=url, host=url.authority, error=error)
         found = []

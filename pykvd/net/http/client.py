@@ -9,6 +9,8 @@ from urllib.parse import SplitResult, urlencode, urljoin, urlsplit
 
 import h11
 
+from pykvd.common.dialling import dial
+
 if TYPE_CHECKING:
     import ssl
     from collections.abc import AsyncIterator, Mapping
@@ -92,7 +94,11 @@ async def _connected(
     assert first.hostname
     port = first.port or _PORTS.get(first.scheme, 80)
     secure = tls if first.scheme == "https" else None
-    reader, writer = await asyncio.open_connection(first.hostname, port, ssl=secure)
+    name = first.hostname if secure else None
+    reader, writer = await dial(
+        first.hostname,
+        lambda address: asyncio.open_connection(address, port, ssl=secure, server_hostname=name),
+    )
     try:
         if proxy.hostname and url.scheme == "https":
             address = f"{url.hostname}:{url.port or 443}"

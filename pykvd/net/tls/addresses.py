@@ -62,9 +62,8 @@ async def _leads_back(names: list[str], address: str) -> bool:
 
 
 async def _addresses_of(name: str) -> set[str]:
-    loop = asyncio.get_running_loop()
     try:
-        found = await loop.getaddrinfo(name, None, type=socket.SOCK_STREAM)
+        found = await asyncio.to_thread(socket.getaddrinfo, name, None, type=socket.SOCK_STREAM)
     except (OSError, UnicodeError):
         return set()
     return {parse_address(str(each[4][0])) for each in found}

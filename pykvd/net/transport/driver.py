@@ -11,6 +11,7 @@ import asyncio
 import socket
 from typing import TYPE_CHECKING, Protocol, cast
 
+from pykvd.common.forks import close_in_forks
 from pykvd.common.steps import REQUESTS_SLICE_S
 from pykvd.net.transport.cutoffs import Limit
 from pykvd.net.transport.frames import CLIENT_PREFACE, ErrorCode
@@ -98,6 +99,7 @@ class Http2Protocol(asyncio.Protocol):
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         """Set socket options and make the connection's state."""
         self._transport = cast("asyncio.Transport", transport)
+        close_in_forks(transport)
         server = self._server
         limits = server.limits
         self._transport.set_write_buffer_limits(

@@ -15,7 +15,8 @@ import time
 from typing import TYPE_CHECKING, Any, cast
 
 from pykvd.common.beat import on_beat
-from pykvd.net.listening import bindable, if_available, other_wildcard
+from pykvd.common.forks import close_in_forks
+from pykvd.net.listening import BACKLOG, accept, bind, bindable, if_available, other_wildcard
 from pykvd.net.transport.budget import MemoryBudget
 from pykvd.net.transport.connection import ServerConnection
 from pykvd.net.transport.cutoffs import Limit
@@ -34,8 +35,6 @@ if TYPE_CHECKING:
     from pykvd.net.transport.request import RequestHead
     from pykvd.net.transport.service import Http, StreamHandler, UnaryHandler
 
-BACKLOG = 1024
-"""Connections that the kernel queues while the loop is busy."""
 FAREWELL_S = 0.3
 """Seconds for clients without calls to disconnect when the server stops."""
 DRAIN_LOOK_S = 0.05
@@ -99,7 +98,6 @@ class Server:
         port: int,
         *,
         reuse_port: bool = False,
-        reuse_address: bool = False,
         tls: TlsServer | None = None,
         plain: bool = False,
         beside: Iterable[URL] = (),
@@ -114,27 +112,13 @@ class Server:
 
         """
         self._start()
-
-        async def bind(host: str, port: int) -> tuple[str, int]:
-            listener = await self._loop.create_server(
-                self._factory(tls, plain),
-                # As bytes, because uvloop encodes text with the codec `idna`, whose tables take
-                # milliseconds to load.
-                cast("list[str]", [host.encode()]),
-                port,
-                reuse_port=reuse_port or None,
-                # Unset means on (as in Go): a restart must not wait for old connections to end.
-                reuse_address=reuse_address or None,
-                backlog=BACKLOG,
-            )
-            self._listeners.append(listener)
-            return cast("Any", listener.sockets)[0].getsockname()[:2]  # type: ignore[no-any-return]
-
-        address = await bind(bindable(host), port)
+        factory = self._factory(tls, plain)
+        sockets = bind(bindable(host), port, reuse_port=reuse_port)
         if other := other_wildcard(host, port, beside):
-            with if_available(other, address[1]):
-                await bind(other, address[1])
-        return address
+            port = sockets[0].getsockname()[1]
+            with if_available(other, port):
+                sockets += bind(other, port, reuse_port=reuse_port)
+        return await accept(sockets, factory, self._listeners)
 
     async def listen_socket(
         self, listening: socket.socket, *, tls: TlsServer | None = None, plain: bool = False
@@ -163,11 +147,14 @@ class Server:
         factory = self._factory(tls, plain)
         listener = await self._loop.create_unix_server(factory, path, backlog=BACKLOG)
         self._listeners.append(listener)
-        self._unix_paths.append(path)
+        close_in_forks(listener)
+        self._unix_paths.append(os.path.abspath(path))  # noqa: ASYNC240 - reads no disk
 
     def _start(self) -> None:
         if self._tick_timer is None:
             self._loop = asyncio.get_running_loop()
+            if isinstance(self._loop, asyncio.BaseEventLoop):
+                self.time = self._loop.time  # exact, and a program may have patched it
             self._empty = asyncio.Event()
             self._empty.set()
             self._tick()

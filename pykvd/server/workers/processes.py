@@ -14,7 +14,14 @@ from typing import TYPE_CHECKING, NamedTuple
 from pykvd.common.interpreter import module_command
 from pykvd.common.logs import get_logger
 from pykvd.common.version import VERSION
-from pykvd.net.listening import bindable, check_free, if_available, listen_error, other_wildcard
+from pykvd.net.listening import (
+    bind,
+    bindable,
+    check_free,
+    if_available,
+    listen_error,
+    other_wildcard,
+)
 from pykvd.net.transport.statistics import Counters
 from pykvd.server.workers import channel as kind
 from pykvd.server.workers.http_relay import RelayedConnection
@@ -35,8 +42,6 @@ if TYPE_CHECKING:
     from pykvd.store.apply.applier import Applier
     from pykvd.store.mvcc.store import Events
 
-#: Connections that wait in the kernel while a worker is busy, or is being replaced.
-BACKLOG = 1024
 #: A worker that dies within this many seconds is restarted after a delay of the same length.
 RESTART_S = 1.0
 #: Seconds that a worker gets to exit, on top of the grace period for its calls.
@@ -95,13 +100,15 @@ class Workers:
         found: list[tuple[str, int]] = []
         for sockets in self._sockets:
             try:
-                bound = _bind(bindable(url.host), found[0][1] if found else (url.port or 0))
+                bound = bind(
+                    bindable(url.host), found[0][1] if found else (url.port or 0), reuse_port=True
+                )
             except OSError as error:
                 raise listen_error(url, error) from None
             found += [one.getsockname()[:2] for one in bound]
             if other:
                 with if_available(other, found[0][1]):
-                    bound += _bind(other, found[0][1])
+                    bound += bind(other, found[0][1], reuse_port=True)
             sockets += [(one, Address(one.fileno(), secure, plain)) for one in bound]
         return found[0]
 
@@ -230,27 +237,3 @@ async def _end(process: asyncio.subprocess.Process) -> None:
         with suppress(ProcessLookupError):
             process.kill()
         await process.wait()
-
-
-def _bind(host: str, port: int) -> list[socket.socket]:
-    """Listen on all addresses of a host, with SO_REUSEPORT."""
-    bound: list[socket.socket] = []
-    try:
-        for family, kind, protocol, _, address in dict.fromkeys(
-            socket.getaddrinfo(host, port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE)
-        ):
-            one = socket.socket(family, kind, protocol)
-            bound.append(one)
-            if family == socket.AF_INET6:
-                one.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 1)
-            one.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-            one.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)
-            one.setblocking(False)
-            one.bind((address[0], port, *address[2:]))
-            one.listen(BACKLOG)
-            port = one.getsockname()[1]
-    except BaseException:
-        for one in bound:
-            one.close()
-        raise
-    return bound

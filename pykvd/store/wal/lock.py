@@ -7,6 +7,7 @@ import os
 from typing import TYPE_CHECKING, Self
 
 from pykvd.common import durable
+from pykvd.common.forks import close_in_forks
 from pykvd.store.wal.errors import DataDirLocked
 
 if TYPE_CHECKING:
@@ -29,11 +30,16 @@ class DataDirLock:
         self.path = data_dir / LOCK_NAME
         self._owner = os.getpid()
         self._fd = os.open(self.path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
+        close_in_forks(self)
         try:
             fcntl.flock(self._fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except BlockingIOError:
             self.release()
             raise DataDirLocked(self.path) from None
+
+    def fileno(self) -> int:
+        """The descriptor that holds the lock; -1 after `release`."""
+        return self._fd
 
     def release(self) -> None:
         """Unlock the directory; may be repeated."""
@@ -41,8 +47,8 @@ class DataDirLock:
             if os.getpid() == self._owner:
                 # Closing alone would not unlock it while forks of this process have copies.
                 fcntl.flock(self._fd, fcntl.LOCK_UN)
-            os.close(self._fd)
-            self._fd = -1
+            descriptor, self._fd = self._fd, -1
+            os.close(descriptor)
 
     def __enter__(self) -> Self:
         return self

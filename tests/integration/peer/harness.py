@@ -134,7 +134,7 @@ class Station:
             streams=self.network.streams(),
             limits=self._limits.listener(),
         )
-        _, self.port = await self.server.listen_tcp("127.0.0.1", self.port, reuse_address=True)
+        _, self.port = await self.server.listen_tcp("127.0.0.1", self.port)
 
     async def stop(self) -> None:
         await self.network.close()

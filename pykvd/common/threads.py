@@ -12,8 +12,8 @@ T = TypeVar("T")
 async def in_thread(work: Callable[[], T]) -> T:
     """Run `work` in a new thread and return its result.
 
-    A program waits for the loop's own thread pool when it ends, which an unresponsive store would
-    delay. If the call is cancelled, the thread continues and its result is dropped.
+    A program waits for the loop's own thread pool when it ends, which an unresponsive store or name
+    server would delay. If the call is cancelled, the thread continues and its result is dropped.
     """
     loop = asyncio.get_running_loop()
     future: asyncio.Future[T] = loop.create_future()
@@ -35,5 +35,5 @@ async def in_thread(work: Callable[[], T]) -> T:
         with suppress(RuntimeError):  # the loop was closed meanwhile
             loop.call_soon_threadsafe(finish, result, failure)
 
-    Thread(target=run, name="pykvd-archive", daemon=True).start()
+    Thread(target=run, name="pykvd-job", daemon=True).start()
     return await future

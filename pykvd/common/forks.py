@@ -1,0 +1,34 @@
+"""Keeps a server's lock, ports and connections from forks of its process.
+
+A child that outlives the server would otherwise hold them, and no new server could start.
+"""
+
+import os
+from typing import Any
+from weakref import WeakSet
+
+_holders: WeakSet[Any] = WeakSet()
+
+
+def close_in_forks(holder: object) -> None:
+    """Register a loop's listener or transport, or an object whose `fileno` is -1 once closed."""
+    _holders.add(holder)
+
+
+def _files(holder: Any) -> list[Any]:
+    if hasattr(holder, "get_extra_info"):
+        return [] if holder.is_closing() else [holder.get_extra_info("socket")]
+    return list(getattr(holder, "sockets", [holder]))
+
+
+def _close_inherited() -> None:
+    numbers = {file.fileno() for holder in _holders for file in _files(holder) if file} - {-1}
+    _holders.clear()
+    if numbers:
+        # The numbers stay taken, because their owners may still close them.
+        with open(os.devnull, "rb", buffering=0) as null:
+            for number in numbers:
+                os.dup2(null.fileno(), number, inheritable=False)
+
+
+os.register_at_fork(after_in_child=_close_inherited)
