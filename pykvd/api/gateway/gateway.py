@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
-from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from typing import TYPE_CHECKING, Final, NamedTuple
 
@@ -16,6 +15,7 @@ from pykvd.api.gateway.sockets import SocketCall
 from pykvd.api.gateway.stream import GatewayStream
 from pykvd.api.gateway.unary import GatewayCall
 from pykvd.common.status import Code, RpcError
+from pykvd.common.thread_pool import ThreadPool
 from pykvd.net.transport.grpc import message_too_large
 
 if TYPE_CHECKING:
@@ -66,7 +66,7 @@ class Gateway:
         timed: bool = False,
     ) -> None:
         self._max_message_bytes = max_message_bytes
-        self._reader = ThreadPoolExecutor(1, "gateway-reader")
+        self._reader = ThreadPool(1, "gateway-reader")
         self._handlers: dict[str, Handler] = {}
         for path, (service, name) in ROUTES.items():
             method = find_method(service, name)

@@ -10,7 +10,6 @@ import os
 import secrets
 from base64 import b64encode
 from collections.abc import AsyncIterator, Callable
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import asynccontextmanager
 from hashlib import blake2b
 from hmac import compare_digest
@@ -19,6 +18,7 @@ from typing import NamedTuple, TypeVar
 from pykvd.cluster.node.observation.audit import GAVE_UP
 from pykvd.common.errors import Code, Failure, RpcError
 from pykvd.common.logs import get_logger
+from pykvd.common.thread_pool import ThreadPool
 
 T = TypeVar("T")
 
@@ -65,7 +65,7 @@ class Passwords:
         self._clock = clock
         # Leave a CPU for the event loop.
         threads = max(1, (os.cpu_count() or 1) // 2)
-        self._pool = ThreadPoolExecutor(threads, thread_name_prefix="pykvd-bcrypt")
+        self._pool = ThreadPool(threads, thread_name_prefix="pykvd-bcrypt")
         self._free = asyncio.Semaphore(threads)
         self._admitted = 0
         self._stopped = False
