@@ -5,13 +5,17 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import os
+import signal
 import threading
 import warnings
 from functools import partial
 from typing import TYPE_CHECKING, Self, TypeAlias
 
 from pykvd.api.v3.in_process import ForkedError
+from pykvd.common.logs import get_logger
 from pykvd.common.logs.unhandled import new_event_loop
+from pykvd.common.thread_pool import ThreadPool
+from pykvd.server.embedding import check_streams, check_threads
 from pykvd.server.member import STOPPED, Server
 
 if TYPE_CHECKING:
@@ -29,6 +33,10 @@ Ending: TypeAlias = "Callable[[], Coroutine[None, None, None]]"
 GRACE = 0.5
 #: The name of a server's thread, before that of its member.
 THREAD = "pykvd-server"
+#: The signals that a server's threads take: their own faults, and a profiler's.
+OWN_SIGNALS = {signal.SIGSEGV, signal.SIGBUS, signal.SIGFPE, signal.SIGILL, signal.SIGPROF}
+
+_log = get_logger()
 
 
 class BackgroundServer:
@@ -205,12 +213,15 @@ class _Life:
     """One run of a server: its thread and its loop."""
 
     def __init__(self, server: Server) -> None:
+        check_threads()
+        check_streams()
         self.started, self.ended = threading.Event(), threading.Event()
         self.served = False
         self.failure: BaseException | None = None
         self.ending: Ending | None = None
         self._server = server
         self._loop = new_event_loop()
+        self._loop.set_default_executor(ThreadPool(thread_name_prefix="pykvd-job"))
         self._living = self._loop.create_task(self._live())
         self.thread = threading.Thread(
             target=self._run, name=f"{THREAD} {server.config.name}", daemon=True
@@ -224,11 +235,15 @@ class _Life:
 
     def end(self, ending: Ending) -> None:
         """End the server by `ending`, even while it starts, and join the thread."""
+        if not self.ended.is_set():
+            check_threads()  # gevent cannot join threads from before its patches
         self.ending = ending
         self.post(self._living.cancel)
         self.thread.join()
 
     def _run(self) -> None:
+        # The program may wait for a signal with sigwait, or have SIGPIPE end it.
+        signal.pthread_sigmask(signal.SIG_BLOCK, signal.valid_signals() - OWN_SIGNALS)
         try:
             with asyncio.Runner(loop_factory=lambda: self._loop) as runner:
                 runner.run(asyncio.wait([self._living]))
@@ -248,6 +263,7 @@ class _Life:
         self.served = True
         self.started.set()
         self.failure = await self._server.wait_failed()
+        _log.error("the embedded server has stopped", error=str(self.failure))
 
 
 def serve(

@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING
 from pykvd.api.v3.calls import LOW_WATER
 from pykvd.client.transport import CallError
 from pykvd.common.status import Code, RpcError
+from pykvd.server.embedding import check_threads
 from pykvd.server.loop_transport import CLOSED, DEADLINE, NOT_RUNNING, InProcessTransport
 
 if TYPE_CHECKING:
@@ -67,6 +68,7 @@ class ThreadTransport(InProcessTransport):
             each.close()
 
     def _check_caller(self, services: InProcessServices) -> None:
+        check_threads()
         if services.thread == threading.get_ident():
             raise RuntimeError("a blocking client on its server's own thread would wait for itself")
 

@@ -47,6 +47,8 @@ class Lifecycle:
     ) -> None:
         if os.path.exists(Path(config.data_dir) / FORCE_ONCE):
             config = replace(config, force_new_cluster=True)
+        #: The process in which the member runs; a fork must leave it alone.
+        self.pid = os.getpid()
         self._config = config
         self._make = make
         self._on_failure = on_failure

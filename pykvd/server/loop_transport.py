@@ -46,7 +46,8 @@ class InProcessTransport:
             raise CallError(Code.CANCELLED, SERVER_CLOSED, sent=False)
         services = self._host.in_process
         if services is None:
-            raise CallError(Code.UNAVAILABLE, NOT_RUNNING, sent=False)
+            why = f": {self._host.failure}" if self._host.failure else ""
+            raise CallError(Code.UNAVAILABLE, NOT_RUNNING + why, sent=False)
         self._check_caller(services)
         if deadline <= time.monotonic():
             raise CallError(Code.DEADLINE_EXCEEDED, DEADLINE, sent=False)

@@ -4,14 +4,17 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import os
 import warnings
 from typing import TYPE_CHECKING, Self
 
 from pykvd.common.hostport import join_host_port
 from pykvd.common.shield import shield
+from pykvd.server import embedding
 from pykvd.server.lifecycle import Lifecycle, OnFailure
 from pykvd.server.running import RunningMember
 from pykvd.server.settings import EmbeddedSettings, PathLike
+from pykvd.store.wal.errors import DataDirLockedError
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -40,6 +43,8 @@ class Server:
     `timeout` is how many seconds a start may wait for other members.
     """
 
+    _embedded = True
+
     def __init__(
         self,
         config: Config | None = None,
@@ -55,6 +60,9 @@ class Server:
         self.timeout = timeout
         self._settings = EmbeddedSettings(config, data_dir, port)
         self.config = self._settings.config
+        if self._embedded:
+            self.config = embedding.with_absolute_paths(self.config)
+            embedding.warn_of_options(self.config)
         #: Replaces `PeerNetwork` as the network between the members.
         self.network_type: Callable[..., PeerNetwork] | None = None
         #: Makes the processes of --workers. Embedded servers start no subprocesses.
@@ -182,6 +190,8 @@ class Server:
         """
         if self._life or self.closed:
             raise RuntimeError(f"the server {'is closed' if self.closed else 'runs already'}")
+        embedding.check_threads()
+        embedding.warn_of_frozen_loop()
         self.config.validate()
         self.failure = None
         self._life = life = Lifecycle(self.config, self._make_member, self._failed)
@@ -191,7 +201,9 @@ class Server:
                 await asyncio.wait((life.up, life.task), return_when=asyncio.FIRST_COMPLETED)
                 if not (as_learner and life.up.done()):
                     await self.wait_ready()
-        except BaseException:
+        except BaseException as error:
+            if self._embedded and isinstance(error, DataDirLockedError):
+                error.args = (f"{error}; to share it, {embedding.USE_OPEN}",)
             late = self.waiting_for if limit.expired() else ""
             # Stop completely, even if the start is cancelled: the directory must be released.
             while not life.end(None).done():
@@ -248,7 +260,7 @@ class Server:
         await self._end(0, kill=True)
 
     async def _end(self, grace: float | None, *, kill: bool) -> None:
-        if life := self._life:
+        if (life := self._life) and life.pid == os.getpid():
             ending = life.end(grace, kill=kill)
             ending.add_done_callback(lambda _: self._forget(life))
             await shield(ending)

@@ -50,6 +50,10 @@ _EXPECTED = (
 _log = get_logger()
 
 
+class _ProcessServer(Server):
+    _embedded = False
+
+
 def run(
     config: Config,
     on_hangup: Callable[[], None] | None = None,
@@ -86,7 +90,7 @@ async def _serve(
     on_up: Callable[[Server], object],
     on_failure: Callable[[BaseException], object],
 ) -> int:
-    server = Server(config)
+    server = _ProcessServer(config)
     if config.workers:
         from pykvd.server.workers.processes import Workers  # noqa: PLC0415 - few ask for them
 

@@ -55,6 +55,10 @@ class Host(Protocol):
         """Its services, while the server runs."""
 
     @property
+    def failure(self) -> BaseException | None:
+        """Why the server has stopped by itself, if it has."""
+
+    @property
     def closed(self) -> bool:
         """Whether the server will never run again."""
 

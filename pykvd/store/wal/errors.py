@@ -17,6 +17,7 @@ if TYPE_CHECKING:
 
 __all__ = [
     "DataDirLocked",
+    "DataDirLockedError",
     "WalDamaged",
     "WalDiskFull",
     "WalError",
@@ -66,9 +67,13 @@ class WalExists(WalError):  # noqa: N818
     """`Wal.create` on a directory that already has segments."""
 
 
-class DataDirLocked(WalError):  # noqa: N818
+class DataDirLockedError(WalError):
     """Another process holds the data directory."""
 
     def __init__(self, path: Path) -> None:
         super().__init__(f"data directory is in use by another process: cannot lock {path}")
         self.path = path
+
+
+#: Its name up to 0.4.0.
+DataDirLocked = DataDirLockedError

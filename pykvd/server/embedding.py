@@ -1,0 +1,118 @@
+"""What differs for a server in a program: paths, options, and what the program may patch."""
+
+from __future__ import annotations
+
+import asyncio
+import inspect
+import os
+import queue
+import re
+import threading
+import warnings
+from dataclasses import replace
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+from pykvd.common.clocks import monotonic
+from pykvd.config.catalog import OPTIONS
+from pykvd.config.options import PATH
+from pykvd.config.support import is_set, without_effect
+from pykvd.config.urls import URL
+
+if TYPE_CHECKING:
+    from pykvd.config import Config
+
+USE_OPEN = "use pykvd.open(path), which runs one server for all processes"
+#: The longest path of a unix socket on all systems, in bytes.
+MAX_SOCKET_PATH = 103
+#: A loop's clock that is off by more seconds is not the system's.
+FROZEN_S = 3600.0
+
+_LOG_FLAGS = (
+    "log-level",
+    "log-format",
+    "log-outputs",
+    "enable-log-rotation",
+    "log-rotation-config-json",
+)
+#: Flags that need a process of the server's own, with what to do instead.
+_FOR_PROCESSES = {
+    "workers": "run the command pykvd",
+    **dict.fromkeys(_LOG_FLAGS, "configure the logger 'pykvd', or call pykvd.logs.open_log"),
+}
+
+
+def with_absolute_paths(config: Config) -> Config:
+    """The same configuration, independent of later changes of the working directory."""
+    names = [name for name in vars(config) if OPTIONS[name.replace("_", "-")].kind is PATH]
+    if "://" not in config.backup_to:
+        names.append("backup_to")
+    changes: dict[str, Any] = {name: _absolute(getattr(config, name)) for name in names}
+    for name in ("listen_client_urls", "listen_client_http_urls", "listen_metrics_urls"):
+        changes[name] = tuple(map(_absolute_url, getattr(config, name)))
+    changes["auth_token"] = re.sub("(?<=-key=)[^,]+", _absolute_key, config.auth_token)
+    return replace(config, **changes)
+
+
+def _absolute(path: str) -> str:
+    return path if not path or os.path.isabs(path) else str(Path(path).absolute())
+
+
+def _absolute_key(found: re.Match[str]) -> str:
+    path = _absolute(found[0])
+    return found[0] if "," in path or "=" in path else path  # the option's separators
+
+
+def _absolute_url(url: URL) -> URL:
+    if not (url.is_unix and url.host):
+        return url
+    path = _absolute(url.socket_path)
+    return url if len(os.fsencode(path)) > MAX_SOCKET_PATH else URL.parse(f"{url.scheme}://{path}")
+
+
+def warn_of_options(config: Config) -> None:
+    """Warn of options that do not work in a program, which may show no log."""
+    for flag, advice in _FOR_PROCESSES.items():
+        if is_set(config, flag):
+            _warn(f"{OPTIONS[flag].field_name} is not applied to an embedded server: {advice}")
+    for flag in without_effect(config):
+        _warn(f"{OPTIONS[flag].field_name} is accepted but has no effect")
+    for url in config.listen_urls:
+        if url.is_unix and url.host:
+            _warn(f"{url} works only while the working directory stays: give an absolute path")
+
+
+def _warn(text: str) -> None:
+    """Warn at the line of the program that has called pykvd."""
+    frame, level = inspect.currentframe(), 1
+    while frame and frame.f_globals.get("__name__", "").startswith("pykvd."):
+        frame, level = frame.f_back, level + 1
+    warnings.warn(text, RuntimeWarning, stacklevel=level)
+
+
+def check_threads() -> None:
+    """Raise RuntimeError if threads or their queues are patched: the server would hang."""
+    for each in (threading.get_ident, queue.SimpleQueue):
+        if each.__module__.startswith(("gevent", "eventlet")):
+            name = each.__module__.partition(".")[0]
+            raise RuntimeError(f"an embedded server cannot run under {name}'s patches: {USE_OPEN}")
+
+
+def check_streams() -> None:
+    """Raise RuntimeError if a standard stream is closed: libuv aborts if it gets that number."""
+    for number in range(3):
+        try:
+            os.fstat(number)
+        except OSError:
+            text = f"file descriptor {number} is closed: open {os.devnull} in its place"
+            raise RuntimeError(text) from None
+
+
+def warn_of_frozen_loop() -> None:
+    """Warn if the running loop reads a patched clock, as under freezegun."""
+    loop = asyncio.get_running_loop()
+    if isinstance(loop, asyncio.BaseEventLoop) and abs(loop.time() - monotonic()) > FROZEN_S:
+        _warn(
+            "this event loop's clock is patched, and with it leases and elections: "
+            "use pykvd.serve(), or freezegun's real_asyncio=True"
+        )
