@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
-import time
 from collections.abc import Iterable
 from typing import TYPE_CHECKING, Final, Protocol, TypeVar
+
+from pykvd.common import clocks
 
 if TYPE_CHECKING:
     from google.protobuf.message import Message
@@ -117,7 +118,7 @@ def seconds(field: str, given: object) -> float:
 
 def deadline(timeout: float | None) -> float | None:
     """When a wait with this timeout ends, on the clock of `time.monotonic()`; None for never."""
-    return None if timeout is None else time.monotonic() + seconds("timeout", timeout)
+    return None if timeout is None else clocks.monotonic() + seconds("timeout", timeout)
 
 
 def message(request: Message, limit: int) -> bytes:

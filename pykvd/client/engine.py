@@ -9,7 +9,6 @@ from __future__ import annotations
 import contextlib
 import math
 import threading
-import time
 from typing import TYPE_CHECKING, Any, Final
 
 from pykvd.client import arguments, errors, methods, retry
@@ -20,6 +19,7 @@ from pykvd.client.sharing import Watches
 from pykvd.client.steps import Open, Pause, Receive, Send, mapped
 from pykvd.client.threads import in_greenlet
 from pykvd.client.transport import CallError, decode
+from pykvd.common import clocks
 from pykvd.common.status import Code
 from pykvd.pb import rpc_pb2 as rpc
 
@@ -65,7 +65,7 @@ class Engine(PerProcess):
     ) -> None:
         self.pool = pool
         self._signal = signal
-        self.clock = clock or time.monotonic
+        self.clock = clock or clocks.monotonic
         self._login = login
         self._timeout = timeout
         self._max_request_bytes = max_request_bytes

@@ -6,7 +6,8 @@ Modules that measure something own one; `pykvd.api.metrics` reads it at a scrape
 from bisect import bisect_left
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
-from time import perf_counter
+
+from pykvd.common.clocks import perf_counter
 
 
 def exponential(start: float, factor: float, count: int) -> tuple[float, ...]:

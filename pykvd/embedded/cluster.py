@@ -15,7 +15,7 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Self, TypeAlias
 
-from pykvd.common import durable
+from pykvd.common import clocks, durable
 from pykvd.config.config import Config
 from pykvd.config.urls import URL
 from pykvd.embedded.background import BackgroundServer
@@ -188,11 +188,11 @@ class BackgroundCluster:
 
         Raises the error of a member that fails to start, and TimeoutError if they elect no leader.
         """
-        deadline = time.monotonic() + LEADER_TIMEOUT
+        deadline = clocks.monotonic() + LEADER_TIMEOUT
         for member in self.members:
             member.begin()
         while not all(member.ready for member in self.members):
-            if time.monotonic() > deadline:
+            if clocks.monotonic() > deadline:
                 raise TimeoutError(f"the members elected no leader in {LEADER_TIMEOUT:g} s")
             for member in self.members:
                 if member.ready and member.failure:
@@ -220,14 +220,14 @@ class BackgroundCluster:
         After a partition members follow the old leader for a moment; `other_than` skips it. Raises
         TimeoutError.
         """
-        deadline = time.monotonic() + timeout
+        deadline = clocks.monotonic() + timeout
         while True:
             followed = [member.leader_id for member in self.members]
             for member in self.members:
                 follows = 2 * followed.count(member.id) > len(self)
                 if follows and member.leader_id == member.id and member is not other_than:
                     return member
-            if time.monotonic() > deadline:
+            if clocks.monotonic() > deadline:
                 raise TimeoutError(f"no majority follows a leader after {timeout:g} s")
             time.sleep(POLL_INTERVAL)
 

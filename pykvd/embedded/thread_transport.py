@@ -9,13 +9,13 @@ from __future__ import annotations
 
 import os
 import threading
-import time
 from functools import partial
 from queue import Empty, SimpleQueue
 from typing import TYPE_CHECKING
 
 from pykvd.api.v3.calls import LOW_WATER
 from pykvd.client.transport import CallError
+from pykvd.common import clocks
 from pykvd.common.status import Code, RpcError
 from pykvd.server.embedding import check_threads
 from pykvd.server.loop_transport import CLOSED, DEADLINE, NOT_RUNNING, InProcessTransport
@@ -97,7 +97,7 @@ class _Waiting:
 
     def next(self, deadline: float | None) -> ClientEvent:
         """The next message, or the end. Raises TimeoutError."""
-        left = None if deadline is None else max(0.0, deadline - time.monotonic())
+        left = None if deadline is None else max(0.0, deadline - clocks.monotonic())
         try:
             return self.heard.get(timeout=left)
         except Empty:
@@ -131,7 +131,7 @@ class _Unary(_Waiting):
         """On the loop: make the call, unless the caller has given up."""
         if self._given_up:
             return
-        loop_deadline = self.services.loop.time() + self._deadline - time.monotonic()
+        loop_deadline = self.services.loop.time() + self._deadline - clocks.monotonic()
         self._call = self.services.call(
             self._path,
             self._request,

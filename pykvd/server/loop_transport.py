@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import asyncio
 import os
-import time
 from collections import deque
 from typing import TYPE_CHECKING
 
 from pykvd.api.v3.in_process import ForkedError, new_peer
 from pykvd.client.transport import CallError
+from pykvd.common import clocks
 from pykvd.common.status import Code, RpcError
 
 if TYPE_CHECKING:
@@ -49,7 +49,7 @@ class InProcessTransport:
             why = f": {self._host.failure}" if self._host.failure else ""
             raise CallError(Code.UNAVAILABLE, NOT_RUNNING + why, sent=False)
         self._check_caller(services)
-        if deadline <= time.monotonic():
+        if deadline <= clocks.monotonic():
             raise CallError(Code.DEADLINE_EXCEEDED, DEADLINE, sent=False)
         return services
 
@@ -70,7 +70,7 @@ class LoopTransport(InProcessTransport):
         """See `AsyncTransport.unary`."""
         services = self._enter(deadline)
         answer: asyncio.Future[bytes] = services.loop.create_future()
-        left = deadline - time.monotonic()
+        left = deadline - clocks.monotonic()
         call = services.call(
             path,
             request,
@@ -139,7 +139,7 @@ class LoopStream:
         """See `AsyncStream.receive`."""
         while not self._heard:
             self._waiter = self._services.loop.create_future()
-            left = None if deadline is None else deadline - time.monotonic()
+            left = None if deadline is None else deadline - clocks.monotonic()
             async with asyncio.timeout(left):
                 await self._waiter
         item = self._heard.popleft()

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from time import monotonic, perf_counter
 from types import MappingProxyType
 from typing import TYPE_CHECKING, Final
 
+from pykvd.common.clocks import monotonic, perf_counter
 from pykvd.common.status import Code, RpcError
 from pykvd.net.transport.grpc import decode_binary, parse_timeout
 

@@ -12,6 +12,7 @@ from pykvd.api.pages.health import health_report
 from pykvd.api.v3.cluster import message_of
 from pykvd.api.v3.load import TOP
 from pykvd.api.v3.overview import EXAMINE, PATIENCE_S, STATUS
+from pykvd.common import clocks
 from pykvd.common.dialling import accepts_connections
 from pykvd.common.errors import Code, RpcError
 from pykvd.config.urls import parse_urls
@@ -123,11 +124,11 @@ class Doctor:
     async def _all(self, *, is_root: bool) -> Facts:
         """The facts of all members; as with `Overview.Top`, only root sees the clients."""
         async with self._collecting:
-            if time.monotonic() >= self._fresh_until:
+            if clocks.monotonic() >= self._fresh_until:
                 members = self._local.membership.in_order()
                 self._members = await asyncio.gather(*map(self._examine, members))
                 self._usage = await self._sample() if any(map(is_busy, self._members)) else {}
-                self._fresh_until = time.monotonic() + REUSE_S
+                self._fresh_until = clocks.monotonic() + REUSE_S
         config = self._config
         certified = config.client_cert_auth or bool(config.trusted_ca_file)
         urls = [str(url) for url in config.listen_client_urls]

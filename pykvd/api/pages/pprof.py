@@ -10,13 +10,13 @@ import asyncio
 import gc
 import sys
 import threading
-import time
 import traceback
 import tracemalloc
 from collections import Counter
 from typing import TYPE_CHECKING, Final
 
 from pykvd.api.pages.about import command_line, get_only
+from pykvd.common import clocks
 from pykvd.net.http.message import text_response
 from pykvd.net.http.tasks import async_handler
 
@@ -118,8 +118,8 @@ def _sample(seconds: float, stop: threading.Event) -> str:
     """Count the stacks of the other threads; in a thread, so that the loop is seen at work."""
     own = threading.get_ident()
     counts: Counter[str] = Counter()
-    end = time.monotonic() + seconds
-    while time.monotonic() < end and not stop.wait(_PERIOD_S):
+    end = clocks.monotonic() + seconds
+    while clocks.monotonic() < end and not stop.wait(_PERIOD_S):
         for ident, frame in sys._current_frames().items():
             if ident != own:
                 counts[_folded(frame)] += 1

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from time import perf_counter
 from typing import TYPE_CHECKING, Final
 
 from pykvd.api.v2.answers import cluster_header, encode, encode_listing, json_response, wrong_method
@@ -14,6 +13,7 @@ from pykvd.api.v2.watches import Watcher
 from pykvd.api.v3.read_scheduler import ReadScheduler
 from pykvd.cluster.node.observation.describe import describe
 from pykvd.cluster.node.observation.slow import SlowRequest
+from pykvd.common.clocks import perf_counter
 from pykvd.common.steps import finish
 from pykvd.net.http import Response
 from pykvd.net.http.message import JSON

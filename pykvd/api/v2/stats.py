@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import asyncio
 import math
-import time
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
 from pykvd.api.v2.answers import PageError, json_response, refusal, wrong_method
 from pykvd.cluster.maintenance.prober import PING
 from pykvd.cluster.peer import PeerNetwork
+from pykvd.common import clocks
 from pykvd.common.errors import RpcError
 from pykvd.net.http.tasks import async_handler
 
@@ -135,13 +135,13 @@ class Statistics:
 
     async def _probe(self, member: int) -> None:
         latency = self._latencies.setdefault(member, Latency())
-        started = time.perf_counter()
+        started = clocks.perf_counter()
         try:
             await self._store.peers.call(member, PING, b"", PATIENCE)
         except RpcError:
             latency.fail += 1
         else:
-            latency.observe((time.perf_counter() - started) * 1000)
+            latency.observe((clocks.perf_counter() - started) * 1000)
 
 
 def go_duration(nanoseconds: int) -> str:

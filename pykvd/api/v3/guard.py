@@ -7,7 +7,6 @@ serves no keys, and a token may come from a login that this member has not appli
 import asyncio
 from collections.abc import Mapping
 from functools import partial
-from time import perf_counter
 
 from pykvd.api.v3.access import Access
 from pykvd.api.v3.decode import decode
@@ -19,6 +18,7 @@ from pykvd.cluster.node.local_reads import LocalReads
 from pykvd.cluster.node.observation.loop_steps import NOTED_S
 from pykvd.cluster.node.observation.request_timings import RequestTimings
 from pykvd.common import methods
+from pykvd.common.clocks import perf_counter
 from pykvd.common.errors import Code, Failure, RpcError
 from pykvd.net.transport import Call, Stream, StreamHandler, StreamReceiver, UnaryHandler
 from pykvd.pb import rpc_pb2 as rpc

@@ -3,7 +3,6 @@
 import asyncio
 from collections.abc import Callable, Iterable
 from functools import partial
-from time import perf_counter
 from typing import Final
 
 from google.protobuf.message import DecodeError
@@ -19,6 +18,7 @@ from pykvd.cluster.node.observation.request_timings import RequestTimings
 from pykvd.cluster.node.proposals import Proposals
 from pykvd.cluster.node.space_quota import SpaceQuota
 from pykvd.common import methods
+from pykvd.common.clocks import perf_counter
 from pykvd.common.errors import Failure, RpcError
 from pykvd.common.levels import Level
 from pykvd.common.steps import Budget, Work, finish

@@ -1,7 +1,6 @@
 """Follows unary calls to their end, for the log of slow requests and for samples of the load."""
 
 from contextlib import suppress
-from time import perf_counter
 from typing import Final
 
 from google.protobuf.message import DecodeError, Message
@@ -12,6 +11,7 @@ from pykvd.cluster.node.observation.loop_steps import LONG_S
 from pykvd.cluster.node.observation.request_timings import RequestTimings
 from pykvd.cluster.node.observation.slow import SlowRequest
 from pykvd.common import methods
+from pykvd.common.clocks import perf_counter
 from pykvd.common.logs import get_logger
 from pykvd.common.status import Code
 from pykvd.net.transport import Call, UnaryHandler

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import time
 from typing import TYPE_CHECKING, Any, TypeVar, cast
 
 from pykvd.client.errors import ClientClosed, EtcdError
@@ -22,6 +21,7 @@ from pykvd.client.steps import (
 )
 from pykvd.client.transport import AsyncStream, CallError
 from pykvd.client.undoing import CLOSE_TIMEOUT
+from pykvd.common import clocks
 from pykvd.common.shield import shield
 
 if TYPE_CHECKING:
@@ -109,8 +109,8 @@ class Runner(PerProcess):
         for stop in list(self._spawned.values()):
             stop()
         wake()
-        limit = time.monotonic() + CLOSE_TIMEOUT
-        while self._unsettled and (left := limit - time.monotonic()) > 0:
+        limit = clocks.monotonic() + CLOSE_TIMEOUT
+        while self._unsettled and (left := limit - clocks.monotonic()) > 0:
             await asyncio.wait(self._unsettled, timeout=left)
         self._ended = True
         for transport in self._transports.values():
@@ -130,13 +130,13 @@ class Runner(PerProcess):
             transport = self._transport(step.endpoint)
             return await transport.stream(step.path, step.deadline, step.metadata)
         if isinstance(step, Await):
-            left = None if step.deadline is None else max(0.0, step.deadline - time.monotonic())
+            left = None if step.deadline is None else max(0.0, step.deadline - clocks.monotonic())
             async with asyncio.timeout(left):
                 await cast(asyncio.Event, step.signal).wait()
             return None
         if isinstance(step, Finish):
             task = self._start(self._drive(step.plan))
-            left = None if step.deadline is None else max(0.0, step.deadline - time.monotonic())
+            left = None if step.deadline is None else max(0.0, step.deadline - clocks.monotonic())
             async with asyncio.timeout(left):
                 return await shield(task)
         if isinstance(step, Detach):

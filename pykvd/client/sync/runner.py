@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import contextlib
 import threading
-import time
 from collections import deque
 from typing import TYPE_CHECKING, Final, TypeVar, cast
 
@@ -24,6 +23,7 @@ from pykvd.client.steps import (
 from pykvd.client.threads import in_greenlet, make_thread
 from pykvd.client.transport import CallError, Stream
 from pykvd.client.undoing import CLOSE_TIMEOUT
+from pykvd.common import clocks
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -150,7 +150,7 @@ class Runner(PerProcess):
             transport = self._transport(step.endpoint)
             return transport.stream(step.path, step.deadline, step.metadata)
         if isinstance(step, Await):
-            left = None if step.deadline is None else max(0.0, step.deadline - time.monotonic())
+            left = None if step.deadline is None else max(0.0, step.deadline - clocks.monotonic())
             if not cast(threading.Event, step.signal).wait(left):
                 raise TimeoutError
             return None
@@ -183,7 +183,7 @@ class Runner(PerProcess):
         with self._settled:
             self._unsettled += 1
         make_thread(work).start()
-        return done.result(max(0.0, deadline - time.monotonic()))
+        return done.result(max(0.0, deadline - clocks.monotonic()))
 
     def _detach(self, plan: Plan[None]) -> None:
         with self._settled:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import ssl
-import time
 from typing import TYPE_CHECKING
 
 from pykvd.client.transport import CallError
@@ -19,6 +18,7 @@ from pykvd.client.wire.limits import (
     Times,
 )
 from pykvd.client.wire.reasons import dial_reason, reason
+from pykvd.common import clocks
 from pykvd.common.dialling import open_socket
 from pykvd.common.shield import shield
 from pykvd.common.status import Code
@@ -58,15 +58,15 @@ class AsyncioTransport:
         connection = self._connection
         if connection is None or connection.lost:
             connection = await self._dial(deadline)
-        call = connection.start(path, metadata, timeout_text(deadline - time.monotonic()))
+        call = connection.start(path, metadata, timeout_text(deadline - clocks.monotonic()))
         connection.send(call, request, last=True)
-        started = time.monotonic()
+        started = clocks.monotonic()
         try:
             while call.code is None:
                 await _wait(connection, call, deadline)
         except TimeoutError:
             connection.cancel(call)
-            if started < time.monotonic() - DOUBT_AFTER:
+            if started < clocks.monotonic() - DOUBT_AFTER:
                 connection.doubt(started)
             raise CallError(Code.DEADLINE_EXCEEDED, DEADLINE, sent=call.opened) from None
         except BaseException:  # the caller was cancelled
@@ -110,13 +110,13 @@ class AsyncioTransport:
         if self._dialling is None or self._dialling.done():
             self._dialling = asyncio.ensure_future(self._connect())
         try:
-            async with asyncio.timeout(max(0.0, deadline - time.monotonic())):
+            async with asyncio.timeout(max(0.0, deadline - clocks.monotonic())):
                 connection = await shield(self._dialling)
         except OSError as error:  # also TimeoutError and ssl.SSLError
             why = dial_reason(error, secure=self._tls is not None)
             text = f"cannot connect to {self._endpoint.text}: {why}"
             # A timeout at the caller's deadline is less informative than an earlier failure.
-            late = isinstance(error, TimeoutError) and time.monotonic() >= deadline
+            late = isinstance(error, TimeoutError) and clocks.monotonic() >= deadline
             code = Code.DEADLINE_EXCEEDED if late else Code.UNAVAILABLE
             raise CallError(code, text, sent=False, absent=nothing_listens(error)) from None
         except asyncio.CancelledError:
@@ -184,7 +184,7 @@ async def _wait(connection: ClientDriver, call: Call, deadline: float | None) ->
     call.changed = wake
     timer = None
     if deadline is not None:
-        timer = connection.loop.call_later(max(0.0, deadline - time.monotonic()), expire)
+        timer = connection.loop.call_later(max(0.0, deadline - clocks.monotonic()), expire)
     try:
         await changed
     finally:
@@ -211,7 +211,7 @@ async def dial(
         ClientConnection(endpoint.authority, secure=tls is not None, limits=limits),
         times.keepalive(),
         pause=KEEPALIVE_PAUSE,
-        clock=time.monotonic,
+        clock=clocks.monotonic,
         silent=SILENT,
         explain_loss=_explain_loss,
     )

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import socket
 import threading
-import time
 from typing import TYPE_CHECKING, Any
 
 from pykvd.client.transport import CallError
@@ -12,6 +11,7 @@ from pykvd.client.wire.endpoint import nothing_listens
 from pykvd.client.wire.limits import CLOSED, DEADLINE, READ_BYTES, Times
 from pykvd.client.wire.reasons import dial_reason
 from pykvd.client.wire.shared import Connection, opened, over
+from pykvd.common import clocks
 from pykvd.common.status import Code
 
 if TYPE_CHECKING:
@@ -39,7 +39,7 @@ class BlockingTransport:
     def unary(self, path: str, request: bytes, deadline: float, metadata: Metadata) -> bytes:
         """See `pykvd.client.transport.Transport`."""
         connection, call = self._start(path, deadline, metadata, request)
-        started = time.monotonic()
+        started = clocks.monotonic()
         try:
             connection.wait(call, deadline, over)
         except TimeoutError:
@@ -89,7 +89,7 @@ class BlockingTransport:
         connection = self._connection
         if connection is not None and connection.usable:
             return connection
-        if not self._dialling.acquire(timeout=max(0.0, deadline - time.monotonic())):
+        if not self._dialling.acquire(timeout=max(0.0, deadline - clocks.monotonic())):
             raise CallError(Code.DEADLINE_EXCEEDED, DEADLINE, sent=False)
         try:
             if self._closed:
@@ -107,7 +107,7 @@ class BlockingTransport:
             why = dial_reason(error, secure=self._tls is not None)
             text = f"cannot connect to {self._endpoint.text}: {why}"
             # A timeout at the caller's deadline is less informative than an earlier failure.
-            late = isinstance(error, TimeoutError) and time.monotonic() >= deadline
+            late = isinstance(error, TimeoutError) and clocks.monotonic() >= deadline
             code = Code.DEADLINE_EXCEEDED if late else Code.UNAVAILABLE
             raise CallError(code, text, sent=False, absent=nothing_listens(error)) from None
         finally:
@@ -154,7 +154,7 @@ class BlockingStream:
 
 def dial(endpoint: Endpoint, tls: TLS | None, times: Times, deadline: float) -> Connection:
     """Connect and await the handshake; raises OSError (also TimeoutError, ssl.SSLError)."""
-    now = time.monotonic()
+    now = clocks.monotonic()
     until = min(deadline, now + times.dial)
     sock = _connect(endpoint, max(0.001, until - now))
     try:
@@ -199,7 +199,7 @@ def _secure(sock: socket.socket, endpoint: Endpoint, tls: TLS, deadline: float) 
             sock.sendall(out)
         if done:
             return session
-        sock.settimeout(max(0.001, deadline - time.monotonic()))
+        sock.settimeout(max(0.001, deadline - clocks.monotonic()))
         data = sock.recv(READ_BYTES)
         if not data:
             raise ConnectionResetError("the server ended the TLS handshake")

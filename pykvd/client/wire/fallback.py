@@ -4,11 +4,11 @@ A health check finds a route that works before a request is sent, so no request 
 """
 
 import threading
-import time
 from collections.abc import Callable
 
 from pykvd.client.transport import CallError, Metadata, Stream, Transport
 from pykvd.client.wire.limits import CLOSED, DEADLINE
+from pykvd.common import clocks
 from pykvd.common.methods import HEALTH_CHECK
 from pykvd.common.status import Code
 
@@ -68,7 +68,7 @@ class FallbackTransport:
             proxied.close()
 
     def _choose(self, deadline: float) -> Transport:
-        if not self._choosing.acquire(timeout=max(0.0, deadline - time.monotonic())):
+        if not self._choosing.acquire(timeout=max(0.0, deadline - clocks.monotonic())):
             raise CallError(Code.DEADLINE_EXCEEDED, DEADLINE, sent=False)
         try:
             route = self._chosen = self._find(deadline)
@@ -91,7 +91,7 @@ class FallbackTransport:
             name = turns.pop(0)
             try:
                 route = self._direct if name == "direct" else self._through_proxy()
-                now = time.monotonic()
+                now = clocks.monotonic()
                 _probe(route, now + min(self._dial_s, (deadline - now) / (len(turns) + 1)))
             except CallError as failure:
                 if self._closed:
@@ -104,7 +104,7 @@ class FallbackTransport:
                     self._objection = failures["proxy"].message
                 return route
         direct, proxy = failures["direct"], failures["proxy"]
-        code = Code.UNAVAILABLE if time.monotonic() < deadline else Code.DEADLINE_EXCEEDED
+        code = Code.UNAVAILABLE if clocks.monotonic() < deadline else Code.DEADLINE_EXCEEDED
         text = f"{direct.message}; through HTTPS_PROXY: {proxy.message}"
         raise CallError(code, text, sent=False, absent=direct.absent and proxy.absent)
 

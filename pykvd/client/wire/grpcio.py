@@ -3,7 +3,6 @@
 import math
 import sys
 import threading
-import time
 from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
@@ -16,6 +15,7 @@ from pykvd.client.transport import CallError, Metadata
 from pykvd.client.wire.endpoint import Endpoint
 from pykvd.client.wire.limits import CLOSED, DEADLINE, Times
 from pykvd.client.wire.tls import TLS
+from pykvd.common import clocks
 from pykvd.common.status import Code
 
 #: Messages that a stream reads before they are asked for.
@@ -58,7 +58,7 @@ class GrpcioTransport:
 
     def unary(self, path: str, request: bytes, deadline: float, metadata: Metadata) -> bytes:
         """See `pykvd.client.transport.Transport`."""
-        left = None if deadline == math.inf else deadline - time.monotonic()
+        left = None if deadline == math.inf else deadline - clocks.monotonic()
         if left is not None and left <= 0:  # grpcio would still try for a moment
             raise CallError(Code.DEADLINE_EXCEEDED, DEADLINE, sent=False)
         try:
@@ -179,7 +179,7 @@ class GrpcioStream:
     def receive(self, deadline: float | None = None) -> bytes | None:
         """See `pykvd.client.transport.Stream`."""
         while True:
-            left = math.inf if deadline is None else deadline - time.monotonic()
+            left = math.inf if deadline is None else deadline - clocks.monotonic()
             try:
                 message = self._inbox.get(timeout=max(0.0, min(left, LOOK_UP_S)))
             except Empty:

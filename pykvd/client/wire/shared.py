@@ -14,7 +14,6 @@ import contextlib
 import select
 import socket
 import threading
-import time
 from typing import TYPE_CHECKING
 
 from pykvd.client.wire.limits import (
@@ -25,6 +24,7 @@ from pykvd.client.wire.limits import (
     READ_BYTES,
     SILENT,
 )
+from pykvd.common import clocks
 from pykvd.net.transport.client_call import Call, no_listener, timeout_text
 from pykvd.net.transport.client_connection import ClientConnection
 from pykvd.net.transport.keepalive import Action, KeepAlive
@@ -90,7 +90,7 @@ class Connection:
         self._unsent = b""
         self._polling_out = False
         self._keepalive = keepalive
-        self._last_received = self._listening_since = time.monotonic()
+        self._last_received = self._listening_since = clocks.monotonic()
         self._interrupt, self._interrupted = socket.socketpair()
         self._interrupt.setblocking(False)
         self._interrupted.setblocking(False)
@@ -120,7 +120,7 @@ class Connection:
             if core.lost:
                 self._settle()
                 return None
-            timeout = timeout_text(deadline - time.monotonic()) if request is not None else ""
+            timeout = timeout_text(deadline - clocks.monotonic()) if request is not None else ""
             call = core.start(path, metadata, timeout)
             if request is not None:
                 core.send(call, request, last=True)
@@ -157,7 +157,7 @@ class Connection:
     def doubt(self, since: float) -> None:
         """Start no more calls on this connection if nothing was received after `since`."""
         with self._lock:
-            if self._last_received < since < time.monotonic() - DOUBT_AFTER:
+            if self._last_received < since < clocks.monotonic() - DOUBT_AFTER:
                 self._core.retire(SILENT)
                 self._settle()
 
@@ -181,7 +181,7 @@ class Connection:
             while not self._core.greeted:
                 if self._core.lost:
                     raise OSError(self._core.lost)
-                if time.monotonic() >= deadline:
+                if clocks.monotonic() >= deadline:
                     raise TimeoutError("the server sent no HTTP/2 preface")
                 self._read_once(deadline)
         finally:
@@ -194,7 +194,7 @@ class Connection:
                 if call.code is not None or ready(call):
                     self._pass_lead()
                     return
-                if deadline is not None and time.monotonic() >= deadline:
+                if deadline is not None and clocks.monotonic() >= deadline:
                     self._pass_lead()
                     raise TimeoutError(DEADLINE)
                 waiter = self._take_lead_or_queue(call)
@@ -211,13 +211,13 @@ class Connection:
             return waiter
         self._leading = True
         # Silence says something about the server only while a thread reads.
-        self._listening_since = time.monotonic()
+        self._listening_since = clocks.monotonic()
         return None
 
     def _follow(self, call: Call, waiter: _Waiter, deadline: float | None) -> None:
         """Sleep; a thread that is woken to lead returns to `wait`, which makes it the leader."""
         try:
-            waiter.wait(-1 if deadline is None else max(0.0, deadline - time.monotonic()))
+            waiter.wait(-1 if deadline is None else max(0.0, deadline - clocks.monotonic()))
         except BaseException:
             with self._lock:
                 self._waiters.remove(waiter)
@@ -230,7 +230,7 @@ class Connection:
     def _lead(self, call: Call, deadline: float | None, ready: Callable[[Call], bool]) -> None:
         try:
             while call.code is None and not ready(call):
-                if deadline is not None and time.monotonic() >= deadline:
+                if deadline is not None and clocks.monotonic() >= deadline:
                     return
                 self._read_once(deadline)
         finally:
@@ -250,7 +250,7 @@ class Connection:
         """Wait for the socket and handle what comes; run by the one thread that reads for all."""
         left = KEEPALIVE_PAUSE
         if deadline is not None:
-            left = min(left, max(0.0, deadline - time.monotonic()))
+            left = min(left, max(0.0, deadline - clocks.monotonic()))
         events = dict(self._poll.poll(left * 1000 + 1))
         if self._interrupted.fileno() in events:
             with contextlib.suppress(BlockingIOError):
@@ -277,7 +277,7 @@ class Connection:
         if not data:
             self._core.close(GONE)
             return
-        self._last_received = time.monotonic()
+        self._last_received = clocks.monotonic()
         if self._session is None:
             self._core.receive(data)
             return
@@ -296,7 +296,7 @@ class Connection:
         if not self._core.calls:
             return
         heard = max(self._last_received, self._listening_since)
-        action = self._keepalive.tick(time.monotonic(), heard)
+        action = self._keepalive.tick(clocks.monotonic(), heard)
         if action is Action.SEND_PING:
             self._core.ping()
         elif action is Action.CUT:

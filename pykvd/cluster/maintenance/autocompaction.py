@@ -1,12 +1,12 @@
 """Automatic compaction, by age (`periodic`) or by number of revisions (`revision`)."""
 
 import asyncio
-import time
 from collections import deque
 from collections.abc import Callable
 
 from pykvd.cluster.node.local_member import LocalMember
 from pykvd.cluster.node.proposals import Proposals
+from pykvd.common import clocks
 from pykvd.common.errors import RpcError
 from pykvd.common.logs import get_logger
 from pykvd.pb import rpc_pb2 as rpc
@@ -91,12 +91,12 @@ class AutoCompactor:
         if self._applier.filling.active:
             return  # migrate-from repeats the source's compactions
         mode = f"auto {self._mode} compaction"
-        started = time.monotonic()
+        started = clocks.monotonic()
         _log.info(f"starting {mode}", revision=revision)
         try:
             await self._proposals.execute(Command.COMPACT, rpc.CompactionRequest(revision=revision))
         except RpcError as error:
             _log.warn(f"failed {mode}", revision=revision, error=error.message)
         else:
-            took = f"{time.monotonic() - started:.6f}s"
+            took = f"{clocks.monotonic() - started:.6f}s"
             _log.info(f"completed {mode}", revision=revision, took=took)

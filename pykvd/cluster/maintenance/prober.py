@@ -4,11 +4,11 @@ import asyncio
 from collections.abc import Coroutine
 from contextlib import suppress
 from itertools import count
-from time import perf_counter
 
 from pykvd.cluster.node.clock import ClusterClock
 from pykvd.cluster.node.local_member import LocalMember
 from pykvd.cluster.node.peers import Peers
+from pykvd.common.clocks import perf_counter
 from pykvd.common.errors import RpcError
 from pykvd.common.histogram import Histogram, exponential
 

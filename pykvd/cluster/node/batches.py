@@ -8,7 +8,6 @@ Both yield when the time slice of this loop iteration is used up (`cluster/node/
 """
 
 from collections.abc import Callable, Iterator
-from time import perf_counter
 from typing import Final, Protocol
 
 from pykvd.cluster.node.observation.audit import Audit
@@ -18,6 +17,7 @@ from pykvd.cluster.node.observation.write_audit import Cause, WriteAudit
 from pykvd.cluster.node.proposal import InFlightBatch, Proposal
 from pykvd.cluster.node.proposals import Proposals
 from pykvd.cluster.node.responder import refuse
+from pykvd.common.clocks import perf_counter
 from pykvd.common.errors import Code, Failure, RpcError
 from pykvd.common.logs import get_logger
 from pykvd.common.steps import APPLY_SLICE_S, Budget, T, Work

@@ -3,8 +3,9 @@
 Revisions get their times from the member that proposes them, so one wrong clock would spoil them.
 """
 
-import time
 from collections.abc import Callable, Iterable
+
+from pykvd.common import clocks
 
 #: Clocks that differ by no more count as equal; the timeline of revisions tolerates as much.
 TOLERANCE_NS = 10 * 1_000_000_000
@@ -18,7 +19,7 @@ class ClusterClock:
     """
 
     def __init__(
-        self, own_ns: Callable[[], int], elapsed_ns: Callable[[], int] = time.monotonic_ns
+        self, own_ns: Callable[[], int], elapsed_ns: Callable[[], int] = clocks.monotonic_ns
     ) -> None:
         #: This member's own clock, which the others compare theirs with.
         self.own_ns = own_ns

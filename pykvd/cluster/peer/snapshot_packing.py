@@ -7,9 +7,9 @@ compresses for as long as it would have waited, so that compressing never become
 from __future__ import annotations
 
 from functools import cache
-from time import perf_counter
 from typing import TYPE_CHECKING
 
+from pykvd.common.clocks import perf_counter
 from pykvd.common.optional import import_zstd, remedy, warn_once
 
 if TYPE_CHECKING:

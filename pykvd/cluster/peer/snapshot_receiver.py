@@ -12,13 +12,13 @@ import os
 import shutil
 from collections import Counter
 from contextlib import ExitStack
-from time import perf_counter
 from typing import TYPE_CHECKING
 
 from pykvd.cluster.peer import wire
 from pykvd.cluster.peer.blocking import off_loop
 from pykvd.cluster.peer.handler import peer_fields
 from pykvd.cluster.peer.snapshot_packing import WAITING_SHARE, can_unpack, unpack
+from pykvd.common.clocks import perf_counter
 from pykvd.common.errors import Code, RpcError
 from pykvd.common.histogram import DISK_BOUNDS, Histogram, exponential, timing
 from pykvd.common.logs import get_logger

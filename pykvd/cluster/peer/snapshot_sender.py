@@ -6,7 +6,6 @@ import asyncio
 import hashlib
 from contextlib import closing
 from itertools import islice
-from time import perf_counter
 from typing import TYPE_CHECKING, BinaryIO
 
 from pykvd.cluster.peer import wire
@@ -14,6 +13,7 @@ from pykvd.cluster.peer.blocking import off_loop
 from pykvd.cluster.peer.channel import Channel
 from pykvd.cluster.peer.outbound import REFUSALS
 from pykvd.cluster.peer.snapshot_packing import Packer
+from pykvd.common.clocks import perf_counter
 from pykvd.common.errors import Code, RpcError
 from pykvd.common.logs import get_logger
 

@@ -1,9 +1,9 @@
 """Logs and counts the connections that a limit has ended."""
 
 from enum import StrEnum
-from time import monotonic
 from typing import Final
 
+from pykvd.common.clocks import monotonic
 from pykvd.common.logs import get_logger
 
 #: Further connections of the same second are only counted.

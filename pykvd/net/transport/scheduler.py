@@ -9,9 +9,9 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Mapping
-from time import monotonic
 from typing import Final, Protocol
 
+from pykvd.common.clocks import monotonic
 from pykvd.common.fairqueue import Client, FairQueue, client_of
 from pykvd.common.steps import REQUESTS_SLICE_S
 

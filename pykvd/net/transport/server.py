@@ -11,9 +11,9 @@ import logging
 import os
 import socket
 import stat
-import time
 from typing import TYPE_CHECKING, Any, cast
 
+from pykvd.common import clocks
 from pykvd.common.beat import on_beat
 from pykvd.common.forks import close_in_forks
 from pykvd.net.listening import BACKLOG, accept, bind, bindable, if_available, other_wildcard
@@ -78,7 +78,7 @@ class Server:
         self._loop: asyncio.AbstractEventLoop
         #: Seconds on the loop's clock. Not `loop.time`, which uvloop updates only once per
         #: iteration: a deadline that is counted from an earlier time would end before the client's.
-        self.time: Callable[[], float] = time.monotonic
+        self.time: Callable[[], float] = clocks.monotonic
         self._listeners: list[asyncio.Server] = []
         self._unix_paths: list[str] = []
         self._handshakes: Handshakes | None = None

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from time import perf_counter
 from typing import TYPE_CHECKING
 
+from pykvd.common.clocks import perf_counter
 from pykvd.net.transport.calls import UnaryCall
 from pykvd.net.transport.stream_calls import StreamCall
 

@@ -3,6 +3,7 @@
 import asyncio
 import time
 
+from pykvd.common import clocks
 from pykvd.common.histogram import Histogram, exponential
 from pykvd.common.logs import get_logger
 from pykvd.store.datadir.committer import Committer
@@ -81,7 +82,7 @@ class Sweeper:
             self._task = None
 
     async def _sweep(self, previous: int | None) -> None:
-        started = time.monotonic()
+        started = clocks.monotonic()
         revision = self._store.compact_revision
         if previous is not None:
             with self._store.backend.environment.scanning:
@@ -97,27 +98,27 @@ class Sweeper:
         await self._remove(revision)
         self._task = None
         self._complete = True
-        self.milliseconds.observe((time.monotonic() - started) * 1000)
+        self.milliseconds.observe((clocks.monotonic() - started) * 1000)
         self.finished_at = time.time()
         _log.info(
             "finished scheduled compaction",
             compact_revision=revision,
-            took=f"{time.monotonic() - started:.6f}s",
+            took=f"{clocks.monotonic() - started:.6f}s",
         )
 
     async def _remove(self, revision: int) -> None:
         """Remove the records that only revisions before `revision` need."""
-        backend, resumed = self._store.backend, time.monotonic()
+        backend, resumed = self._store.backend, clocks.monotonic()
         with backend.environment.scanning:
             for _ in self._store.sweep(self._batch, revision):
-                self.batch_milliseconds.observe((time.monotonic() - resumed) * 1000)
+                self.batch_milliseconds.observe((clocks.monotonic() - resumed) * 1000)
                 await asyncio.sleep(self._pause)
                 if (
                     backend.uncommitted_bytes > PENDING_BYTES_MAX
                     or backend.pending_removals >= PENDING_REMOVALS_MAX
                 ):
                     await self._committer.flush()
-                resumed = time.monotonic()
+                resumed = clocks.monotonic()
         self._removed = revision
 
     async def swept(self) -> None:

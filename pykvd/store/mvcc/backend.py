@@ -19,9 +19,9 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import AbstractAsyncContextManager
 from itertools import compress, islice
 from pathlib import Path
-from time import perf_counter
 from typing import TypeVar
 
+from pykvd.common.clocks import perf_counter
 from pykvd.common.histogram import timing
 from pykvd.common.steps import fitting
 from pykvd.store.mvcc.contents import Records

@@ -13,9 +13,9 @@ from __future__ import annotations
 import threading
 from contextlib import suppress
 from queue import Empty, SimpleQueue
-from time import perf_counter
 from typing import TYPE_CHECKING, NamedTuple, TypeAlias
 
+from pykvd.common.clocks import perf_counter
 from pykvd.common.histogram import DISK_BOUNDS, Histogram
 from pykvd.common.logs import get_logger
 from pykvd.store.wal.errors import WalError

@@ -22,9 +22,9 @@ from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Iterable, Iterator
 from heapq import heappop, heappush
 from itertools import chain, islice
-from time import perf_counter
 from typing import Final
 
+from pykvd.common.clocks import perf_counter
 from pykvd.common.histogram import DISK_BOUNDS, Histogram
 from pykvd.common.steps import ITEM_BYTES, WATCH_SLICE_S, Budget, Work, fitting
 from pykvd.store.mvcc.errors import CorruptStoreError

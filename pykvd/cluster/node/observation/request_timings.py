@@ -5,7 +5,6 @@ Puts are many and alike, so they are timed by the batch; every other command is 
 
 from collections import Counter
 from collections.abc import Callable, Generator
-from time import perf_counter
 from typing import Final, TypeVar
 
 from pykvd.cluster.node.observation.describe import describe, first_key
@@ -13,6 +12,7 @@ from pykvd.cluster.node.observation.loop_steps import NOTED_S, LoopSteps
 from pykvd.cluster.node.observation.slow import LineBudget, SlowLog
 from pykvd.cluster.node.observation.usage import Usage
 from pykvd.cluster.node.proposal import InFlightBatch, Proposal
+from pykvd.common.clocks import perf_counter
 from pykvd.common.histogram import DISK_BOUNDS, REQUEST_BOUNDS, Histogram
 from pykvd.common.logs import get_logger
 from pykvd.common.steps import Work

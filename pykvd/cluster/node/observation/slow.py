@@ -1,9 +1,10 @@
 """The log of slow requests, and the last of them for `Overview.Slow`."""
 
 from collections import Counter, deque
-from time import perf_counter, time_ns
+from time import time_ns
 from typing import Final, NamedTuple
 
+from pykvd.common.clocks import perf_counter
 from pykvd.common.logs import get_logger
 
 #: Log lines per second for one connection, so that it cannot crowd out the others, and in all.

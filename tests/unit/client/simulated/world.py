@@ -13,6 +13,7 @@ import pytest
 
 from pykvd.client import AsyncClient
 from pykvd.client.aio import dialing
+from pykvd.common import clocks
 from tests.simulation.simulator.loop import ProcessLoop, Scheduler
 from tests.unit.client.simulated.network import Network, SimulatedTransport
 
@@ -67,7 +68,7 @@ class World:
             return SimulatedTransport(self.network, endpoint.text, self.loop)
 
         with pytest.MonkeyPatch.context() as patch:
-            patch.setattr(time, "monotonic", self.loop.time)
+            patch.setattr(clocks, "monotonic", self.loop.time)
             patch.setattr(time, "time_ns", self.time_ns)
             patch.setattr(os, "urandom", self.rng.randbytes)
             patch.setattr(dialing, "AsyncioTransport", dial)
