@@ -5,6 +5,7 @@ It has everything for running a server in a program and for connecting to one:
 - `serve`: a server in its own thread; `serve_cluster`: several.
 - `Server`: a server on the running event loop.
 - `Config`, `URL`: its options, named as the flags of the command `pykvd`.
+- `DataDirLockedError`: raised when another server has the data directory.
 - `ForkedError`: raised when a fork of the process uses its parent's server.
 - `Client`, `AsyncClient`: clients of this or any etcd v3 server; `pykvd.client` has the rest.
 
@@ -23,6 +24,7 @@ if TYPE_CHECKING:
     from pykvd.embedded.cluster import BackgroundCluster, serve_cluster
     from pykvd.embedded.door import ForkedError
     from pykvd.server.member import Server
+    from pykvd.store.wal.errors import DataDirLockedError
 
     __version__: str
 
@@ -33,6 +35,7 @@ __all__ = [
     "BackgroundServer",
     "Client",
     "Config",
+    "DataDirLockedError",
     "ForkedError",
     "Server",
     "__version__",
@@ -47,6 +50,7 @@ _HOMES = {
     "BackgroundServer": "pykvd.embedded.background",
     "Client": "pykvd.client",
     "Config": "pykvd.config",
+    "DataDirLockedError": "pykvd.store.wal.errors",
     "ForkedError": "pykvd.embedded.door",
     "Server": "pykvd.server.member",
     "serve": "pykvd.embedded.background",
