@@ -404,4 +404,5 @@ def _make_committer(config: NodeConfig, storage: Storage, driver: RaftDriver) ->
         limit=config.batch_limit,
         snapshot_count=config.snapshot_count,
         advanced=advanced,
+        unreleased=[len(e.data) for e in storage.replay.entries if e.index <= storage.applied[0]],
     )

@@ -2,7 +2,7 @@
 
 import asyncio
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 
 from pykvd.common.errors import Failure
 from pykvd.store.datadir.storage import APPLIED
@@ -19,7 +19,8 @@ class Committer:
 
     The applied index is written in the same transaction. `advanced(index, term)` is called after a
     commit that is `snapshot_count` entries or RELEASE_BYTES past the last such call: the store
-    is the snapshot, and the log before it is not needed for recovery any more.
+    is the snapshot, and the log before it is not needed for recovery any more. `unreleased` has
+    the sizes of the entries that earlier runs applied since; short runs would never release any.
     """
 
     def __init__(
@@ -31,6 +32,7 @@ class Committer:
         limit: int,
         snapshot_count: int,
         advanced: Callable[[int, int], None],
+        unreleased: Sequence[int] = (),
     ) -> None:
         self._backend = backend
         self._interval = interval
@@ -38,8 +40,8 @@ class Committer:
         self._snapshot_count = snapshot_count
         self._advanced = advanced
         self.index, self._term = applied
-        self._marked = self._stored = self.index
-        self._marked_bytes = 0
+        self._stored = self.index
+        self._marked, self._marked_bytes = self.index - len(unreleased), -sum(unreleased)
         self._timer: asyncio.TimerHandle | None = None
         self._wanted = False
         self._halted = False

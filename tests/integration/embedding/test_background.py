@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 import pykvd
-from pykvd.store.wal import DataDirLocked
+from pykvd.store.wal import DataDirLocked, Wal
 from tests.integration.embedding.held import held
 from tests.integration.embedding.requests import PUT, put, revision, soon
 
@@ -255,3 +255,15 @@ def test_the_package_shows_its_names() -> None:
     assert pykvd.__version__
     with pytest.raises(AttributeError, match="no attribute 'nothing'"):
         _ = pykvd.nothing
+
+
+@pytest.mark.parametrize(("options", "size"), [({"snapshot_count": 20}, 1), ({}, 1 << 20)])
+def test_the_log_is_released_although_no_single_run_writes_enough(tmp_path, options, size):
+    for _ in range(4):
+        config = pykvd.Config(**options)
+        with pykvd.serve(config, data_dir=tmp_path, port=None) as server, server.client() as client:
+            for _ in range(9):
+                client.put("k", bytes(size))
+    wal, replay = Wal.open(tmp_path / "member" / "wal")
+    wal.close()
+    assert len(replay.entries) < 20
