@@ -3,7 +3,6 @@
 import json
 import os
 import re
-import socket
 from base64 import b64encode
 from contextlib import closing, suppress
 from http.client import HTTPConnection, HTTPException, HTTPSConnection
@@ -15,6 +14,7 @@ from pykvctl.connection.transport import uses_tls
 from pykvctl.options.global_flags import GlobalFlags
 from pykvd.client.wire.proxy import URL_PATTERN, proxy_for
 from pykvd.common.dialling import accepts_connections
+from pykvd.common.unix_sockets import connect_unix
 from pykvd.doctor.samples import Samples
 from pykvd.doctor.windows import Snapshots
 
@@ -96,9 +96,7 @@ def _connect(endpoint: Endpoint, flags: GlobalFlags, url: str, timeout_s: float)
         context.set_alpn_protocols(["http/1.1"])
     if address.path:
         local = HTTPConnection("localhost", timeout=timeout_s)
-        with socket.socket(socket.AF_UNIX) as sock:
-            sock.settimeout(timeout_s)
-            sock.connect(address.path)
+        with connect_unix(address.path, timeout_s) as sock:
             local.sock = (
                 context.wrap_socket(sock, server_hostname="localhost") if context else sock.dup()
             )

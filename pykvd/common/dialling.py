@@ -8,6 +8,7 @@ from typing import Any, TypeVar
 
 from pykvd.common.forks import close_in_forks
 from pykvd.common.threads import in_thread
+from pykvd.common.unix_sockets import connect_unix, short_path
 
 T = TypeVar("T")
 
@@ -49,7 +50,8 @@ async def open_socket(protocol: asyncio.Protocol, place: str | tuple[str, int], 
     loop = asyncio.get_running_loop()
     try:
         if isinstance(place, str):
-            transport, _ = await loop.create_unix_connection(lambda: protocol, place, **tls)
+            with short_path(place) as address:
+                transport, _ = await loop.create_unix_connection(lambda: protocol, address, **tls)
         else:
             host, port = place
             transport, _ = await dial(
@@ -66,9 +68,7 @@ def accepts_connections(place: str | tuple[str, int], timeout_s: float) -> bool:
     """Whether a connection is accepted, as the kernel does also for a frozen process. Blocks."""
     try:
         if isinstance(place, str):
-            with socket.socket(socket.AF_UNIX) as sock:
-                sock.settimeout(timeout_s)
-                sock.connect(place)
+            connect_unix(place, timeout_s).close()
         else:
             socket.create_connection(place, timeout_s).close()
     except (OSError, UnicodeError):  # the resolver raises the second for a malformed name

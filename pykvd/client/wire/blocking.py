@@ -13,6 +13,7 @@ from pykvd.client.wire.reasons import dial_reason
 from pykvd.client.wire.shared import Connection, opened, over
 from pykvd.common import clocks
 from pykvd.common.status import Code
+from pykvd.common.unix_sockets import connect_unix
 
 if TYPE_CHECKING:
     from pykvd.client.transport import Metadata
@@ -98,7 +99,7 @@ class BlockingTransport:
             if connection is None or not connection.usable:
                 self._draining = [one for one in (connection, *self._draining) if one and one.open]
                 self._connection = None
-                connection = dial(self._endpoint, self._tls, self._times, deadline)
+                connection = self._connect(deadline)
                 self._connection = connection
             if self._closed:  # closed while dialling
                 connection.close(CLOSED)
@@ -112,6 +113,9 @@ class BlockingTransport:
             raise CallError(code, text, sent=False, absent=nothing_listens(error)) from None
         finally:
             self._dialling.release()
+
+    def _connect(self, deadline: float) -> Connection:
+        return dial(self._endpoint, self._tls, self._times, deadline)
 
 
 class BlockingStream:
@@ -178,14 +182,7 @@ def _connect(endpoint: Endpoint, seconds: float) -> socket.socket:
         sock = socket.create_connection((host, endpoint.port), seconds)
         sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         return sock
-    sock = socket.socket(socket.AF_UNIX)
-    try:
-        sock.settimeout(seconds)
-        sock.connect(endpoint.path)
-    except BaseException:
-        sock.close()
-        raise
-    return sock
+    return connect_unix(endpoint.path, seconds)
 
 
 def _secure(sock: socket.socket, endpoint: Endpoint, tls: TLS, deadline: float) -> TlsSession:

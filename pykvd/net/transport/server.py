@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Any, cast
 from pykvd.common import clocks
 from pykvd.common.beat import on_beat
 from pykvd.common.forks import close_in_forks
+from pykvd.common.unix_sockets import short_path
 from pykvd.net.listening import BACKLOG, accept, bind, bindable, if_available, other_wildcard
 from pykvd.net.transport.budget import MemoryBudget
 from pykvd.net.transport.connection import ServerConnection
@@ -145,7 +146,8 @@ class Server:
             if stat.S_ISSOCK(os.stat(path).st_mode):
                 os.unlink(path)
         factory = self._factory(tls, plain)
-        listener = await self._loop.create_unix_server(factory, path, backlog=BACKLOG)
+        with short_path(path) as address:
+            listener = await self._loop.create_unix_server(factory, address, backlog=BACKLOG)
         self._listeners.append(listener)
         close_in_forks(listener)
         self._unix_paths.append(os.path.abspath(path))  # noqa: ASYNC240 - reads no disk
