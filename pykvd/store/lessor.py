@@ -194,6 +194,11 @@ class Lessor:
         del self._unstarted[-STEP:]
         return bool(self._unstarted)
 
+    def backdate(self, since: float) -> None:
+        """Run the clocks of a new leader from `since`, the time of the last checkpoint."""
+        for lease in self.leases.values() if self.primary else ():
+            self._start(lease, since)
+
     def demote(self) -> None:
         """Stop expiring leases."""
         self.primary = False

@@ -3,6 +3,7 @@
 import asyncio
 from collections import deque
 from collections.abc import Callable
+from contextlib import suppress
 
 from pykvd.cluster.node.local_member import LocalMember
 from pykvd.cluster.node.proposals import Proposals
@@ -12,6 +13,8 @@ from pykvd.common.logs import get_logger
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.store.apply.applier import Applier
 from pykvd.store.apply.commands import Command
+from pykvd.store.mvcc.errors import UncertainTimeError
+from pykvd.store.mvcc.timeline import EMPTY
 
 #: Seconds between two checks in revision mode (etcd's figure).
 REVISION_INTERVAL = 300.0
@@ -61,6 +64,20 @@ class AutoCompactor:
         """Stop the compaction task."""
         if self._task:
             self._task.cancel()
+
+    async def catch_up(self) -> None:
+        """Compact at once; the stored times of revisions replace the samples that a start lacks."""
+        if not self._retention:
+            return
+        newest, now = self._applier.store.revision, self._local.machine.time_ns()
+        if self._mode != "periodic":
+            await self._compact(newest - int(self._retention))
+            return
+        with suppress(UncertainTimeError):
+            then = max(0, now - int(self._retention * 1e9))
+            revision = self._applier.timeline.revision_at(then, newest, now)
+            if revision and revision > EMPTY:
+                await self._compact(revision)
 
     async def _periodic(self) -> None:
         """Compact every retention period, at most hourly, to the revision of a retention ago."""
