@@ -52,7 +52,9 @@ def members(facts: Facts) -> Iterator[Finding]:
     for each in facts.members:
         why = f": {each.error}" if each.error else ""
         if facts.is_up(each):
-            if each.error:
+            if each.error and {url[:4] for url in each.member.clientURLs} == {"unix"}:
+                yield Finding(Severity.NOTE, f"{each.name} is up; only its own host can examine it")
+            elif each.error:
                 text = f"{each.name} is up for its peers but was not examined{why}"
                 yield Finding(Severity.WARNING, text, "check its advertised URLs and the firewall")
             continue

@@ -54,6 +54,15 @@ def test_a_member_that_only_its_peers_reach_is_not_down():
     assert (found["summary"], found["complete"]) == ("n1 leads; 2 of 2 members are up", False)
 
 
+def test_a_member_with_only_a_unix_socket_is_no_warning():
+    other = member(2, down=True)
+    other.member.clientURLs[:] = ["unix:///app.pykvd/daemon/socket"]
+    found = verdict(member(1, 'etcd_network_active_peers{Remote="2"} 1'), other)
+    assert [each["severity"] for each in found["findings"] if each["check"] == "members"] == [
+        "note"
+    ]
+
+
 def test_mixed_releases_are_named():
     first, second = (member(n, f'pykvd_version{{version="0.{n}.0"}} 1') for n in (1, 2))
     text = verdict(first, second, member(3))["findings"][0]["text"]
