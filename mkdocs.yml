@@ -110,3 +110,4 @@ nav:
           - Fair turns: adr/0014-fair-turns.md
           - Applying in slices: adr/0015-applying-in-slices.md
           - Checksums: adr/0016-checksums.md
+          - A daemon for a directory: adr/0017-a-daemon-for-a-directory.md

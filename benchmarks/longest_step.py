@@ -20,8 +20,8 @@ import grpc
 import uvloop
 from google.protobuf.message import Message
 
-from pykvd.cli import GC_THRESHOLDS
 from pykvd.cluster.node.node import Node
+from pykvd.common.interpreter import GC_THRESHOLDS
 from pykvd.pb import pykvd_pb2 as pb
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.server.member import Server

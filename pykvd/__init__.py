@@ -2,6 +2,7 @@
 
 It has everything for running a server in a program and for connecting to one:
 
+- `open`, `open_async`: a client of a directory that any number of processes share.
 - `serve`: a server in its own thread; `serve_cluster`: several.
 - `Server`: a server on the running event loop.
 - `Config`, `URL`: its options, named as the flags of the command `pykvd`.
@@ -20,6 +21,10 @@ from typing import TYPE_CHECKING
 if TYPE_CHECKING:
     from pykvd.client import AsyncClient, Client
     from pykvd.config import URL, Config
+    from pykvd.daemon.aio import AsyncDatabase, open_async
+    from pykvd.daemon.protocol import OpenError
+    from pykvd.daemon.sync import Database
+    from pykvd.daemon.sync import open as open  # noqa: A004
     from pykvd.embedded.background import BackgroundServer, serve
     from pykvd.embedded.cluster import BackgroundCluster, serve_cluster
     from pykvd.embedded.door import ForkedError
@@ -28,17 +33,22 @@ if TYPE_CHECKING:
 
     __version__: str
 
+# Without `open`, which would hide the built-in one after `from pykvd import *`.
 __all__ = [
     "URL",
     "AsyncClient",
+    "AsyncDatabase",
     "BackgroundCluster",
     "BackgroundServer",
     "Client",
     "Config",
     "DataDirLockedError",
+    "Database",
     "ForkedError",
+    "OpenError",
     "Server",
     "__version__",
+    "open_async",
     "serve",
     "serve_cluster",
 ]
@@ -46,13 +56,18 @@ __all__ = [
 _HOMES = {
     "URL": "pykvd.config",
     "AsyncClient": "pykvd.client",
+    "AsyncDatabase": "pykvd.daemon.aio",
     "BackgroundCluster": "pykvd.embedded.cluster",
     "BackgroundServer": "pykvd.embedded.background",
     "Client": "pykvd.client",
     "Config": "pykvd.config",
     "DataDirLockedError": "pykvd.store.wal.errors",
+    "Database": "pykvd.daemon.sync",
     "ForkedError": "pykvd.embedded.door",
+    "OpenError": "pykvd.daemon.protocol",
     "Server": "pykvd.server.member",
+    "open": "pykvd.daemon.sync",
+    "open_async": "pykvd.daemon.aio",
     "serve": "pykvd.embedded.background",
     "serve_cluster": "pykvd.embedded.cluster",
 }
@@ -106,4 +121,10 @@ if not TYPE_CHECKING:  # type checkers that see it accept any name
 
 
 def __dir__() -> list[str]:
-    return [*filter(_is_installed, __all__), "__doc__", "__file__", "__name__", "__path__"]
+    return [
+        *filter(_is_installed, [*__all__, "open"]),
+        "__doc__",
+        "__file__",
+        "__name__",
+        "__path__",
+    ]

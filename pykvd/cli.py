@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any, NoReturn
 import click
 
 from pykvd.common.flags.commands import HELP, Group, Line
+from pykvd.common.interpreter import GC_THRESHOLDS
 from pykvd.common.logs import STREAMS, get_logger, open_log
 from pykvd.common.optional import remedy
 from pykvd.common.oserrors import opening, reason
@@ -30,10 +31,6 @@ from pykvd.config.config import configure
 if TYPE_CHECKING:
     from collections.abc import Sequence
     from types import FrameType
-
-#: The store has millions of long-lived objects without cycles; a full collection would visit them
-#: all in the middle of a request. One of the middle generation visits 200 000 at most.
-GC_THRESHOLDS = (50_000, 2, 5000)
 
 _log = get_logger()
 

@@ -1,7 +1,11 @@
-"""The command line of a subprocess that runs one of pykvd's modules."""
+"""The Python of pykvd's own processes: its command line and its garbage collector."""
 
 import sys
 from pathlib import Path
+
+#: The store has millions of long-lived objects without cycles; a full collection would visit them
+#: all in the middle of a request. One of the middle generation visits 200 000 at most.
+GC_THRESHOLDS = (50_000, 2, 5000)
 
 
 def module_command(module: str, *arguments: str) -> list[str]:

@@ -15,8 +15,30 @@ if TYPE_CHECKING:
 _COLLECTIONS = (tuple, list, set, frozenset)
 
 
+class Unset:
+    """Marks a default that `pykvd.open` replaces, unless the same value was asked for."""
+
+    __slots__ = ()
+
+
+class UnsetText(Unset, str):
+    """Such a text."""
+
+    __slots__ = ()
+
+
+class UnsetUrls(Unset, tuple[URL, ...]):
+    """Such URLs."""
+
+    __slots__ = ()
+
+
 def checked(name: str, kind: Kind[Any], default: object, given: object) -> object:
     """The value of the field `name`. Raises TypeError or ConfigError, which begin with the name."""
+    if isinstance(default, Unset):
+        if isinstance(given, Unset) and given == default:
+            return default
+        default = "" if isinstance(default, str) else ()
     try:
         if isinstance(given, str) and not isinstance(default, str):
             return () if not given and kind.name == "urls" else kind.parse(given)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from pykvd.config.arguments import UnsetUrls
 from pykvd.config.options import (
     AUTO_BOOL,
     BOOL,
@@ -20,8 +21,8 @@ from pykvd.config.options import (
 from pykvd.config.urls import URL, parse_urls
 
 DEFAULT_NAME = "default"
-DEFAULT_PEER_URLS = parse_urls("http://localhost:2380")
-DEFAULT_CLIENT_URLS = parse_urls("http://localhost:2379")
+DEFAULT_PEER_URLS: tuple[URL, ...] = UnsetUrls(parse_urls("http://localhost:2380"))
+DEFAULT_CLIENT_URLS: tuple[URL, ...] = UnsetUrls(parse_urls("http://localhost:2379"))
 
 
 class AddressOptions(Options):

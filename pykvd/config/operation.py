@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from pykvd.config.arguments import UnsetText
 from pykvd.config.gates import FEATURE_GATES, FeatureGates
 from pykvd.config.options import (
     BOOL,
@@ -27,7 +28,9 @@ class UpkeepOptions(Options):
         "periodic", TEXT, "How the retention is read: periodic (time) or revision (count)."
     )
     auto_compaction_retention: str = option(
-        "0", TEXT, "History kept by auto compaction: 1h30m, hours, or revisions; 0 turns it off."
+        UnsetText("0"),
+        TEXT,
+        "History kept by auto compaction: 1h30m, hours, or revisions; 0 turns it off.",
     )
     auto_disarm: bool = option(
         True,

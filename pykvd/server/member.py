@@ -223,7 +223,10 @@ class Server:
         while life and not life.task.done():
             if life.serving and not self._awaits_promotion:
                 return
-            await asyncio.wait([life.task], timeout=PROMOTION_INTERVAL)
+            events = (life.task,) if life.up.done() else (life.task, life.up)
+            await asyncio.wait(
+                events, timeout=PROMOTION_INTERVAL, return_when=asyncio.FIRST_COMPLETED
+            )
         raise life.task.result() if life and not life.task.cancelled() else RuntimeError(STOPPED)
 
     def _make_member(self, config: Config, on_failure: OnFailure) -> RunningMember:

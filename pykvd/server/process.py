@@ -6,7 +6,7 @@ import gc
 import os
 import signal
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Coroutine
 from contextlib import suppress
 from pathlib import Path
 
@@ -25,6 +25,8 @@ from pykvd.server.descriptors import raise_limit
 from pykvd.server.member import Server
 from pykvd.server.running import RemovedError
 from pykvd.store.wal import WalError
+
+Beside = Callable[[Server], Coroutine[None, None, None]]
 
 #: The switch interval: threads that return from the disk should not wait 5 ms for a busy loop
 #: (docs/adr/0002-wal-format.md says why).
@@ -58,14 +60,13 @@ def run(
     config: Config,
     on_hangup: Callable[[], None] | None = None,
     *,
-    on_up: Callable[[Server], object] = lambda _: None,
-    on_failure: Callable[[BaseException], object] = lambda _: None,
+    beside: Beside | None = None,
+    on_failure: Callable[[str], object] = lambda _: None,
 ) -> int:
     """Serve until SIGTERM or SIGINT; returns the exit code.
 
-    These are called on the loop: `on_hangup` at SIGHUP; `on_up` once, when the member listens,
-    perhaps as a learner (`Server.wait_ready`); `on_failure` with the error that ends the member or
-    keeps it from starting.
+    These run on the loop: `on_hangup` at SIGHUP; `beside` from the server's start on; `on_failure`
+    with the reason that ends the member or keeps it from starting.
     """
     if sys.__stderr__:
         # Reading a part of the store that its disk no longer has ends the process with SIGBUS.
@@ -82,20 +83,17 @@ def run(
     with asyncio.Runner(loop_factory=new_event_loop) as runner:
         if on_hangup:
             runner.get_loop().add_signal_handler(signal.SIGHUP, on_hangup)
-        return runner.run(_serve(config, on_up, on_failure))
+        return runner.run(_serve(config, beside, on_failure))
 
 
-async def _serve(
-    config: Config,
-    on_up: Callable[[Server], object],
-    on_failure: Callable[[BaseException], object],
-) -> int:
+async def _serve(config: Config, beside: Beside | None, on_failure: Callable[[str], object]) -> int:
     server = _ProcessServer(config)
     if config.workers:
         from pykvd.server.workers.processes import Workers  # noqa: PLC0415 - few ask for them
 
         server.workers_type = Workers
-    living = asyncio.create_task(_live(server, on_up))
+    living = asyncio.create_task(_live(server))
+    companion = asyncio.create_task(beside(server)) if beside else living
     for number in (signal.SIGTERM, signal.SIGINT):
         asyncio.get_running_loop().add_signal_handler(number, living.cancel)
     try:
@@ -104,7 +102,7 @@ async def _serve(
         _log.info("received signal; shutting down")
         notify(STOPPING)
     except Exception as error:
-        on_failure(error)
+        on_failure(_describe(error))
         if isinstance(error, RemovedError):
             _log.warn(GONE, error=str(error))
             return 0
@@ -114,11 +112,12 @@ async def _serve(
         _log.fatal(event, error=_describe(error))
         return 1
     finally:
+        companion.cancel()
         await server.stop()
     return 0
 
 
-async def _live(server: Server, on_up: Callable[[Server], object]) -> None:
+async def _live(server: Server) -> None:
     """Serve until it is cancelled; raises the error that ends the member."""
     try:
         await server.start(as_learner=True)
@@ -132,7 +131,6 @@ async def _live(server: Server, on_up: Callable[[Server], object]) -> None:
     gc.freeze()
     _keep_freed_memory()
     notify_ready()
-    on_up(server)
     raise await server.wait_failed()
 
 

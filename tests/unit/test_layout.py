@@ -17,7 +17,7 @@ LAYERS = {
     "": (
         "__main__ testing logs",
         "backup",
-        "cli embed embedded offline",
+        "cli daemon embed embedded offline",
         "server",
         "proxy",
         "api",
@@ -35,6 +35,7 @@ LAYERS = {
     "net": ("http", "transport", "tls", "*"),
 }
 PURE = (
+    "daemon/users",
     "doctor",
     "common/fairqueue",
     "raft",

@@ -37,7 +37,7 @@ class Runner(PerProcess):
 
     def __init__(self, dial: Callable[[str], AsyncTransport], *, redials: bool = False) -> None:
         """`redials` says that `dial` makes new connections, so that a child process can use it."""
-        self._dial = dial
+        self.dial = dial
         self._redials = redials
         self._maker = Owner()
         self.closed = False
@@ -171,5 +171,5 @@ class Runner(PerProcess):
         if transport is None:
             if self._ended:
                 raise ClientClosed
-            transport = self._transports[endpoint] = self._dial(endpoint)
+            transport = self._transports[endpoint] = self.dial(endpoint)
         return transport

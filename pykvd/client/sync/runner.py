@@ -41,7 +41,7 @@ class Runner(PerProcess):
 
     def __init__(self, dial: Callable[[str], Transport], *, redials: bool = False) -> None:
         """`redials` says that `dial` makes new connections, so that a child process can use it."""
-        self._dial = dial
+        self.dial = dial
         self._redials = redials
         self._maker = Owner()
         self._closed = False
@@ -226,6 +226,6 @@ class Runner(PerProcess):
             with self._lock:
                 if self._ended.is_set():
                     raise ClientClosed
-                transport = self._transports.get(key) or self._dial(endpoint)
+                transport = self._transports.get(key) or self.dial(endpoint)
                 self._transports[key] = transport
         return transport

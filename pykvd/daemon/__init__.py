@@ -1,0 +1,11 @@
+"""`pykvd.open`: one server process for a directory, shared by all processes that use it.
+
+docs/adr/0017-a-daemon-for-a-directory.md has the design. Read in this order:
+
+- `protocol`: the files and messages that both sides know.
+- In the application: `sync` and `aio` have the clients, `attachment` finds or starts their daemon,
+  and `spawning` runs the launcher.
+- In the daemon: `__main__` is the launcher, `process` runs the server, `control` answers the users
+  as `users` decides.
+- `settings`: from the caller's `Config` to the server's.
+"""

@@ -1,0 +1,86 @@
+"""The launcher: takes the directory's lock, detaches from its caller, and runs the server.
+
+Its standard streams are a connection to the caller. Many may run at once, so it imports little
+until it has the lock.
+"""
+
+import fcntl
+import os
+import socket
+import sys
+from contextlib import suppress
+
+from pykvd.daemon.protocol import Files, Hello, send
+
+#: The file that gets the output of crashes is emptied at a start once it has this size.
+STDERR_BYTES = 1 << 20
+
+
+def main(files: Files) -> int:
+    """Returns the exit code, in the launcher and in the daemon."""
+    _close_inherited()
+    caller = socket.socket(fileno=os.dup(0))
+    caller.setblocking(True)
+    try:
+        with caller.makefile("rb") as lines:
+            hello = Hello.parse(lines.readline())
+        lock = _lock(files)
+        if lock is None:
+            send(caller, launched=0)
+            return 0
+        listener = _listen(files)
+        _redirect(files)
+        if os.fork():
+            return 0
+        os.setsid()
+        send(caller, launched=os.getpid())
+        with suppress(OSError):  # a full disk: the ID is only for people
+            os.ftruncate(lock, 0)
+            os.write(lock, b"%d\n" % os.getpid())
+        from pykvd.daemon.process import run  # noqa: PLC0415
+
+        return run(files, listener, caller, hello)
+    except Exception as error:  # noqa: BLE001 - the caller raises it
+        send(caller, failed=str(error) or repr(error))
+        return 1
+
+
+def _close_inherited() -> None:
+    try:
+        end = max(map(int, os.listdir("/dev/fd"))) + 1
+    except OSError:
+        end = os.sysconf("SC_OPEN_MAX")
+    os.closerange(3, end)
+
+
+def _lock(files: Files) -> int | None:
+    """A descriptor that holds the lock until the process ends; None if another daemon has it."""
+    os.chmod(files.home, 0o700)  # copies and volumes come with other modes
+    lock = os.open(files.lock, os.O_RDWR | os.O_CREAT, 0o600)
+    try:
+        fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+    except BlockingIOError:
+        return None
+    return lock
+
+
+def _listen(files: Files) -> socket.socket:
+    os.chdir(files.home)
+    with suppress(FileNotFoundError):
+        os.unlink(files.control)
+    listener = socket.socket(socket.AF_UNIX)
+    listener.bind(os.path.basename(files.control))
+    listener.listen(socket.SOMAXCONN)
+    return listener
+
+
+def _redirect(files: Files) -> None:
+    with open(os.devnull, "rb") as nothing, open(files.stderr, "ab") as output:
+        if output.tell() >= STDERR_BYTES:
+            output.truncate(0)
+        for number, file in enumerate((nothing, output, output)):
+            os.dup2(file.fileno(), number)
+
+
+if __name__ == "__main__":
+    os._exit(main(Files(sys.argv[1])))

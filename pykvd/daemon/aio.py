@@ -1,0 +1,77 @@
+"""`pykvd.open_async` and its client. A thread waits for the daemon, so the loop never does."""
+
+from __future__ import annotations
+
+import asyncio
+from typing import TYPE_CHECKING, Any, Unpack
+
+from pykvd.client import AsyncClient, arguments
+from pykvd.client.aio.starting import AwaitableContext
+from pykvd.client.wire.asynchronous import AsyncioTransport
+from pykvd.client.wire.endpoint import Endpoint
+from pykvd.common import clocks
+from pykvd.daemon.attachment import START_TIMEOUT_S, Attachment
+from pykvd.daemon.protocol import LINGER_S
+from pykvd.daemon.sync import ClientOptions, client_options
+
+if TYPE_CHECKING:
+    import os
+
+    from pykvd.config import Config
+    from pykvd.net.transport.client_driver import ClientDriver
+
+
+class AsyncDatabase(AsyncClient):
+    """An `AsyncClient` that keeps its directory's server running; made by `pykvd.open_async`."""
+
+    def __init__(self, attachment: Attachment, **options: Any) -> None:
+        super().__init__([attachment.endpoint], **options)
+        self._attachment = attachment
+        self._runner.dial = lambda _: _Transport(attachment)
+
+    async def close(self) -> None:
+        """As `Database.close`."""
+        try:
+            await super().close()
+        finally:
+            if not self._is_view:
+                self._attachment.close()
+
+    async def wait_stopped(self, timeout: float = START_TIMEOUT_S) -> None:  # noqa: ASYNC109
+        """As `Database.wait_stopped`."""
+        await self.close()
+        await asyncio.to_thread(self._attachment.wait_stopped, timeout)
+
+
+class _Transport(AsyncioTransport):
+    def __init__(self, attachment: Attachment) -> None:
+        super().__init__(Endpoint.parse(attachment.endpoint))
+        self._attachment = attachment
+
+    async def _connect(self) -> ClientDriver:
+        # Short, since the loop's end waits for this thread; a call dials again until its deadline.
+        await asyncio.to_thread(self._attachment.ensure, clocks.monotonic() + LINGER_S)
+        return await super()._connect()
+
+
+def open_async(
+    path: str | os.PathLike[str],
+    config: Config | None = None,
+    *,
+    start_timeout: float = START_TIMEOUT_S,
+    **options: Unpack[ClientOptions],
+) -> AwaitableContext[AsyncDatabase]:
+    """`pykvd.open` for asyncio: await the result, or enter it with `async with`."""
+    attachment = Attachment.of(path, config)
+    database = AsyncDatabase(attachment, **client_options(options, config))
+    timeout = arguments.seconds("start_timeout", start_timeout)
+
+    async def start() -> AsyncDatabase:
+        try:
+            await asyncio.to_thread(attachment.open, timeout)
+        except asyncio.CancelledError:
+            attachment.close()
+            raise
+        return database
+
+    return AwaitableContext(start)

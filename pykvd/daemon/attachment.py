@@ -1,0 +1,263 @@
+"""A user's hold on the daemon of a directory, which it finds or starts."""
+
+from __future__ import annotations
+
+import json
+import math
+import os
+import select
+import time
+import weakref
+from contextlib import ExitStack, suppress
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+from pykvd.client import arguments
+from pykvd.client.log import logger
+from pykvd.client.threads import make_thread
+from pykvd.common import clocks, durable
+from pykvd.common.unix_sockets import connect_unix
+from pykvd.common.version import VERSION
+from pykvd.daemon import spawning
+from pykvd.daemon.protocol import LINGER_S, Files, Hello, OpenError, send
+
+if TYPE_CHECKING:
+    import socket
+    from collections.abc import Iterator
+
+    from pykvd.config import Config
+
+START_TIMEOUT_S = 60.0
+#: Seconds between attempts while another daemon starts, ends, or has other users.
+RETRY_S = 0.02
+#: Seconds between checks of whether the daemon lives, or the client was closed.
+CHECK_S = 0.25
+#: Seconds without another attempt after a failed restart.
+BACKOFF_S = 3.0
+#: How often a caller starts a daemon that dies without giving a reason.
+STARTS = 3
+
+
+class Attachment:
+    """Keeps the daemon running from `attach` to `close`.
+
+    It has no lock, which a fork or gevent could break. Threads that attach at once behave as
+    separate processes do, and one of their connections is kept.
+    """
+
+    def __init__(self, directory: str, hello: Hello) -> None:
+        self.files = Files(os.path.realpath(directory))
+        self.endpoint = f"unix://{self.files.socket}"
+        self._hello = hello
+        self._connections: list[socket.socket] = []
+        self._closed = False
+        self._backoff = (-math.inf, "")
+        self._supervisor_pid = 0
+        weakref.finalize(self, _close_all, self._connections).atexit = False
+
+    @classmethod
+    def of(cls, path: str | os.PathLike[str], config: Config | None) -> Attachment:
+        """That of an application; raises TypeError or ValueError for the arguments of `open`."""
+        if not isinstance(path, str | os.PathLike):
+            raise TypeError(f"path is {path!r}: expected a directory")
+        if os.fspath(path) in {"", ":memory:"}:
+            raise ValueError(f"path is {path!r}: name a directory, or use pykvd.serve()")
+        settings = None
+        if config is not None:
+            from pykvd.daemon.settings import settings_of  # noqa: PLC0415 - others start sooner
+
+            settings = settings_of(config)
+        return cls(
+            arguments.text("path", os.fsdecode(path)), Hello("application", VERSION, settings)
+        )
+
+    def open(self, timeout: float) -> None:
+        """Create the directory if need be, and attach; raises OpenError or TimeoutError."""
+        deadline = clocks.monotonic() + timeout
+        try:
+            if not os.path.isdir(self.files.home):
+                member = os.path.join(self.files.directory, "member")
+                # Root may take an empty directory, such as a container's volume.
+                _check_owner(self.files.directory if os.geteuid() else member)
+                durable.make_directory(Path(self.files.directory), 0o700)
+                durable.make_directory(Path(self.files.home), 0o700)
+            self._attach(deadline)
+        except OSError as error:
+            kind = TimeoutError if isinstance(error, TimeoutError) else OpenError
+            reason = "it is no directory" if isinstance(error, FileExistsError) else error
+            raise kind(f"cannot open {self.files.directory}: {reason}") from None
+
+    def ensure(self, deadline: float) -> None:
+        """Attach again if the daemon has ended; raises OSError."""
+        if self._supervisor_pid:
+            self._supervise()
+        if any(map(_is_open, self._connections.copy())):
+            return
+        until, reason = self._backoff
+        if clocks.monotonic() < until:
+            raise OpenError(reason)
+        try:
+            self._attach(deadline)
+        except OpenError as error:
+            if str(error) != reason and not self._closed:
+                logger().warning("cannot restart the server of %s: %s", self.files.directory, error)
+            self._backoff = clocks.monotonic() + BACKOFF_S, str(error)
+            raise
+        self._backoff = -math.inf, ""
+
+    def close(self) -> None:
+        """Stop being a user; forks of this process stay users."""
+        self._closed = True
+        _close_all(self._connections)
+
+    def wait_stopped(self, timeout: float) -> None:
+        """Wait until no daemon runs; raises TimeoutError."""
+        deadline = clocks.monotonic() + arguments.seconds("timeout", timeout)
+        with (
+            suppress(FileNotFoundError, ConnectionError),
+            connect_unix(self.files.control, timeout) as connection,
+        ):
+            send(connection, **Hello("observer", VERSION)._asdict())
+            connection.settimeout(max(deadline - clocks.monotonic(), RETRY_S))
+            try:
+                connection.recv(1)
+            except TimeoutError:
+                raise TimeoutError(
+                    f"the server of {self.files.directory} is still in use"
+                ) from None
+
+    def _attach(self, deadline: float) -> None:
+        # A reload starts the new workers just before the old ones end.
+        refused_from = min(clocks.monotonic() + LINGER_S, deadline - CHECK_S)
+        starts = 0
+        while "ready" not in (answer := self._attempt(deadline)):
+            if "failed" in answer:
+                raise OpenError(answer["failed"])
+            if "refused" in answer and clocks.monotonic() >= refused_from:
+                raise OpenError(answer["refused"])
+            starts += bool(answer.get("launched"))
+            if starts == STARTS:
+                raise OpenError(
+                    f"the server died {STARTS} times at its start: see {self.files.home}"
+                )
+            time.sleep(RETRY_S)
+        if answer["ready"] or self._hello.role == "tool":
+            self._supervise()
+
+    def _attempt(self, deadline: float) -> dict[str, Any]:
+        """Ask the running daemon, or a new one; returns all that it said."""
+        if not os.path.isdir(self.files.home):
+            raise OpenError("the directory was removed or renamed")
+        if os.geteuid():
+            _check_owner(self.files.home)
+        answer = self._connect(deadline)
+        return self._launch(deadline) if answer is None else answer
+
+    def _connect(self, deadline: float) -> dict[str, Any] | None:
+        """Ask the running daemon, and keep the connection if it is ready; None if none runs."""
+        try:
+            connection = connect_unix(self.files.control, CHECK_S)
+        except (FileNotFoundError, ConnectionError, BlockingIOError):
+            return None
+        with ExitStack() as stack:
+            stack.enter_context(connection)
+            answer = dict(self._ask(connection, deadline))
+            if "ready" in answer:
+                _close_all(self._connections)
+                self._connections.append(connection)
+                if not self._closed:
+                    stack.pop_all()
+            return answer
+
+    def _launch(self, deadline: float) -> dict[str, Any]:
+        _check_owner(self.files.home)
+        launcher, connection = spawning.spawn(self.files.directory)
+        answer: dict[str, Any] = {}
+        with connection:
+            try:
+                for key, value in self._ask(connection, deadline):
+                    answer[key] = value
+                    if key == "launched":
+                        spawning.reap(launcher, exiting=True)
+                        launcher = value  # the first process of a container adopts the daemon
+            finally:
+                if launcher:
+                    spawning.reap(launcher)
+            if not answer.keys() & {"launched", "failed"}:
+                raise OpenError(
+                    f"sys.executable did not run pykvd: {answer.get('output', 'it ended')}"
+                )
+            # A fork during the spawn holds both ends, and would hide the daemon's death.
+            return (self._connect(deadline) or {}) if "ready" in answer else answer
+
+    def _ask(self, connection: socket.socket, deadline: float) -> Iterator[tuple[str, Any]]:
+        """Say hello, and yield the answers up to a final one or the connection's end."""
+        send(connection, **self._hello._asdict())
+        unread, waiting_for = b"", "it does not answer"
+        while not self._closed:
+            if (left := deadline - clocks.monotonic()) <= 0:
+                raise TimeoutError(f"the server is not ready in time: {waiting_for}")
+            connection.settimeout(min(left, CHECK_S))
+            try:
+                data = connection.recv(1 << 16)
+            except TimeoutError:
+                continue
+            except ConnectionError:
+                return
+            *lines, unread = (unread + data).split(b"\n")
+            answers = {key: value for line in lines for key, value in _parse(line).items()}
+            yield from answers.items()
+            waiting_for = answers.get("waiting", waiting_for)
+            if not data or answers.keys() & {"ready", "refused", "failed"}:
+                return
+        raise OpenError("the client is closed")
+
+    def _supervise(self) -> None:
+        """Have a thread of this process restart the daemon without waiting for a call."""
+        if self._supervisor_pid == os.getpid():
+            return
+        self._supervisor_pid = os.getpid()
+        weak = weakref.ref(self)
+
+        def run() -> None:
+            while (attachment := weak()) and not attachment._closed:
+                with suppress(OSError):
+                    attachment.ensure(math.inf)
+                del attachment
+                time.sleep(CHECK_S)
+
+        make_thread(run, "pykvd-supervisor").start()
+
+
+def _parse(line: bytes) -> dict[str, Any]:
+    """A message, or what Python itself has printed."""
+    with suppress(ValueError):
+        if isinstance(message := json.loads(line), dict):
+            return message
+    return {"output": line.decode(errors="replace")} if line.strip() else {}
+
+
+def _is_open(connection: socket.socket) -> bool:
+    """The daemon sends nothing after `ready`, so a readable connection has ended."""
+    poll = select.poll()
+    try:
+        poll.register(connection, select.POLLIN)
+    except ValueError:  # another thread has closed it
+        return False
+    return not poll.poll(0)
+
+
+def _close_all(connections: list[socket.socket]) -> None:
+    with suppress(IndexError):
+        while True:
+            connections.pop().close()
+
+
+def _check_owner(path: str) -> None:
+    """Not even root starts another user's daemon: the owner could not read its files."""
+    with suppress(FileNotFoundError, NotADirectoryError):
+        if (owner := os.stat(path).st_uid) != os.geteuid():
+            raise OpenError(
+                f"it belongs to user {owner}, and this process runs as user {os.geteuid()}: "
+                f"use sudo -u '#{owner}'"
+            )

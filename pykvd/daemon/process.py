@@ -1,0 +1,101 @@
+"""Runs the ordinary server as a directory's daemon."""
+
+from __future__ import annotations
+
+import asyncio
+import gc
+import signal
+import time
+from contextlib import suppress
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+from pykvd.common import durable
+from pykvd.common.interpreter import GC_THRESHOLDS
+from pykvd.common.logs import get_logger, open_log
+from pykvd.common.logs.rotation import RotationConfig
+from pykvd.common.version import VERSION
+from pykvd.config.checks import check
+from pykvd.daemon.control import Control
+from pykvd.daemon.protocol import OpenError, compatible
+from pykvd.daemon.settings import remember, remembered, server_config
+
+if TYPE_CHECKING:
+    import socket
+
+    from pykvd.config import Config
+    from pykvd.daemon.protocol import Files, Hello
+    from pykvd.server.member import Server
+
+#: Seconds between reports of what the start waits for.
+REPORT_S = 0.2
+
+_log = get_logger("daemon")
+
+
+def run(files: Files, listener: socket.socket, starter: socket.socket, hello: Hello) -> int:
+    """Serve until there is no user; returns the exit code. Raises what prevents a start."""
+    gc.set_threshold(*GC_THRESHOLDS)
+    signal.signal(signal.SIGHUP, signal.SIG_IGN)
+    if not compatible(hello.release, VERSION):
+        raise OpenError(
+            f"pykvd {VERSION} is installed, and this process has {hello.release}: restart it"
+        )
+    settings = remembered(files, hello) if hello.settings is None else hello.settings
+    config = server_config(files, settings)
+    check(config)
+    remember(files, settings)
+    rotation = None
+    if config.enable_log_rotation:
+        rotation = RotationConfig.parse(config.log_rotation_config_json)
+    with open_log(config.log_level, config.log_format, config.log_outputs, rotation):
+        return _Daemon(files, config, Control(files, listener, starter, settings)).serve()
+
+
+class _Daemon:
+    def __init__(self, files: Files, config: Config, control: Control) -> None:
+        self._config = config
+        self._control = control
+        self._is_public = len(config.listen_urls) > 1
+        #: The Raft term and the time of the last stop for want of users.
+        self._stopped = Path(files.stopped)
+        self._term = 0
+
+    def serve(self) -> int:
+        from pykvd.server import process  # noqa: PLC0415 - callers are answered meanwhile
+
+        try:
+            code = process.run(
+                self._config,
+                beside=self._report,
+                on_failure=lambda reason: self._control.announce(failed=reason),
+            )
+            if self._term and self._control.was_idle and not code:
+                durable.write_file(self._stopped, f"{self._term} {time.time()}\n".encode())
+        except Exception:
+            _log.exception("the daemon has failed")
+            raise
+        finally:
+            self._control.close()
+        return code
+
+    async def _report(self, server: Server) -> None:
+        ready = asyncio.create_task(server.wait_ready())
+        while not (await asyncio.wait([ready], timeout=REPORT_S))[0]:
+            self._control.announce(waiting=server.waiting_for)
+        if not ready.exception() and (running := server._running):
+            assert running.node
+            assert running.maintenance
+            term = running.node.applier.header.term
+            await running.maintenance.catch_up(self._downtime(term))
+            self._term = term
+            self._control.announce(ready=self._is_public)
+
+    def _downtime(self, term: int) -> float:
+        """Seconds in which no lease can have had a holder; 0 if that is unknown."""
+        with suppress(OSError, ValueError):
+            last_term, stopped = map(float, self._stopped.read_text().split())
+            # Each start takes a term, so no other server has used the directory since.
+            if term == last_term + 1 and not self._is_public:
+                return max(0.0, time.time() - stopped)
+        return 0.0

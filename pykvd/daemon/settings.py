@@ -1,0 +1,159 @@
+"""From a caller's `Config` to the server's: what was set, what is remembered, and the defaults."""
+
+from __future__ import annotations
+
+import json
+import socket
+from contextlib import suppress
+from dataclasses import fields, replace
+from ipaddress import ip_address
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+from pykvd.common import durable, formats
+from pykvd.common.hostport import join_host_port
+from pykvd.common.logs import STREAMS
+from pykvd.common.version import VERSION
+from pykvd.config import URL, Config, ConfigError, FeatureGates
+from pykvd.config.arguments import Unset
+from pykvd.config.gates import FEATURE_GATES
+from pykvd.config.urls import parse_address
+from pykvd.daemon.protocol import OpenError, compatible
+from pykvd.server.embedding import with_absolute_paths
+
+if TYPE_CHECKING:
+    from pykvd.daemon.protocol import Files, Hello, Settings
+
+RETENTIONS = {"periodic": "1h", "revision": "10000"}
+LOG_ROTATION = '{"maxsize": 10, "maxbackups": 2}'
+
+
+def settings_of(config: Config) -> Settings:
+    """The options that were set, with absolute paths. Raises TypeError or ConfigError."""
+    if not isinstance(config, Config):
+        raise TypeError(f"config has the type {type(config).__name__}: expected a pykvd.Config")
+    if config.force_new_cluster:
+        raise ConfigError(
+            "force_new_cluster would repeat at every start: make an empty file named "
+            "force-new-cluster in the directory instead"
+        )
+    values = vars(with_absolute_paths(config))
+    return {
+        field.name: _to_json(values[field.name])
+        for field in fields(config)
+        if field.name != "data_dir" and _is_set(getattr(config, field.name), field.default)
+    }
+
+
+def _is_set(value: object, default: object) -> bool:
+    return not isinstance(value, Unset) if isinstance(default, Unset) else value != default
+
+
+def _to_json(value: object) -> object:
+    if isinstance(value, FeatureGates):
+        return FEATURE_GATES.show(value)
+    # Sorted, because a set has another order in each process.
+    return sorted(map(str, value)) if isinstance(value, tuple) else value
+
+
+def remember(files: Files, settings: Settings) -> None:
+    """Store the settings for callers that bring none."""
+    record = {
+        "format": formats.DAEMON_SETTINGS,
+        "release": VERSION,
+        "directory": files.directory,
+        "settings": settings,
+    }
+    path, data = Path(files.settings), json.dumps(record, indent=2).encode() + b"\n"
+    if not (path.exists() and path.read_bytes() == data):
+        durable.write_file(path, data, 0o600)
+
+
+def remembered(files: Files, hello: Hello) -> Settings:
+    """The settings of the last start. Raises OpenError if this caller must not start with them."""
+    try:
+        record = json.loads(Path(files.settings).read_bytes())
+        if record["format"] > formats.DAEMON_SETTINGS:
+            raise formats.NewerFormatError(
+                files.settings, record["format"], formats.DAEMON_SETTINGS
+            )
+        release, directory = str(record["release"]), record["directory"]
+        settings = dict(record["settings"])
+    except FileNotFoundError:
+        return {}
+    except (ValueError, KeyError, TypeError):
+        raise OpenError(f"{files.settings} is damaged: open it with its Config") from None
+    if hello.role == "tool" and not compatible(release, VERSION):
+        # A start may upgrade the data, which would lock the application out.
+        raise OpenError(
+            f"its application has pykvd {release}, and this is {VERSION}: start that first"
+        )
+    if settings and directory != files.directory:
+        # A copy must not use the original's log, archive or place in the cluster.
+        raise OpenError(f"its settings were made for {directory}: open it with a Config")
+    return settings
+
+
+def server_config(files: Files, settings: Settings) -> Config:
+    """The settings, completed for a server that runs unattended. Raises ConfigError."""
+    config = Config(**settings, data_dir=files.directory)
+    own = URL.parse(f"unix://{files.socket}")
+    public = config.listen_client_urls if "listen_client_urls" in settings else ()
+    defaults: Settings = {
+        "advertise_client_urls": public or (own,),
+        "auto_compaction_retention": RETENTIONS.get(config.auto_compaction_mode, "0"),
+        "log_rotation_config_json": LOG_ROTATION,
+        **_peer_defaults(config, settings),
+    }
+    fixed: Settings = {"listen_client_urls": (*public, own)}
+    if STREAMS.issuperset(config.log_outputs):
+        fixed |= {"log_outputs": (files.log,), "enable_log_rotation": True}
+    else:
+        fixed["log_outputs"] = tuple(each for each in config.log_outputs if each not in STREAMS)
+    return replace(config, **defaults | settings | fixed)
+
+
+def _peer_defaults(config: Config, settings: Settings) -> Settings:
+    """No peer port for a lone member; with `join`, the same `Config` serves on every host."""
+    if not config.join:
+        in_cluster = config.initial_cluster_is_chosen or config.discovers
+        return {} if in_cluster else {"listen_peer_urls": ()}
+    scheme = "https" if config.peer_cert_file or config.peer_auto_tls else "http"
+    like = URL.parse(f"{scheme}://localhost:2380")
+    listed = {parse_address(each, like) for each in config.join if not each.startswith("_")}
+    # A single name may stand for many hosts, which must not each start a cluster.
+    members = listed if len(listed) > 1 else set()
+    own = _own_url(config, settings, members)
+    host = _local_address(own.host) or "0.0.0.0"  # noqa: S104 - behind NAT
+    return {
+        "name": own.address,
+        "initial_advertise_peer_urls": (own,),
+        "listen_peer_urls": f"{own.scheme}://{join_host_port(host, own.port)}" if own.port else own,
+        "bootstrap_expect": len(members) if own in members else 0,
+    }
+
+
+def _own_url(config: Config, settings: Settings, members: set[URL]) -> URL:
+    if settings.get("initial_advertise_peer_urls"):
+        return config.initial_advertise_peer_urls[0]
+    found = [url for url in members if str(url) in settings.get("listen_peer_urls", ())]
+    found = found or [url for url in members if _local_address(url.host)]
+    if len(found) != 1:
+        raise ConfigError(
+            "join must list the other hosts, and this one once; or name this host's address in "
+            "initial_advertise_peer_urls"
+        )
+    return found[0]
+
+
+def _local_address(host: str) -> str:
+    """The IP address to listen on if `host` is this one; else empty."""
+    with suppress(OSError, UnicodeError):
+        for family, _, _, _, place in socket.getaddrinfo(host, 0, type=socket.SOCK_STREAM):
+            with suppress(OSError), socket.socket(family) as probe:
+                probe.bind(place)
+                address = str(place[0])
+                # Debian maps a host's own name to 127.0.1.1, where the others cannot reach it.
+                is_alias = ip_address(address).is_loopback and host not in {address, "localhost"}
+                return "0.0.0.0" if is_alias else address  # noqa: S104
+    return ""

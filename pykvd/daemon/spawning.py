@@ -1,0 +1,81 @@
+"""Runs the launcher from an application, whatever that has done to its own process."""
+
+from __future__ import annotations
+
+import os
+import posix  # gevent's versions of these calls fork in Python, and fail outside the main thread
+import signal
+import socket
+import sys
+import time
+from contextlib import suppress
+
+from pykvd.client.threads import make_thread
+from pykvd.daemon.protocol import OpenError
+
+#: Seconds between checks of whether a child has ended.
+REAP_INTERVAL_S = 0.5
+
+
+def spawn(directory: str) -> tuple[int, socket.socket]:
+    """Start a launcher; returns its ID and the other end of its standard streams."""
+    command = [_python(), "-P", "-m", "pykvd.daemon", directory]
+    environment = {**os.environ, "PYTHONPATH": os.pathsep.join(_import_path())}
+    environment.pop("NOTIFY_SOCKET", None)  # systemd would take our state for the application's
+    ours, theirs = socket.socketpair()
+    with theirs:
+        try:
+            return posix.posix_spawn(
+                command[0],
+                command,
+                environment,
+                file_actions=[(os.POSIX_SPAWN_DUP2, theirs.fileno(), n) for n in range(3)],
+                setpgroup=0,
+                setsigmask=(),
+                setsigdef=(signal.SIGTERM, signal.SIGCHLD),
+            ), ours
+        except OSError as error:
+            ours.close()
+            raise OpenError(f"cannot run sys.executable, {command[0]}: {error.strerror}") from None
+
+
+def _python() -> str:
+    """By name, because another program could take our arguments for anything."""
+    path = sys.executable or ""
+    names = (os.path.basename(each).lower() for each in (path, path and os.path.realpath(path)))
+    if getattr(sys, "frozen", False) or not any("python" in name for name in names):
+        raise OpenError(
+            f"sys.executable is {path!r}, which is no Python: set it to the interpreter that has "
+            "pykvd (in uWSGI with py-sys-executable), or use pykvd.serve"
+        )
+    return path
+
+
+def _import_path() -> list[str]:
+    """`sys.path` without the application's folder, whose modules could hide the server's."""
+    script = getattr(sys.modules.get("__main__"), "__file__", None) or ""
+    application = {_real(""), os.path.dirname(_real(script)) if script else "", ""}
+    application.discard(_real(os.path.join(os.path.dirname(__file__), "..", "..")))
+    return [path for path in map(_real, sys.path) if path not in application]
+
+
+def _real(path: str) -> str:
+    with suppress(FileNotFoundError):  # the working directory was deleted
+        return os.path.realpath(path)
+    return ""
+
+
+def reap(pid: int, *, exiting: bool = False) -> None:
+    """Leave no zombie if `pid` is our child; waits only for one that is `exiting`."""
+
+    def has_ended() -> bool:
+        with suppress(ChildProcessError):
+            return posix.waitpid(pid, 0 if exiting else os.WNOHANG)[0] == pid
+        return True
+
+    def wait() -> None:
+        while not has_ended():
+            time.sleep(REAP_INTERVAL_S)
+
+    if not has_ended():
+        make_thread(wait, "pykvd-reaper").start()

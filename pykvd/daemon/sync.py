@@ -1,0 +1,105 @@
+"""`pykvd.open` and its client."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any, TypedDict, Unpack
+
+from pykvd.client import Client, arguments
+from pykvd.client.wire.blocking import BlockingTransport
+from pykvd.client.wire.endpoint import Endpoint
+from pykvd.daemon.attachment import START_TIMEOUT_S, Attachment
+
+if TYPE_CHECKING:
+    import os
+
+    from pykvd.client.wire.shared import Connection
+    from pykvd.config import Config
+
+
+class ClientOptions(TypedDict, total=False):
+    """The arguments of a client that apply to a directory."""
+
+    user: str | None
+    password: str | None
+    timeout: float
+    max_request_bytes: int
+
+
+def client_options(options: ClientOptions, config: Config | None) -> dict[str, Any]:
+    """The client's arguments; raises TypeError for an unknown one."""
+    if unknown := options.keys() - ClientOptions.__optional_keys__:
+        raise TypeError(f"unexpected argument {min(unknown)!r}: server options go into a Config")
+    largest = max(arguments.MAX_REQUEST_BYTES, config.max_request_bytes if config else 0)
+    return {"max_request_bytes": largest, **options, "wait_for_server": True}
+
+
+class Database(Client):
+    """A `Client` that keeps its directory's server running; made by `pykvd.open`."""
+
+    def __init__(self, attachment: Attachment, **options: Any) -> None:
+        super().__init__([attachment.endpoint], proxy="never", **options)
+        self._attachment = attachment
+        self._runner.dial = lambda _: _Transport(attachment)
+
+    def close(self) -> None:
+        """Close the client. The server stops a few seconds after its last user has."""
+        try:
+            super().close()
+        finally:
+            if not self._is_view:
+                self._attachment.close()
+
+    def wait_stopped(self, timeout: float = START_TIMEOUT_S) -> None:
+        """Close the client and wait for the server, which then stops as soon as it has no user.
+
+        Raises TimeoutError after `timeout` seconds.
+        """
+        self.close()
+        self._attachment.wait_stopped(timeout)
+
+    if not TYPE_CHECKING:
+
+        def __aenter__(self, *_):
+            self.close()
+            raise TypeError("for asyncio, use `async with pykvd.open_async(path)`")
+
+        __aexit__ = __aenter__
+
+
+class _Transport(BlockingTransport):
+    def __init__(self, attachment: Attachment) -> None:
+        super().__init__(Endpoint.parse(attachment.endpoint))
+        self._attachment = attachment
+
+    def _connect(self, deadline: float) -> Connection:
+        self._attachment.ensure(deadline)
+        return super()._connect(deadline)
+
+
+def open(  # noqa: A001 - as in shelve and dbm
+    path: str | os.PathLike[str],
+    config: Config | None = None,
+    *,
+    start_timeout: float = START_TIMEOUT_S,
+    **options: Unpack[ClientOptions],
+) -> Database:
+    """A client of the store in a directory, which any number of processes may open at once.
+
+    The first caller starts the server as a process of its own. When this returns, calls work.
+
+    Args:
+        path: The data directory; it is created if it is missing.
+        config: The server's options; by default those that the directory was last opened with.
+        start_timeout: Seconds to wait until the server is ready.
+        **options: `user`, `password`, `timeout` and `max_request_bytes`, as for `Client`.
+
+    Raises:
+        OpenError: the server cannot start, or others use it with another `config` or release.
+        TimeoutError: it is not ready in time; the text says what it waits for.
+        TypeError, ValueError: an argument cannot be used; the text names it.
+
+    """
+    attachment = Attachment.of(path, config)
+    database = Database(attachment, **client_options(options, config))
+    attachment.open(arguments.seconds("start_timeout", start_timeout))
+    return database
