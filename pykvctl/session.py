@@ -4,7 +4,9 @@ Commands check their arguments first and ask for the client or the printer after
 environment is read and only then its errors appear, as in etcdctl.
 """
 
+import os
 from collections.abc import Mapping
+from contextlib import ExitStack
 from functools import cached_property, partial
 from typing import TYPE_CHECKING, Any
 
@@ -57,6 +59,7 @@ class Session:
         self.dash: int | None = None
         """How many arguments came before `--`; None without one."""
         self._clients: list[Client] = []
+        self._attachments = ExitStack()
         self._has_told = False
         # The client of a call that timed out, until `why_unanswered` has looked for the reason.
         self._unanswered: Client | None = None
@@ -114,7 +117,17 @@ class Session:
 
             suffix, insecure = flags.discovery_srv_name, flags.insecure_discovery
             found = discover(flags.discovery_srv, suffix, self.streams, insecure=insecure)
-        return parse_endpoints(found or flags.endpoints)
+        return parse_endpoints(found or [self._reach(text) for text in flags.endpoints])
+
+    def _reach(self, text: str) -> str:
+        """The socket for a directory of `pykvd.open`, whose server then runs until `close`."""
+        if not os.path.isdir(text):
+            return text
+        from pykvctl.connection.directory import attach  # noqa: PLC0415  # seldom used
+
+        attachment = attach(text, self.full_timeout_s)
+        self._attachments.callback(attachment.close)
+        return attachment.endpoint
 
     @cached_property
     def router(self) -> "Router":
@@ -275,6 +288,7 @@ class Session:
         """Release connections."""
         for client in self._clients:
             client.close()
+        self._attachments.close()
 
 
 def _listed(reasons: dict[str, str]) -> str:

@@ -55,7 +55,9 @@ GLOBAL_OPTIONS: list[Option] = [
         "-d --discovery-srv", STRING, "", "domain whose SRV records name the endpoints of a cluster"
     ),
     _flag("--discovery-srv-name", STRING, "", "suffix of the service name for DNS discovery"),
-    _flag("-C --endpoints", LIST, ["127.0.0.1:2379"], "gRPC endpoints"),
+    _flag(
+        "-C --endpoints", LIST, ["127.0.0.1:2379"], "gRPC endpoints, or a directory of pykvd.open"
+    ),
     _flag("--hex", BOOL, False, "print byte strings as hex encoded strings"),
     _flag("--insecure-discovery", BOOL, True, "accept SRV records of plain text endpoints"),
     _flag(

@@ -27,6 +27,7 @@ NEED_THE_SERVER = {
     "pykvctl/commands/snapshot_file.py",
     "pykvctl/commands/snapshot_input.py",
     "pykvctl/commands/snapshot_reading.py",
+    "pykvctl/connection/directory.py",
     "pykvctl/connection/discovery.py",
     "pykvctl/tasks/console.py",
 }

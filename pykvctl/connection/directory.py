@@ -1,0 +1,21 @@
+"""A directory of `pykvd.open` as an endpoint."""
+
+import os
+
+from pykvctl.errors import CommandError, ExitCode
+from pykvd.common.version import VERSION
+from pykvd.daemon.attachment import Attachment
+from pykvd.daemon.protocol import Hello
+
+
+def attach(directory: str, timeout_s: float) -> Attachment:
+    """Become a user of its server, and start that if need be. Raises CommandError."""
+    attachment = Attachment(directory, Hello("tool", VERSION))
+    if os.access(directory, os.X_OK) and not os.path.exists(attachment.files.lock):
+        text = f"{directory} is no directory of pykvd.open: name the server's address"
+        raise CommandError(text, ExitCode.BAD_CONNECTION)
+    try:
+        attachment.open(timeout_s)
+    except OSError as error:
+        raise CommandError(str(error), ExitCode.BAD_CONNECTION) from None
+    return attachment
