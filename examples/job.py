@@ -1,0 +1,19 @@
+"""A job that one process runs at a time.
+
+    python job.py & python job.py & python job.py
+
+If the holder of the lock is killed, the next process gets it after `ttl` seconds.
+"""
+
+import time
+
+import pykvd
+from pykvd.client import put
+
+with pykvd.open("app.pykvd") as db, db.lock("nightly-job", ttl=10) as lock:
+    run = int(db.get_text("runs", "0")) + 1
+    print(f"run {run} begins", flush=True)
+    time.sleep(0.5)  # the work
+    # A process that was paused for longer than `ttl` has lost the lock, and must not write.
+    if db.txn().when(lock.held()).then(put("runs", str(run))).commit():
+        print(f"run {run} is done", flush=True)

@@ -1,0 +1,34 @@
+"""A web application whose workers share live configuration and a counter.
+
+    pip install flask gunicorn
+    gunicorn --workers 3 web:app
+    curl 127.0.0.1:8000
+    pykvctl --endpoints app.pykvd put config/greeting Howdy
+
+All workers use the new greeting at once.
+"""
+
+import os
+
+from flask import Flask
+
+import pykvd
+from pykvd.client import STM
+
+app = Flask(__name__)
+db = pykvd.open("app.pykvd")
+config = db.mirror("config/", decode=bytes.decode)  # reads of it stay in this process
+
+
+def count_visit(stm: STM) -> int:
+    """Runs again if another worker has counted meanwhile."""
+    visits = int(stm.get("visits") or 0) + 1
+    stm.put("visits", str(visits))
+    return visits
+
+
+@app.get("/")
+def index() -> dict[str, object]:
+    """Greet the visitor."""
+    greeting = config.get("greeting", "Hello")
+    return {"greeting": greeting, "visits": db.stm(count_visit), "worker": os.getpid()}

@@ -1,0 +1,33 @@
+"""A queue whose worker dies.
+
+    python work_queue.py
+
+The first worker is killed in the middle of an item. The second does the others, and gets that one
+when the claim has expired.
+"""
+
+import multiprocessing
+import os
+import signal
+
+import pykvd
+
+
+def work(name: str, dies_at: bytes | None) -> None:
+    """Take items until none is left."""
+    with pykvd.open("app.pykvd") as db:
+        while db.count("mails/", prefix=True):
+            with db.queue("mails").claim(ttl=5) as item:
+                if item == dies_at:
+                    os.kill(os.getpid(), signal.SIGKILL)
+                print(f"{name} sent {item.decode()}", flush=True)
+
+
+if __name__ == "__main__":
+    with pykvd.open("app.pykvd") as db:
+        for mail in ("welcome", "invoice", "reminder"):
+            db.queue("mails").put(mail)
+    for arguments in (("first", b"invoice"), ("second", None)):
+        worker = multiprocessing.Process(target=work, args=arguments)
+        worker.start()
+        worker.join()

@@ -1,0 +1,215 @@
+"""`pykvd.open` under real application servers."""
+
+import json
+import os
+import shutil
+import signal
+import subprocess
+import sys
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager, suppress
+from http.client import HTTPException
+from urllib.request import urlopen
+
+import pytest
+
+import pykvd
+from tests.harness import free_port, wait_until
+from tests.integration.daemon.processes import BIN, EXAMPLES, kill, output, running, starts
+
+pytestmark = pytest.mark.interop
+
+ASGI = """
+import json, os, pykvd
+
+async def app(scope, receive, send):
+    if scope["type"] == "lifespan":
+        await receive()
+        async with pykvd.open_async("app.pykvd", pykvd.Config(max_txn_ops=100)) as db:
+            scope["state"]["db"] = db
+            await send({"type": "lifespan.startup.complete"})
+            await receive()
+        return await send({"type": "lifespan.shutdown.complete"})
+    db = scope["state"]["db"]
+    async with db.lock("lock"):
+        visits = await db.get_json("visits", 0) + 1
+        await db.put_json("visits", visits)
+    body = json.dumps({"visits": visits, "worker": os.getpid(), "greeting": "Hello"})
+    await send({"type": "http.response.start", "status": 200})
+    await send({"type": "http.response.body", "body": body.encode()})
+"""
+DJANGO_URLS = """
+import os, pykvd
+from django.http import JsonResponse
+from django.urls import path
+
+db = pykvd.open("app.pykvd")
+
+def index(request):
+    return JsonResponse({"greeting": db.get_text("greeting", "Hello"), "worker": os.getpid()})
+
+urlpatterns = [path("", index)]
+"""
+DJANGO_COMMAND = """
+from django.core.management.base import BaseCommand
+from shop.urls import db
+
+class Command(BaseCommand):
+    def handle(self, **options):
+        db.put("greeting", "Howdy")
+"""
+POOL = """
+import multiprocessing, sys, pykvd
+
+db = pykvd.open("app.pykvd")
+
+def count(_):
+    with db.lock("lock"):
+        db.put_json("count", db.get_json("count", 0) + 1)
+
+if __name__ == "__main__":
+    count(0)
+    with multiprocessing.get_context(sys.argv[1]).Pool(3) as pool:
+        pool.map(count, range(30), chunksize=1)
+    print(db.get_json("count"))
+"""
+
+
+class Site:
+    def __init__(self, process, port):
+        self.process, self.port = process, port
+
+    def get(self, _=None):
+        with urlopen(f"http://127.0.0.1:{self.port}/", timeout=60) as answer:
+            return json.load(answer)
+
+    def burst(self):
+        with ThreadPoolExecutor(6) as pool:
+            return list(pool.map(self.get, range(12)))
+
+    def wait_for(self, count, greeting="Hello", besides=(), nudge=lambda: None):
+        """Returns `count` workers that have answered with this greeting."""
+        workers = set()
+
+        def enough():
+            assert self.process.poll() is None
+            nudge()
+            with suppress(OSError, HTTPException):
+                workers.update(a["worker"] for a in self.burst() if a["greeting"] == greeting)
+            return len(workers.difference(besides)) >= count
+
+        wait_until(enough, f"{count} workers", timeout=120, pause=0.1)
+        return workers
+
+    def check_counter(self):
+        visits = sorted(each["visits"] for each in self.burst())
+        assert visits == list(range(visits[0], visits[0] + 12))
+
+
+@contextmanager
+def site(path, *command, stop=signal.SIGINT):
+    """Runs a web server beside `path`, stops it with a signal, and checks its output."""
+    port, log = free_port(), path.with_name("site.log")
+    command = [str(word).replace("PORT", str(port)) for word in command]
+    with log.open("w") as file, running(*command, cwd=path.parent, stdout=file, stderr=file) as one:
+        try:
+            yield Site(one, port)
+            one.send_signal(stop)
+            one.wait(60)
+        finally:
+            print(log.read_text())
+    assert "Traceback" not in log.read_text()
+
+
+def edit(path, file, old, new):
+    """Edit a file; returns what touches it again, for a reloader that had not seen it before."""
+    file.write_text(file.read_text().replace(old, new))
+    return lambda: "eloading" in path.with_name("site.log").read_text() or file.touch()
+
+
+@pytest.mark.parametrize("preload", [[], ["--preload"]], ids=["lazy", "preload"])
+@pytest.mark.parametrize("kind", ["sync", "gevent"])
+def test_gunicorn(path, kind, preload):
+    shutil.copy(EXAMPLES / "web.py", path.parent)
+    command = (BIN / "gunicorn", "-w2", "-k", kind, *preload, "-b", "127.0.0.1:PORT", "web:app")
+    with site(path, *command, stop=signal.SIGTERM) as web:
+        first = web.wait_for(2)
+        web.check_counter()
+        assert starts(path) == 1
+        kill(path)
+        web.check_counter()
+        with pykvd.open(path) as db:
+            db.put("config/greeting", "Howdy")
+        assert web.wait_for(2, "Howdy") == first
+        web.process.send_signal(signal.SIGHUP)
+        web.wait_for(2, "Howdy", besides=first)
+        web.check_counter()
+
+
+def test_uvicorn_with_workers(path):
+    path.with_name("web.py").write_text(ASGI)
+    command = ("--workers=3", "--timeout-worker-healthcheck=60", "--port=PORT", "web:app")
+    with site(path, BIN / "uvicorn", *command) as web:
+        web.wait_for(3)
+        kill(path)
+        web.check_counter()
+        assert starts(path) == 2
+
+
+def test_uvicorn_reloads_with_another_config(path):
+    module = path.with_name("web.py")
+    module.write_text(ASGI)
+    with site(path, BIN / "uvicorn", "--reload", "--port=PORT", "web:app") as web:
+        first = web.wait_for(1)
+        visits = web.get()["visits"]
+        web.wait_for(1, besides=first, nudge=edit(path, module, "ops=100", "ops=1000"))
+        assert web.get()["visits"] > visits + 12
+        assert '"max_txn_ops": 1000' in (path / "daemon" / "settings.json").read_text()
+
+
+def test_django_with_a_management_command(path):
+    output(BIN / "django-admin", "startproject", "shop", path.parent)
+    shop = path.with_name("shop")
+    with (shop / "settings.py").open("a") as settings:
+        settings.write("INSTALLED_APPS = ['shop']\nMIDDLEWARE = []\n")
+    (shop / "urls.py").write_text(DJANGO_URLS)
+    (shop / "management" / "commands").mkdir(parents=True)
+    (shop / "management" / "commands" / "greet.py").write_text(DJANGO_COMMAND)
+    with site(path, sys.executable, "manage.py", "runserver", "PORT") as web:
+        first = web.wait_for(1)
+        output(sys.executable, "manage.py", "greet", cwd=path.parent)
+        assert web.get()["greeting"] == "Howdy"
+        web.wait_for(1, "Howdy", besides=first, nudge=edit(path, shop / "urls.py", "Hello", "Hi"))
+
+
+@pytest.mark.parametrize("method", ["fork", "forkserver", "spawn"])
+def test_multiprocessing(path, method):
+    path.with_name("pool.py").write_text(POOL)
+    assert output(sys.executable, "pool.py", method, cwd=path.parent) == "31\n"
+
+
+@pytest.mark.skipif(not shutil.which("uwsgi_python3"), reason="uWSGI is not installed")
+def test_uwsgi_is_told_what_to_set_and_then_works(path):
+    if not output("uwsgi_python3", "--python-version").startswith(sys.version[:4]):
+        pytest.skip("uWSGI has another version of Python")
+    shutil.copy(EXAMPLES / "web.py", path.parent)
+    packages = [os.path.dirname(each.__path__[0]) for each in (pytest, pykvd)]
+    command = [
+        "uwsgi_python3",
+        "--master",
+        "-p2",
+        "--enable-threads",
+        "--need-app",
+        "-w",
+        "web:app",
+    ]
+    command += [f"--pythonpath={each}" for each in packages]
+    done = subprocess.run(
+        [*command, "--socket=socket"], cwd=path.parent, capture_output=True, timeout=60, check=False
+    )
+    assert b"no Python" in done.stderr
+    command += ["--lazy-apps", "--py-sys-executable=/usr/bin/python3"]
+    with site(path, *command, "--http-socket=127.0.0.1:PORT") as web:
+        web.wait_for(2)
+        kill(path)
+        web.check_counter()

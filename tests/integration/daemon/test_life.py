@@ -1,0 +1,225 @@
+"""The daemon's start, death and end."""
+
+import asyncio
+import os
+import shutil
+import signal
+import stat
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
+
+import pytest
+
+import pykvd
+from pykvd.client import Unavailable, put
+from pykvd.common.dialling import accepts_connections
+from tests.harness import free_port, wait_until
+from tests.integration.daemon.processes import (
+    daemon,
+    daemons,
+    has_ended,
+    kill,
+    output,
+    python,
+    running,
+    starts,
+)
+
+USER = (
+    "db = pykvd.open(path); db.put(f'users/{os.getpid()}', ''); print('open', flush=True); input()"
+)
+
+
+def test_processes_that_open_at_once_share_one_server(path):
+    with ExitStack() as stack:
+        command = python(f"pykvd.open; print(flush=True); input(); {USER}", path)
+        users = [stack.enter_context(running(*command)) for _ in range(10)]
+        for each in users:
+            each.stdout.readline()
+        for each in users:
+            print(file=each.stdin, flush=True)
+        assert {each.stdout.readline() for each in users} == {"open\n"}
+        with pykvd.open(path) as db:
+            assert db.count("users/", prefix=True) == 10
+        assert (starts(path), daemons(path)) == (1, [daemon(path)])
+
+
+def test_it_outlives_ctrl_c_and_ends_cleanly_after_a_killed_last_user(path):
+    with running(*python(USER, path)) as first:
+        first.stdout.readline()
+        server = daemon(path)
+        with running(*python(USER, path)) as last:
+            last.stdout.readline()
+            os.killpg(first.pid, signal.SIGINT)
+            first.wait()
+            with pykvd.open(path) as db:
+                assert db.count("users/", prefix=True) == 2
+            with pytest.raises(TimeoutError, match="still in use"):
+                db.wait_stopped(0.3)
+            assert (starts(path), os.getsid(server.pid)) == (1, server.pid)
+    wait_until(lambda: has_ended(server), "the daemon's end")
+    left = {each.name for each in (path / "daemon").iterdir()}
+    assert left == {"pid", "settings.json", "server.log", "stderr", "stopped"}
+
+
+def test_it_inherits_nothing_and_leaves_no_child(path):
+    program = """
+import psutil, signal, threading
+signal.signal(signal.SIGTERM, signal.SIG_IGN)
+signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGTERM])
+os.environ["NOTIFY_SOCKET"] = "@application"
+read, write = os.pipe()
+os.set_inheritable(write, True)
+os.close(0)
+os.mkdir("gone"); os.chdir("gone"); os.rmdir("../gone")
+db = pykvd.open(path)
+os.close(write)
+assert os.read(read, 1) == b""
+assert (psutil.Process().children(), threading.active_count()) == ([], 1)
+assert "NOTIFY_SOCKET" not in psutil.Process(int(open(path + "/daemon/pid").read())).environ()
+db.wait_stopped()
+"""
+    output(*python(program, path), cwd=path.parent)
+
+
+def test_the_applications_modules_do_not_hide_the_servers(path):
+    (path.parent / "lmdb.py").write_text("raise SystemExit")
+    output(*python("pykvd.open(path).put('k', 'v')", path), cwd=path.parent)
+
+
+def test_a_caller_that_adopts_orphans_gets_no_zombie(path):
+    """As the first process of a container does."""
+    program = """
+import ctypes, psutil, time
+ctypes.CDLL(None).prctl(36, 1, 0, 0, 0)  # PR_SET_CHILD_SUBREAPER
+with pykvd.open(path) as db:
+    assert len(psutil.Process().children()) == 1
+db.wait_stopped()
+while psutil.Process().children():
+    time.sleep(0.05)
+"""
+    output(*python(program, path))
+
+
+def test_a_fork_stays_a_user_when_its_parent_has_closed(path):
+    program = "db = pykvd.open(path)\nif os.fork(): db.close()\nelse: input(); print(db.get('k'))"
+    with running(*python(program, path)) as parent:
+        assert parent.wait() == 0
+        with pytest.raises(TimeoutError):
+            pykvd.open(path).wait_stopped(0.3)
+        assert parent.communicate("\n")[0] == "None\n"
+
+
+def test_callers_that_arrive_while_it_ends_get_a_new_one(path):
+    with ThreadPoolExecutor() as pool:
+        db = pykvd.open(path)
+        for count in range(1, 4):
+            db.put("k", "")
+            ending = pool.submit(db.wait_stopped)
+            log = path / "daemon" / "server.log"
+            wait_until(lambda: log.read_text().count("no process uses") == count, "it", pause=0)  # noqa: B023
+            db = pykvd.open(path)
+            assert db.get("k").version == count
+            ending.result()
+        db.close()
+    assert starts(path) == 4
+
+
+@pytest.mark.parametrize("number", [signal.SIGKILL, signal.SIGTERM])
+def test_everything_goes_on_after_its_death(path, number):
+    with (
+        pykvd.open(path) as db,
+        pykvd.open(path) as other,
+        db.watch("k") as watch,
+        db.mirror("k") as mirror,
+        db.lock("lock", ttl=60, on_lost="raise") as lock,
+    ):
+        db.put("k", "1")
+        server = daemon(path)
+        server.send_signal(number)
+        wait_until(lambda: has_ended(server), "its death")
+        assert not other.lock("lock").acquire(blocking=False)
+        assert db.txn().when(lock.held()).then(put("k", "2")).commit()
+        assert [watch.get(timeout=30).value for _ in range(2)] == [b"1", b"2"]
+        mirror.wait(timeout=30)
+        assert mirror[""] == b"2"
+    assert starts(path) == 2
+
+
+def test_a_user_of_the_dead_server_keeps_the_next_one_running(path):
+    with pykvd.open(path) as db:
+        db.put("k", "v")
+        kill(path)
+        starter = pykvd.open(path)
+        db.namespace("k").close()
+        assert db.get("k")
+        with pytest.raises(TimeoutError):
+            starter.wait_stopped(0.3)
+
+
+def test_a_server_with_a_port_is_restarted_without_a_call(path):
+    port = free_port()
+    with pykvd.open(path, pykvd.Config(listen_client_urls=f"http://127.0.0.1:{port}")):
+        kill(path)
+        wait_until(lambda: accepts_connections(("127.0.0.1", port), 5), "the port")
+
+
+async def test_asyncio(path):
+    async with pykvd.open_async(path) as db, db.watch("k") as watch:
+        assert isinstance(db, pykvd.AsyncClient)
+        await db.put("k", "1")
+        await asyncio.to_thread(kill, path)
+        assert await db.get_text("k") == "1"
+        await db.put("k", "2")
+        assert [(await watch.get(timeout=30)).value for _ in range(2)] == [b"1", b"2"]
+        with pytest.raises(TypeError, match="open_async"):
+            async with pykvd.open(path):
+                pass
+    await db.wait_stopped()
+    with pykvd.serve(data_dir=path, port=None):
+        pass
+
+
+async def test_a_cancelled_open_leaves_no_user(path):
+    own, other = (f"http://127.0.0.1:{free_port()}" for _ in range(2))
+    config = pykvd.Config(join=[own, other], listen_peer_urls=own)
+    with pytest.raises(TimeoutError, match=r"^$"):
+        async with asyncio.timeout(1):
+            await pykvd.open_async(path, config, start_timeout=1000)
+
+
+@pytest.mark.parametrize("has_proc", [True, False])
+async def test_a_long_path_with_odd_characters(path, has_proc, monkeypatch):
+    if not has_proc:
+        monkeypatch.delattr(os, "O_PATH")
+    path = path / ("long " * 40) / "a,b:c%20#?é"
+    with pykvd.open(path) as db:
+        db.put("k", "v")
+        async with pykvd.open_async(path) as other:
+            assert await other.get_text("k") == "v"
+
+
+def test_it_has_no_port_and_only_its_owner_reaches_the_sockets(path):
+    (path / "daemon").mkdir(parents=True)
+    (path / "daemon").chmod(0o777)
+    with pykvd.open(path, pykvd.Config(quota_backend_bytes=1 << 30)):
+        assert daemon(path).net_connections("inet") == []
+        assert stat.S_IMODE((path / "daemon").stat().st_mode) == 0o700
+        assert {each.parent.name for each in path.rglob("*") if each.is_socket()} == {"daemon"}
+
+
+def test_a_removed_directory_is_not_made_again_and_its_successor_is_left_alone(path):
+    with pykvd.open(path) as db:
+        db.put("k", "old")
+        old = daemon(path)
+        old.suspend()
+        shutil.rmtree(path)
+        with pykvd.open(path) as new:
+            old.resume()
+            wait_until(lambda: has_ended(old), "the old daemon's end")
+            assert new.get("k") is None
+        new.wait_stopped()
+        shutil.rmtree(path)
+        with pytest.raises(Unavailable, match="the directory was removed"):
+            db.get("k", timeout=0.5)
+    assert not path.exists()

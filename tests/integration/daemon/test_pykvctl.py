@@ -1,0 +1,61 @@
+"""pykvctl with a directory as its endpoint."""
+
+import base64
+import json
+import subprocess
+from urllib.request import urlopen
+
+import pytest
+
+import pykvd
+from pykvd.common.version import VERSION
+from tests.integration.daemon.processes import BIN, kill, output, running
+
+
+@pytest.fixture
+def stopped(path):
+    path = path / ("long" * 30)
+    with pykvd.open(path) as db:
+        db.put("k", "v")
+    db.wait_stopped()
+    return path
+
+
+def ctl(path, *words):
+    return BIN / "pykvctl", "--endpoints", path, "--command-timeout=60s", *words
+
+
+def test_commands_start_the_server_and_a_snapshot_opens(stopped, path):
+    assert output(*ctl(stopped.name, "get", "k"), cwd=path) == "k\nv\n"
+    assert "ok\tquota" in output(*ctl(stopped, "doctor"))
+    output(*ctl(stopped, "snapshot", "save", path / "saved.db"))
+    output(BIN / "pykvctl", "snapshot", "restore", "saved.db", "--data-dir=restored", cwd=path)
+    with pykvd.open(path / "restored") as db:
+        assert db.get_text("k") == "v"
+
+
+def test_a_watch_restarts_the_server(stopped):
+    with running(*ctl(stopped, "watch", "k", "--rev=1")) as watch:
+        assert [watch.stdout.readline() for _ in range(3)] == ["PUT\n", "k\n", "v\n"]
+        kill(stopped)
+        with pykvd.Client(f"unix://{stopped}/daemon/socket", wait_for_server=True) as client:
+            client.delete("k", timeout=60)
+        assert watch.stdout.readline() == "DELETE\n"
+
+
+def test_ui(stopped):
+    with running(*ctl(stopped, "ui", "--no-browser")) as ui:
+        base = ui.stdout.readline().strip().rpartition("/ui")[0]
+        with urlopen(f"{base}/v3/kv/range", b'{"key": "aw=="}', timeout=60) as answer:
+            assert base64.b64decode(json.load(answer)["kvs"][0]["value"]) == b"v"
+
+
+def test_it_creates_and_upgrades_no_directory(stopped, path):
+    settings = stopped / "daemon" / "settings.json"
+    settings.write_text(settings.read_text().replace(f'"{VERSION}"', '"0.0.1"'))
+    for directory, text in ((path, "no directory of pykvd.open"), (stopped, "has pykvd 0.0.1")):
+        done = subprocess.run(
+            ctl(directory, "get", "k"), capture_output=True, text=True, check=False
+        )
+        assert (done.returncode, text in done.stderr) == (2, True), done.stderr
+    assert list(path.iterdir()) == [stopped]

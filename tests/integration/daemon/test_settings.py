@@ -1,0 +1,213 @@
+"""Settings, releases, failed starts, and what a daemon does by default."""
+
+import json
+import os
+import shutil
+import socket
+import sys
+import time
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+
+import pykvd
+from pykvd.client import Compacted, Unavailable
+from pykvd.common.unix_sockets import connect_unix
+from pykvd.common.version import VERSION
+from pykvd.daemon import attachment
+from tests.harness import wait_until
+from tests.integration.daemon.processes import daemon, kill, output, python, starts
+
+SMALL = pykvd.Config(max_txn_ops=7)
+
+
+def stored(path):
+    return json.loads((path / "daemon" / "settings.json").read_text())["settings"]
+
+
+def test_another_config_is_refused_while_in_use_and_applied_afterwards(path):
+    other = pykvd.Config(max_txn_ops=8)
+    with pykvd.open(path, SMALL), pykvd.open(path, pykvd.Config(max_txn_ops="7")), pykvd.open(path):
+        with pytest.raises(pykvd.OpenError, match="another Config, which differs in max_txn_ops;"):
+            pykvd.open(path, other)
+        assert (starts(path), stored(path)) == (1, {"max_txn_ops": 7})
+    with pykvd.open(path, other):
+        assert (starts(path), stored(path)) == (2, {"max_txn_ops": 8})
+
+
+def test_the_directory_remembers_its_settings_and_a_copy_does_not_use_them(path, monkeypatch):
+    monkeypatch.chdir(path.parent)
+    with pykvd.open(path.name, pykvd.Config(wal_dir="log")) as db:
+        db.put("k", "v")
+    db.wait_stopped()
+    monkeypatch.chdir("/")
+    with pykvd.open(path) as db:
+        assert db.get("k")
+    db.wait_stopped()
+    assert stored(path) == {"wal_dir": str(path.parent / "log")}
+    with pytest.raises(pykvd.OpenError, match="settings were made for"):
+        pykvd.open(shutil.copytree(path, path.with_name("copy")))
+
+
+def test_releases(path, monkeypatch):
+    with pykvd.open(path) as db:
+        monkeypatch.setattr(attachment, "VERSION", f"{VERSION}1")
+        pykvd.open(path).close()
+        monkeypatch.setattr(attachment, "VERSION", "99.0.0")
+        with pytest.raises(pykvd.OpenError, match=f"in use with pykvd {VERSION}, and this is 99"):
+            pykvd.open(path)
+    db.wait_stopped()
+    with pytest.raises(pykvd.OpenError, match=f"{VERSION} is installed, and this process has 99"):
+        pykvd.open(path)
+
+
+def test_every_caller_gets_the_reason_of_a_failed_start(path):
+    with socket.create_server(("127.0.0.1", 0)) as taken, ThreadPoolExecutor(4) as pool:
+        config = pykvd.Config(listen_client_urls=f"http://127.0.0.1:{taken.getsockname()[1]}")
+        for call in [pool.submit(pykvd.open, path, config) for _ in range(4)]:
+            with pytest.raises(pykvd.OpenError, match="bind: address already in use"):
+                call.result()
+    with pytest.raises(pykvd.OpenError, match="--election-timeout must be >0"):
+        pykvd.open(path, pykvd.Config(election_timeout=0))
+
+
+def test_a_directory_that_another_server_has(path):
+    with pykvd.serve(data_dir=path, port=None) as server:
+        server.client().put("k", "v")
+        with pytest.raises(pykvd.OpenError, match="lock") as caught:
+            pykvd.open(path)
+    assert "pykvd.open(" not in str(caught.value)
+    with pykvd.open(path) as db:
+        assert db.get("k")
+
+
+def test_calls_say_why_a_restart_fails_and_work_once_it_can(path):
+    with pykvd.open(path) as db:
+        db.put("k", "v")
+        kill(path)
+        (path / "member" / "wal").rename(path / "away")
+        with pytest.raises(Unavailable, match="holds no log"):
+            db.get("k", timeout=8)
+        assert starts(path) <= 4
+        (path / "away").rename(path / "member" / "wal")
+        assert db.get("k", timeout=60)
+
+
+@pytest.mark.parametrize(
+    ("name", "script", "text"),
+    [
+        ("uwsgi", "touch $0.ran", "which is no Python"),
+        ("python", "echo No module named pykvd >&2", "did not run pykvd: No module named pykvd"),
+        ("python", None, "cannot run sys.executable"),
+        ("python", "echo '{\"launched\": 1}'", "died 3 times"),
+    ],
+)
+def test_an_executable_that_cannot_run_it(path, monkeypatch, name, script, text):
+    program = path.with_name(name)
+    if script:
+        program.write_text(f"#!/bin/sh\n{script}\n")
+        program.chmod(0o700)
+    monkeypatch.setattr(sys, "executable", str(program))
+    with pytest.raises(pykvd.OpenError, match=text):
+        pykvd.open(path)
+    assert not list(path.parent.glob("*.ran"))
+
+
+@pytest.mark.parametrize(
+    ("arguments", "error", "text"),
+    [
+        ({"path": 1}, TypeError, "path is 1"),
+        ({"path": ""}, ValueError, "name a directory"),
+        ({"path": __file__}, pykvd.OpenError, "it is no directory"),
+        ({"config": "r"}, TypeError, "expected a pykvd.Config"),
+        ({"config": pykvd.Config(force_new_cluster=True)}, ValueError, "at every start"),
+        ({"join": "a"}, TypeError, "'join': server options go into a Config"),
+        ({"start_timeout": -1}, ValueError, "start_timeout"),
+        ({"user": "root"}, ValueError, "password"),
+    ],
+)
+def test_wrong_arguments_change_nothing(path, arguments, error, text):
+    with pytest.raises(error, match=text):
+        pykvd.open(**{"path": path, **arguments})
+    assert not path.exists()
+
+
+def test_another_user_does_not_start_it(path, monkeypatch):
+    pykvd.open(path).wait_stopped()
+    owner = os.geteuid()
+    monkeypatch.setattr(os, "geteuid", lambda: 0 if owner else 1)
+    with pytest.raises(pykvd.OpenError, match=f"belongs to user {owner}"):
+        pykvd.open(path)
+
+
+def test_malformed_hellos_end_only_their_connection(path):
+    with pykvd.open(path):
+        for data in (b"\xff\n", b"[]\n", b'{"role": 1}\n', b"[" * 99_999 + b"\n", bytes(2**20 + 1)):
+            with connect_unix(str(path / "daemon" / "control"), 30) as connection:
+                connection.sendall(data)
+                assert connection.recv(1) == b""
+        pykvd.open(path).close()
+    assert starts(path) == 1
+
+
+def test_a_frozen_daemon_costs_the_timeout(path):
+    with pykvd.open(path):
+        daemon(path).suspend()
+        try:
+            with pytest.raises(TimeoutError, match="does not answer"):
+                pykvd.open(path, start_timeout=0.3)
+        finally:
+            daemon(path).resume()
+
+
+@pytest.mark.parametrize(("mode", "retention"), [("periodic", "1s"), ("revision", "1")])
+def test_a_server_that_lives_for_moments_compacts(path, mode, retention):
+    with pykvd.open(path) as db:
+        first = [db.put("k", "v").revision for _ in range(3)][0]  # noqa: RUF015
+    written = time.time()
+    db.wait_stopped()
+    with pykvd.open(path) as db:
+        assert db.get("k", revision=first)
+    wait_until(lambda: mode == "revision" or time.time() > written + 2, "the retention")
+    config = pykvd.Config(auto_compaction_mode=mode, auto_compaction_retention=retention)
+    with pykvd.open(path, config) as db, pytest.raises(Compacted):
+        db.get("k", revision=first)
+
+
+@pytest.mark.parametrize("used_since", [False, True])
+def test_leases_run_while_no_server_does(path, used_since):
+    with pykvd.open(path) as db:
+        db.auth.add_user("root", "secret")
+        db.put("short", "", ttl=600)
+        db.put("long", "", ttl=7200)
+        db.auth.add_role("root")
+        db.auth.grant_role("root", "root")
+        db.auth.enable()
+    db.wait_stopped()
+    record = path / "daemon" / "stopped"
+    term, when = record.read_text().split()
+    record.write_text(f"{term} {float(when) - 3600}")
+    if used_since:  # and may have renewed them
+        with pykvd.serve(data_dir=path, port=None):
+            pass
+    with pykvd.open(path, user="root", password="secret") as db:
+        assert bool(db.get("short")) == used_since
+        left = db.existing_lease(db.get("long").lease).info().ttl
+        assert left == pytest.approx(7200 if used_since else 3600, abs=200)
+
+
+def test_the_log_is_bounded(path):
+    (path / "daemon").mkdir(parents=True)
+    for day in range(1, 4):
+        (path / "daemon" / f"server-2020-01-0{day}T00-00-00.000.log").touch()
+    for name in ("server.log", "stderr"):
+        (path / "daemon" / name).write_bytes(b"\n" * (10 << 20))
+    pykvd.open(path).wait_stopped()
+    assert len(list(path.glob("daemon/*.log"))) == 3
+    assert all(
+        (path / "daemon" / name).stat().st_size < 1 << 20 for name in ("server.log", "stderr")
+    )
+
+
+def test_a_star_import_leaves_the_built_in_open(path):
+    output(*python("import io\nfrom pykvd import *\nassert open is io.open", path))
