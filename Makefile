@@ -124,6 +124,7 @@ conformance: $(VENV)/.dev
 bench: $(VENV)/.dev $(findstring build/compiled,$(SERVERS))
 	$(BIN)/python -m benchmarks.run --servers $(SERVERS) $(FLAGS)
 	$(BIN)/python -m benchmarks.command_line
+	$(BIN)/python -m benchmarks.embedded
 	$(BIN)/python -m benchmarks.neighbours --servers $(SERVERS)
 	$(BIN)/python -m benchmarks.idle --servers $(SERVERS)
 	$(BIN)/python -m benchmarks.floor --servers $(SERVERS)
