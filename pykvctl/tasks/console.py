@@ -15,8 +15,7 @@ from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
-from pykvd.api.console import ROOT, Hosts, console_routes
-from pykvd.api.console.hosts import LOCALHOST
+from pykvd.api.console import ROOT, console_routes
 from pykvd.api.gateway import Gateway
 from pykvd.api.gateway.errors import error_response
 from pykvd.api.gateway.routes import ROUTES, find_method
@@ -25,6 +24,7 @@ from pykvd.common.status import Code
 from pykvd.config.sizes import json_bytes
 from pykvd.doctor.verdict import judge
 from pykvd.net.http import Application, Exchange, Handler, Head, HttpLimits, HttpServer, Response
+from pykvd.net.http.hosts import LOCALHOST, Hosts
 from pykvd.net.http.message import JSON, method_not_allowed
 from pykvd.net.http.tasks import async_handler
 from pykvd.net.transport import AsyncStream, Call, StreamHandler, UnaryHandler, async_stream
@@ -128,11 +128,13 @@ class LocalConsole:
         self._gateway = Gateway(
             relay.unary, relay.streams, max_message_bytes=MESSAGE_BYTES, counters=Counters()
         )
-        served = self._gateway.routes() | console_routes(Hosts(local=True))
+        served = self._gateway.routes() | console_routes(local=True)
         served["/doctor"] = async_handler(partial(_doctor, examine))
         routes = {secret + path: _below(secret, handler) for path, handler in served.items()}
         limits = HttpLimits(max_body_bytes=json_bytes(MESSAGE_BYTES))
-        self._http = HttpServer(Application(routes, hosts=(HOST, LOCALHOST)), _refusal, limits)
+        self._http = HttpServer(
+            Application(routes, hosts=Hosts((HOST, LOCALHOST))), _refusal, limits
+        )
         self._listener = Listener(unary={}, streams={}, http=self._http)
         self._path = secret + ROOT
 

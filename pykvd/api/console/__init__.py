@@ -1,11 +1,10 @@
 """The console: browser pages that show the data, its history and the cluster.
 
 The server only serves files. The pages read and write through the JSON gateway, with the
-permissions of the user who is logged in. `files` serves them, `hosts` checks the Host header, and
-`static/` is the program in the browser.
+permissions of the user who is logged in. `files` serves them, and `static/` is the program in the
+browser.
 """
 
 from pykvd.api.console.files import ROOT, console_routes, disabled_routes
-from pykvd.api.console.hosts import Hosts
 
-__all__ = ["ROOT", "Hosts", "console_routes", "disabled_routes"]
+__all__ = ["ROOT", "console_routes", "disabled_routes"]

@@ -6,14 +6,11 @@ import gzip
 from functools import cache, partial
 from hashlib import sha256
 from pathlib import Path
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple
 
 from pykvd.net.http import Exchange, Handler, Response
-from pykvd.net.http.application import host_of, misdirected
+from pykvd.net.http.hosts import host_of, is_loopback
 from pykvd.net.http.message import Headers, method_not_allowed, not_found, takes_gzip, text_response
-
-if TYPE_CHECKING:
-    from pykvd.api.console.hosts import Hosts
 
 ROOT: Final = "/ui/"
 _FILES: Final = Path(__file__).parent / "static"
@@ -57,9 +54,9 @@ class _File(NamedTuple):
     zipped: bytes
 
 
-def console_routes(hosts: Hosts) -> dict[str, Handler]:
-    """The console below `/ui/`, for browsers that call the server by one of `hosts`."""
-    return {ROOT: partial(_serve, hosts)}
+def console_routes(*, local: bool) -> dict[str, Handler]:
+    """The console below `/ui/`; with `local` only under a loopback address or `localhost`."""
+    return {ROOT: partial(_serve, local=local)}
 
 
 def disabled_routes(flag: str) -> dict[str, Handler]:
@@ -68,12 +65,10 @@ def disabled_routes(flag: str) -> dict[str, Handler]:
     return {ROOT: lambda exchange: exchange.respond(answer)}
 
 
-def _serve(hosts: Hosts, exchange: Exchange) -> None:
+def _serve(exchange: Exchange, *, local: bool) -> None:
     head = exchange.head
-    if hosts.local and host_of(head) not in hosts:
+    if local and not is_loopback(host_of(head)):
         exchange.respond(text_response(404, _LOCAL))
-    elif not exchange.secure and host_of(head) not in hosts:
-        exchange.respond(misdirected(head))
     elif head.method not in {"GET", "HEAD"}:
         exchange.respond(method_not_allowed("GET", "HEAD"))
     elif file := _files().get(head.path.removeprefix(ROOT) or "index.html"):

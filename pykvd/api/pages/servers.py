@@ -4,8 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from pykvd.api.console import ROOT, Hosts, console_routes, disabled_routes
-from pykvd.api.console.hosts import is_loopback
+from pykvd.api.console import ROOT, console_routes, disabled_routes
 from pykvd.api.gateway import Gateway
 from pykvd.api.gateway.errors import error_response
 from pykvd.api.pages import about
@@ -20,6 +19,7 @@ from pykvd.api.v3.access import Access
 from pykvd.common.status import Code
 from pykvd.config.sizes import json_bytes, message_bytes
 from pykvd.net.http import Application, Exchange, Handler, Head, HttpLimits, HttpServer, Response
+from pykvd.net.http.hosts import Hosts, is_loopback
 from pykvd.net.http.tasks import async_handler
 from pykvd.net.transport.statistics import Counters
 
@@ -97,15 +97,18 @@ class HttpServers:
             routes |= _console(config)
         if config.enable_pprof or config.log_level == "debug":
             routes |= pprof_routes()
-        clients = Application(routes, cors=config.cors, hosts=config.host_whitelist, home=ROOT)
+        hosts, other_hosts = _hosts(config)
+        clients = Application(routes, cors=config.cors, hosts=hosts, home=ROOT)
         limits = HttpLimits(max_body_bytes=json_bytes(config.max_request_bytes))
         self.clients = HttpServer(clients, _refusal, limits, budget, node.scheduler)
-        self.metrics = HttpServer(Application(watching), _refusal, None, budget)
-        starting = Application(watching | {"/": _starting}, hosts=config.host_whitelist)
+        self.metrics = HttpServer(Application(watching, hosts=other_hosts), _refusal, None, budget)
+        starting = Application(watching | {"/": _starting}, hosts=hosts)
         self.starting = HttpServer(starting, _refusal, None, budget)
         peer_pages = peer_routes(local, applier, reads, node.committer, node.compaction_hashes)
         self.peers = HttpServer(
-            Application(peer_pages | {"/version": about.get_only(about.version)}),
+            Application(
+                peer_pages | {"/version": about.get_only(about.version)}, hosts=other_hosts
+            ),
             _refusal,
             None,
             budget,
@@ -124,6 +127,12 @@ class HttpServers:
             self._gateway.close()
 
 
+def _hosts(config: Config) -> tuple[Hosts, Hosts]:
+    """The names of the client ports, and of the others, where the whitelist binds no program."""
+    own = [url.host for url in (*config.advertise_client_urls, *config.initial_advertise_peer_urls)]
+    return Hosts(config.host_whitelist, own), Hosts(own=(*config.host_whitelist, *own))
+
+
 def _console(config: Config) -> dict[str, Handler]:
     """Return the console's routes, or a page that names the flags that enable it."""
     urls = config.listen_client_http_urls or config.listen_client_urls
@@ -135,8 +144,7 @@ def _console(config: Config) -> dict[str, Handler]:
     }
     if missing := [flag for flag, given in needed.items() if not given]:
         return disabled_routes(" and ".join(missing))
-    names = (*config.host_whitelist, *(url.host for url in config.advertise_client_urls))
-    return console_routes(Hosts(names, local=asked is None))
+    return console_routes(local=asked is None)
 
 
 def _starting(exchange: Exchange) -> None:

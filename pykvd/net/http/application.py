@@ -9,12 +9,12 @@ from typing import Final
 from urllib.parse import quote
 
 from pykvd.net.http.exchange import Exchange
+from pykvd.net.http.hosts import ANY, Hosts
 from pykvd.net.http.message import Head, Headers, Response, not_found, text_response
 
 Handler = Callable[[Exchange], None]
 """Begins the answer of an exchange, which may be finished later."""
 
-ANY: Final = "*"
 _ALLOWED: Final = (
     ("Access-Control-Allow-Headers", "accept, content-type, authorization"),
     ("Access-Control-Allow-Methods", "POST, GET, OPTIONS, PUT, DELETE"),
@@ -38,20 +38,20 @@ class Application:
         routes: Mapping[str, Handler],
         *,
         cors: Sequence[str] | None = None,
-        hosts: Sequence[str] = (ANY,),
+        hosts: Hosts | None = None,
         home: str = "",
     ) -> None:
         self._home = home
         self._routes = dict(routes)
         self._prefixes = sorted((path for path in routes if path.endswith("/")), key=len)[::-1]
         self._origins = None if cors is None else frozenset(cors or (ANY,))
-        self._hosts = frozenset(hosts) if hosts and ANY not in hosts else None
+        self._hosts = hosts or Hosts()
 
     def __call__(self, exchange: Exchange) -> None:
         """Answer the request, or call the path's handler."""
         head = exchange.head
-        if self._hosts and not exchange.secure and host_of(head) not in self._hosts:
-            exchange.respond(misdirected(head))
+        if not exchange.secure and (refusal := self._hosts.refusal(head)):
+            exchange.respond(refusal)
             return
         if self._origins is not None:
             exchange.add_headers(self._cors_headers(head))
@@ -130,23 +130,3 @@ def _moved(head: Head, path: str) -> Response:
         return Response(307, headers)
     body = f'<a href="{html.escape(location)}">Temporary Redirect</a>.\n\n'
     return Response(307, (("Content-Type", "text/html; charset=utf-8"), *headers), body.encode())
-
-
-def host_of(head: Head) -> str:
-    """The host that a request names, without its port and brackets."""
-    host = head.headers.get("host", "")
-    if host.startswith("["):
-        return host[1:].partition("]")[0]
-    return host.rpartition(":")[0] if ":" in host else host
-
-
-def misdirected(head: Head) -> Response:
-    """The answer to a request for an unknown host name."""
-    host = host_of(head)
-    return text_response(
-        421,
-        f"\nThe request names the host {host!r}, which this server does not answer to.\n\n"
-        "Without TLS, a page in a browser could reach this server under a name of its own (DNS "
-        "rebinding, CVE-2018-5702).\n"
-        f"Use TLS, or start the server with --host-whitelist {host!r} to allow this name.\n",
-    )

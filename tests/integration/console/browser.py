@@ -25,7 +25,8 @@ def browsing() -> Iterator[Browser]:
         pytest.skip("no browser: chromium is not installed")
     with playwright.sync_playwright() as driver:
         # Containers have no place for Chromium's own sandbox; it opens nothing but our pages.
-        browser = driver.chromium.launch(executable_path=PROGRAM, args=["--no-sandbox"])
+        flags = ["--no-sandbox", "--no-proxy-server", "--host-resolver-rules=MAP *.test 127.0.0.1"]
+        browser = driver.chromium.launch(executable_path=PROGRAM, args=flags)
         try:
             yield browser
         finally:

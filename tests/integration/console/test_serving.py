@@ -113,10 +113,28 @@ def test_it_can_be_asked_for_everywhere() -> None:
     with pykvd.serve(config) as server:
         endpoint = f"127.0.0.1:{server.port}"
         for host in ("10.1.2.3:2379", "db.example", "console.example", "localhost"):
-            assert get(endpoint, "/ui/", host).status == 200
-        answer = get(endpoint, "/ui/", "evil.example")
+            assert get(endpoint, "/ui/", host, User_Agent="Mozilla/5.0").status == 200
+        answer = get(endpoint, "/ui/", "evil.example", User_Agent="Mozilla/5.0")
         assert answer.status == 421
         assert b"--host-whitelist" in answer.body
+
+
+@pytest.mark.parametrize(
+    ("headers", "status"),
+    [
+        ({}, 200),
+        ({"User_Agent": "Prometheus/3.0", "Accept_Encoding": "gzip"}, 200),
+        ({"User_Agent": "Mozilla/5.0 (Windows NT 10.0) PowerShell/7.4"}, 200),
+        ({"User_Agent": "node", "Accept_Language": "*", "Sec_Fetch_Mode": "cors"}, 200),
+        ({"Origin": "http://any.example", "Upgrade": "websocket"}, 200),
+        ({"Origin": "http://any.example"}, 421),
+        ({"User_Agent": "node", "Accept_Language": "*"}, 421),
+    ],
+)
+def test_only_programs_may_use_any_name(
+    endpoint: str, headers: dict[str, str], status: int
+) -> None:
+    assert get(endpoint, "/version", "any.example", **headers).status == status
 
 
 def test_it_can_be_turned_off() -> None:

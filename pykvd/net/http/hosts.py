@@ -1,0 +1,94 @@
+"""Checks the host names by which browsers call a server without TLS.
+
+A foreign page can make its own domain resolve to this server (DNS rebinding), and the browser then
+treats both as one site. That does not work with an address or with `localhost`.
+"""
+
+from __future__ import annotations
+
+from ipaddress import ip_address
+from typing import TYPE_CHECKING
+
+from pykvd.net.http.message import Head, Response, text_response
+
+if TYPE_CHECKING:
+    from collections.abc import Collection
+
+ANY = "*"
+LOCALHOST = "localhost"
+
+
+def is_loopback(host: str) -> bool:
+    """Whether the host can be reached only from this machine."""
+    if host == LOCALHOST or host.endswith("." + LOCALHOST):
+        return True
+    try:
+        return ip_address(host).is_loopback
+    except ValueError:
+        return False
+
+
+def host_of(head: Head) -> str:
+    """The host that a request names, in lower case, without its port and brackets."""
+    host = head.headers.get("host", "").lower()
+    if host.startswith("["):
+        return host[1:].partition("]")[0]
+    return host.rpartition(":")[0] if ":" in host else host
+
+
+class Hosts:
+    """The host names that a listener answers to.
+
+    A `whitelist` without `*` binds all clients. Otherwise programs may use any name, and browsers
+    an address, `localhost`, or a name in `whitelist` or `own`.
+    """
+
+    def __init__(self, whitelist: Collection[str] = (), own: Collection[str] = ()) -> None:
+        self._binds_all = bool(whitelist) and ANY not in whitelist
+        names = whitelist if self._binds_all else (*whitelist, *own)
+        self._names = frozenset(name.lower() for name in names) - {ANY}
+
+    def refusal(self, head: Head) -> Response | None:
+        """The answer to a request that may not use its host name; None if it may."""
+        if not (self._binds_all or _is_from_browser(head)):
+            return None
+        host = host_of(head)
+        if host in self._names:
+            return None
+        if self._binds_all:
+            return _misdirected(host, host)
+        if is_loopback(host) or _is_address(host):
+            return None
+        return _misdirected(host, f"{ANY},{host}")
+
+
+def _is_from_browser(head: Head) -> bool:
+    headers = head.headers
+    agent = headers.get("user-agent", "")
+    if agent.startswith("Mozilla/") and "PowerShell" not in agent:
+        return True
+    # Some browsers let a page replace User-Agent. None lets it remove the headers below.
+    if "origin" in headers and "upgrade" not in headers:  # WebSocket libraries send Origin too
+        return True
+    # A GET of the page's own origin has no Origin. Node's fetch also sends Accept-Language, but
+    # with Sec-Fetch-Mode, which browsers send only with TLS or to localhost.
+    is_read = head.method in {"GET", "HEAD"}
+    return is_read and "accept-language" in headers and "sec-fetch-mode" not in headers
+
+
+def _misdirected(host: str, whitelist: str) -> Response:
+    return text_response(
+        421,
+        f"\nThe request names the host {host!r}, which this server does not answer to.\n\n"
+        "Without TLS, a page in a browser could reach this server under a name of its own (DNS "
+        "rebinding, CVE-2018-5702).\n"
+        f"Use TLS, or start the member with --host-whitelist {whitelist!r} to allow this name.\n",
+    )
+
+
+def _is_address(host: str) -> bool:
+    try:
+        ip_address(host)
+    except ValueError:
+        return False
+    return True
