@@ -237,7 +237,8 @@ def _add_user(name: str, password: str, caller: str = "") -> Step:
 
 def _change_password(dice: Dice, user: str, caller: str) -> Step:
     # Root has to come in at the end; an empty password means something else since 3.5.
-    name = dice.pick(USERS) if user == ROOT else user
+    # Unlike etcd, pykvd refuses a password for a user that cannot have one.
+    name = dice.pick(USERS) if user in {ROOT, NO_PASSWORD} else user
     return _call(methods.USER_CHANGE_PASSWORD, caller, name=name, password=dice.pick(("p", "q")))
 
 

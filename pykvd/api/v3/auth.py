@@ -34,6 +34,11 @@ R = TypeVar("R", bound=Message)
 Encode = Callable[[list[str]], Message]
 
 _PATH = "/etcdserverpb.Auth/"
+_CERTIFICATE_ONLY = (
+    "pykvd: this user logs in by certificate only, and cannot get a password. For the console, "
+    "add another user with the same role: `pykvctl user add NAME`, "
+    "`pykvctl user grant-role NAME ROLE`; then log in as NAME in `pykvctl ui`"
+)
 #: The methods that change something; all need the root role.
 CHANGES = {
     "AuthEnable": Command.AUTH_ENABLE,
@@ -121,10 +126,22 @@ class AuthService:
     def user_change_password(self, call: Call, payload: bytes) -> None:
         """Change a user's password, given as text or as a hash that the client made."""
         request = decode(rpc.AuthUserChangePasswordRequest, payload)
-        if not request.password:
+        check_length(request.password)
+        self._access.permit(call, "user_change_password")
+        self._tasks.run(call, self._change_password(call, request))
+
+    async def _change_password(
+        self, call: Call, request: rpc.AuthUserChangePasswordRequest
+    ) -> None:
+        await self._reads.read_barrier()
+        self._access.require_admin(call, "user_change_password")
+        user = self._auth.users.get(request.name)
+        if user is not None and user.options.no_password:
+            raise RpcError(Code.FAILED_PRECONDITION, _CERTIFICATE_ONLY)
+        if request.password:
+            self._hash_and_propose(call, Command.USER_CHANGE_PASSWORD, request)
+        else:
             self._propose(call, Command.USER_CHANGE_PASSWORD, request)
-            return
-        self._hash_and_propose(call, Command.USER_CHANGE_PASSWORD, request)
 
     def _hash_and_propose(
         self,
