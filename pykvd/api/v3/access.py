@@ -7,6 +7,7 @@ over a certificate.
 
 from collections.abc import Callable, Mapping
 from contextlib import suppress
+from functools import partial
 from typing import Any, NamedTuple, Protocol
 
 from pykvd.cluster.node.observation.audit import Audit
@@ -14,6 +15,7 @@ from pykvd.common.errors import Failure, RpcError
 from pykvd.common.fairqueue import Client, client_of
 from pykvd.store.apply.applier import Applier
 from pykvd.store.auth.identity import Identity, name_of
+from pykvd.store.auth.store import Grants
 from pykvd.store.datadir.committer import Committer
 
 #: Metadata by which the JSON gateway marks its requests: their certificate is the gateway's own.
@@ -27,6 +29,8 @@ class Login(NamedTuple):
 
     user: str
     fingerprint: bytes
+    #: The hash of its password at that time; None for a certificate.
+    password: bytes | None
 
 
 class Asking(Protocol):
@@ -87,9 +91,35 @@ class Access:
         """The caller for `permit_watch`; None while auth is off, and without valid credentials."""
         with suppress(RpcError):
             caller = self._identify(call) if self._auth.enabled else None
-            if caller is not None:
-                return Login(caller.user, self._auth.grants_of(caller).fingerprint)
+            if caller is not None and caller.revision >= self._auth.revision:
+                return self._login_of(call, caller.user)
         return None
+
+    def _login_of(self, call: Asking, user: str) -> Login:
+        fingerprint = self._grants(user).fingerprint
+        password = None if _token(call.metadata) is None else self._auth.users[user].password
+        return Login(user, fingerprint, password)
+
+    def _grants(self, user: str) -> Grants:
+        return self._auth.grants_of(Identity(user, self._auth.revision))
+
+    def present_grants(self, call: Asking, login: Login | None) -> Grants:
+        """What a call that began with `login` may do now; auth must be on. Raises RpcError.
+
+        A login outlives its token, but not its user or password. Hashes are salted, so a new user
+        of the same name has another one.
+        """
+        if login is None:
+            return self._auth.grants_of(self._identify(call))
+        grants = self._grants(login.user)
+        if login.password is not None and login.password != self._auth.users[login.user].password:
+            raise Failure.INVALID_TOKEN.error()
+        return grants
+
+    def audit_loss(self, call: Asking, action: str, login: Login | None, error: RpcError) -> None:
+        """Log that a running call has lost its permission."""
+        caller = None if login is None else Identity(login.user, self._auth.revision)
+        self._audit.refused(action, caller, call.peer, error)
 
     def permit_watch(self, stream: Asking, login: Login | None, key: bytes, end: bytes) -> None:
         """Raise RpcError unless the stream may watch the range.
@@ -98,7 +128,7 @@ class Access:
         """
         if login is not None:
             with suppress(RpcError):  # the user is deleted
-                grants = self._auth.grants_of(Identity(login.user, self._auth.revision))
+                grants = self._grants(login.user)
                 if grants.fingerprint == login.fingerprint and grants.read.covers(key, end):
                     return
         self.permit(stream, "watch", self._auth.check_read, key, end)
@@ -122,6 +152,8 @@ class Access:
         identity = self._tokens.find(token, self._auth.revision)
         if identity is None:
             raise Failure.INVALID_TOKEN.error()
+        if identity.revision < self._auth.password_revision(identity.user):
+            raise Failure.AUTH_OLD_REVISION.error()  # a JWT of an earlier password or user
         return identity
 
     def _certified(self, call: Asking) -> Caller:
@@ -130,16 +162,27 @@ class Access:
         return Identity(call.common_name, self._auth.revision)
 
     def require_user(self, call: Asking, action: str) -> Caller:
-        """Return the caller, who needs valid credentials but no permission. Raises RpcError."""
-        return self.permit(call, action, _check_known)
+        """Return the caller, who must be a user but needs no permission. Raises RpcError."""
+        return self.permit(call, action, self._auth.check_user)
 
     def require_admin(self, call: Asking, action: str) -> Caller:
         """Return the caller, who needs the root role. Raises RpcError."""
         return self.permit(call, action, self._auth.check_admin)
 
+    def require_lasting_admin(self, call: Asking, action: str) -> Callable[[], None]:
+        """As `require_admin`, for a long call; returns a check to repeat while it runs."""
+        caller = self.require_admin(call, action)
+        login = None if caller is None else self._login_of(call, caller.user)
+        return partial(self._check_still_admin, call, login)
+
+    def _check_still_admin(self, call: Asking, login: Login | None) -> None:
+        if self._auth.enabled and not self.present_grants(call, login).is_root:
+            raise Failure.PERMISSION_DENIED.error()
+
     def recheck(self, caller: Caller) -> None:
         """Raise if auth has changed since `permit`; for reads that span loop iterations."""
-        if caller is not None and caller.revision != self._auth.revision:
+        changed = self._auth.enabled if caller is None else caller.revision != self._auth.revision
+        if changed:
             raise Failure.AUTH_OLD_REVISION.error()
 
     def must_wait(self, call: Asking) -> bool:
@@ -147,10 +190,10 @@ class Access:
         token = _token(call.metadata)
         return token is not None and self._tokens.awaits(token) > self._committer.index
 
-
-def _check_known(caller: Caller) -> None:
-    if caller is None:
-        raise Failure.USER_EMPTY.error()
+    def is_unknown(self, call: Asking) -> bool:
+        """Whether the call's certificate or JWT names a user that this member does not have."""
+        name = self.user(call)
+        return bool(name) and name not in self._auth.users
 
 
 def _token(metadata: Mapping[str, str | bytes]) -> str | None:

@@ -10,7 +10,7 @@ from google.protobuf.message import DecodeError
 from pykvd.api.v3.access import Access, Caller
 from pykvd.api.v3.decode import decode, malformed
 from pykvd.api.v3.long_reads import LongReads
-from pykvd.api.v3.read_scheduler import ReadScheduler, check_still_wanted
+from pykvd.api.v3.read_scheduler import ReadScheduler, check_connected
 from pykvd.api.v3.tasks import CallTasks
 from pykvd.cluster.node.feature_level import FeatureLevel
 from pykvd.cluster.node.local_reads import LocalReads
@@ -183,7 +183,7 @@ class KVService:
         """Decode and validate a transaction of many operations in turns, then run it."""
         try:
             async with self._decoding:
-                wanted = partial(check_still_wanted, self._access, call, None)
+                wanted = partial(check_connected, call)
                 request = await self._turns.run(self._checked(payload), lambda _: None, wanted)
                 await asyncio.sleep(0)
         finally:

@@ -65,7 +65,7 @@ class LoadService:
 
     def top(self, call: Call, payload: bytes) -> None:
         """Sample the load of all members for a while, and return its sums."""
-        self._access.require_admin(call, "top")
+        check = self._access.require_lasting_admin(call, "top")
         request = decode(pb.TopRequest, payload)
         _grouping(request)
         seconds, limit = _seconds(request), _limit(request.limit)
@@ -73,6 +73,7 @@ class LoadService:
         async def work() -> None:
             response = pb.TopResponse(milliseconds=round(seconds * 1000))
             answers = await self._ask_all(TOP, payload, seconds, pb.TopResponse, response.silent)
+            check()
             sums: dict[str, pb.Usage] = {}
             for member, answer in answers:
                 for row in answer.rows:

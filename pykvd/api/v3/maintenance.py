@@ -2,7 +2,7 @@
 
 import asyncio
 import re
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from hashlib import sha256
 from pathlib import Path
@@ -196,7 +196,7 @@ class MaintenanceService:
     async def snapshot(self, stream: AsyncStream) -> None:
         """Stream the committed state as a data file, then its SHA-256."""
         await stream.recv()
-        self._access.require_admin(stream, "snapshot")
+        check = self._access.require_lasting_admin(stream, "snapshot")
         await self._committer.flush()
         with self._telling("snapshot"):
             if self._snapshot_format == "etcd":
@@ -206,10 +206,10 @@ class MaintenanceService:
                 if self._applier.quotas.by_prefix:
                     _log.warn(QUOTAS_LEFT_OUT)
                 async with etcd_database(self._backend, self._scratch, self._converting) as made:
-                    await _send_file(stream, *made)
+                    await _send_file(stream, *made, check)
             else:
                 async with self._backend.export() as export:
-                    await _send_file(stream, export.open(), export.size)
+                    await _send_file(stream, export.open(), export.size, check)
 
     @contextmanager
     def _telling(self, purpose: str) -> Iterator[None]:
@@ -269,8 +269,13 @@ class MaintenanceService:
         return f"{major}.{minor - 1}"
 
 
-async def _send_file(stream: AsyncStream, file: BinaryIO, size: int) -> None:
-    """Send the file. Raises OSError if that fails, or the client reads nothing for too long."""
+async def _send_file(
+    stream: AsyncStream, file: BinaryIO, size: int, check: Callable[[], None]
+) -> None:
+    """Send the file, with a `check` before each block.
+
+    Raises OSError if that fails, or the client reads nothing for too long.
+    """
     loop = asyncio.get_running_loop()
     digest = sha256()
     remaining = size
@@ -285,6 +290,7 @@ async def _send_file(stream: AsyncStream, file: BinaryIO, size: int) -> None:
     try:
         while remaining:
             block = await reading
+            check()
             if remaining > len(block):
                 reading = loop.run_in_executor(None, read, remaining - len(block))
             await _send_patiently(stream, memoryview(block), remaining)

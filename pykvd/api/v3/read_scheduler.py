@@ -26,10 +26,15 @@ SMALL_BYTES = 4096
 MAPPED_BYTES = 40 << 20
 
 
-def check_still_wanted(access: Access, call: Call, caller: Caller) -> None:
-    """Raise if the client has left or its permissions may have changed."""
+def check_connected(call: Call) -> None:
+    """Raise if the client has left."""
     if call.done:
         raise RpcError(Code.CANCELLED, "context canceled")
+
+
+def check_still_wanted(access: Access, call: Call, caller: Caller) -> None:
+    """Raise if the client has left or its permissions may have changed."""
+    check_connected(call)
     access.recheck(caller)
 
 

@@ -52,6 +52,7 @@ class WatchService:
         self._congested_bytes = congested_bytes
         self._open: dict[_WatchStream, None] = {}
         local.while_corrupt.append(self._end_all)
+        applier.auth.listeners.append(self._recheck_all)
 
     def streams(self) -> dict[str, StreamHandler]:
         """The service's streaming methods by path."""
@@ -76,6 +77,10 @@ class WatchService:
         """Send the clients to another member."""
         for each in list(self._open):
             each.end(Code.UNAVAILABLE, CORRUPT_TEXT)
+
+    def _recheck_all(self) -> None:
+        for each in list(self._open):
+            each.recheck()
 
     def follow_sampling(self) -> None:
         """Start or stop counting the bytes of events, depending on whether load is sampled."""
@@ -115,6 +120,8 @@ class _WatchStream:
         self.send_shared = stream.send_shared
         self._peer, self._user = stream.peer, access.user(stream)
         self._login = access.login(stream)
+        #: The fingerprint of permissions that cover all its watches; empty if none is known.
+        self._checked = b"" if self._login is None else self._login.fingerprint
         self._open_streams = open_streams
         self.follow_sampling()
         open_streams[self] = None
@@ -213,6 +220,41 @@ class _WatchStream:
         with timing(self._hub.control_seconds if control else self._hub.progress_seconds):
             revision = self._applier.store.revision if with_revision else 0
             self._stream.send(self._applier.header.at(revision) + response.SerializeToString())
+
+    # Permissions
+
+    def recheck(self) -> None:
+        """End the watches that a change of auth forbids, before any later event is sent."""
+        checked, self._checked = self._checked, b""
+        if not self._applier.auth.enabled:
+            return
+        try:
+            grants = self._access.present_grants(self._stream, self._login)
+        except RpcError as error:
+            self._revoke(list(self._watchers.values()), error)
+            self._login = None
+            return
+        self._checked = grants.fingerprint
+        if grants.fingerprint != checked:
+            read, watchers = grants.read, self._watchers.values()
+            lost = [w for w in watchers if not read.covers(w.selector[0], w.selector[1])]
+            self._revoke(lost, Failure.PERMISSION_DENIED.error())
+
+    def _revoke(self, watchers: list[Watcher], error: RpcError) -> None:
+        if not watchers:
+            return
+        self._access.audit_loss(self._stream, "watch", self._login, error)
+        if error.code != Code.PERMISSION_DENIED:
+            # A login may help. After this code clients open a new stream, log in, and resume.
+            self.end(Code.UNAVAILABLE, error.message)
+            return
+        response = rpc.WatchResponse(canceled=True, cancel_reason=_go_text(error))
+        for watcher in watchers:
+            self._watchers.pop(watcher.id, None)
+            self._hub.remove(watcher)
+            response.watch_id = watcher.id
+            # No revision: a client that resumed from it would miss the events not sent yet.
+            self._send(response, with_revision=False)
 
     # Progress
 

@@ -68,6 +68,11 @@ class AuthStore:
         self.roles: dict[str, Role] = {}
         self._save = save
         self._grants: dict[str, Grants] = {}
+        #: Called after every change, before the next command is applied.
+        self.listeners: list[Callable[[], None]] = []
+        # Not replicated: the tables do not say when a password was set.
+        self._password_revisions: dict[str, int] = {}
+        self._loaded_revision = 0
 
     def load(self, table: Callable[[str], list[tuple[bytes, bytes]]]) -> None:
         """Replace everything with the content of the tables."""
@@ -78,14 +83,35 @@ class AuthStore:
         self.users = {user.name.decode(): user for user in users}
         roles = (Role.FromString(value) for _, value in table(ROLE_TABLE))
         self.roles = {role.name.decode(): role for role in roles}
-        self._grants.clear()
+        self._password_revisions.clear()
+        self._loaded_revision = self.revision
+        self._notify()
 
     def _changed(self) -> None:
         self.revision += 1
         self._save(AUTH_TABLE, REVISION, b"%d" % self.revision)
+        self._notify()
+
+    def _notify(self) -> None:
         self._grants.clear()
+        for listener in self.listeners:
+            listener()
 
     # Checks
+
+    def password_revision(self, name: str) -> int:
+        """The revision since which this member knows the user with its present password.
+
+        Members may differ in it, so no applied command may depend on it.
+        """
+        return self._password_revisions.get(name, self._loaded_revision)
+
+    def check_user(self, caller: Identity | None) -> None:
+        """Raise unless the caller is a user: a certificate or a JWT outlives its user."""
+        if caller is None:
+            raise Failure.USER_EMPTY.error()
+        if caller.user not in self.users:
+            raise Failure.PERMISSION_DENIED.error()
 
     def check_read(self, caller: Identity | None, key: bytes, range_end: bytes = b"") -> None:
         """Raise unless the caller may read every key of the range."""
@@ -148,6 +174,7 @@ class AuthStore:
             raise Failure.ROOT_ROLE_MISSING.error()
         self.enabled = True
         self._save(AUTH_TABLE, ENABLED, b"1")
+        self._notify()
 
     def disable(self) -> None:
         """Turn auth off."""
@@ -183,6 +210,7 @@ class AuthStore:
         user.options.no_password = no_password
         self._put_user(user)
         self._changed()
+        self._password_revisions[name] = self.revision
 
     def delete_user(self, name: str) -> None:
         """Remove a user; root stays while auth is on."""
@@ -190,6 +218,7 @@ class AuthStore:
             raise Failure.INVALID_AUTH_MANAGEMENT.error()
         user = self.user(name)
         del self.users[name]
+        self._password_revisions.pop(name, None)
         self._save(USER_TABLE, entry_key(user.name), None)
         self._changed()
 
@@ -199,6 +228,7 @@ class AuthStore:
         user.password = b"" if user.options.no_password else _hash_of(hashed)
         self._put_user(user)
         self._changed()
+        self._password_revisions[name] = self.revision
 
     def grant_role(self, name: str, role: str) -> None:
         """Grant a user a role; does nothing if it has the role."""

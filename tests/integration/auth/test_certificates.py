@@ -89,7 +89,7 @@ def test_a_name_that_is_no_user(certified: Certified) -> None:
     with certified.client("stranger") as client:
         assert put(client, OWN) == DENIED
         assert client.attempt(methods.USER_LIST) == NO_USER
-        assert not isinstance(client.attempt(methods.STATUS), Failure)
+        assert client.attempt(methods.STATUS) == DENIED
 
 
 def test_a_certificate_without_a_name(certified: Certified) -> None:

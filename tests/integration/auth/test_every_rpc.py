@@ -43,6 +43,7 @@ from tests.integration.auth.served import served_paths
 DENIED = Failure("PERMISSION_DENIED", "etcdserver: permission denied")
 USER_EMPTY = Failure("INVALID_ARGUMENT", "etcdserver: user name is empty")
 INVALID_TOKEN = Failure("UNAUTHENTICATED", "etcdserver: invalid auth token")
+OLD_TOKEN = Failure("INVALID_ARGUMENT", "etcdserver: revision of auth store is old")
 KEY, VOTE = b"not-yours", b"not-your-vote"
 LEADER = v3election_pb2.LeaderKey(name=KEY, key=KEY + b"/1", rev=1, lease=1)
 
@@ -118,7 +119,7 @@ def watch(client: Client, who: Metadata) -> Outcome:
     """A refused watch has the status in its reason."""
     with WatchStream(client, who) as stream:
         reason = stream.create(rpc.WatchCreateRequest(key=KEY)).cancel_reason
-    for failure in (DENIED, USER_EMPTY, INVALID_TOKEN):
+    for failure in (DENIED, USER_EMPTY, INVALID_TOKEN, OLD_TOKEN):
         code = failure.code.title().replace("_", "")
         if reason == f"rpc error: code = {code} desc = {failure.text}":
             return failure

@@ -15,6 +15,7 @@ from tests.integration.auth.accounts import (
     OWN,
     as_ann,
     as_root,
+    change_password,
     enable_auth,
 )
 from tests.unit.store.auth.keys import pair
@@ -96,6 +97,20 @@ def test_a_token_is_good_after_a_restart(keys: Path) -> None:
         server.start()
         with Client(server.endpoint) as client:
             assert put(client, ann) is None
+
+
+def test_a_token_of_an_old_password_stays_refused_after_a_restart(keys: Path) -> None:
+    option = f"--auth-token=jwt,sign-method=ES256,priv-key={keys}/private"
+    with running(PYKVD, (*FLAGS, option)) as server:
+        with Client(server.endpoint) as client:
+            enable_auth(client)
+            root = as_root(client)
+            change_password(client, "root", "new", root)
+            assert client.attempt(methods.AUTH_DISABLE, None, root) == OLD
+        server.stop()
+        server.start()
+        with Client(server.endpoint) as client:
+            assert client.attempt(methods.AUTH_DISABLE, None, root) == OLD
 
 
 def test_a_member_that_can_only_check(keys: Path) -> None:

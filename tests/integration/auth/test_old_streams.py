@@ -65,6 +65,10 @@ def test_an_expired_token_creates_watches_until_its_user_changes(site):
             assert not streams[name].create(KEY).canceled
         site.expire(token)
         assert not any(stream.create(KEY).canceled for stream in streams.values())
+        # A stream with watches would end with the password.
+        for watch_id in (0, 1):
+            streams["password"].cancel(watch_id)
+        streams["password"].wait(lambda: streams["password"].canceled(1), "its watches to end")
         for name, (method, fields) in CHANGES.items():
             site.client.call(method, method.request(**fields), site.root())
             assert "invalid auth token" in streams[name].create(KEY).cancel_reason, name

@@ -256,6 +256,10 @@ async def test_a_stream_gets_new_watches_without_its_token_until_the_user_change
     for expected in (OK, INVALID):
         empty.services.send(stream, request, last=False)
         assert verdict(rpc.WatchResponse.FromString(await answers.get())) == expected
+        if expected == OK:  # a stream with a watch would end with the password
+            cancel = rpc.WatchRequest(cancel_request={}).SerializeToString()
+            empty.services.send(stream, cancel, last=False)
+            await answers.get()
         await empty.root("Auth.UserChangePassword", name="user", password="new")
 
 

@@ -88,7 +88,7 @@ async def test_a_token_wins_even_a_bad_one(node: Node) -> None:
 async def test_a_name_without_a_user(node: Node) -> None:
     access = Access(node.applier, node.committer, node.audit, client_cert_auth=True)
     call = Call(common_name="stranger")
-    assert access.require_user(call, "test") == Identity("stranger", 4)
+    assert refusal(access, call) == "etcdserver: permission denied"
     with pytest.raises(RpcError, match="user name not found"):
         access.require_admin(call, "test")
     with pytest.raises(RpcError, match="permission denied"):
@@ -111,4 +111,5 @@ async def test_a_change_during_a_long_read_is_noticed(node: Node) -> None:
     await node.proposals.execute(Command.ROLE_ADD, request, Identity("root", 4))
     with pytest.raises(RpcError, match="revision of auth store is old"):
         access.recheck(caller)
-    access.recheck(None)
+    with pytest.raises(RpcError, match="revision of auth store is old"):
+        access.recheck(None)  # it began while auth was off

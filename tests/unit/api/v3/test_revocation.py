@@ -1,0 +1,166 @@
+"""The moment at which an open call loses its permission, and what that leaves alone."""
+
+import asyncio
+
+import pytest
+
+from pykvd.api.v3 import maintenance, read_scheduler, watch
+from pykvd.common import methods
+from pykvd.common.errors import Failure
+from pykvd.pb import rpc_pb2 as rpc
+from pykvd.store.apply.commands import REQUEST_TYPES, Command
+from pykvd.store.auth.identity import ITSELF
+from tests.unit.api.v3.secured import DENIED, NO_LOGIN, OK, READ, secured, verdict
+from tests.unit.cluster.node.running import turn
+
+INVALID, OLD = Failure.INVALID_TOKEN.text, Failure.AUTH_OLD_REVISION.text
+ALL = {"key": b"\0", "range_end": b"\0"}
+#: Streams that stay open only while their client does not read.
+DOWNLOADS = {
+    "KV.RangeStream": (methods.RANGE_STREAM.path, rpc.RangeRequest(**ALL)),
+    "Maintenance.Snapshot": (methods.SNAPSHOT.path, rpc.SnapshotRequest()),
+}
+
+
+@pytest.fixture
+async def member(tmp_path):
+    async with secured(tmp_path) as started:
+        await started.grant([(READ, b"lost", b""), (READ, b"kept", b"")])
+        yield started
+
+
+class Stream:
+    def __init__(self, member, path=methods.WATCH.path, caller="user"):
+        self.heard, self._services = asyncio.Queue(), member.services
+        self._stream = member.services.stream(path, member.metadata[caller], self.heard.put_nowait)
+
+    def send(self, request):
+        self._services.send(self._stream, request.SerializeToString(), last=False)
+
+    async def read(self):
+        message = await self.heard.get()
+        if isinstance(message, bytes):
+            self._stream.consumed(len(message))
+        return message
+
+    async def response(self):
+        return rpc.WatchResponse.FromString(await self.read())
+
+    async def watch(self, **fields):
+        self.send(rpc.WatchRequest(create_request=fields))
+        assert verdict(await self.response()) == OK
+
+
+@pytest.mark.parametrize("state", ["synced", "behind", "future"])
+async def test_a_put_in_the_entry_of_the_revocation(member, state):
+    stream = Stream(member)
+    await stream.watch(key=b"kept")
+    await stream.watch(key=b"lost", start_revision=3 if state == "future" else 0)
+    for _ in range(3 if state == "behind" else 1):
+        await member.root(
+            "KV.Put", key=b"lost", value=bytes(watch.CONGESTED_BYTES * (state == "behind"))
+        )
+    await turn()
+    assert member.node.hub.slow_watchers == (state == "behind")
+    index, proposals = member.node.committer.index, member.node.proposals
+    permission = {"permType": READ, "key": b"lost"}
+    commands = [
+        (Command.ROLE_REVOKE_PERMISSION, {"role": f"r{READ}", "key": b"lost"}),
+        (Command.PUT, {"key": b"lost", "value": b"secret"}),
+        (Command.ROLE_GRANT_PERMISSION, {"name": f"r{READ}", "perm": permission}),
+    ]
+    await asyncio.gather(
+        *(proposals.execute(kind, REQUEST_TYPES[kind](**each), ITSELF) for kind, each in commands)
+    )
+    assert member.node.committer.index == index + 1
+    await member.root("KV.Put", key=b"kept")
+    seen = []
+    while (response := await stream.response()).watch_id == 1:
+        seen.append(response)
+    assert response.events[0].kv.key == b"kept"
+    assert b"secret" not in [event.kv.value for each in seen for event in each.events]
+    assert (verdict(seen[-1]), seen[-1].header.revision) == (DENIED, 0)
+    assert member.node.hub.watchers == 1
+    stream.send(rpc.WatchRequest(progress_request={}))
+    assert (await stream.response()).watch_id == -1
+
+
+async def test_a_watch_from_the_past_ends_before_its_history(member):
+    await member.root("KV.Put", key=b"lost")
+    stream = Stream(member)
+    await stream.watch(key=b"lost", start_revision=1)
+    member.node.applier.auth.delete_user("user")
+    assert verdict(await stream.response()) == DENIED
+    await turn()
+    assert stream.heard.empty()
+
+
+async def test_an_allowed_watch_outlasts_its_token_and_other_changes(member):
+    stream = Stream(member)
+    await stream.watch(key=b"kept")
+    member.node.applier.tokens.forget_user("user")
+    await member.root("Auth.RoleRevokePermission", role=f"r{READ}", key=b"lost")
+    await member.root("Auth.AuthDisable")
+    await stream.watch(key=b"lost")
+    await member.root("Auth.AuthEnable")
+    ended = await stream.response()
+    assert (ended.watch_id, verdict(ended)) == (1, DENIED)
+    await member.node.proposals.execute(Command.PUT, rpc.PutRequest(key=b"kept"), ITSELF)
+    assert (await stream.response()).events
+
+
+@pytest.mark.parametrize("method", DOWNLOADS)
+@pytest.mark.parametrize(
+    ("change", "fields", "reason"),
+    [
+        ("UserDelete", {"name": "user"}, DENIED),
+        ("UserRevokeRole", {"name": "user", "role": "root"}, DENIED),
+        ("UserChangePassword", {"name": "user", "password": "new"}, INVALID),
+        ("AuthEnable", {}, NO_LOGIN),
+        ("RoleAdd", {"name": "unrelated"}, OK),
+    ],
+)
+async def test_a_download(member, monkeypatch, method, change, fields, reason):
+    await member.root("Auth.UserGrantRole", user="user", role="root")
+    for key in range(4):
+        await member.root("KV.Put", key=b"%d" % key, value=bytes(maintenance.SNAPSHOT_READ))
+    if change == "AuthEnable":
+        await member.root("Auth.AuthDisable")
+    path, request = DOWNLOADS[method]
+    with monkeypatch.context() as patch:
+        patch.setattr(read_scheduler, "READ_SLICE_S", 0)  # a range begins, and gets no further
+        stream = Stream(member, path, "" if change == "AuthEnable" else "user")
+        stream.send(request)
+        await (turn() if method == "KV.RangeStream" else stream.read())
+        await member.root(f"Auth.{change}", **fields)
+    while isinstance(last := await stream.read(), bytes):
+        pass
+    assert verdict(last) == (OLD if method == "KV.RangeStream" else reason)
+
+
+async def test_a_sample_of_the_load(member):
+    await member.root("Auth.UserGrantRole", user="user", role="root")
+    answer = member.start("user", "Overview.Top", milliseconds=1)
+    member.node.applier.auth.revoke_role("user", "root")
+    assert verdict(await answer) == DENIED
+
+
+async def test_a_lease_for_a_user_that_is_not_applied_yet(member, monkeypatch):
+    auth = member.node.applier.auth
+
+    async def catch_up():
+        auth.add_user("user", "", no_password=True)
+
+    auth.delete_user("user")  # its token stays, as a certificate would
+    monkeypatch.setattr(member.node.reads, "read_barrier", catch_up)
+    assert verdict(await member.start("user", "Lease.LeaseGrant", TTL=60)) == OK
+
+
+@pytest.mark.parametrize("new", [{"password": "new"}, {"hashedPassword": "aGFzaA=="}])
+async def test_a_user_without_a_password_is_refused_one(member, new):
+    await member.root("Auth.UserAdd", name="app", options={"no_password": True})
+    before = await member.root("Auth.AuthStatus")
+    for caller, text in {"root": "by certificate only", "user": DENIED}.items():
+        answer = await member.start(caller, "Auth.UserChangePassword", name="app", **new)
+        assert text in verdict(answer)
+    assert await member.root("Auth.AuthStatus") == before
