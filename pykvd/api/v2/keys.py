@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from pykvd.api.v2.answers import cluster_header, encode, encode_listing, json_response, wrong_method
@@ -22,10 +23,12 @@ from pykvd.pb.rpc_pb2 import RangeRequest
 from pykvd.store.mvcc.errors import CORRUPT_TEXT
 
 if TYPE_CHECKING:
+    from collections.abc import Callable
+
     from pykvd.api.v2.changes import Event
     from pykvd.api.v2.forms import Query
     from pykvd.api.v2.store import V2Store
-    from pykvd.api.v2.users import Users
+    from pykvd.api.v2.users import Login, Users
     from pykvd.net.http import Exchange, Handler
     from pykvd.net.http.message import Headers
 
@@ -57,21 +60,27 @@ class Keys:
             path = self._directory + path_of(exchange.head).removeprefix(KEYS)
             query = read_query(exchange, path)
             request = query.request
-            if self._users:
-                user = await self._users.permit(exchange, request.path, recursive=request.recursive)
+            login = await self._users.log_in(exchange) if self._users else None
+            self._permit(login, query)
+            user = login.name if login else ""
             self._check_intact()
             if request.action != "get":
                 response = await self._change(query, exchange.peer, user)
             elif query.wait and not query.quorum:
-                Watch(exchange, self._store, query, self._headers()).begin()
+                permit = partial(self._permit, login, query)
+                Watch(exchange, self._store, query, self._headers(), permit).begin()
             else:
-                response = await self._read(query)
+                response = await self._read(query, login)
         except V2Error as error:
             headers = (*self._cluster, ("X-Etcd-Index", str(error.index)))
             response = json_response(error.describe(), error.status, headers)
         if response:
             self._observe(exchange, user, response, perf_counter() - started)
         return response
+
+    def _permit(self, login: Login | None, query: Query) -> None:
+        if self._users:
+            self._users.check(login, query.request)
 
     def _check_intact(self) -> None:
         if self._store.local.corruption:
@@ -104,11 +113,12 @@ class Keys:
         fields = {"action": event.action} if silent else event.describe()
         return json_response(fields, 201 if created else 200, self._headers(event.index))
 
-    async def _read(self, query: Query) -> Response:
+    async def _read(self, query: Query, login: Login | None = None) -> Response:
         state, request = self._store.state, query.request
         if query.quorum:
             await self._store.settle()
         await self._store.whole()
+        self._permit(login, query)  # the wait may have brought a revocation
         try:
             node = state.tree.find(request.path)
         except V2Error:
@@ -136,9 +146,17 @@ class Keys:
 
 
 class Watch:
-    """An answer that waits for one event, or a stream of all events."""
+    """An answer that waits for one event, or a stream of all events, until `permit` raises."""
 
-    def __init__(self, exchange: Exchange, store: V2Store, query: Query, headers: Headers) -> None:
+    def __init__(
+        self,
+        exchange: Exchange,
+        store: V2Store,
+        query: Query,
+        headers: Headers,
+        permit: Callable[[], None],
+    ) -> None:
+        self._permit = permit
         self._exchange = exchange
         self._watches = store.state.watches
         self._index = store.state.tree.index
@@ -149,6 +167,7 @@ class Watch:
             query.stream,
             query.wait_index or self._index + 1,
             self._deliver,
+            self._recheck,
         )
 
     def begin(self) -> None:
@@ -171,6 +190,12 @@ class Watch:
         # Cut off a client that does not read its events, as etcd does.
         if not self._watcher.stream or self._exchange.congested:
             self._end()
+
+    def _recheck(self) -> None:
+        try:
+            self._permit()
+        except V2Error:
+            self._end()  # the status is sent already; the client's next request gets the refusal
 
     def _end(self) -> None:
         self._watches.remove(self._watcher)

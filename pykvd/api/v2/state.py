@@ -75,6 +75,7 @@ class State:
                 events.append(event)
             else:
                 self._take(record)
+        self.watches.recheck()
         events.sort(key=lambda event: event.index)
         self.watches.history.extend(events)
         self.tree.index = events[-1].index if events else FIRST_INDEX
@@ -116,6 +117,8 @@ class State:
         for record in changed:
             if path := self._take(record):
                 removed.append(path)
+            elif record.key.startswith(records.AUTH):
+                self.watches.recheck()
             if budget.spend(_RECORD):
                 yield
         if event:

@@ -32,6 +32,7 @@ from pykvd.pb import rpc_pb2 as rpc
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Mapping
 
+    from pykvd.api.v2.changes import KeyRequest
     from pykvd.api.v2.store import V2Store
     from pykvd.api.v3.services import Services
     from pykvd.net.http import Exchange, Handler
@@ -39,7 +40,6 @@ if TYPE_CHECKING:
     #: Handles a method for a name, as in the request; returns a status and JSON.
     Page = Callable[[Exchange, str], Awaitable[tuple[int, object]]]
 
-_READS = frozenset({"GET", "HEAD"})
 REFUSED = PageError(401, "Insufficient credentials")
 NOT_V3_ROOT = PageError(
     401, "Insufficient credentials: v3 auth is on; log in as a v3 user with the root role"
@@ -53,6 +53,13 @@ class V3Caller(NamedTuple):
     metadata: Mapping[str, str | bytes] = {}
     deadline: float | None = None
     common_name: str = ""
+
+
+class Login(NamedTuple):
+    """A user, and the hash that its password has matched; both empty if it has matched none."""
+
+    name: str = ""
+    password: str = ""
 
 
 class Users:
@@ -87,25 +94,26 @@ class Users:
         user = self._store.state.auth.get(f"users/{name}")
         return user if isinstance(user, dict) else None
 
-    async def permit(self, exchange: Exchange, path: str, *, recursive: bool) -> str:
-        """Return the caller's name, if any; raise V2Error unless it may read, or change, a key."""
+    async def log_in(self, exchange: Exchange) -> Login | None:
+        """Check the caller's password, if auth is on; None for a guest."""
+        self._store.log_warning()
+        if not exchange.head.headers.get("authorization"):
+            return None
+        return await self._verify(exchange) if self._enabled else Login()
+
+    def check(self, login: Login | None, request: KeyRequest) -> None:
+        """Raise V2Error unless the caller may make the request now."""
         if not self._enabled:
-            self._store.log_warning()
-            return ""
-        if exchange.head.headers.get("authorization"):
-            names = await self._roles_of(exchange)
-        else:
-            names = [GUEST]
-        write = exchange.head.method not in _READS
+            return
+        names = [GUEST] if login is None else self._roles_of(login)
+        path, write, recursive = request.path, request.action != "get", request.recursive
         known = (role for name in names if (role := self._role(name)))
         if not any(roles.allows(each, path, write=write, recursive=recursive) for each in known):
             raise V2Error(UNAUTHORIZED, "Insufficient credentials")
-        credentials = _credentials(exchange)
-        return credentials[0] if credentials else ""
 
     async def is_root(self, exchange: Exchange) -> bool:
         """Whether the caller has the root role, or needs none."""
-        return not self._enabled or ROOT in await self._roles_of(exchange)
+        return not self._enabled or ROOT in self._roles_of(await self._verify(exchange))
 
     async def _is_v3_root(self, exchange: Exchange) -> bool:
         """Whether the caller logs in as a v3 user with the root role."""
@@ -121,17 +129,21 @@ class Users:
             return False
         return True
 
-    async def _roles_of(self, exchange: Exchange) -> list[str]:
-        """Return the caller's roles if the password is right, else none."""
+    def _roles_of(self, login: Login) -> list[str]:
+        """Return the user's present roles; none if its password has changed since the login."""
+        user = self._user(login.name)
+        return list(user["roles"] or ()) if user and user["password"] == login.password else []
+
+    async def _verify(self, exchange: Exchange) -> Login:
         if not (credentials := _credentials(exchange)):
-            return []
+            return Login()
         name, password = credentials
         user = self._user(name)
         stored = user["password"].encode() if user else None
         revision = self._store.state.revisions.get(AUTH + f"users/{name}".encode(), 0)
         # Negative, so that remembered passwords of v3 users with the same name are not used.
         right = await self._passwords.check(name, password, stored, -1 - revision)
-        return list(user["roles"] or ()) if user and right else []
+        return Login(name, user["password"]) if user and right else Login()
 
     # Pages
 

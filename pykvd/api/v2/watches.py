@@ -24,7 +24,8 @@ CAPACITY = 1000
 class Watcher:
     """Waits for events at `path`, and below it if `recursive`, from index `since` on.
 
-    `deliver` is called with each event; only a `stream` gets more than one.
+    `deliver` is called with each event; only a `stream` gets more than one. `recheck` is
+    called after each change of users or roles.
     """
 
     path: str
@@ -32,6 +33,7 @@ class Watcher:
     stream: bool
     since: int
     deliver: Callable[[Event], None]
+    recheck: Callable[[], None] = lambda: None
 
 
 class Watches:
@@ -69,6 +71,11 @@ class Watches:
         there.pop(watcher, None)
         if not there:
             self._watchers.pop(watcher.path, None)
+
+    def recheck(self) -> None:
+        """Have all watchers check their permission."""
+        for watcher in [each for there in self._watchers.values() for each in there]:
+            watcher.recheck()
 
     def notify(self, event: Event, removed: Iterable[str]) -> None:
         """Deliver a new event; `removed` are the paths that it deleted, children first.

@@ -3,11 +3,12 @@
 import asyncio
 import json
 from base64 import b64encode
-from contextlib import closing
+from contextlib import ExitStack, closing
 from http.client import HTTPConnection
 
 import pytest
 
+from pykvd.api.v2.records import AUTH
 from tests.unit.api.v3.secured import secured
 
 ROOT, USER = "root:secret", "user:secret"
@@ -15,19 +16,29 @@ REFUSED = 401
 
 
 @pytest.fixture
-async def ask(tmp_path):
-    """Gives the status of a request, while only v3 has auth on."""
-    async with secured(tmp_path, port=0, enable_v2=True) as member:
-        with closing(HTTPConnection(*member.addresses[0])) as connection:
+async def member(tmp_path):
+    """Only v3 has auth on."""
+    async with secured(tmp_path, port=0, enable_v2=True) as started:
+        yield started
 
-            def request(login, method, path, **body):
-                headers = {"Authorization": b"Basic " + b64encode(login.encode())} if login else {}
-                connection.request(method, f"/v2/{path}", json.dumps(body), headers)
-                with connection.getresponse() as response:
-                    response.read()
-                    return response.status
 
-            yield lambda *words, **body: asyncio.to_thread(request, *words, **body)
+def send(connection, login, method, path, **body):
+    headers = {"Authorization": b"Basic " + b64encode(login.encode())} if login else {}
+    connection.request(method, f"/v2/{path}", json.dumps(body), headers)
+    return connection.getresponse()
+
+
+@pytest.fixture
+def ask(member):
+    """Gives the status of a request."""
+    with closing(HTTPConnection(*member.addresses[0])) as connection:
+
+        def request(*words, **body):
+            with send(connection, *words, **body) as response:
+                response.read()
+                return response.status
+
+        yield lambda *words, **body: asyncio.to_thread(request, *words, **body)
 
 
 async def enable(ask):
@@ -72,3 +83,45 @@ async def test_administration_needs_root(ask, whose):
     for request in [*requests, "PUT auth/enable", "DELETE auth/enable"]:
         for login in ("", USER, "root:wrong", ROOT):
             assert (await ask(login, *request.split()) == REFUSED) == (login != ROOT), request
+
+
+@pytest.mark.parametrize(
+    ("loss", "body"),
+    [
+        ("DELETE auth/users/user", {}),
+        ("PUT auth/users/user", {"user": "user", "password": "new"}),
+        ("PUT auth/users/user", {"user": "user", "revoke": ["some"]}),
+        ("DELETE auth/roles/some", {}),
+        ("PUT auth/roles/some", {"role": "some", "revoke": {"kv": {"read": ["/read"]}}}),
+        ("PUT auth/enable", {}),
+    ],
+)
+async def test_a_watch_ends_with_its_permission(member, ask, loss, body):
+    async def watch(login, path):
+        connection = stack.enter_context(closing(HTTPConnection(*member.addresses[0])))
+        response = await asyncio.to_thread(send, connection, login, "GET", f"keys/{path}")
+        assert stack.enter_context(response).status == 200
+        return response
+
+    await enable(ask)
+    login = USER
+    if loss == "PUT auth/enable":
+        assert await ask(ROOT, "DELETE", "auth/enable") == 200
+        login = "user:wrong"
+    with ExitStack() as stack:
+        lost = [await watch(login, f"read?wait=true{more}") for more in ("", "&stream=true")]
+        kept = await watch("", "open?wait=true")
+        assert await ask(ROOT, *loss.split(), **body) == 200
+        for key in ("read", "open"):
+            assert await ask(ROOT, "PUT", f"keys/{key}?value=new") == 201
+        assert [await asyncio.to_thread(each.readline) for each in lost] == [b"", b""]
+        assert b"new" in await asyncio.to_thread(kept.readline)
+
+
+async def test_a_read_that_is_put_off_is_checked_again(member, ask, monkeypatch):
+    async def catch_up():
+        await member.root("KV.DeleteRange", key=AUTH + b"users/user")
+
+    await enable(ask)
+    monkeypatch.setattr(member.node.reads, "read_barrier", catch_up)
+    assert await ask(USER, "GET", "keys/read?quorum=true") == REFUSED
