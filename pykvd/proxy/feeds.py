@@ -4,6 +4,9 @@ Every watch of a client begins as a feed of its own, with that client's credenti
 authorises it, confirms it and sends its history. A feed is *level* once it has all events up to
 that confirmation. It then hands its subscribers over to an equal level feed at the same member,
 provided that this feed has not passed them. A feed that loses its member is split up again.
+
+Only feeds with the same credentials are equal, so that the member ends exactly the watches that
+lose their permission.
 """
 
 from __future__ import annotations
@@ -16,6 +19,7 @@ from pykvd.common.errors import Code, Failure, RpcError
 from pykvd.common.methods import RANGE, WATCH
 from pykvd.net.transport.grpc import frame_message
 from pykvd.pb import rpc_pb2 as rpc
+from pykvd.proxy.upstream import credentials_of
 
 if TYPE_CHECKING:
     from collections.abc import Coroutine, Iterable
@@ -105,7 +109,7 @@ class Feeds:
         #: Events sent to further subscribers of a feed.
         self.coalesced = 0
         self.running: set[Feed] = set()
-        #: The level feeds that take over subscribers, by request and member.
+        #: The level feeds that take over subscribers, by request, credentials and member.
         self.shared: dict[object, Feed] = {}
         self._tasks: set[asyncio.Task[None]] = set()
 
@@ -253,7 +257,8 @@ class Feed:
         header = self._created = response.header
         self._feeds.revision = max(self._feeds.revision, header.revision)
         self.next = self.next or header.revision + 1
-        self._key = subscriber.selector, _wants_leader(subscriber), header.member_id
+        credentials = credentials_of(subscriber.metadata)
+        self._key = subscriber.selector, credentials, _wants_leader(subscriber), header.member_id
         subscriber.created(response)
         self._revision = max(self._revision, header.revision)
 

@@ -21,11 +21,12 @@ from pykvd.net.transport import async_stream
 from pykvd.net.transport.budget import MemoryBudget
 from pykvd.pb import migration_pb2, pykvd_pb2, quota_pb2
 from pykvd.pb import rpc_pb2 as rpc
+from pykvd.proxy.auth_watch import AuthWatch
 from pykvd.proxy.cache import Cache
 from pykvd.proxy.history import History
 from pykvd.proxy.leases import Leases
 from pykvd.proxy.namespace import WITHOUT_KEYS, outside
-from pykvd.proxy.upstream import metadata_of
+from pykvd.proxy.upstream import credentials_of, metadata_of
 from pykvd.proxy.watches import Watches
 
 if TYPE_CHECKING:
@@ -45,8 +46,6 @@ _METHODS: Final = {
     for service in module.DESCRIPTOR.services_by_name.values()
     for method in service.methods
 } | {**dict.fromkeys(HEALTH, False), HEALTH_WATCH: True}
-#: Metadata with credentials. A member checks those for every read, so its answer is not cached.
-_CREDENTIALS: Final = frozenset({"token", "authorization"})
 
 
 class GrpcProxy:
@@ -72,6 +71,7 @@ class GrpcProxy:
         self.cache = Cache()
         self.namespace = Namespace(namespace)
         self.watches = Watches(upstream, self.namespace)
+        self._auth_watch = AuthWatch(upstream, self.cache.clear)
         self._leases = Leases(upstream, self.namespace)
         self._advertised = advertised
         self._registry = registry
@@ -131,6 +131,7 @@ class GrpcProxy:
         await self.listener.close()
         self.watches.close()
         self._leases.close()
+        self._auth_watch.close()
         await self.upstream.close()
 
     # Calls that are forwarded unchanged
@@ -205,7 +206,8 @@ class GrpcProxy:
         self.namespace.enter_range(request)
         local, request.serializable = request.serializable, True
         query = request.SerializeToString(deterministic=True), metadata
-        cached, writes = not any(name in _CREDENTIALS for name, _ in metadata), self.cache.writes
+        # A member checks credentials for every read, so its answer to those is not cached.
+        cached, writes = not credentials_of(metadata), self.cache.writes
         known = self.cache.get(query, time.monotonic()) if local and cached else None
         if known and self._note_order(known):
             return known
@@ -227,6 +229,7 @@ class GrpcProxy:
         # A write that ended during the read may have outdated the answer.
         if cached and writes == self.cache.writes:
             self.cache.put(query, request, answer, time.monotonic())
+            self._auth_watch.start()
         return answer
 
     def _note_order(self, answer: bytes) -> bool:

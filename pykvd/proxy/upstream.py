@@ -121,6 +121,11 @@ def unreachable(reason: str) -> RpcError:
     return RpcError(Code.UNAVAILABLE, text)
 
 
+def credentials_of(metadata: Metadata) -> Metadata:
+    """The part of a call's metadata by which a member identifies the caller."""
+    return tuple(each for each in metadata if each[0] in {"token", "authorization"})
+
+
 def metadata_of(metadata: Mapping[str, str | bytes]) -> Metadata:
     """Return the client's metadata to forward.
 

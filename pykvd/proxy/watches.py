@@ -94,7 +94,9 @@ class _Watch:
             owner.send_batch(self.id, batch)
 
     def canceled(self, response: rpc.WatchResponse) -> None:
-        """As `Subscriber.canceled`; the id stays in use until the client cancels the watch."""
+        """As `Subscriber.canceled`; after a compaction the id stays in use, as at a member."""
+        if not response.compact_revision:
+            self._owner.remove(self)
         response.watch_id = self.id
         self._owner.send(response)
 
@@ -188,13 +190,18 @@ class _WatchStream:
         self._next_id += 1
         return self._next_id - 1
 
-    def _cancel(self, watch_id: int) -> None:
-        watch = self._watches.pop(watch_id, None)
-        if watch is None:
-            return
+    def remove(self, watch: _Watch) -> None:
+        """Forget a watch, and free its id."""
+        del self._watches[watch.id]
         watch.leave()
         self.paused.pop(watch, None)
         self._feeds.clients -= 1
+
+    def _cancel(self, watch_id: int) -> None:
+        watch = self._watches.get(watch_id)
+        if watch is None:
+            return
+        self.remove(watch)
         self._header.revision = max(self._feeds.revision, watch.revision)
         self.send(rpc.WatchResponse(header=self._header, watch_id=watch_id, canceled=True))
 

@@ -1,5 +1,6 @@
 """What a proxy's clients must not reach: the proxy's own user, and keys outside a namespace."""
 
+import asyncio
 from collections.abc import AsyncIterator
 from dataclasses import replace
 from pathlib import Path
@@ -14,6 +15,7 @@ from pykvd.common.status import Code, RpcError
 from pykvd.net.transport import Server as Listener
 from pykvd.pb import pykvd_pb2 as pb
 from pykvd.pb import rpc_pb2 as rpc
+from pykvd.proxy import cache
 from pykvd.proxy.grpc import GrpcProxy
 from pykvd.proxy.upstream import Upstream
 from tests.harness.certificates import CertificateAuthority
@@ -76,6 +78,24 @@ async def test_health_with_auth_and_without_a_member(tmp_path: Path) -> None:
         assert await proxy.probe(60) == ""
         await server.stop()
         assert "no member of the cluster can be reached" in await proxy.probe(60)
+
+
+async def test_the_cache_ends_when_a_member_enables_auth(tmp_path: Path, monkeypatch) -> None:
+    monkeypatch.setattr(cache, "MAX_AGE", 3600)
+    async with (
+        Server(Config(bcrypt_cost=4, listen_peer_urls=()), data_dir=tmp_path, port=0) as server,
+        server.client() as direct,
+        GrpcProxy(Upstream([server.endpoint])) as proxy,
+        asyncio.timeout(60),
+    ):
+        call = Caller(f"127.0.0.1:{await proxy.listen('127.0.0.1', 0)}")
+        for _ in range(2):
+            await call(methods.RANGE, key=b"a", serializable=True)
+        assert proxy.cache.hits == 1
+        await enable_auth(direct)
+        while await call(methods.RANGE, key=b"a", serializable=True) != Failure.USER_EMPTY.text:
+            pass
+        await call.upstream.close()
 
 
 @pytest.fixture

@@ -17,6 +17,7 @@ from tests.integration.auth.accounts import (
     ANN,
     FLAGS,
     OWN,
+    SHARED,
     as_ann,
     as_root,
     change_password,
@@ -83,25 +84,37 @@ def test_each_watch_is_authorised_although_an_equal_one_is_open(scene: Scene) ->
     enable_auth(scene.member)
     root, ann = as_root(scene.member), as_ann(scene.member)
     assert [refusal(()), refusal(ann), refusal(root)] == ["user name is empty", "", ""]
-    scene.wait_for_watchers(1)
+    scene.wait_for_watchers(2)
     revoke = rpc.AuthUserRevokeRoleRequest(name=ANN, role="app")
     scene.member.call(methods.USER_REVOKE_ROLE, revoke, root)
     assert refusal(ann) == "permission denied"
     change_password(scene.member, ANN, "other", root)
     assert refusal(ann) == "invalid auth token"
-    # As at a member, a watch continues when the rights with which it was created end.
-    revision = scene.put(root)
-    assert revisions(before_auth, revision) == [revision]
+    scene.put(root)
+    assert ending(before_auth).endswith("user name is empty")
+    assert not before_auth.events(0)
+
+
+def test_progress_goes_on_after_another_watch_is_revoked(scene: Scene) -> None:
+    enable_auth(scene.member)
+    stream = scene.watch(as_ann(scene.member))
+    stream.create(rpc.WatchCreateRequest(key=SHARED))
+    revoke = rpc.AuthRoleRevokePermissionRequest(role="app", key=SHARED)
+    scene.member.call(methods.ROLE_REVOKE, revoke, as_root(scene.member))
+    stream.wait(lambda: stream.canceled(1), "the end of the watch")
+    stream.ask_progress()
+    stream.wait(stream.progress, "the answer")
 
 
 def test_a_shared_watch_resumes_for_those_who_may_still_read(scene: Scene) -> None:
     enable_auth(scene.member)
     root = as_root(scene.member)
     of_ann, of_root = scene.watch(as_ann(scene.member)), scene.watch(root)
-    scene.wait_for_watchers(1)
+    scene.watch(root)
+    scene.wait_for_watchers(2)  # one for each token
     first = scene.put(root)
-    change_password(scene.member, ANN, "other", root)
     assert revisions(of_ann, first) == [first]
+    change_password(scene.member, ANN, "other", root)
     scene.server.kill()
     scene.server.start()
     scene.reconnect()
