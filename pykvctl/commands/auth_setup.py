@@ -5,15 +5,17 @@ A password is written to its file before its user is added, so that an interrupt
 
 import os
 import shlex
+from collections.abc import Sequence
 from pathlib import Path
 
 from pykvctl.commands.init import cluster_folder
 from pykvctl.connection.ranges import prefix_end
 from pykvctl.errors import BadArgumentsError, CommandError
-from pykvctl.options.command import command
+from pykvctl.options.command import command, flag
 from pykvctl.session import Session
 from pykvctl.site.hosts import check_user
 from pykvd.common import durable, methods
+from pykvd.common.flags.values import STRING
 from pykvd.common.gotext.quoting import quote
 from pykvd.common.oserrors import opening
 from pykvd.pb import auth_pb2 as authpb
@@ -21,6 +23,10 @@ from pykvd.pb import rpc_pb2 as rpc
 
 #: Seconds that members which were just installed may take to form their cluster.
 FORMING_S = 60.0
+_EARLIER_CERTIFICATES = (
+    "every certificate issued for {name} logs in as this user: "
+    "if one was lost, run `pykvctl user delete {name}` and choose a new name"
+)
 
 
 @command(
@@ -50,28 +56,38 @@ def init(session: Session, args: list[str]) -> None:
 
 @command(
     "app",
-    usage="app <name> <prefix>",
+    usage="app <name> <prefix> [options]",
     short_help="Creates an application's user, and a role for its prefix",
     help="Prints the variables that the application needs. With the environment of `pykvctl init`\n"
     "the user gets a certificate, or else a password in the file NAME.password.\n"
-    "It can be repeated; another prefix is granted in addition.",
+    "It can be repeated; another prefix is granted in addition. After a leak, give the\n"
+    "application a new name, and the old one to --replace.",
 )
-def app(session: Session, args: list[str]) -> None:
+@flag("--replace", type=STRING, default=None, help="Take over this user's roles, and delete it")
+def app(session: Session, args: list[str], replace: str | None) -> None:
     """Let a user read and write below a prefix."""
     if len(args) != 2 or not args[1]:
         raise BadArgumentsError("auth app command requires a name and a prefix that is not empty")
     name, prefix = args
     check_user(name)
-    if name == "root":
+    if name == replace:
+        raise BadArgumentsError("--replace needs a new name: a lost certificate has the old one")
+    if "root" in {name, replace}:
         raise BadArgumentsError("root is no application: `pykvctl auth init` creates it")
     if not _is_enabled(session, session.full_timeout_s):
         session.warn("auth is off, so the user may do everything until `pykvctl auth init`")
 
     admin = _admin_folder(session)
     file = None if admin else Path(f"{name}.password").absolute()
+    users = _users(session)
+    if name not in users:
+        if replace is not None and replace not in users:
+            raise CommandError(f"there is no user {quote(replace)} to replace")
+        _check_unused(session, name, prefix, file)
     is_new = _add_user(session, name, file)
-    _add_role(session, name)
-    _grant(session, name, prefix)
+    gained = _add_role(session, name) | _grant(session, name, prefix)
+    if gained and not is_new:
+        session.warn(f"user {name} existed: whoever has its certificate or password gains access")
     lines = [f"# User {name} may read and write the keys that begin with {quote(prefix)}."]
     if admin:
         with cluster_folder(session, admin.parent) as folder:
@@ -80,7 +96,72 @@ def app(session: Session, args: list[str]) -> None:
             lines += os.fsdecode((own / "env").read_bytes()).splitlines()
     elif file:
         lines += _login(session, name, file if is_new or file.exists() else None)
+    if replace is not None and replace in users:
+        _replace(session, replace, name)
+        lines.append(f"# User {quote(replace)} is deleted, and {name} has its roles.")
+    elif replace is not None:
+        session.warn(f"there is no user {quote(replace)} to replace")
     session.streams.line("\n".join(lines))
+
+
+def warn_of_certificate(session: Session, name: str) -> None:
+    """Warn if the cluster's folder has a certificate for a user that is being added."""
+    admin = _admin_folder(session)
+    if admin and os.path.exists(admin.parent / "users" / name / "tls.crt"):
+        session.warn(_EARLIER_CERTIFICATES.format(name=name))
+
+
+def _check_unused(session: Session, name: str, prefix: str, password_file: Path | None) -> None:
+    """Refuse to revive a deleted application, whose role remains; warn of one that may be."""
+    has_role = name in _roles(session)
+    was_deleted = has_role and _permission(prefix) in _permissions(session, name)
+    if password_file:
+        if was_deleted and password_file.exists():
+            raise CommandError(
+                f"user {name} was deleted, and its old password would work again: "
+                f"delete {password_file} to get a new one"
+            )
+        if password_file.exists():
+            session.warn(f"user {name} gets the password that is already in {password_file}")
+    elif was_deleted:
+        raise CommandError(
+            f"role {name} has this prefix, but its user is gone, and a lost certificate of that "
+            "name would work again: choose a new name. If none was lost, first run "
+            f"`pykvctl user add {name} --no-password`"
+        )
+    elif has_role:
+        session.warn(_EARLIER_CERTIFICATES.format(name=name))
+    else:
+        warn_of_certificate(session, name)
+
+
+def _replace(session: Session, old: str, new: str) -> None:
+    """Pass on a user's roles, then delete it; so an interrupted run can be repeated."""
+    client, timeout = session.client, session.full_timeout_s
+    for role in client.unary(methods.USER_GET, rpc.AuthUserGetRequest(name=old), timeout).roles:
+        grant = rpc.AuthUserGrantRoleRequest(user=new, role=role)
+        client.unary(methods.USER_GRANT_ROLE, grant, timeout)
+    client.unary(methods.USER_DELETE, rpc.AuthUserDeleteRequest(name=old), timeout)
+
+
+def _users(session: Session) -> Sequence[str]:
+    request = rpc.AuthUserListRequest()
+    return session.client.unary(methods.USER_LIST, request, session.full_timeout_s).users
+
+
+def _roles(session: Session) -> Sequence[str]:
+    request = rpc.AuthRoleListRequest()
+    return session.client.unary(methods.ROLE_LIST, request, session.full_timeout_s).roles
+
+
+def _permissions(session: Session, role: str) -> Sequence[authpb.Permission]:
+    request = rpc.AuthRoleGetRequest(role=role)
+    return session.client.unary(methods.ROLE_GET, request, session.full_timeout_s).perm
+
+
+def _permission(prefix: str) -> authpb.Permission:
+    key = os.fsencode(prefix)
+    return authpb.Permission(permType="READWRITE", key=key, range_end=prefix_end(key))
 
 
 def _is_enabled(session: Session, timeout_s: float) -> bool:
@@ -96,10 +177,7 @@ def _admin_folder(session: Session) -> Path | None:
 
 def _add_user(session: Session, name: str, password_file: Path | None) -> bool:
     """Add a user unless it exists; returns whether it is new."""
-    users = session.client.unary(
-        methods.USER_LIST, rpc.AuthUserListRequest(), session.full_timeout_s
-    ).users
-    if name in users:
+    if name in _users(session):
         return False
     password = _password(password_file) if password_file else ""
     options = authpb.UserAddOptions(no_password=not password)
@@ -125,10 +203,10 @@ def _password(file: Path) -> str:
     return password
 
 
-def _add_role(session: Session, name: str) -> None:
-    """Give a user the role of its own name."""
+def _add_role(session: Session, name: str) -> bool:
+    """Give a user the role of its own name; returns whether it lacked it."""
     client, timeout = session.client, session.full_timeout_s
-    if name not in client.unary(methods.ROLE_LIST, rpc.AuthRoleListRequest(), timeout).roles:
+    if name not in _roles(session):
         client.unary(methods.ROLE_ADD, rpc.AuthRoleAddRequest(name=name), timeout)
     roles = client.unary(methods.USER_GET, rpc.AuthUserGetRequest(name=name), timeout).roles
     if name not in roles:
@@ -136,23 +214,21 @@ def _add_role(session: Session, name: str) -> None:
         client.unary(methods.USER_GRANT_ROLE, grant, timeout)
     if others := [quote(each) for each in roles if each != name]:
         session.warn(f"user {name} also has the roles {', '.join(others)}")
+    return name not in roles
 
 
-def _grant(session: Session, role: str, prefix: str) -> None:
-    """Grant a prefix unless the role has it: each change of auth makes all JWTs invalid."""
+def _grant(session: Session, role: str, prefix: str) -> bool:
+    """Give a role a prefix; returns whether it lacked it."""
     client, timeout = session.client, session.full_timeout_s
-    key = os.fsencode(prefix)
-    wanted = authpb.Permission(
-        permType=authpb.Permission.READWRITE, key=key, range_end=prefix_end(key)
-    )
-    granted = client.unary(methods.ROLE_GET, rpc.AuthRoleGetRequest(role=role), timeout).perm
-    if wanted not in granted:
+    wanted, granted = _permission(prefix), _permissions(session, role)
+    if wanted not in granted:  # each change of auth makes all JWTs invalid
         request = rpc.AuthRoleGrantPermissionRequest(name=role, perm=wanted)
         client.unary(methods.ROLE_GRANT_PERMISSION, request, timeout)
-    if any(each.key != key or each.range_end != wanted.range_end for each in granted):
+    if any(each.key != wanted.key or each.range_end != wanted.range_end for each in granted):
         session.warn(f"role {role} has further permissions: see `pykvctl role get {role}`")
     if prefix[-1].isalnum():
         session.warn(f"{quote(prefix)} also covers keys such as {quote(prefix + '-other/key')}")
+    return wanted not in granted
 
 
 def _login(session: Session, name: str, password_file: Path | None) -> list[str]:

@@ -1,5 +1,6 @@
 """user: manage users and their roles."""
 
+from pykvctl.commands.auth_setup import warn_of_certificate
 from pykvctl.errors import BadArgumentsError
 from pykvctl.options.command import Group, flag
 from pykvctl.session import Session
@@ -69,6 +70,7 @@ def add(
     request = rpc.AuthUserAddRequest(name=name, password=password, options=options)
     answer = client.unary(USER_ADD, request, session.full_timeout_s)
     session.printer.auth_change(f"User {name} created", answer)
+    warn_of_certificate(session, name)
 
 
 @user.command("delete", usage="delete <user name>", short_help="Deletes a user")

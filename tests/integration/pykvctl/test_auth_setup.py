@@ -1,7 +1,9 @@
 """`auth init` and `auth app`, with the certificates of `init` and with passwords."""
 
 import os
+import shutil
 import subprocess
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -39,7 +41,8 @@ def assert_confined(environ: dict[str, str]) -> None:
             shop.get("/shopping")
 
 
-def test_with_certificates() -> None:
+def initialised() -> tuple[Path, pykvd.Config, dict[str, str], dict[str, str]]:
+    """The folder of `init`, a member's settings, and the variables of its address and of root."""
     ctl({}, "init", "127.0.0.1", "--dir", "a folder's name")
     home, url = Path("a folder's name"), f"https://127.0.0.1:{free_port()}"
     config = pykvd.Config(
@@ -54,6 +57,11 @@ def test_with_certificates() -> None:
     )
     here = {"ETCDCTL_ENDPOINTS": url}
     root = exported((home / "admin/env").read_text()) | here
+    return home, config, here, root
+
+
+def test_with_certificates() -> None:
+    home, config, here, root = initialised()
     with pykvd.serve(config, data_dir="data"):
         assert "auth is off" in ctl(root, "auth", "app", "shop", "/shop/")[1]
         ctl(root, "auth", "init")
@@ -75,6 +83,39 @@ def test_with_certificates() -> None:
         assert not (home / "users/other").exists()
 
 
+def test_after_a_leak() -> None:
+    home, config, here, root = initialised()
+    app = partial(ctl, root, "auth", "app")
+    with pykvd.serve(config, data_dir="data"):
+        ctl(root, "auth", "init")
+        printed, warnings = app("shop", "/shop/")
+        assert not warnings
+        lost = exported(printed) | here
+        app("shop", "/cart/")
+        out, err, status = run_cli(["user", "passwd", "shop", "--interactive=false"], root, b"pw\n")
+        assert (out, status) == (b"", 1)
+        assert b"pykvctl ui" in err
+        ctl(root, "user", "revoke-role", "shop", "shop")
+        assert "whoever has its certificate" in app("shop", "/shop/")[1]
+
+        assert "no user" in app("other", "/shop/", "--replace=typo", status=1)[1]
+        for _ in range(2):
+            new = exported(app("shop-2", "/shop/", "--replace", "shop")[0]) | here
+            assert_confined(new)
+            ctl(new, "put", "/cart/a", "1")
+        assert "choose a new name" in app("shop", "/shop/", status=1)[1]
+        shutil.move(home / "users/shop", "moved")
+        assert "choose a new name" in app("shop", "/shop/", status=1)[1]
+        shutil.move("moved", home / "users/shop")
+        assert ctl(root, "user", "list")[0].split() == ["root", "shop-2"]
+        assert "permission denied" in ctl(lost, "lease", "grant", "60", status=1)[1]
+
+        assert "if one was lost" in ctl(root, "user", "add", "shop", "--no-password")[1]
+        ctl(root, "user", "delete", "shop")
+        ctl(root, "role", "delete", "shop")
+        assert "if one was lost" in app("shop", "/shop/")[1]
+
+
 def test_with_passwords_and_after_an_interrupted_run() -> None:
     config = pykvd.Config(bcrypt_cost=4)
     with pykvd.serve(config, data_dir="data", port=0) as server:
@@ -90,6 +131,11 @@ def test_with_passwords_and_after_an_interrupted_run() -> None:
         assert Path("shop.password").read_text().strip() not in printed[0]
         assert_confined(exported(printed[0]))
 
+        ctl(root, "user", "delete", "shop")
+        assert "old password" in ctl(root, "auth", "app", "shop", "/shop/", status=1)[1]
+        Path("shop.password").unlink()
+        assert_confined(exported(ctl(root, "auth", "app", "shop", "/shop/")[0]))
+
         ctl(root, "auth", "disable")
         Path("root.password").unlink()
         assert "keeps its password" in ctl(guest, "auth", "init")[0]
@@ -98,7 +144,16 @@ def test_with_passwords_and_after_an_interrupted_run() -> None:
 
 
 @pytest.mark.parametrize(
-    "words", [("shop",), ("shop", ""), ("root", "/a/"), ("pykvd-member", "/a/"), ("../x", "/a/")]
+    "words",
+    [
+        ("shop",),
+        ("shop", ""),
+        ("root", "/a/"),
+        ("pykvd-member", "/a/"),
+        ("../x", "/a/"),
+        ("a", "/a/", "--replace=a"),
+        ("a", "/a/", "--replace=root"),
+    ],
 )
 def test_bad_applications_are_refused_without_a_server(words: tuple[str, ...]) -> None:
     ctl({"ETCDCTL_ENDPOINTS": f"127.0.0.1:{free_port()}"}, "auth", "app", *words, status=128)
