@@ -18,6 +18,7 @@ export class ApiError extends Error {
 
 const NO_USER = "etcdserver: user name is empty";
 const NO_TOKEN = "etcdserver: invalid auth token";
+const OLD_TOKEN = "etcdserver: revision of auth store is old";
 const DENIED = "etcdserver: permission denied";
 const NO_LEADER = "etcdserver: no leader";
 const NO_SPACE = "etcdserver: mvcc: database space exceeded";
@@ -118,13 +119,14 @@ function refusal(response, text) {
   return new ApiError(response.status, code, message);
 }
 
+const needsLogin = (error) => [NO_USER, NO_TOKEN, OLD_TOKEN].includes(error.message);
+
 async function withLogin(send) {
   try {
     return await send();
   } catch (error) {
-    const asks = error.message === NO_USER || error.message === NO_TOKEN;
-    if (!asks || !session.ask) throw error;
-    login ??= session.ask(error.message === NO_TOKEN && user !== "").finally(() => {
+    if (!needsLogin(error) || !session.ask) throw error;
+    login ??= session.ask(error.message !== NO_USER && user !== "").finally(() => {
       login = null;
     });
     await login;
@@ -181,6 +183,9 @@ export async function stream(path, requests, receive, signal) {
     for (const line of lines) {
       if (!line) continue;
       const message = JSON.parse(line);
+      // Only a watch that was running: after a refused one, showing the page again would not end.
+      const revoked = message.error ? needsLogin(message.error) : message.result.cancel_reason && !message.result.created;
+      if (revoked && !signal?.aborted) document.dispatchEvent(new Event("revoked"));
       if (message.error) {
         throw new ApiError(message.error.http_code, message.error.code, message.error.message);
       }

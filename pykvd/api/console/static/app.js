@@ -46,10 +46,11 @@ async function show() {
   }
   current?.page.stop();
   replace(main);
-  current = { name, page: { update() {}, stop() {} } };
+  const own = { name, page: { update() {}, stop() {} } };
+  current = own;
   try {
     const module = await arrive(load);
-    if (current.name === name) current.page = module.mount(main, route, { go });
+    if (current === own) current.page = module.mount(main, route, { go });
   } catch (error) {
     main.append(failure(error));
   }
@@ -78,6 +79,13 @@ document.addEventListener("session", () => {
       document.dispatchEvent(new Event("session"));
     }),
   );
+});
+
+// Show the page again with what the user may still see; its reads ask for a login if they need one.
+document.addEventListener("revoked", () => {
+  current?.page.stop();
+  current = null;
+  show();
 });
 
 document.addEventListener("contact", ({ detail: why }) => {

@@ -7,6 +7,7 @@ import { after, compare, equal, fromBase64, prefixRange, startsWith } from "./by
 const ALL = { root: true, read: [], write: [] };
 
 let known = { user: null, permissions: ALL };
+document.addEventListener("revoked", () => (known.user = null));
 
 const ending = (end) => end.length === 1 && end[0] === 0;
 
