@@ -12,7 +12,7 @@ from functools import partial
 from pykvctl.connection.client import Client
 from pykvctl.errors import CommandError, RequestError
 from pykvctl.terminal.interrupts import LOOK_UP_S, interruptible, uninterrupted
-from pykvd.client.errors import SessionExpired
+from pykvd.client.errors import PermissionDenied, SessionExpired
 from pykvd.client.leases import Keeper
 from pykvd.client.recipes.election import Candidacy, Observation
 from pykvd.client.recipes.session import Session
@@ -105,7 +105,8 @@ def _win(client: Client, name: bytes, session: Session[Lease], value: bytes, los
         raise CommandError(lost)
 
     def notice_deletion() -> Plan[None]:
-        yield from until_deleted(client.engine, key, found.header.revision + 1, None)
+        with suppress(PermissionDenied):  # it would no longer notice a deletion
+            yield from until_deleted(client.engine, key, found.header.revision + 1, None)
         lease.lost.set()
 
     client.runner.spawn(notice_deletion(), stop=lambda: None)  # closing the client ends watches

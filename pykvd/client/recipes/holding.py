@@ -41,7 +41,7 @@ class Hold(Generic[L]):
 
     def watch(self, pause: float = SHORT_HOLD) -> Plan[None]:
         """Wait for the deletion, beginning after `pause` seconds; `stop` ends this plan."""
-        failures = 0
+        failures, reason = 0, "the key was deleted"
         while True:
             with contextlib.suppress(TimeoutError):
                 yield Await(self._stopping, self._engine.clock() + pause)
@@ -51,11 +51,14 @@ class Hold(Generic[L]):
                 break
             except errors.ClientClosed:
                 return
+            except errors.PermissionDenied:  # it would no longer notice a deletion
+                reason = "the user may not read the key"
+                break
             except errors.EtcdError:  # such as Compacted; each round reads the key again
                 failures += 1
                 pause = retry.pause(failures, 1)
         if self.lasts and not self._stopped:
-            logger().warning("no longer holding %r: the key was deleted", self._key)
+            logger().warning("no longer holding %r: %s", self._key, reason)
             if self._lease and not self._session.given:
                 self._lease.let_go()
             self._deleted = True
