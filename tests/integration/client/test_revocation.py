@@ -1,0 +1,94 @@
+"""Watches and mirrors report the loss of access, and go on where a login is enough."""
+
+from contextlib import ExitStack
+
+import pytest
+
+import pykvd
+from pykvd.client import errors
+from pykvd.pb import rpc_pb2 as rpc
+from tests.harness import PYKVD, Client, WatchStream, methods, wait_until
+from tests.harness.ways import Way, entrance
+from tests.integration.auth.accounts import log_in
+
+
+def add_users(root, *names):
+    for name in names:
+        root.auth.add_user(name, "pw")
+        root.auth.add_role(name)
+        root.auth.grant_role(name, name)
+        for key in ("lost", "kept"):
+            root.auth.grant_permission(name, "read", key, prefix=True)
+
+
+@pytest.fixture(params=[Way.MEMBER, Way.PROXY])
+def endpoint(request):
+    with entrance(PYKVD, request.param, ["--bcrypt-cost=4"]) as way_in:
+        yield way_in.endpoint
+
+
+def test_watches_and_mirrors(endpoint, make):
+    root, ann = (make(endpoint, user=name, password="pw") for name in ("root", "ann"))
+    add_users(root, "root", "ann")
+    with (
+        make(endpoint).watch("lost") as anonymous,
+        ann.watch("lost") as lost,
+        ann.watch("kept") as kept,
+        ann.mirror("lost") as mirror,
+    ):
+        root.auth.enable()
+        root.put("lost", "allowed")
+        with pytest.raises(errors.UserEmpty):
+            anonymous.get(timeout=60)
+        assert lost.get(timeout=60).value == b"allowed"
+        wait_until(lambda: mirror.snapshot() and not mirror.stale, "the mirror to go on")
+
+        root.auth.revoke_permission("ann", "lost", prefix=True)
+        root.put("lost", "secret")
+        root.put("kept", "allowed")
+        with pytest.raises(errors.PermissionDenied):
+            lost.get(timeout=60)
+        assert kept.get(timeout=60).value == b"allowed"
+        wait_until(lambda: isinstance(mirror.failure, errors.PermissionDenied), "its failure")
+        assert (mirror.stale, mirror.snapshot()) == (True, {"": b"allowed"})
+
+        root.auth.change_password("ann", "other")
+        root.put("kept", "secret")
+        with pytest.raises(errors.AuthFailed):
+            kept.get(timeout=60)
+
+
+def test_a_member_that_learns_of_it_by_a_snapshot(caplog):
+    caplog.set_level("INFO", "pykvd")
+    config = pykvd.Config(bcrypt_cost=4, snapshot_count=10, snapshot_catchup_entries=2)
+    with pykvd.serve_cluster(3, config) as cluster, ExitStack() as stack:
+        leader = cluster.leader()
+        late, other = (each for each in cluster if each is not leader)
+        root = pykvd.Client(leader.endpoint, user="root", password="pw", timeout=60)
+        stack.enter_context(root)
+        add_users(root, "root", "revoked", "again", "untouched")
+        root.auth.enable()
+        client = stack.enter_context(Client(late.endpoint))
+        revoked, again, untouched = streams = [
+            stack.enter_context(WatchStream(client, log_in(client, name, "pw")))
+            for name in ("revoked", "again", "untouched")
+        ]
+        for each in streams:
+            assert not each.create(rpc.WatchCreateRequest(key=b"lost")).canceled
+        cluster.partition([leader, other])
+        root.auth.revoke_role("revoked", "revoked")
+        root.auth.delete_user("again")
+        root.auth.add_user("again", "pw")
+        root.auth.grant_role("again", "again")
+        for _ in range(3):
+            for _ in range(20):
+                root.put("lost", "secret")
+            for each in (leader, other):  # commits the store, so that the log can be cut
+                with Client(each.endpoint) as direct:
+                    direct.call(methods.HASH, None, log_in(direct, "root", "pw"))
+        cluster.heal()
+        untouched.wait(lambda: len(untouched.events(0)) == 60, "all events")
+        wait_until(lambda: "installed a snapshot" in caplog.text, "the line of the log")
+        revoked.wait(lambda: revoked.canceled(0) or revoked.events(0), "the end of the watch")
+        again.wait(lambda: again.failure or again.events(0), "the end of the stream")
+        assert revoked.events(0) == again.events(0) == []
