@@ -248,13 +248,23 @@ class _WatchStream:
             # A login may help. After this code clients open a new stream, log in, and resume.
             self.end(Code.UNAVAILABLE, error.message)
             return
-        response = rpc.WatchResponse(canceled=True, cancel_reason=_go_text(error))
         for watcher in watchers:
-            self._watchers.pop(watcher.id, None)
-            self._hub.remove(watcher)
-            response.watch_id = watcher.id
-            # No revision: a client that resumed from it would miss the events not sent yet.
-            self._send(response, with_revision=False)
+            watcher.active = False
+        self._cancel_revoked(watchers, _go_text(error))
+
+    def _cancel_revoked(self, watchers: list[Watcher], reason: str) -> None:
+        """Cancel a batch of inactive watchers now, and the rest in later loop iterations."""
+        for _ in range(min(len(watchers), TOGETHER)):
+            watcher = watchers.pop()
+            if self._watchers.get(watcher.id) is watcher:
+                self._hub.remove(self._watchers.pop(watcher.id))
+                response = rpc.WatchResponse(
+                    watch_id=watcher.id, canceled=True, cancel_reason=reason
+                )
+                # No revision: a client that resumed from it would miss the events not sent yet.
+                self._send(response, with_revision=False)
+        if watchers:
+            asyncio.get_running_loop().call_soon(self._cancel_revoked, watchers, reason)
 
     # Progress
 
@@ -264,7 +274,7 @@ class _WatchStream:
 
     def _is_current(self, watcher: Watcher) -> bool:
         """Whether the watcher has got all events, and its start revision is reached."""
-        return watcher.synced and watcher.start <= self._applier.store.revision
+        return watcher.active and watcher.synced and watcher.start <= self._applier.store.revision
 
     def _schedule_progress(self) -> None:
         loop = asyncio.get_running_loop()

@@ -95,6 +95,19 @@ async def test_a_watch_from_the_past_ends_before_its_history(member):
     assert stream.heard.empty()
 
 
+async def test_many_watches_are_silent_at_once_and_cancelled_in_steps(member):
+    stream, count = Stream(member), 2 * watch.TOGETHER + 1
+    for _ in range(count):
+        await stream.watch(key=b"lost")
+    member.node.applier.auth.delete_user("user")
+    member.node.applier.apply(Command.PUT, rpc.PutRequest(key=b"lost"), ITSELF)
+    member.node.hub.flush()
+    stream.send(rpc.WatchRequest(progress_request={}))
+    assert stream.heard.qsize() == watch.TOGETHER
+    assert [verdict(await stream.response()) for _ in range(count)] == [DENIED] * count
+    assert member.node.hub.watchers == 0
+
+
 async def test_an_allowed_watch_outlasts_its_token_and_other_changes(member):
     stream = Stream(member)
     await stream.watch(key=b"kept")
