@@ -8,11 +8,11 @@ server in the same process) knows nothing of etcd. `Client` uses `Transport` and
 The contract, the same for all:
 
 - `path` is the method (`/etcdserverpb.KV/Put`), messages are serialised protobuf.
-- `deadline` is on the clock of `time.monotonic()`, in seconds. `unary` ends by then, whatever
-  happens: with the reply, or with `CallError` DEADLINE_EXCEEDED. Opening a stream may take until
-  its deadline to reach the server and does not wait for an answer. After that a stream lives until
-  it is closed; the deadline of its `receive` bounds that one wait only, and the TimeoutError leaves
-  the stream usable.
+- `deadline` is on the clock of `time.monotonic()`, in seconds; patches of that function do not
+  count. `unary` ends by then, whatever happens: with the reply, or with `CallError`
+  DEADLINE_EXCEEDED. Opening a stream may take until its deadline to reach the server and does not
+  wait for an answer. After that a stream lives until it is closed; the deadline of its `receive`
+  bounds that one wait only, and the TimeoutError leaves the stream usable.
 - `metadata` are pairs of lower-case ASCII names and values (`token`, `hasleader`).
 - Failures are `CallError`, and nothing else. Its `sent` is False only if the request certainly was
   not and will not be carried out: the server could not be reached, or reported that it did not

@@ -11,6 +11,7 @@ arguments are those of the client's methods of the same name, and are checked li
 
 from __future__ import annotations
 
+import warnings
 from typing import TYPE_CHECKING, Any, Final, Self, overload
 
 from pykvd.client import arguments, errors, methods, requests
@@ -35,6 +36,21 @@ _FIELDS: Final = {
     rpc.Compare.MOD: "mod_revision",
     rpc.Compare.LEASE: "lease",
 }
+
+
+def _always_true(_: Condition) -> bool:
+    # Still true, because `if guard: txn.when(guard)` must not drop a guard.
+    warnings.warn(
+        "a condition is always true in Python: give it to txn().when(); for what the client "
+        "knows, test lock.locked or election.leading",
+        RuntimeWarning,
+        stacklevel=2,
+    )
+    return True
+
+
+# Programs use conditions as messages, and a message class cannot have subclasses.
+Condition.__bool__ = _always_true  # type: ignore[attr-defined]
 
 
 class Operand:
@@ -179,6 +195,11 @@ class Draft:
 
     def __init__(self) -> None:
         self.request = rpc.TxnRequest()
+
+    def __bool__(self) -> bool:
+        text = "a transaction is always true, and does nothing until commit(): test its result"
+        warnings.warn(text, RuntimeWarning, stacklevel=2)
+        return True
 
     def when(self, *conditions: Condition) -> Self:
         """Add conditions, which all have to hold."""

@@ -1,0 +1,26 @@
+"""Conditions and transactions that a program tests by `if` instead of sending them."""
+
+import pytest
+
+import pykvd
+from pykvd.client import txn
+from pykvd.pb import rpc_pb2 as rpc
+
+
+def test_an_if_warns_at_its_line():
+    with pykvd.serve(port=None) as server, server.client() as client:
+        traps = [
+            (client.lock("job").held(), "lock.locked"),
+            (client.election("job").held(), "election.leading"),
+            (txn.version("k") == 1, "when"),
+            (client.txn().then(txn.put("k", "v")), "commit"),
+        ]
+        for trap, advice in traps:
+            with pytest.warns(RuntimeWarning, match=advice) as seen:
+                assert trap
+            assert [each.filename for each in seen] == [__file__]
+        assert client.get("k") is None
+
+
+def test_a_condition_is_still_a_message():
+    assert rpc.TxnRequest(compare=[txn.version("k") == 1]).compare[0].version == 1
