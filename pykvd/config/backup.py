@@ -1,10 +1,9 @@
 """Options of backups, and the text forms of their values."""
 
-from __future__ import annotations
-
 import re
-from typing import NamedTuple
+from typing import NamedTuple, Self
 
+from pykvd.config.fields import Bool, FilePath, Seconds
 from pykvd.config.options import BOOL, DURATION, PATH, TEXT, Options, option
 from pykvd.config.values import parse_duration, quote
 
@@ -28,20 +27,20 @@ class BackupOptions(Options):
         "Directory or object store (s3://bucket/path, gs://, az://) that the leader archives to; "
         "empty turns backups off. Give it to every member.",
     )
-    backup_every: float = option(3600.0, DURATION, "Time between two whole snapshots.")
+    backup_every: Seconds = option(3600.0, DURATION, "Time between two whole snapshots.")
     backup_keep: str = option(
         DEFAULT_KEEP,
         TEXT,
         "How long every moment can be restored, then how many hourly, daily and weekly snapshots "
         "are kept beyond that: 7d, or 2d,daily=14,weekly=8.",
     )
-    backup_log: bool = option(
+    backup_log: Bool = option(
         True, BOOL, "Archive every change between the snapshots too, to restore any moment."
     )
-    backup_lag: float = option(
+    backup_lag: Seconds = option(
         10.0, DURATION, "Longest time before a change is archived: what a total loss may cost."
     )
-    backup_key_file: str = option(
+    backup_key_file: FilePath = option(
         "",
         PATH,
         "File with a key of 32 bytes, in hex or base64, that encrypts the archive. Further lines "
@@ -62,7 +61,7 @@ class Keep(NamedTuple):
     weekly: int = 0
 
     @classmethod
-    def parse(cls, text: str) -> Keep:
+    def parse(cls, text: str) -> Self:
         """Read `7d`, `36h` or `2d,hourly=48,daily=14,weekly=8`. Raises ValueError."""
         first, *rest = text.split(",")
         seconds = parse_age(first)

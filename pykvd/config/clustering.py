@@ -1,7 +1,6 @@
 """Options about the other members: bootstrap, elections and discovery."""
 
-from __future__ import annotations
-
+from pykvd.config.fields import Bool, FilePath, Int, Seconds, Strings, Urls
 from pykvd.config.member import DEFAULT_CLIENT_URLS, DEFAULT_NAME, DEFAULT_PEER_URLS
 from pykvd.config.options import (
     BOOL,
@@ -15,7 +14,7 @@ from pykvd.config.options import (
     choice,
     option,
 )
-from pykvd.config.urls import URL, format_urls
+from pykvd.config.urls import format_urls
 
 DEFAULT_INITIAL_CLUSTER = f"{DEFAULT_NAME}={format_urls(DEFAULT_PEER_URLS)}"
 
@@ -25,10 +24,10 @@ _CLIENT = "discovery-config.client."
 class ClusterOptions(Options):
     """Bootstrap, elections and membership changes."""
 
-    initial_advertise_peer_urls: tuple[URL, ...] = option(
+    initial_advertise_peer_urls: Urls = option(
         DEFAULT_PEER_URLS, URLS, "Peer addresses of this member for the other members."
     )
-    advertise_client_urls: tuple[URL, ...] = option(
+    advertise_client_urls: Urls = option(
         DEFAULT_CLIENT_URLS,
         URLS,
         "Client addresses of this member to advertise to clients. "
@@ -45,20 +44,20 @@ class ClusterOptions(Options):
     initial_cluster_token: str = option(
         "etcd-cluster", TEXT, "Keeps clusters apart that are formed from the same addresses."
     )
-    join: tuple[str, ...] = option(
+    join: Strings = option(
         (),
         LIST,
         "Where other members may be: peer or client addresses, a name with several addresses, or "
         "that of SRV records (_service._tcp.domain). With data it serves to find members that have "
         "moved.",
     )
-    bootstrap_expect: int = option(
+    bootstrap_expect: Int = option(
         0,
         INT,
         "This many members without data bootstrap the cluster together if --join finds no running "
         "cluster. Ignored once there is data.",
     )
-    stabilization_time: float = option(
+    stabilization_time: Seconds = option(
         10.0,
         DURATION,
         "How long a member that joined by --join must be healthy before it gets its vote.",
@@ -68,31 +67,31 @@ class ClusterOptions(Options):
         choice("stop", "rejoin"),
         "What a member with corrupt data does: stop, or set it aside and join anew by --join.",
     )
-    leave_on_stop: bool = option(
+    leave_on_stop: Bool = option(
         False, BOOL, "Leave the cluster at SIGTERM, for machines that do not come back."
     )
-    remove_dead_after: float = option(
+    remove_dead_after: Seconds = option(
         0.0,
         DURATION,
         "Remove members that were not seen for this long, one at a time; 0 means never.",
     )
-    min_members: int = option(3, INT, "Dead members are not removed below this number of members.")
-    leader_priority: int = option(
+    min_members: Int = option(3, INT, "Dead members are not removed below this number of members.")
+    leader_priority: Int = option(
         1,
         INT,
         "A healthy member with a higher number is given the lead; 0 leads only when no other can.",
     )
-    strict_reconfig_check: bool = option(
+    strict_reconfig_check: Bool = option(
         True, BOOL, "Refuse changes of membership that would lose the quorum."
     )
-    pre_vote: bool = option(True, BOOL, "Check for a majority before starting an election.")
-    max_learners: int = option(1, INT, "Learners that the cluster may have at one time.")
-    hold_level: bool = option(
+    pre_vote: Bool = option(True, BOOL, "Check for a majority before starting an election.")
+    max_learners: Int = option(1, INT, "Learners that the cluster may have at one time.")
+    hold_level: Bool = option(
         False,
         BOOL,
         "Keep the cluster's feature level where it is, so that an upgrade can be taken back.",
     )
-    force_new_cluster: bool = option(
+    force_new_cluster: Bool = option(
         False, BOOL, "Restart as a cluster of one out of the local data. For one start only."
     )
 
@@ -109,7 +108,7 @@ class DiscoveryOptions(Options):
         "What to do when the cluster of --discovery is full: exit, or forward to its members.",
     )
     discovery_proxy: str = option("", TEXT, "HTTP proxy on the way to --discovery.")
-    discovery_service: bool = option(
+    discovery_service: Bool = option(
         False,
         BOOL,
         "Serve /new and tokens for --discovery of others; no other API unless with --enable-v2.",
@@ -117,35 +116,37 @@ class DiscoveryOptions(Options):
     discovery_srv: str = option("", TEXT, "DNS domain whose SRV records name the members.")
     discovery_srv_name: str = option("", TEXT, "Suffix of the names of those SRV services.")
     discovery_token: str = option("", TEXT, "Token of v3 discovery.", file="discovery-config.token")
-    discovery_endpoints: tuple[str, ...] = option(
+    discovery_endpoints: Strings = option(
         (), LIST, "Addresses of the v3 discovery service.", file=_CLIENT + "endpoints"
     )
-    discovery_dial_timeout: float = option(
+    discovery_dial_timeout: Seconds = option(
         2.0, DURATION, "Time to connect to v3 discovery.", file=_CLIENT + "dial-timeout"
     )
-    discovery_request_timeout: float = option(
+    discovery_request_timeout: Seconds = option(
         5.0, DURATION, "Time for one request to v3 discovery.", file=_CLIENT + "request-timeout"
     )
-    discovery_keepalive_time: float = option(
+    discovery_keepalive_time: Seconds = option(
         2.0, DURATION, "Time between pings to v3 discovery.", file=_CLIENT + "keepalive-time"
     )
-    discovery_keepalive_timeout: float = option(
+    discovery_keepalive_timeout: Seconds = option(
         6.0, DURATION, "Time for the answer to such a ping.", file=_CLIENT + "keepalive-timeout"
     )
-    discovery_insecure_transport: bool = option(
+    discovery_insecure_transport: Bool = option(
         True, BOOL, "Talk to v3 discovery without TLS.", file=_CLIENT + "secure.insecure-transport"
     )
-    discovery_insecure_skip_tls_verify: bool = option(
+    discovery_insecure_skip_tls_verify: Bool = option(
         False,
         BOOL,
         "Do not verify the certificate of v3 discovery.",
         file=_CLIENT + "secure.insecure-skip-tls-verify",
     )
-    discovery_cert: str = option(
+    discovery_cert: FilePath = option(
         "", PATH, "Client certificate for v3 discovery.", file=_CLIENT + "secure.cert"
     )
-    discovery_key: str = option("", PATH, "Key of that certificate.", file=_CLIENT + "secure.key")
-    discovery_cacert: str = option(
+    discovery_key: FilePath = option(
+        "", PATH, "Key of that certificate.", file=_CLIENT + "secure.key"
+    )
+    discovery_cacert: FilePath = option(
         "", PATH, "CA bundle for v3 discovery.", file=_CLIENT + "secure.cacert"
     )
     discovery_user: str = option(

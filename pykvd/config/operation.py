@@ -1,8 +1,7 @@
 """Options for operators: compaction, metrics, tracing, logs, old APIs."""
 
-from __future__ import annotations
-
 from pykvd.config.arguments import UnsetText
+from pykvd.config.fields import Bool, Converted, Int, Seconds, Strings
 from pykvd.config.gates import FEATURE_GATES, FeatureGates
 from pykvd.config.options import (
     BOOL,
@@ -32,19 +31,19 @@ class UpkeepOptions(Options):
         TEXT,
         "History kept by auto compaction: 1h30m, hours, or revisions; 0 turns it off.",
     )
-    auto_disarm: bool = option(
+    auto_disarm: Bool = option(
         True,
         BOOL,
         "Lift this member's NOSPACE alarm when its store is clearly below the quota again.",
     )
-    compaction_batch_limit: int = option(
+    compaction_batch_limit: Int = option(
         1000,
         INT,
         "Revisions removed in one batch of a compaction.",
         was="experimental-compaction-batch-limit",
         zero_is_default=True,
     )
-    compaction_sleep_interval: float = option(
+    compaction_sleep_interval: Seconds = option(
         0.01,
         DURATION,
         "Pause between two batches of a compaction.",
@@ -56,7 +55,7 @@ class UpkeepOptions(Options):
         choice("pykvd", "etcd"),
         "Format of the snapshots that clients save: pykvd, or etcd, which etcdutl can read.",
     )
-    feature_gates: FeatureGates = option(
+    feature_gates: Converted[FeatureGates, str] = option(
         FeatureGates(), FEATURE_GATES, "Features to turn on or off as Name=true,Other=false."
     )
 
@@ -65,8 +64,8 @@ class ObservationOptions(Options):
     """Metrics, profiles and traces."""
 
     metrics: str = option("basic", TEXT, "basic, or extensive for histograms of gRPC latency.")
-    enable_pprof: bool = option(False, BOOL, "Serve profiles below /debug/pprof/.")
-    enable_distributed_tracing: bool = option(
+    enable_pprof: Bool = option(False, BOOL, "Serve profiles below /debug/pprof/.")
+    enable_distributed_tracing: Bool = option(
         False,
         BOOL,
         "Export traces to an OpenTelemetry collector.",
@@ -90,7 +89,7 @@ class ObservationOptions(Options):
         "Id of this instance in traces.",
         was="experimental-distributed-tracing-instance-id",
     )
-    distributed_tracing_sampling_rate: int = option(
+    distributed_tracing_sampling_rate: Int = option(
         0,
         INT,
         "Traces sampled in a million.",
@@ -104,7 +103,7 @@ class LogOptions(Options):
     logger: str = option("zap", TEXT, "Only zap, the JSON line format.")
     log_level: str = option("info", TEXT, "debug, info, warn, error, panic or fatal.")
     log_format: str = option("json", TEXT, "json or console.")
-    log_outputs: tuple[str, ...] = option(
+    log_outputs: Strings = option(
         ("default",), LIST_SET, "default, stdout, stderr or files; several are written alike."
     )
     audit_log: str = option(
@@ -112,7 +111,7 @@ class LogOptions(Options):
         choice("auth", "writes"),
         "auth logs changes of users and roles, and refusals; writes also each change of a key.",
     )
-    enable_log_rotation: bool = option(False, BOOL, "Rotate the one log file.")
+    enable_log_rotation: Bool = option(False, BOOL, "Rotate the one log file.")
     log_rotation_config_json: str = option(DEFAULT_LOG_ROTATION, TEXT, "When and how to rotate it.")
 
 
@@ -124,15 +123,15 @@ class LegacyOptions(Options):
         choice("not-yet", "write-only", "write-only-skip-check", "write-only-drop-data", "gone"),
         "Stage of the removal of the v2 store.",
     )
-    enable_v2: bool = option(False, BOOL, "Serve the v2 API.")
+    enable_v2: Bool = option(False, BOOL, "Serve the v2 API.")
     experimental_enable_v2v3: str = option("", TEXT, "Prefix for a v2 API kept in v3 keys.")
     proxy: str = option("off", choice("off", "readonly", "on"), "Run as a v2 proxy.")
-    proxy_failure_wait: int = option(
+    proxy_failure_wait: Int = option(
         5000, UINT, "Milliseconds that the proxy avoids a failed member."
     )
-    proxy_refresh_interval: int = option(
+    proxy_refresh_interval: Int = option(
         30000, UINT, "Milliseconds between the proxy's looks at the member list."
     )
-    proxy_dial_timeout: int = option(1000, UINT, "Milliseconds to connect; 0 means no limit.")
-    proxy_write_timeout: int = option(5000, UINT, "Milliseconds to write; 0 means no limit.")
-    proxy_read_timeout: int = option(0, UINT, "Milliseconds to read; 0 means no limit.")
+    proxy_dial_timeout: Int = option(1000, UINT, "Milliseconds to connect; 0 means no limit.")
+    proxy_write_timeout: Int = option(5000, UINT, "Milliseconds to write; 0 means no limit.")
+    proxy_read_timeout: Int = option(0, UINT, "Milliseconds to read; 0 means no limit.")

@@ -165,7 +165,8 @@ class _Arguments:
         )
 
 
-@dataclass_transform(kw_only_default=True, frozen_default=True)
+# Not declared as frozen: mypy would give inherited fields the types of their arguments.
+@dataclass_transform(kw_only_default=True, eq_default=False)
 class Options:
     """A frozen dataclass of options; all arguments are keyword arguments with defaults.
 
@@ -217,7 +218,7 @@ def variable_of(flag: str) -> str:
     return "ETCD_" + flag.replace("-", "_").upper()
 
 
-def option(default: T, kind: Kind[T], text: str, **rest: Any) -> T:
+def option(default: T, kind: Kind[T], text: str, **rest: Any) -> Any:
     """A dataclass field for one option, whose flag is the field's name with dashes.
 
     `rest` are further fields of `Option`.

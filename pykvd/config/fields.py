@@ -1,0 +1,29 @@
+"""The types of `Config`'s fields: what each one holds, and what else `arguments` takes for it."""
+
+from collections.abc import Sequence
+from collections.abc import Set as AbstractSet
+from os import PathLike
+from typing import TYPE_CHECKING, Annotated, Generic, Literal, TypeAlias, TypeVar
+
+from pykvd.config.urls import URL
+
+if TYPE_CHECKING:
+    Held = TypeVar("Held")
+    Also = TypeVar("Also")
+
+    class Converted(Generic[Held, Also]):
+        """Type checkers take the type of a dataclass's argument from its field's `__set__`."""
+
+        def __get__(self, instance: object, owner: object) -> Held: ...
+        def __set__(self, instance: object, value: Held | Also) -> None: ...
+
+else:
+    Converted = Annotated
+
+Bool: TypeAlias = Converted[bool, Literal[0, 1] | str]
+AutoBool: TypeAlias = Converted[bool | None, Literal[0, 1] | str]
+Int: TypeAlias = Converted[int, float | str]
+Seconds: TypeAlias = Converted[float, str]
+FilePath: TypeAlias = Converted[str, PathLike[str] | PathLike[bytes] | None]
+Strings: TypeAlias = Converted[tuple[str, ...], Sequence[str] | AbstractSet[str]]
+Urls: TypeAlias = Converted[tuple[URL, ...], URL | Sequence[URL | str] | AbstractSet[URL | str]]
