@@ -1,4 +1,7 @@
-"""The options, the marker and the fixtures; the server is imported when it is first used."""
+"""The options, the marker and the fixtures; the server is imported when it is first used.
+
+Every run of pytest loads this module, so it uses nothing that old releases of pytest lack.
+"""
 
 from __future__ import annotations
 
@@ -17,7 +20,7 @@ if TYPE_CHECKING:
     from pykvd import BackgroundCluster, BackgroundServer, Client, Config
 
 MARKER = "pykvd"
-_FAILED = pytest.StashKey[bool]()
+_FAILED = "_pykvd_failed"
 _UNSAFE = re.compile(r"[^A-Za-z0-9._-]+")
 
 
@@ -40,15 +43,12 @@ def pytest_configure(config: pytest.Config) -> None:
     )
 
 
-@pytest.hookimpl(wrapper=True)
-def pytest_runtest_makereport(
-    item: pytest.Item,
-) -> Generator[None, pytest.TestReport, pytest.TestReport]:
+@pytest.hookimpl(hookwrapper=True)
+def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, Any, None]:
     """Remember that a test failed, for the end of its fixtures."""
-    report = yield
-    if report.failed:
-        item.stash[_FAILED] = True
-    return report
+    outcome = yield
+    if not outcome.excinfo and outcome.get_result().failed:
+        setattr(item, _FAILED, True)
 
 
 @pytest.fixture
@@ -112,7 +112,7 @@ def _home(request: pytest.FixtureRequest) -> Iterator[Path]:
     try:
         yield home
     finally:
-        if keep and request.node.stash.get(_FAILED, False):
+        if keep and getattr(request.node, _FAILED, False):
             kept = _new_directory(Path(keep), _UNSAFE.sub("-", request.node.nodeid))
             shutil.copytree(home, kept, dirs_exist_ok=True)
             request.node.add_report_section("teardown", "pykvd", f"data kept in {kept}")

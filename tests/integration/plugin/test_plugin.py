@@ -146,3 +146,13 @@ def test_the_package_announces_the_plugin() -> None:
 
     project = tomllib.loads((Path(__file__).parents[3] / "pyproject.toml").read_text())["project"]
     assert project["entry-points"]["pytest11"] == {"pykvd": "pykvd.testing.plugin"}
+
+
+def test_it_loads_without_what_pytest_6_and_pluggy_1_0_lack() -> None:
+    program = (
+        "import pytest; new = pytest.hookimpl; "
+        "del pytest.StashKey, pytest.Parser, pytest.Config, pytest.TestReport; "
+        "pytest.hookimpl = lambda hookwrapper: new(hookwrapper=hookwrapper); "
+        "import pykvd.testing.plugin"
+    )
+    subprocess.run([sys.executable, "-c", program], check=True)
