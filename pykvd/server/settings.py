@@ -90,7 +90,7 @@ class EmbeddedSettings:
             return replace(config, listen_client_urls=(), advertise_client_urls=())
         if port == 0:
             reserved = ReservedPort()
-            self._release.append(reserved.release)
+            self._release.append(weakref.finalize(self, reserved.release))
             config = replace(config, socket_reuse_port=True)
             url = reserved.url
         else:
