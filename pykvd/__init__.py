@@ -16,6 +16,7 @@ Importing this package imports nothing else; each name is loaded when it is firs
 from __future__ import annotations
 
 import os
+import sys
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
@@ -86,6 +87,7 @@ def _load(name: str) -> object:
     if name == "__version__":
         value: object = import_module("pykvd.common.version").VERSION
     elif name in _HOMES:
+        _refuse_both_distributions()
         if not _is_installed(name):
             raise ModuleNotFoundError(
                 f"pykvd.{name} is not part of pykvd-client: install pykvd in its place",
@@ -111,7 +113,8 @@ def _refuse_both_distributions() -> None:
         )
 
 
-_refuse_both_distributions()
+if "pytest" not in sys.modules:  # it imports the plugin in every run; `_load` refuses then
+    _refuse_both_distributions()
 
 if os.environ.get("PYKVD_PURE") == "1":
     import pykvd.common.pure as _pure  # noqa: F401 - it does its work when it is loaded

@@ -70,3 +70,7 @@ def test_both_distributions_at_once_are_refused(tmp_path):
     command = [sys.executable, "-c", "import sys; sys.path.insert(0, ''); import pykvd"]
     done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=False)
     assert "both pykvd and pykvd-client are installed" in done.stderr
+    command[2] = f"import pytest; {command[2]}.testing.plugin; print('loaded'); pykvd.Client"
+    done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=False)
+    assert done.stdout == "loaded\n"
+    assert "both pykvd and pykvd-client are installed" in done.stderr
