@@ -218,7 +218,7 @@ def variable_of(flag: str) -> str:
     return "ETCD_" + flag.replace("-", "_").upper()
 
 
-def option(default: T, kind: Kind[T], text: str, **rest: Any) -> Any:
+def option(default: object, kind: Kind[Any], text: str, **rest: Any) -> Any:
     """A dataclass field for one option, whose flag is the field's name with dashes.
 
     `rest` are further fields of `Option`.

@@ -89,7 +89,8 @@ def test_tables_of_unsupported_flags_tell_the_truth() -> None:
         read.add("auto_compaction_retention")
     named = {OPTIONS[flag].field_name for flag in NO_EFFECT | set(REFUSED)}
     checked_only = {"logger"}
-    assert {field.name for field in fields(Config)} - named - checked_only == read
+    always_on = {"socket_reuse_address"}
+    assert {field.name for field in fields(Config)} - named - checked_only - always_on == read
 
 
 def test_every_option_shows_and_reads_its_default() -> None:
