@@ -168,7 +168,7 @@ class BackgroundServer:
     def _begin(self) -> _Life:
         self._check_process()
         with self._lock:
-            if self._life and self._life.ending:
+            if self._life and (self._life.ending or self._life.failure):
                 self._life.thread.join()
             if not (self._life and self.running):
                 self._life = _Life(self._server)

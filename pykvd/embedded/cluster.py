@@ -21,7 +21,8 @@ from pykvd.config.urls import URL
 from pykvd.embedded.background import BackgroundServer
 from pykvd.embedded.network import CuttableNetwork
 from pykvd.server.bootstrap import new_cluster
-from pykvd.server.member import Server
+from pykvd.server.member import STOPPED, Server
+from pykvd.server.running import RemovedError
 from pykvd.server.settings import (
     LOOPBACK,
     PathLike,
@@ -191,17 +192,13 @@ class BackgroundCluster:
         deadline = clocks.monotonic() + LEADER_TIMEOUT
         for member in self.members:
             member.begin()
-        while not all(member.ready for member in self.members):
+        # A list, so that any member's error is raised now: the others may need it for a majority.
+        while False in [_has_started(member) for member in self.members]:
             if clocks.monotonic() > deadline:
                 raise TimeoutError(f"the members elected no leader in {LEADER_TIMEOUT:g} s")
-            for member in self.members:
-                if member.ready and member.failure:
-                    raise member.failure  # now: the others may never get a majority without it
             # All are new, so no election timeout has to pass first.
             self.members[0].campaign()
             time.sleep(POLL_INTERVAL)
-        for member in self.members:
-            member.start()
 
     def close(self) -> None:
         """End all members and remove their directories if they are temporary."""
@@ -245,6 +242,15 @@ class BackgroundCluster:
             member.cut.clear()
             member.resume()
         self.start()
+
+
+def _has_started(member: ClusterMember) -> bool:
+    """Whether a member serves, or stays out because it was removed. Raises why it has ended."""
+    if member.running:
+        return member.ready and not member.failure
+    if isinstance(member.failure, RemovedError):
+        return True
+    raise member.failure or RuntimeError(STOPPED)
 
 
 def _reserve(home: Path, size: int) -> Ports:

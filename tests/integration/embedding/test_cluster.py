@@ -152,3 +152,23 @@ def test_arguments_that_cannot_be_used(
 ) -> None:
     with pytest.raises(error, match=said):
         pykvd.serve_cluster(**arguments)  # type: ignore[arg-type]
+
+
+def test_healing_leaves_a_removed_member_out() -> None:
+    config = pykvd.Config(strict_reconfig_check=False, unsafe_no_fsync=True)
+    with pykvd.serve_cluster(3, config) as cluster:
+        leader = cluster.leader()
+        removed = next(each for each in cluster if each is not leader)
+        with leader.client() as client:
+            client.cluster.remove(removed.id)
+        assert removed.wait_failed()
+        cluster.heal()
+        assert [each for each in cluster if not each.running] == [removed]
+
+
+def test_closing_ends_a_start_that_waits(monkeypatch: pytest.MonkeyPatch) -> None:
+    cluster = pykvd.serve_cluster(2)
+    cluster.partition()
+    monkeypatch.setattr(cluster[0], "campaign", cluster.close)  # as a signal's handler would
+    with pytest.raises(RuntimeError, match="stopped before it was ready"):
+        cluster.start()
