@@ -32,6 +32,7 @@ MODULES = """
 """.split()  # noqa: SIM905 - one line for each package
 #: Public names of modules that are private otherwise.
 NAMES = (
+    "pykvd.daemon.sync:open",  # `pykvd.open`, which `__all__` leaves out
     "pykvd.cli:main",
     "pykvd.config.config:Config",
     "pykvd.config.urls:URL",

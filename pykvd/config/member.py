@@ -20,8 +20,8 @@ from pykvd.config.options import (
 from pykvd.config.urls import parse_urls
 
 DEFAULT_NAME = "default"
-DEFAULT_PEER_URLS: tuple[URL, ...] = UnsetUrls(parse_urls("http://localhost:2380"))
-DEFAULT_CLIENT_URLS: tuple[URL, ...] = UnsetUrls(parse_urls("http://localhost:2379"))
+DEFAULT_PEER_URLS = UnsetUrls(parse_urls("http://localhost:2380"))
+DEFAULT_CLIENT_URLS = UnsetUrls(parse_urls("http://localhost:2379"))
 
 
 class AddressOptions(Options):

@@ -17,9 +17,9 @@ from pykvd.common.version import VERSION
 from pykvd.config import URL, Config, ConfigError, FeatureGates
 from pykvd.config.arguments import Unset
 from pykvd.config.gates import FEATURE_GATES
+from pykvd.config.paths import with_absolute_paths
 from pykvd.config.urls import parse_address
 from pykvd.daemon.protocol import OpenError, compatible
-from pykvd.server.embedding import with_absolute_paths
 
 if TYPE_CHECKING:
     from pykvd.daemon.protocol import Files, Hello, Settings
@@ -41,7 +41,7 @@ def settings_of(config: Config) -> Settings:
     return {
         field.name: _to_json(values[field.name])
         for field in fields(config)
-        if field.name != "data_dir" and _is_set(getattr(config, field.name), field.default)
+        if field.name != "data_dir" and _is_set(values[field.name], field.default)
     }
 
 

@@ -1,4 +1,4 @@
-"""What differs for a server in a program: paths, options, and what the program may patch."""
+"""What differs for a server in a program: options, and what the program may patch."""
 
 from __future__ import annotations
 
@@ -6,25 +6,18 @@ import asyncio
 import inspect
 import os
 import queue
-import re
 import threading
 import warnings
-from dataclasses import replace
-from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from pykvd.common.clocks import monotonic
 from pykvd.config.catalog import OPTIONS
-from pykvd.config.options import PATH
 from pykvd.config.support import is_set, without_effect
-from pykvd.config.urls import URL
 
 if TYPE_CHECKING:
     from pykvd.config import Config
 
 USE_OPEN = "use pykvd.open(path), which runs one server for all processes"
-#: The longest path of a unix socket on all systems, in bytes.
-MAX_SOCKET_PATH = 103
 #: A loop's clock that is off by more seconds is not the system's.
 FROZEN_S = 3600.0
 
@@ -37,37 +30,9 @@ _LOG_FLAGS = (
 )
 #: Flags that need a process of the server's own, with what to do instead.
 _FOR_PROCESSES = {
-    "workers": "run the command pykvd",
+    "workers": "use pykvd.open, or the command pykvd",
     **dict.fromkeys(_LOG_FLAGS, "configure the logger 'pykvd', or call pykvd.logs.open_log"),
 }
-
-
-def with_absolute_paths(config: Config) -> Config:
-    """The same configuration, independent of later changes of the working directory."""
-    names = [name for name in vars(config) if OPTIONS[name.replace("_", "-")].kind is PATH]
-    if "://" not in config.backup_to:
-        names.append("backup_to")
-    changes: dict[str, Any] = {name: _absolute(getattr(config, name)) for name in names}
-    for name in ("listen_client_urls", "listen_client_http_urls", "listen_metrics_urls"):
-        changes[name] = tuple(map(_absolute_url, getattr(config, name)))
-    changes["auth_token"] = re.sub("(?<=-key=)[^,]+", _absolute_key, config.auth_token)
-    return replace(config, **changes)
-
-
-def _absolute(path: str) -> str:
-    return path if not path or os.path.isabs(path) else str(Path(path).absolute())
-
-
-def _absolute_key(found: re.Match[str]) -> str:
-    path = _absolute(found[0])
-    return found[0] if "," in path or "=" in path else path  # the option's separators
-
-
-def _absolute_url(url: URL) -> URL:
-    if not (url.is_unix and url.host):
-        return url
-    path = _absolute(url.socket_path)
-    return url if len(os.fsencode(path)) > MAX_SOCKET_PATH else URL.parse(f"{url.scheme}://{path}")
 
 
 def warn_of_options(config: Config) -> None:

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Self
 
 from pykvd.common.hostport import join_host_port
 from pykvd.common.shield import shield
+from pykvd.config.paths import with_absolute_paths
 from pykvd.server import embedding
 from pykvd.server.lifecycle import Lifecycle, OnFailure
 from pykvd.server.running import RunningMember
@@ -61,7 +62,7 @@ class Server:
         self._settings = EmbeddedSettings(config, data_dir, port)
         self.config = self._settings.config
         if self._embedded:
-            self.config = embedding.with_absolute_paths(self.config)
+            self.config = with_absolute_paths(self.config)
             embedding.warn_of_options(self.config)
         #: Replaces `PeerNetwork` as the network between the members.
         self.network_type: Callable[..., PeerNetwork] | None = None

@@ -1,0 +1,41 @@
+"""Makes the paths of a `Config` absolute."""
+
+import os
+import re
+from dataclasses import replace
+from pathlib import Path
+from typing import Any
+
+from pykvd.common.logs import STREAMS
+from pykvd.config.catalog import OPTIONS
+from pykvd.config.config import Config
+from pykvd.config.options import PATH
+from pykvd.config.urls import URL
+
+
+def with_absolute_paths(config: Config) -> Config:
+    """The same configuration, independent of later changes of the working directory."""
+    names = [name for name in vars(config) if OPTIONS[name.replace("_", "-")].kind is PATH]
+    if "://" not in config.backup_to:
+        names.append("backup_to")
+    changes: dict[str, Any] = {name: _absolute(getattr(config, name)) for name in names}
+    for name in ("listen_client_urls", "listen_client_http_urls", "listen_metrics_urls"):
+        changes[name] = tuple(map(_absolute_url, getattr(config, name)))
+    changes["log_outputs"] = [o if o in STREAMS else _absolute(o) for o in config.log_outputs]
+    changes["auth_token"] = re.sub("(?<=-key=)[^,]+", _absolute_key, config.auth_token)
+    return replace(config, **{k: v for k, v in changes.items() if v != getattr(config, k)})
+
+
+def _absolute(path: str) -> str:
+    return path if not path or os.path.isabs(path) else str(Path(path).absolute())
+
+
+def _absolute_key(found: re.Match[str]) -> str:
+    path = _absolute(found[0])
+    return found[0] if "," in path or "=" in path else path  # the option's separators
+
+
+def _absolute_url(url: URL) -> URL:
+    if not (url.is_unix and url.host):
+        return url
+    return URL.parse(f"{url.scheme}://{_absolute(url.socket_path)}")
