@@ -8,15 +8,35 @@ import pytest
 
 import pykvd
 from tests.harness import free_port, wait_until
-from tests.integration.docs.samples import ROOT, files
+
+APP = """
+import sys
+
+import pykvd
+
+name, own, *everyone = sys.argv[1:]
+config = pykvd.Config(
+    name=name,
+    data_dir=f"{name}.pykvd",
+    listen_peer_urls=(pykvd.URL.parse(own),),
+    initial_advertise_peer_urls=(pykvd.URL.parse(own),),
+    join=tuple(everyone),
+    bootstrap_expect=3,
+)
+with pykvd.serve(config, port=None, timeout=120) as server, server.client() as client:
+    with client.register(f"processes/{name}"), client.mirror("processes/") as processes:
+        for _ in sys.stdin:  # the application's own work
+            processes.wait()
+            print(*sorted(processes), flush=True)
+"""
 
 
 def peer_urls():
     return [f"http://127.0.0.1:{free_port()}" for _ in range(3)]
 
 
-def test_the_sample_of_the_manual(tmp_path):
-    (tmp_path / "app.py").write_text(files(ROOT / "docs" / "embedding.md")["app.py"])
+def test_processes_are_the_members(tmp_path):
+    (tmp_path / "app.py").write_text(APP)
     urls = peer_urls()
     pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "text": True, "cwd": tmp_path}
     with ExitStack() as exits:
