@@ -255,6 +255,11 @@ class RawNode:
         return self._raft.role.kind
 
     @property
+    def nonce(self) -> int:
+        """64 random bits that tell this run of the member from its earlier ones."""
+        return self._raft.reads.nonce
+
+    @property
     def term(self) -> int:
         """The current term."""
         return self._raft.term

@@ -40,7 +40,7 @@ class ReadOnly:
 
     def __init__(self, node: int, nonce: int) -> None:
         self._node = node
-        self._nonce = nonce
+        self.nonce = nonce
         self._last_round = 0
         self.waiting: list[ReadRequest] = []
         self._rounds: deque[ReadRound] = deque()
@@ -65,14 +65,14 @@ class ReadOnly:
     @property
     def context(self) -> bytes:
         """The context for messages of the latest unconfirmed round; empty if there is none."""
-        return _CONTEXT.pack(self._nonce, self._last_round) if self._rounds else b""
+        return _CONTEXT.pack(self.nonce, self._last_round) if self._rounds else b""
 
     def round_of(self, context: bytes) -> int:
         """The number of the round in `context`; 0 if that is from another process."""
         if len(context) != _CONTEXT.size:
             return 0
         nonce, number = _CONTEXT.unpack(context)
-        return number if nonce == self._nonce else 0
+        return number if nonce == self.nonce else 0
 
     def acknowledge(self, peer: int, number: int) -> None:
         """Record that `peer` has answered a heartbeat of round `number`."""
