@@ -43,11 +43,10 @@ _log = get_logger("lease")
 
 
 class LeaseIds:
-    """Generates lease ids for clients that give none: member, milliseconds, counter."""
+    """Generates lease ids for clients that give none: member, and a counter from `first`."""
 
-    def __init__(self, member_id: int, time_ns: int) -> None:
-        milliseconds = time_ns // 1_000_000 & (1 << 40) - 1
-        self._next = (member_id & 0xFFFF) << 48 | milliseconds << 8
+    def __init__(self, member_id: int, first: int) -> None:
+        self._next = (member_id & 0xFFFF) << 48 | first & (1 << 47) - 1
 
     def __call__(self) -> int:
         """A new positive id."""
@@ -77,7 +76,7 @@ class LeaseService:
         self._permissions = applier.permissions
         self._quota = quota
         self._lessor = applier.lessor
-        self._new_id = LeaseIds(local.member_id, local.machine.time_ns())
+        self._new_id = LeaseIds(local.member_id, local.first_number)
         self._now = asyncio.get_running_loop().time
         self._tasks = CallTasks()
         self._read_scheduler = ReadScheduler(local.machine.stopwatch)

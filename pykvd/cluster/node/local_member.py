@@ -26,11 +26,15 @@ class LocalMember:
         storage: Storage,
         applier: Applier,
         committer: Committer,
+        nonce: int,
     ) -> None:
         self.config = config
         self.machine = machine
         self.member_id = storage.identity.member_id
         self.cluster_id = storage.identity.cluster_id
+        #: Where this run's counters begin. Random, so that they repeat no number of an earlier run
+        #: whatever the clock says; below the time in nanoseconds, where older releases begin.
+        self.first_number = nonce % (1 << 60)
         #: The member's own directory in --data-dir.
         self.directory = storage.scratch
         self.membership = applier.membership

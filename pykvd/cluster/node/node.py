@@ -147,13 +147,13 @@ class Node:
         )
 
         # This member and the others
-        self.local = local = LocalMember(config, machine, storage, applier, committer)
+        self.local = local = LocalMember(config, machine, storage, applier, committer, raft.nonce)
         self.peers = peers = Peers(local, event_log.name_of)
         self.reconfigurer = Reconfigurer(
             local,
             driver,
             applier,
-            sequence=machine.time_ns(),
+            sequence=local.first_number,
             timeout=config.request_timeout,
             retry=config.heartbeat_interval,
         )
@@ -167,6 +167,7 @@ class Node:
             member_id,
             config.request_timeout,
             machine.time_ns,
+            sequence=local.first_number,
             backlog=backlog,
             admission=Admission(config.max_request_bytes, backend),
         )

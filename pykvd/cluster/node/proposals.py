@@ -47,6 +47,7 @@ class Proposals:
         timeout: float,
         time_ns: Callable[[], int],
         *,
+        sequence: int,
         backlog: Backlog,
         admission: Admission,
     ) -> None:
@@ -56,8 +57,8 @@ class Proposals:
         self._timeout = timeout
         self._time_ns = time_ns
         self._loop = asyncio.get_running_loop()
-        # Higher than before a restart: entries of that time may still be in the log.
-        self._sequence = time_ns()
+        # Far from that of earlier runs, whose batches may still be in the log.
+        self._sequence = sequence
         self._now = self._loop.time
         #: Commands that have arrived since the last entry was made, and their cost.
         self._batch: list[Proposal] = []
@@ -245,7 +246,8 @@ class Proposals:
 
     def take(self, batch: BatchId, size: int) -> InFlightBatch | None:
         """Take the proposals of the batch of `size` bytes that is applied, if they wait here."""
-        if batch.origin != self._member_id:
+        # A number that this run has not reached is from an earlier run.
+        if batch.origin != self._member_id or batch.sequence > self._sequence:
             self._others += size
             return None
         # Earlier batches are applied too, or were lost on the way to the leader.
