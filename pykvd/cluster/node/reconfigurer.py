@@ -45,7 +45,7 @@ class _Responder(FutureResponder):
 class Reconfigurer:
     """Proposes and applies membership changes. `retry` seconds pass between attempts.
 
-    `sequence` is higher than before a restart: changes of that time may still be in the log.
+    `sequence` is far from that of earlier runs, whose changes may still be in the log.
     """
 
     def __init__(
@@ -93,8 +93,11 @@ class Reconfigurer:
 
     async def _attempt(self, change: MemberChange, check: Callable[[], object] | None) -> bytes:
         responder = self._waiting[change.sequence] = _Responder(change)
-        await self._propose(as_conf_change(change), responder, check)
-        return await responder.future
+        try:
+            await self._propose(as_conf_change(change), responder, check)
+            return await responder.future
+        finally:
+            responder.future.cancel()  # or asyncio logs an error that came after the caller left
 
     def term_begun(self, term: int) -> None:
         """Propose again what earlier leaders did not get into the log (`Proposals.term_begun`)."""
@@ -105,7 +108,7 @@ class Reconfigurer:
     async def _propose(
         self, change: ConfChange, responder: _Responder, check: Callable[[], object] | None
     ) -> None:
-        while True:
+        while not responder.done:
             if check:
                 check()
             try:

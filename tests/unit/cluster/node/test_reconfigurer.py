@@ -3,9 +3,12 @@
 from __future__ import annotations
 
 import asyncio
+import gc
 from types import SimpleNamespace
+from unittest.mock import Mock
 
 from pykvd.cluster.node.reconfigurer import Reconfigurer
+from pykvd.raft import ProposalDropped
 from pykvd.store.membership import Action, Member
 
 OWN = Member(7, "n7", ("http://n7:2380",))
@@ -40,3 +43,21 @@ async def test_a_change_that_a_lost_leader_dropped_is_proposed_again() -> None:
     reconfigurer.term_begun(2)
     assert await given.get() == first
     addition.cancel()
+
+
+async def test_a_stop_while_a_change_waits_for_a_leader_logs_no_error() -> None:
+    def drop(_change):
+        raise ProposalDropped("no leader")
+
+    asyncio.get_running_loop().set_exception_handler(logged := Mock())
+    driver = SimpleNamespace(raft=Mock(**{"propose_conf_change.side_effect": drop}))
+    local = SimpleNamespace(member_id=OWN.id, stopping=False)
+    reconfigurer = Reconfigurer(local, driver, None, sequence=0, timeout=60.0, retry=60.0)
+    change = asyncio.ensure_future(reconfigurer.change(Action.ADD, OWN))
+    await asyncio.sleep(0)
+    reconfigurer.stop()
+    assert change.cancel()
+    await asyncio.wait([change])
+    del change
+    gc.collect()
+    logged.assert_not_called()
