@@ -160,25 +160,42 @@ class ClusterService:
         self._access.require_admin(call, "member_promote")
 
         async def promote() -> None:
-            if self._local.is_leader:
-                await self._answer_promote(payload)
-            else:
-                await self._peers.ask_leader(PROMOTE, payload)
-                # The leader has answered; wait until this member has applied the change too.
-                await self._reads.read_barrier()
+            await self._promote(payload)
             response = rpc.MemberPromoteResponse(members=self._messages())
             call.reply(self._applier.header.at(0) + response.SerializeToString())
 
         self._tasks.run_while_wanted(call, promote())
 
+    async def _promote(self, payload: bytes) -> None:
+        identity = decode(rpc.MemberPromoteRequest, payload).ID
+        was_voter = await self._is_voter(identity)
+        try:
+            await self._peers.repeat_at_leader(PROMOTE, payload)
+        except RpcError as error:
+            # A repeated call is refused if an earlier leader has carried it out.
+            if error.code == Code.UNAVAILABLE or was_voter or not await self._is_voter(identity):
+                raise
+        # Wait until this member has applied the change too.
+        await self._reads.read_barrier()
+
+    async def _is_voter(self, identity: int) -> bool:
+        await self._reads.read_barrier()
+        return any(each.id == identity for each in self._membership.voters)
+
     async def _answer_promote(self, payload: bytes) -> bytes:
+        if not self._local.is_leader:
+            raise Failure.NO_LEADER.error()
         identity = decode(rpc.MemberPromoteRequest, payload).ID
         status = self._raft.status()
         member = self._membership.members.get(identity)
         if member is not None and member.is_learner:
             progress = status.progress.get(identity)
             if progress is None or progress.match < READY_SHARE * status.last_index:
-                raise Failure.LEARNER_NOT_READY.error()
+                # A new leader has not heard from the learner yet: have the call repeated.
+                led = asyncio.get_running_loop().time() - self._local.term_began
+                is_new = led < self._local.config.election_timeout
+                is_early = is_new and self._is_connected(identity, 0.0)
+                raise (Failure.NO_LEADER if is_early else Failure.LEARNER_NOT_READY).error()
             if self._strict and not self._membership.can_promote():
                 raise Failure.NOT_ENOUGH_STARTED.error()
         await self._reconfigurer.change(Action.PROMOTE, Member(identity, "", ()))

@@ -13,7 +13,7 @@ from pykvd.cluster.node.local_member import LocalMember
 from pykvd.cluster.node.local_reads import LocalReads
 from pykvd.cluster.node.peers import Peers
 from pykvd.cluster.node.proposals import Proposals
-from pykvd.cluster.node.responder import FutureResponder, Responder
+from pykvd.cluster.node.responder import FutureResponder
 from pykvd.cluster.node.space_quota import SpaceQuota
 from pykvd.common import methods
 from pykvd.common.errors import Code, Failure, RpcError
@@ -31,7 +31,6 @@ from pykvd.net.transport import Call, Stream, StreamHandler, StreamReceiver, Una
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.store.apply.applier import Applier
 from pykvd.store.apply.commands import Command
-from pykvd.store.lessor import Lessor
 
 #: The peer calls that members make to the leader.
 TIME_TO_LIVE = "lease-time-to-live"
@@ -124,10 +123,7 @@ class LeaseService:
         return None
 
     async def _ask_time_to_live(self, call: Call, payload: bytes) -> None:
-        if self._local.is_leader:
-            answer = await self._answer_time_to_live(payload)
-        else:
-            answer = await self._peers.ask_leader(TIME_TO_LIVE, payload, repeatable=True)
+        answer = await self._peers.repeat_at_leader(TIME_TO_LIVE, payload)
         if self._applier.auth.enabled:
             # The keys of the answer are checked: this member's lease may have others.
             keys = rpc.LeaseTimeToLiveResponse.FromString(answer).keys
@@ -144,7 +140,8 @@ class LeaseService:
     async def _answer_time_to_live(self, payload: bytes) -> bytes:
         self._check_leads()
         request = decode(rpc.LeaseTimeToLiveRequest, payload)
-        await self.look_again(request.ID)
+        await self._look_again(request.ID)
+        self._check_leads()  # only the leader's clocks count
         if not request.keys:
             return self._time_to_live(request.ID)
         keys: list[bytes] = []
@@ -159,7 +156,7 @@ class LeaseService:
         steps = _with_keys(await later.future if fields is None else fields, keys)
         return await self._read_scheduler.run(steps, lambda _: None, lambda: None)
 
-    async def look_again(self, lease_id: int) -> None:
+    async def _look_again(self, lease_id: int) -> None:
         """Apply all committed entries before answering that a lease does or does not exist.
 
         A leader with a slow disk may apply a grant later than the follower that answered it, and a
@@ -169,17 +166,15 @@ class LeaseService:
             await self._reads.read_barrier()
 
     async def _answer_keep_alive(self, payload: bytes) -> bytes:
-        """Renew for another member: a LeaseKeepAliveRequest in, the new TTL in decimal out."""
+        """Renew for a member: a LeaseKeepAliveRequest in, the new TTL in decimal out."""
         self._check_leads()
         lease_id = decode(rpc.LeaseKeepAliveRequest, payload).ID
-        await self.look_again(lease_id)
+        await self._look_again(lease_id)
         self._check_leads()  # only the leader's clocks count
-        responder = FutureResponder()
-        self.renew(lease_id, responder)
-        return await responder.future
+        return b"%d" % await self._renew(lease_id)
 
-    def renew(self, lease_id: int, responder: Responder) -> None:
-        """Renew a lease on the leader; the responder gets the new TTL in decimal, 0 if it is gone.
+    async def _renew(self, lease_id: int) -> int:
+        """Renew a lease on the leader; returns the new TTL, 0 if it is gone.
 
         If a remaining time was recorded, or is being recorded, the log first has to drop it: after
         a crash the shorter time must not come back. Renewing a frozen lease ends a migration, so it
@@ -188,16 +183,22 @@ class LeaseService:
         ttl = self._lessor.renew(lease_id, self._now())
         lease = self._lessor.leases.get(lease_id)
         if not ttl or lease is None or not (lease.recorded or self._lessor.frozen):
-            responder.reply(b"%d" % ttl)
-            return
+            return ttl
         checkpoint = rpc.LeaseCheckpoint(ID=lease_id, remaining_TTL=0)
         command = rpc.LeaseCheckpointRequest(checkpoints=[checkpoint])
-        recorded = _Recorded(self._lessor, lease_id, ttl, responder)
+        recorded = FutureResponder()
         payload = command.SerializeToString()
         # As leader only: after a change of leader our remaining time is stale.
         self._proposals.propose(
             Command.LEASE_CHECKPOINT, payload, command, recorded, as_leader=True
         )
+        try:
+            await recorded.future
+        except RpcError as error:
+            if error.code == Failure.NOT_LEADER.code:
+                raise Failure.NO_LEADER.error() from None
+            raise
+        return ttl if lease_id in self._lessor.leases else 0
 
     def _check_leads(self) -> None:
         if not self._local.is_leader:
@@ -260,7 +261,9 @@ class LeaseService:
 
     def keep_alive(self, stream: Stream) -> StreamReceiver:
         """Renew leases on a stream; each request gets one answer."""
-        return _KeepAlive(self._local, self._applier, self._peers, self, self._access, stream)
+        return _KeepAlive(
+            self._local, self._applier, self._peers, self._reads, self._access, stream
+        )
 
 
 def _with_keys(fields: bytes, keys: list[bytes]) -> Work[bytes]:
@@ -277,28 +280,6 @@ def _status(lease_id: int) -> bytes:
     return delimited(LEASES_LEASE, LEASE_STATUS_ID + varint(lease_id))
 
 
-class _Recorded:
-    """Answers a renewal once the log has dropped the lease's remaining time."""
-
-    def __init__(self, lessor: Lessor, lease_id: int, ttl: int, responder: Responder) -> None:
-        self._lessor = lessor
-        self._lease_id = lease_id
-        self._ttl = ttl
-        self._responder = responder
-
-    @property
-    def done(self) -> bool:
-        return self._responder.done
-
-    def reply(self, _message: bytes) -> None:
-        self._responder.reply(b"%d" % (self._ttl if self._lease_id in self._lessor.leases else 0))
-
-    def fail(self, code: int, message: str) -> None:
-        if message == Failure.NOT_LEADER.text:
-            code, message = Failure.NO_LEADER.code, Failure.NO_LEADER.text
-        self._responder.fail(code, message)
-
-
 class _KeepAlive:
     """One keep-alive stream. Answers leave in the order of the requests."""
 
@@ -307,14 +288,14 @@ class _KeepAlive:
         local: LocalMember,
         applier: Applier,
         peers: Peers,
-        service: LeaseService,
+        reads: LocalReads,
         access: Access,
         stream: Stream,
     ) -> None:
         self._local = local
         self._applier = applier
         self._peers = peers
-        self._service = service
+        self._reads = reads
         self._access = access
         self._stream = stream
         self._renewals: deque[_Renewal] = deque()
@@ -337,59 +318,54 @@ class _KeepAlive:
         if self._applier.auth.enabled:
             self._permit(lease_id)
         lease = lessor.leases.get(lease_id) if self._local.keeps_leases else None
-        if lease is not None and not (lease.recorded or self._renewals or lessor.frozen):
-            self._stream.send(start + _lasting(lessor.renew(lease_id, self._now())))
+        if lease is not None and not (lease.recorded or lessor.frozen):
+            answer = start + _lasting(lessor.renew(lease_id, self._now()))
+            if self._renewals:
+                self._renewals.append(_Renewal(answer, is_whole=True))
+            else:
+                self._stream.send(answer)
             return
-        renewal = _Renewal(self, start)
+        renewal = _Renewal(start, is_whole=False)
         self._renewals.append(renewal)
-        if lease is not None:
-            self._service.renew(lease_id, renewal)
-            return
         work = self._ask_leader(lease_id, message, renewal)
         task = asyncio.get_running_loop().create_task(work)
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
 
-    def _permit(self, lease_id: int) -> None:
+    def _permit(self, lease_id: int) -> Caller:
         """Check that the caller may write the lease's keys, which a renewal keeps alive."""
         self._access.require_user(self._stream, "lease_keep_alive")
         check = self._applier.permissions.check_lease_writes
-        self._access.permit(self._stream, "lease_keep_alive", check, lease_id)
+        return self._access.permit(self._stream, "lease_keep_alive", check, lease_id)
 
     async def _ask_leader(self, lease_id: int, message: bytes, renewal: "_Renewal") -> None:
         try:
-            # The leader does not learn who renews, so this member must know the lease's keys.
-            unchecked = self._applier.auth.enabled and lease_id not in self._applier.lessor.leases
-            if self._local.is_leader or unchecked:
-                await self._service.look_again(lease_id)
-            self._permit(lease_id)
-            renewal.reply(await self._peers.ask_leader(KEEP_ALIVE, message, repeatable=True))
+            auth = self._applier.auth
+            if auth.enabled and not auth.is_admin(self._permit(lease_id)):
+                # The leader does not learn who renews, so this member must know the lease's keys.
+                await self._reads.read_barrier()
+                self._permit(lease_id)
+            ttl = await self._peers.repeat_at_leader(KEEP_ALIVE, message)
+            renewal.answer += _lasting(int(ttl))
+            renewal.is_whole = True
+            self._send_answers()
         except RpcError as error:
-            renewal.fail(error.code, error.message)
+            self._stream.finish(error.code, error.message)
         except Exception:  # noqa: BLE001 - the client must not wait for an answer for ever
             _log.exception("could not renew a lease")
-            renewal.fail(Code.UNKNOWN, "pykvd: internal error")
+            self._stream.finish(Code.UNKNOWN, "pykvd: internal error")
 
-    def send_answers(self) -> None:
+    def _send_answers(self) -> None:
         """Send the answers that no earlier request is still waiting for."""
-        while self._renewals and self._renewals[0].answer is not None:
-            self._stream.send(self._renewals.popleft().answer or b"")
+        while self._renewals and self._renewals[0].is_whole:
+            self._stream.send(self._renewals.popleft().answer)
         if self._half_closed and not self._renewals:
             self._stream.finish()
-
-    @property
-    def done(self) -> bool:
-        """Whether the client has left."""
-        return self._stream.done
-
-    def refused(self, code: int, message: str) -> None:
-        """End the stream with the error of a failed renewal."""
-        self._stream.finish(code, message)
 
     def half_closed(self) -> None:
         """End the stream once the client's last request is answered."""
         self._half_closed = True
-        self.send_answers()
+        self._send_answers()
 
     def closed(self) -> None:
         """Handle the client's disconnect."""
@@ -406,24 +382,8 @@ def _lasting(ttl: int) -> bytes:
 
 
 class _Renewal:
-    """One keep-alive request of a stream, and its answer once that is known."""
+    """The answer to a keep-alive request; until it `is_whole`, it lacks the TTL."""
 
-    def __init__(self, stream: _KeepAlive, start: bytes) -> None:
-        """`start` is the answer without the TTL."""
-        self.answer: bytes | None = None
-        self._stream = stream
-        self._start = start
-
-    @property
-    def done(self) -> bool:
-        """Whether the client has left."""
-        return self._stream.done
-
-    def reply(self, ttl: bytes) -> None:
-        """Record the new TTL, 0 if the lease is gone."""
-        self.answer = self._start + _lasting(int(ttl))
-        self._stream.send_answers()
-
-    def fail(self, code: int, message: str) -> None:
-        """Record the error of a renewal that the log or the leader did not answer in time."""
-        self._stream.refused(code, message)
+    def __init__(self, answer: bytes, *, is_whole: bool) -> None:
+        self.answer = answer
+        self.is_whole = is_whole

@@ -14,7 +14,7 @@ from pykvd.cluster.node.local_member import LocalMember
 from pykvd.cluster.node.observation.statistics_history import STEP_S, Load, StatisticsHistory
 from pykvd.cluster.node.peers import Peers
 from pykvd.common import methods
-from pykvd.common.errors import Code, RpcError
+from pykvd.common.errors import Code, Failure, RpcError
 from pykvd.common.levels import HIGHEST, Level
 from pykvd.common.version import VERSION, build
 from pykvd.net.transport import Call, UnaryHandler
@@ -151,13 +151,14 @@ class OverviewService:
         self._access.require_admin(call, "move_leader")
 
         async def work() -> None:
-            leader = self._local.leader or self._local.member_id
-            await self._peers.call(leader, LEAD, payload, LEAD_PATIENCE_S)
+            await self._peers.repeat_at_leader(LEAD, payload, LEAD_PATIENCE_S)
             call.reply(b"")
 
         self._tasks.run(call, work())
 
     async def _lead(self, payload: bytes) -> bytes:
+        if not self._local.is_leader:
+            raise Failure.NO_LEADER.error()
         await self._hand_over.move_leader(rpc.MoveLeaderRequest.FromString(payload).targetID)
         return b""
 

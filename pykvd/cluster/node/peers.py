@@ -2,6 +2,7 @@
 
 import asyncio
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from typing import TYPE_CHECKING
 
 from pykvd.cluster.node.local_member import LocalMember
@@ -11,6 +12,22 @@ if TYPE_CHECKING:
     from pykvd.cluster.node.network import Network
 
 Answer = Callable[[bytes], Awaitable[bytes]]
+
+#: Codes that say nothing about the request: the link failed, or the member that was called does
+#: not lead, stops, or has too many calls. A handler's own refusals must have other codes.
+NO_ANSWER = frozenset(
+    {
+        Code.UNAVAILABLE,
+        Code.DEADLINE_EXCEEDED,
+        Code.CANCELLED,
+        Code.INTERNAL,
+        Code.RESOURCE_EXHAUSTED,
+    }
+)
+
+
+class NoAnswerError(RpcError):
+    """A call got no answer, and may or may not have taken effect. The text is not for clients."""
 
 
 class Peers:
@@ -26,7 +43,7 @@ class Peers:
         self.network: Network | None = None
         self._answers: dict[str, Answer] = {}
         self._loop = asyncio.get_running_loop()
-        #: Repeatable calls in progress, in the order of their start.
+        #: Waits that a change of leader ends, in the order of their start.
         self._attempts: dict[asyncio.Timeout, None] = {}
 
     def serve(self, kind: str, answer: Answer) -> None:
@@ -56,21 +73,29 @@ class Peers:
         """Why the last attempt to reach a member failed, or an empty text."""
         return self.network.failure(member_id) if self.network else ""
 
-    async def ask_leader(self, kind: str, payload: bytes, *, repeatable: bool = False) -> bytes:
-        """Call the leader, and wait for one first if there is none. Raises RpcError.
+    async def repeat_at_leader(self, kind: str, payload: bytes, seconds: float = 0.0) -> bytes:
+        """Repeat a call until a leader answers it, for `seconds` or the request timeout.
 
-        A `repeatable` call goes to the next leader as soon as leadership changes: the earlier
-        leader may never answer.
+        It goes to the next leader as soon as leadership changes: the earlier one may never answer.
+        Raises the leader's refusal, NO_LEADER, TIMEOUT or STOPPED.
         """
+        local = self._local
+        deadline = self._loop.time() + (seconds or local.config.request_timeout)
+        while not local.stopping:
+            if self._loop.time() >= deadline:
+                raise (Failure.TIMEOUT if local.leader else Failure.NO_LEADER).error()
+            if (answer := await self._attempt(kind, payload, deadline)) is not None:
+                return answer
+        raise Failure.STOPPED.error()
+
+    async def ask_leader(self, kind: str, payload: bytes) -> bytes:
+        """Call the leader once, as soon as there is one; not for clients. Raises RpcError."""
         deadline = self._loop.time() + self._local.config.request_timeout
-        while True:
-            if self._local.leader:
-                call = self._attempt if repeatable else self._call_leader
-                if (answer := await call(kind, payload, deadline)) is not None:
-                    return answer
+        while not self._local.leader:
             if self._loop.time() > deadline:
                 raise Failure.NO_LEADER.error()
             await asyncio.sleep(self._local.config.heartbeat_interval)
+        return await self._call_leader(kind, payload, deadline)
 
     def leader_changed(self) -> None:
         """End the attempts of repeatable calls."""
@@ -79,29 +104,25 @@ class Peers:
                 attempt.reschedule(0)
 
     async def _attempt(self, kind: str, payload: bytes, deadline: float) -> bytes | None:
-        """Return the current leader's answer; None if it has lost leadership."""
+        """Return the leader's answer, or None when it is time for another attempt."""
         attempt = asyncio.timeout(None)
         try:
             async with attempt:
                 self._attempts[attempt] = None
-                return await self._call_leader(kind, payload, deadline)
+                if self._local.leader:
+                    with suppress(NoAnswerError):
+                        return await self._call_leader(kind, payload, deadline)
+                await asyncio.sleep(self._local.config.heartbeat_interval)
         except TimeoutError:
-            return None
-        except RpcError as error:
-            if error.message == Failure.NO_LEADER.text:
-                return None
-            raise
+            pass
         finally:
             del self._attempts[attempt]
+        return None
 
     async def _call_leader(self, kind: str, payload: bytes, deadline: float) -> bytes:
-        if self._local.is_leader:
-            return await self.answer(kind, payload)
         try:
             return await self.call(self._local.leader, kind, payload, deadline - self._loop.time())
         except RpcError as error:
-            if error.code == Code.DEADLINE_EXCEEDED:
-                # Our own limit expired, not the client's, and the leader may still carry the call
-                # out.
-                raise Failure.TIMEOUT.error() from None
+            if error.code in NO_ANSWER:
+                raise NoAnswerError(Code.UNAVAILABLE, error.message) from None
             raise

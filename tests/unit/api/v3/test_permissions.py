@@ -288,7 +288,7 @@ async def test_renewing_a_lease_that_is_not_applied_yet(
     with monkeypatch.context() as patch:
         patch.setattr(type(empty.node.local), "is_leader", leads)
         patch.setattr(empty.node.reads, "read_barrier", catch_up)
-        patch.setattr(empty.node.peers, "ask_leader", AsyncMock(return_value=b"600"))
+        patch.setattr(empty.node.peers, "repeat_at_leader", AsyncMock(return_value=b"600"))
         await expect(empty, "user", calls("Lease", "LeaseKeepAlive", ID=LEASE), expected)
 
 
