@@ -13,6 +13,7 @@ from pykvd.client.wire.reasons import dial_reason
 from pykvd.client.wire.shared import Connection, opened, over
 from pykvd.common import clocks
 from pykvd.common.status import Code
+from pykvd.common.tcp import set_tcp_options
 from pykvd.common.unix_sockets import connect_unix
 
 if TYPE_CHECKING:
@@ -180,7 +181,7 @@ def _connect(endpoint: Endpoint, seconds: float) -> socket.socket:
         # As bytes, since a text makes Python import its codec for international names.
         host: Any = endpoint.host.encode() if endpoint.host.isascii() else endpoint.host
         sock = socket.create_connection((host, endpoint.port), seconds)
-        sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        set_tcp_options(sock)
         return sock
     return connect_unix(endpoint.path, seconds)
 

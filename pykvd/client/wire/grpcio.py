@@ -128,6 +128,10 @@ def _options(times: Times, tls: TLS | None, proxy: str) -> list[tuple[str, int |
         ("grpc.max_receive_message_length", -1),
         ("grpc.keepalive_time_ms", _ms(times.keepalive_interval)),
         ("grpc.keepalive_timeout_ms", _ms(times.keepalive_timeout)),
+        # grpcio has no TCP keep-alive. Without these it pings a quiet watch only twice, and waits a
+        # minute for the answer.
+        ("grpc.http2.max_pings_without_data", 0),
+        ("grpc.http2.ping_timeout_ms", _ms(times.keepalive_timeout)),
         ("grpc.initial_reconnect_backoff_ms", 100),
         ("grpc.max_reconnect_backoff_ms", 2000),
         ("grpc.min_reconnect_backoff_ms", _ms(times.dial)),  # the timeout of connecting

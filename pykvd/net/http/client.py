@@ -10,6 +10,7 @@ from urllib.parse import SplitResult, urlencode, urljoin, urlsplit
 import h11
 
 from pykvd.common.dialling import dial
+from pykvd.common.tcp import set_tcp_options
 
 if TYPE_CHECKING:
     import ssl
@@ -99,6 +100,7 @@ async def _connected(
         first.hostname,
         lambda address: asyncio.open_connection(address, port, ssl=secure, server_hostname=name),
     )
+    set_tcp_options(writer.get_extra_info("socket"))
     try:
         if proxy.hostname and url.scheme == "https":
             address = f"{url.hostname}:{url.port or 443}"

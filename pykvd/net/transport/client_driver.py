@@ -6,11 +6,11 @@ It has no task. What one loop iteration queues is sent in one write at its end.
 from __future__ import annotations
 
 import asyncio
-import socket
 from typing import TYPE_CHECKING, cast
 
 from pykvd.common.beat import on_beat
 from pykvd.common.status import Code
+from pykvd.common.tcp import set_tcp_options
 from pykvd.net.transport.keepalive import Action, KeepAlive
 
 if TYPE_CHECKING:
@@ -142,9 +142,7 @@ class ClientDriver(asyncio.Protocol):
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         """Set socket options and send the HTTP/2 preface."""
         self._transport = cast(asyncio.Transport, transport)
-        sock: socket.socket | None = transport.get_extra_info("socket")
-        if sock is not None and sock.family != socket.AF_UNIX:
-            sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        set_tcp_options(transport.get_extra_info("socket"))
         self.flush()
         self._tick()
 

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Protocol, cast
 
 from pykvd.common.forks import close_in_forks
 from pykvd.common.steps import REQUESTS_SLICE_S
+from pykvd.common.tcp import GIVE_UP_S, set_tcp_options
 from pykvd.net.transport.cutoffs import Limit
 from pykvd.net.transport.frames import CLIENT_PREFACE, ErrorCode
 from pykvd.net.transport.pacing import ClientQueue, Pacing, is_crowded
@@ -105,7 +106,9 @@ class Http2Protocol(asyncio.Protocol):
         self._transport.set_write_buffer_limits(
             high=limits.socket_buffer_bytes, low=limits.socket_buffer_bytes // 4
         )
-        _set_socket_options(transport.get_extra_info("socket"), limits.keepalive_timeout)
+        sock = transport.get_extra_info("socket")
+        set_tcp_options(sock)
+        _set_user_timeout(sock, GIVE_UP_S)
         self._connection = server.make_connection(self, _describe_peer(transport))
         self._connection.secure = transport.get_extra_info("ssl_object") is not None
         self._connection.common_name = transport.get_extra_info("common_name", "")
@@ -318,7 +321,7 @@ class Http2Protocol(asyncio.Protocol):
         if not data.startswith(_HTTP2_MARK):
             self._let_go()
             # A slow reader of HTTP/1.1 closes TCP's window, which counts as no acknowledgement.
-            _set_socket_options(self._transport.get_extra_info("socket"), 0)
+            _set_user_timeout(self._transport.get_extra_info("socket"), 0)
             acceptor = self._acceptor if data.startswith(_TLS_MARK) else None
             self._server.hand_over(self._transport, data, self._connection.peer, acceptor)
             return b""
@@ -339,14 +342,10 @@ def _describe_peer(transport: asyncio.BaseTransport) -> str:
     return f"unix:{address or (sock.fileno() if sock else '')}"
 
 
-def _set_socket_options(sock: socket.socket | None, keepalive_timeout: float) -> None:
-    """Turn off Nagle's algorithm.
+def _set_user_timeout(sock: socket.socket | None, seconds: int) -> None:
+    """End the connection if output stays unacknowledged; 0 leaves that to the system.
 
-    Also have unacknowledged output end a dead connection as soon as an unanswered ping would;
-    0 leaves that to the system.
+    This also replaces the number of keep-alive probes: with a short time, one lost probe ends it.
     """
-    if sock is None or sock.family == socket.AF_UNIX:
-        return
-    sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-    if _TCP_USER_TIMEOUT is not None:
-        sock.setsockopt(socket.IPPROTO_TCP, _TCP_USER_TIMEOUT, int(keepalive_timeout * 1000))
+    if sock is not None and sock.family != socket.AF_UNIX and _TCP_USER_TIMEOUT is not None:
+        sock.setsockopt(socket.IPPROTO_TCP, _TCP_USER_TIMEOUT, seconds * 1000)

@@ -6,6 +6,8 @@ import asyncio
 from contextlib import suppress
 from typing import TYPE_CHECKING, cast
 
+from pykvd.common.tcp import set_tcp_options
+
 if TYPE_CHECKING:
     from collections.abc import Callable
 
@@ -45,6 +47,7 @@ class SplicedSocket(asyncio.Protocol):
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         """Keep the transport."""
         self.transport = cast("asyncio.Transport", transport)
+        set_tcp_options(transport.get_extra_info("socket"))
         self._on_connect(self)
 
     def data_received(self, data: bytes) -> None:

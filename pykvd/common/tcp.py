@@ -1,0 +1,28 @@
+"""The options of every TCP connection, accepted or dialled. The figures are etcd's."""
+
+import socket
+from contextlib import suppress
+
+#: Seconds of silence before the first keep-alive probe, seconds between probes, and their number.
+IDLE_S, INTERVAL_S, PROBES = 30, 15, 9
+#: Seconds after which the connection to a host that has vanished ends.
+GIVE_UP_S = IDLE_S + INTERVAL_S * PROBES
+
+_OPTIONS = {
+    "TCP_NODELAY": 1,
+    "TCP_KEEPIDLE": IDLE_S,
+    "TCP_KEEPALIVE": IDLE_S,  # its name on macOS
+    "TCP_KEEPINTVL": INTERVAL_S,
+    "TCP_KEEPCNT": PROBES,
+}
+
+
+def set_tcp_options(sock: socket.socket | None) -> None:
+    """Turn Nagle's algorithm off, and keep-alive on, so that no firewall forgets the connection."""
+    if sock is None or sock.family == socket.AF_UNIX:
+        return
+    with suppress(OSError):  # macOS refuses options after a reset
+        sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
+        for name, value in _OPTIONS.items():
+            if hasattr(socket, name):
+                sock.setsockopt(socket.IPPROTO_TCP, getattr(socket, name), value)
