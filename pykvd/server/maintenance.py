@@ -10,6 +10,7 @@ from pykvd.api.v3.services import Services
 from pykvd.cluster.maintenance.autocompaction import AutoCompactor
 from pykvd.cluster.maintenance.prober import Prober
 from pykvd.cluster.maintenance.scrubber import Scrubber
+from pykvd.cluster.maintenance.token_uses import TokenUses
 from pykvd.cluster.node.node import Node
 from pykvd.common.logs import get_logger
 from pykvd.config import Config, ConfigError
@@ -21,6 +22,7 @@ from pykvd.server.wiring import (
     make_space_keeper,
     source_of,
 )
+from pykvd.store.auth.tokens import SimpleTokens
 from pykvd.store.mvcc.errors import StoreDamagedError
 
 if TYPE_CHECKING:
@@ -63,6 +65,12 @@ class MaintenanceTasks:
             is_urgent=self._space.is_short,
         )
         self._prober = Prober(node.local, node.peers, node.clock)
+        tokens = node.applier.tokens
+        self._token_uses = (
+            TokenUses(node.local, node.peers, node.applier.auth, tokens)
+            if isinstance(tokens, SimpleTokens)
+            else None
+        )
         self._monitor = make_monitor(
             node,
             hash_interval=config.corrupt_check_time,
@@ -127,6 +135,8 @@ class MaintenanceTasks:
     async def start(self) -> None:
         """Start the background tasks; the node must have started."""
         await self._prober.start()
+        if self._token_uses:
+            await self._token_uses.start()
         self._compactor.start()
         self._space.start()
         self._monitor.start()
@@ -148,6 +158,8 @@ class MaintenanceTasks:
         self._compactor.stop()
         self._space.stop()
         self._prober.stop()
+        if self._token_uses:
+            self._token_uses.stop()
         self._monitor.stop()
         self._scrubber.stop()
         self.autopilot.stop()

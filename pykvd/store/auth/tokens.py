@@ -1,6 +1,7 @@
 """Login tokens, which clients send instead of their password. Each member keeps its own."""
 
 from collections.abc import Callable
+from math import inf
 from string import ascii_letters
 from typing import Protocol
 
@@ -66,11 +67,12 @@ class NoTokens:
 
 
 class _Entry:
-    __slots__ = ("expiry", "identity", "used")
+    __slots__ = ("expiry", "identity", "last_use", "used")
 
     def __init__(self, identity: Identity, expiry: float) -> None:
         self.identity = identity
         self.expiry = expiry
+        self.last_use = -inf
         self.used = False
 
 
@@ -78,20 +80,22 @@ class SimpleTokens:
     """Random tokens, in memory: 16 letters, a dot, and the log's index of the login.
 
     Every member records each login when it applies it, so a token is valid on all of them. A token
-    expires `ttl` seconds after its last use on this member. If a user has MAX_PER_USER tokens, a
-    new login replaces one that was not used lately.
+    expires `ttl` seconds after its last use, here or at a member that `learn` is told of. If a user
+    has MAX_PER_USER tokens, a new login replaces one that was not used lately.
 
     Look-ups use Python's string hashes, which are keyed per process, so their timing reveals
     nothing about existing tokens.
     """
 
     def __init__(self, ttl: int, clock: Callable[[], float]) -> None:
-        self._ttl = ttl if ttl > 0 else DEFAULT_TTL
+        self.ttl = ttl if ttl > 0 else DEFAULT_TTL
         self._clock = clock
         self._entries: dict[str, _Entry] = {}
         # Each user's tokens, in eviction order.
         self._of: dict[str, dict[str, None]] = {}
         self._sweep_at = SWEEP_FROM
+        #: How often all tokens were dropped.
+        self.resets = 0
 
     def find(self, token: str, revision: int) -> Identity | None:
         """Return the user of the token, and renew the token."""
@@ -102,7 +106,8 @@ class SimpleTokens:
         if entry.expiry < now:
             self._drop(token)
             return None
-        entry.expiry = now + self._ttl
+        entry.expiry = now + self.ttl
+        entry.last_use = now
         entry.used = True
         if entry.identity.revision != revision:
             entry.identity = Identity(entry.identity.user, revision)
@@ -115,15 +120,39 @@ class SimpleTokens:
     def assign(self, user: str, prefix: str, index: int) -> str:
         """Make and keep the token."""
         token = f"{prefix}.{index}"
+        if token not in self._entries:
+            self._add(token, user, self._clock())
+        return token
+
+    def uses(self, seconds: float) -> list[tuple[float, str, str]]:
+        """The valid tokens that were used in the last `seconds`: how long ago, token, user."""
         now = self._clock()
+        since = now - min(seconds, self.ttl)
+        return [
+            (now - entry.last_use, token, entry.identity.user)
+            for token, entry in self._entries.items()
+            if entry.last_use >= since
+        ]
+
+    def learn(self, token: str, user: str, when: float, *, may_add: bool) -> None:
+        """Count a use at another member; that of an unknown token only if `may_add`."""
+        entry = self._entries.get(token)
+        if entry is None and may_add:
+            entry = self._add(token, user, when)
+        if entry is not None and when > entry.last_use:
+            entry.expiry = max(entry.expiry, when + self.ttl)
+            entry.last_use = when
+            entry.used = True
+
+    def _add(self, token: str, user: str, now: float) -> _Entry:
         if len(self._entries) >= self._sweep_at:
             self._sweep(now)
         mine = self._of.setdefault(user, {})
         if len(mine) >= MAX_PER_USER:
             self._make_room(mine)
-        self._entries[token] = _Entry(Identity(user, 0), now + self._ttl)
+        entry = self._entries[token] = _Entry(Identity(user, 0), now + self.ttl)
         mine[token] = None
-        return token
+        return entry
 
     def _make_room(self, mine: dict[str, None]) -> None:
         """Evict the user's first token that was unused since the last check (second chance)."""
@@ -157,6 +186,7 @@ class SimpleTokens:
         """Drop all tokens."""
         self._entries.clear()
         self._of.clear()
+        self.resets += 1
 
 
 def index_of(token: str) -> int:

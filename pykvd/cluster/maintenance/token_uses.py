@@ -1,0 +1,88 @@
+"""Asks the other members which simple tokens are in use, so that these stay valid here too.
+
+Nothing of it is in the log. A member that has restarted, or installed a snapshot, asks for all.
+"""
+
+import asyncio
+import json
+from math import inf
+
+from pykvd.cluster.node.local_member import LocalMember
+from pykvd.cluster.node.peers import Peers
+from pykvd.common.beat import on_beat
+from pykvd.common.errors import RpcError
+from pykvd.common.steps import STEP
+from pykvd.store.auth.store import AuthStore
+from pykvd.store.auth.tokens import SimpleTokens
+
+#: The peer call: seconds in decimal; the answer is the auth revision and `SimpleTokens.uses`.
+TOKEN_USES = "token-uses"  # noqa: S105 - no secret
+#: Most seconds between two rounds, and seconds to wait for an answer.
+INTERVAL = PATIENCE = 1.0
+#: Most tokens in an answer; it has those that were used last.
+MAX_USES = 50_000
+
+
+class TokenUses:
+    """Asks and answers while auth is on."""
+
+    def __init__(
+        self, local: LocalMember, peers: Peers, auth: AuthStore, tokens: SimpleTokens
+    ) -> None:
+        self._local = local
+        self._peers = peers
+        self._auth = auth
+        self._tokens = tokens
+        self._now = asyncio.get_running_loop().time
+        self._task: asyncio.Task[None] | None = None
+        #: By member: up to when its uses are known, as of `_resets`.
+        self._known: dict[int, float] = {}
+        self._resets = tokens.resets
+        peers.serve(TOKEN_USES, self._answer)
+
+    async def start(self) -> None:
+        """Get the tokens in use before the first client comes, and go on asking."""
+        self._task = asyncio.create_task(self._run())
+        await self._round()
+
+    def stop(self) -> None:
+        """Stop asking."""
+        if self._task:
+            self._task.cancel()
+
+    async def _run(self) -> None:
+        while True:
+            await asyncio.sleep(on_beat(self._now(), min(INTERVAL, self._tokens.ttl / 4)))
+            await self._round()
+
+    async def _round(self) -> None:
+        if self._resets != self._tokens.resets:
+            self._resets, self._known = self._tokens.resets, {}
+        if self._auth.enabled:
+            others = self._local.membership.members.keys() - {self._local.member_id}
+            await asyncio.gather(*map(self._ask, others))
+
+    async def _ask(self, member: int) -> None:
+        asked, known = self._now(), self._known
+        seconds = asked - known.get(member, -inf) + PATIENCE
+        try:
+            answer = await self._peers.call(member, TOKEN_USES, b"%f" % seconds, PATIENCE)
+        except RpcError:  # also from releases before 0.5.0, which do not know this call
+            return
+        revision, uses = json.loads(answer)
+        is_level = revision == self._auth.revision
+        for start in range(0, len(uses), STEP):
+            # At another auth revision, an unknown token may be one that was revoked here.
+            is_level = is_level and revision == self._auth.revision
+            for ago, token, user in uses[start : start + STEP]:
+                # Counted from the question: a use must not get later on its way to and fro.
+                self._tokens.learn(token, user, asked - ago, may_add=is_level)
+            await asyncio.sleep(0)
+        if is_level:
+            known[member] = asked
+
+    async def _answer(self, payload: bytes) -> bytes:
+        uses = self._tokens.uses(float(payload))
+        if len(uses) > MAX_USES:
+            uses = sorted(uses)[:MAX_USES]
+        return json.dumps([self._auth.revision, uses]).encode()
