@@ -4,7 +4,7 @@ import builtins
 import tempfile
 import time
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from dataclasses import dataclass, replace
 from datetime import datetime
 from pathlib import Path
@@ -16,7 +16,7 @@ from pykvd.backup.selection import Selection, selected
 from pykvd.client.requests import span
 from pykvd.config.backup import Keep
 from pykvd.config.urls import parse_members
-from pykvd.offline.restore import Target, make_member
+from pykvd.offline.restore import Target, make_member, restored_cluster_id
 from pykvd.offline.store_check import check_store
 from pykvd.pb.kv_pb2 import KeyValue
 from pykvd.server.bootstrap import new_cluster
@@ -104,13 +104,11 @@ def restore(
         done = rebuild_moment(
             archive, catalog, moment, store, whole=not later_auth, progress=progress
         )
-        if not (exact or bump_revision):
-            _check_not_started(catalog, target, done.revision)
-        environment = Environment(store)
-        environment.write(
-            [], [], {(META_TABLE, PARENT_KEY): _replaced(catalog, done.history).short.encode()}
-        )
-        environment.close()
+        with closing(Environment(store)) as environment:
+            if not (exact or bump_revision):
+                _check_not_started(catalog, target, environment, done.revision)
+            parent = _replaced(catalog, done.history).short.encode()
+            environment.write([], [], {(META_TABLE, PARENT_KEY): parent})
         bump = 0 if exact else bump_revision or _bump(catalog, done.revision)
         found.append(replace(done, bumped_to=done.revision + bump))
         return bump
@@ -134,12 +132,13 @@ def _replaced(catalog: Catalog, source: History | None) -> History:
     return next(lineages)[-1].id
 
 
-def _check_not_started(catalog: Catalog, target: Target, revision: int) -> None:
+def _check_not_started(catalog: Catalog, target: Target, store: Environment, revision: int) -> None:
     """Refuse what may be a late member of a restored cluster: it would get a higher revision."""
     members = parse_members(target.initial_cluster)
-    cluster_id = new_cluster(target.name, members, target.initial_cluster_token).identity.cluster_id
+    bootstrap = new_cluster(target.name, members, target.initial_cluster_token)
     for history in catalog.histories if len(members) > 1 else ():
         bump = history.oldest.first - revision
+        cluster_id = restored_cluster_id(bootstrap, store, history.oldest.first)
         if history.id.cluster_id == cluster_id and bump > 0 and bump % BUMP_REVISION == 0:
             raise ArchiveError(
                 f"a cluster with these members and this token was restored from revision "

@@ -34,9 +34,17 @@ from pykvd.pb.rpc_pb2 import CORRUPT
 from pykvd.server.bootstrap import BootstrapError, check_named, new_cluster
 from pykvd.server.peer_urls import look_up, same_listeners
 from pykvd.store.datadir.directory import ASIDE, Directory, State
-from pykvd.store.datadir.storage import Bootstrap, bootstrap_again
+from pykvd.store.datadir.storage import CLUSTER_KEY, Bootstrap, bootstrap_again
+from pykvd.store.membership import cluster_id
 from pykvd.store.mvcc.environment import Environment
-from pykvd.store.mvcc.tables import ALARM, ALARM_TABLE, COMPACT_KEY, META_TABLE
+from pykvd.store.mvcc.tables import (
+    ALARM,
+    ALARM_TABLE,
+    COMPACT_KEY,
+    MEMBER_TABLE,
+    META_TABLE,
+    REMOVED_TABLE,
+)
 
 __all__ = [
     "RestoreError",
@@ -47,6 +55,7 @@ __all__ = [
     "make_member",
     "opened",
     "restore",
+    "restored_cluster_id",
     "snapshot_hash",
     "snapshot_status",
 ]
@@ -142,6 +151,8 @@ def make_member(
             _lift_corrupt(environment, report)
             if bump_revision:
                 _bump(environment, bump_revision, report)
+            number = restored_cluster_id(bootstrap, environment, revision_of(environment))
+        bootstrap = bootstrap._replace(identity=bootstrap.identity._replace(cluster_id=number))
         # Its commit syncs the whole data file, so `fill` need not.
         bootstrap_again(Directory(member_dir, wal_dir), bootstrap, sync=True)
         durable.sync(store)
@@ -156,6 +167,21 @@ def make_member(
             )
     report("restored snapshot", **fields)
     return bootstrap
+
+
+def restored_cluster_id(bootstrap: Bootstrap, source: Environment, revision: int) -> int:
+    """The id of a cluster that begins at `revision` with the data of `source`.
+
+    With the old peer URLs and token, etcd's rule gives the old id. But the term and the log begin
+    again, and clients such as Patroni take a lower term under the same id for a stale member.
+    """
+    tables = (MEMBER_TABLE, REMOVED_TABLE)
+    old = {int.from_bytes(key, "big") for table in tables for key, _ in source.table(table)}
+    # A salvaged store has no members to compare with.
+    if old and old.isdisjoint(member.id for member in bootstrap.members):
+        return bootstrap.identity.cluster_id
+    former = int.from_bytes(dict(source.table(META_TABLE)).get(CLUSTER_KEY, b""), "big")
+    return cluster_id((bootstrap.identity.cluster_id, former, revision))
 
 
 def _bootstrap(target: Target) -> Bootstrap:

@@ -14,6 +14,10 @@ from pykvd.store.membership import Action, Member, MemberChange
 from pykvd.store.wal import EntryRecord
 from pykvd.store.wal import HardState as HardStateRecord
 
+#: Terms that are skipped. The cluster's id stays, and clients may have seen elections that this
+#: member has missed; some take a lower term for a stale member.
+TERM_GAP = 1000
+
 
 class RemovedMemberError(Exception):
     """According to its log this member was removed from the cluster."""
@@ -39,6 +43,7 @@ def expel_others(storage: Storage, identity: str) -> None:
         return
     replay, state = storage.replay, storage.hard_state
     term = max(state.term, replay.entries[-1].term if replay.entries else replay.snapshot.term)
+    term += TERM_GAP
     # Make it a voter first: the remaining member may be a learner.
     changes = [_change(Action.PROMOTE, own), *(_change(Action.REMOVE, each) for each in others)]
     contents = [(EntryKind.CONF_CHANGE, as_conf_change(change).encode()) for change in changes]
@@ -50,7 +55,7 @@ def expel_others(storage: Storage, identity: str) -> None:
         EntryRecord(term, index, *content)
         for index, content in enumerate(contents, replay.last_index + 1)
     ]
-    mark = HardStateRecord(term, 0 if term > state.term else state.vote, entries[-1].index)
+    mark = HardStateRecord(term, 0, entries[-1].index)
     records: list[EntryRecord | HardStateRecord] = [*entries, mark]
     storage.wal.commit(records)
     for record in records:

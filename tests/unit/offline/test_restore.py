@@ -274,3 +274,10 @@ def test_a_file_too_short_for_a_digest(tmp_path: Path, content: bytes) -> None:
 def test_a_missing_file(tmp_path: Path) -> None:
     with pytest.raises(RestoreError, match=r"^open .*nosuch.db: no such file or directory$"):
         restore(tmp_path / "nosuch.db", target(tmp_path))
+
+
+def test_with_the_old_urls_and_token_all_members_get_one_new_id(old: Old, tmp_path: Path) -> None:
+    before = restore(old.file, target(tmp_path / "old")).identity.cluster_id
+    store = tmp_path / "old/m1/member/db/1/data.mdb"
+    made = [restore(store, target(tmp_path, name), skip_hash_check=True) for name in ("m1", "m2")]
+    assert made[0].identity.cluster_id == made[1].identity.cluster_id != before
