@@ -141,6 +141,11 @@ class GrpcStream(Http2Stream):
         self._end_with(*self.head.overdue)
         self._abandoned()
 
+    def refuse(self) -> None:
+        """End the call as not processed (RFC 9113 8.7), so that clients may repeat any request."""
+        self.connection.reset_stream(self, ErrorCode.REFUSED_STREAM)
+        self.aborted()
+
     def aborted(self) -> None:
         """Handle a reset by the client, or a lost connection."""
         self._forget()

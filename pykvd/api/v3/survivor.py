@@ -1,0 +1,59 @@
+"""What a member serves that has restarted and finds no majority: its status, and its own data."""
+
+from typing import NoReturn
+
+from pykvd.api.v3.decode import decode
+from pykvd.api.v3.services import Services
+from pykvd.cluster.node.local_member import LocalMember
+from pykvd.common import methods
+from pykvd.common.errors import Code, Failure, RpcError
+from pykvd.net.transport import Call, Stream, StreamHandler, UnaryHandler
+from pykvd.net.transport.calls import UnaryCall
+from pykvd.net.transport.stream_calls import StreamCall
+from pykvd.pb import rpc_pb2 as rpc
+
+#: etcd's Go client repeats a refused stream only once, but any call that fails with this text.
+GO_REPEATS = "there is no connection available"
+
+
+def is_survivor(local: LocalMember) -> bool:
+    """Whether a starting member has served before, has checked its data, and knows no leader."""
+    own = local.membership.members.get(local.member_id)
+    return own is not None and own.started and local.started and not local.leader
+
+
+def survivor_methods(services: Services) -> dict[str, UnaryHandler]:
+    """The unary handlers, for a listener of HTTP/2; they refuse whatever needs a leader."""
+
+    def restricted(path: str, handler: UnaryHandler) -> UnaryHandler:
+        def handle(call: Call, payload: bytes) -> bytes | None:
+            if _is_local(path, payload):
+                return handler(call, payload)
+            if "grpc-go/" in str(call.metadata.get("user-agent")):
+                raise RpcError(Code.UNAVAILABLE, GO_REPEATS)
+            assert isinstance(call, UnaryCall)
+            call.refuse()
+            return None
+
+        return handle
+
+    return {path: restricted(path, handler) for path, handler in services.unary.items()}
+
+
+def survivor_streams(services: Services) -> dict[str, StreamHandler]:
+    """The streaming handlers, which all refuse."""
+
+    def refuse(stream: Stream) -> NoReturn:
+        assert isinstance(stream, StreamCall)
+        stream.refuse()
+        raise Failure.NO_LEADER.error()  # there is no receiver to return
+
+    return dict.fromkeys(services.streams, refuse)
+
+
+def _is_local(path: str, payload: bytes) -> bool:
+    if path == methods.RANGE.path:
+        return decode(rpc.RangeRequest, payload).serializable
+    if path == methods.MEMBER_LIST.path:
+        return not decode(rpc.MemberListRequest, payload).linearizable
+    return path == methods.STATUS.path
