@@ -7,17 +7,19 @@ connection, because many embedded servers never get one and start sooner without
 from __future__ import annotations
 
 import asyncio
-from contextlib import suppress
+from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from typing import TYPE_CHECKING
 
 from pykvd.api.v3.overview import EXAMINE
+from pykvd.api.v3.survivor import is_survivor, survivor_methods, survivor_streams
 from pykvd.common.logs import get_logger
+from pykvd.config.sizes import message_bytes
 from pykvd.net.listening import by_address
 from pykvd.net.transport import Limits
 from pykvd.net.transport import Server as Listener
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable
+    from collections.abc import AsyncIterator, Awaitable, Callable
 
     from pykvd.api.metrics import Metrics
     from pykvd.api.pages.servers import HttpServers
@@ -87,28 +89,50 @@ class Endpoints:
         self._standing_in = asyncio.create_task(self._stand_in(listen))
 
     async def _stand_in(self, listen: Listen) -> None:
-        """Serve probes and metrics on the client ports too, until cancelled."""
-        node, _, config, _, budget = self._parts
-        await asyncio.sleep(START_PATIENCE * node.local.config.election_timeout)
-        http = self._made().starting
-        # Without HTTP/2, so that gRPC clients keep to the members that serve.
-        limits = Limits(http2=False)
+        """Serve probes, metrics and a survivor's methods on the client ports, until cancelled."""
+        node, _, config, _, _ = self._parts
+        local, urls, http_urls = (
+            node.local,
+            config.listen_client_urls,
+            config.listen_client_http_urls,
+        )
+        await asyncio.sleep(START_PATIENCE * local.config.election_timeout)
+        try:
+            while True:
+                survives = is_survivor(local)
+                async with (
+                    self._stand_in_listener(listen, http_urls, grpc=False),
+                    self._stand_in_listener(
+                        listen, urls if survives or not http_urls else (), grpc=survives
+                    ),
+                ):
+                    while is_survivor(local) == survives:  # noqa: ASYNC110 - only during a start
+                        await asyncio.sleep(local.config.heartbeat_interval)
+        finally:
+            await self._made().starting.close()
+
+    @asynccontextmanager
+    async def _stand_in_listener(
+        self, listen: Listen, urls: tuple[URL, ...], *, grpc: bool
+    ) -> AsyncIterator[None]:
+        """Without `grpc` there is no HTTP/2, so that clients keep to the members that serve."""
+        node, services, config, _, budget = self._parts
         listener = Listener(
-            unary={},
-            streams={},
-            limits=limits,
-            http=http,
+            unary=survivor_methods(services),
+            streams=survivor_streams(services),
+            limits=Limits(http2=grpc, max_message_bytes=message_bytes(config.max_request_bytes)),
+            http=None if grpc and config.listen_client_http_urls else self._made().starting,
             budget=budget,
             scheduler=node.scheduler,
         )
-        try:
-            for group in by_address(config.listen_client_http_urls or config.listen_client_urls):
+        async with AsyncExitStack() as stack:
+            stack.push_async_callback(listener.close)
+            # GOAWAY tells clients that their last writes were not processed; a cut would not.
+            stack.push_async_callback(listener.drain, node.local.config.heartbeat_interval)
+            for group in by_address(urls):
                 with suppress(OSError):  # the start reports it when it needs the port
                     await listen(listener, group)
-            await asyncio.Event().wait()
-        finally:
-            await listener.close()
-            await http.close()
+            yield
 
     async def _stop_standing_in(self) -> None:
         task, self._standing_in = self._standing_in, None

@@ -195,7 +195,7 @@ def test_a_survivor_says_the_way_out_and_it_works(formed: Cluster) -> None:
         assert b"force-new-cluster" in ready.body
         assert b"\netcd_server_has_leader 0\n" in fetch(endpoint, "/metrics").body
     assert fetch(survivor.endpoint, "/version").status == 503
-    assert isinstance(survivor.status(), Failure)
+    assert survivor.status().errors == ["etcdserver: no leader"]
 
     assert survivor.stop() == 0
     once = survivor.data / "force-new-cluster"
