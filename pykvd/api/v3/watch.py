@@ -73,6 +73,20 @@ class WatchService:
             self._open,
         )
 
+    async def report_progress(self) -> None:
+        """Before a stop, so that quiet watches do not resume at a compacted revision."""
+        told = 0
+        for stream in list(self._open):
+            for watcher in stream.wanting_progress():
+                told += 1
+                if told % TOGETHER == 0:
+                    await asyncio.sleep(0)
+                while self._hub.busy:  # noqa: ASYNC110 - it sends in every iteration
+                    await asyncio.sleep(0)
+                if self._local.stopping:
+                    return  # a member that has failed drops unsent events
+                stream.send_progress(watcher)
+
     def _end_all(self) -> None:
         """Send the clients to another member."""
         for each in list(self._open):
@@ -267,6 +281,15 @@ class _WatchStream:
             asyncio.get_running_loop().call_soon(self._cancel_revoked, watchers, reason)
 
     # Progress
+
+    def wanting_progress(self) -> list[Watcher]:
+        """The watchers that have asked for progress notifications."""
+        return [each for each in self._watchers.values() if each.progress_notify]
+
+    def send_progress(self, watcher: Watcher) -> None:
+        """Notify a watcher that has all its events; the hub must not be busy."""
+        if self._is_current(watcher):
+            self._send(rpc.WatchResponse(watch_id=watcher.id))
 
     def _progress(self) -> None:
         if self._watchers and all(map(self._is_current, self._watchers.values())):
