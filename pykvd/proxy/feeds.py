@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Final, Protocol
 from pykvd.api.v3.guard import REQUIRE_LEADER
 from pykvd.common.errors import Code, Failure, RpcError
 from pykvd.common.methods import RANGE, WATCH
+from pykvd.common.shield import shield
 from pykvd.net.transport.grpc import frame_message
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.proxy.upstream import credentials_of
@@ -30,6 +31,8 @@ if TYPE_CHECKING:
 
 #: Seconds before a lost watch is resumed.
 RETRY_AFTER: Final = 0.5
+#: Seconds that a stop waits for the members' progress.
+LAST_PROGRESS_S: Final = 2.0
 _LOST: Final = frozenset({Code.UNAVAILABLE, Code.CANCELLED, Code.INTERNAL, Code.UNKNOWN})
 _ASK_PROGRESS: Final = rpc.WatchRequest(progress_request={}).SerializeToString()
 
@@ -120,6 +123,11 @@ class Feeds:
         task.add_done_callback(self._tasks.discard)
         return task
 
+    async def report_progress(self) -> None:
+        """Before a stop, so that quiet watches do not resume at a compacted revision."""
+        if reports := [self.run(feed.report_progress()) for feed in self.running]:
+            await asyncio.wait(reports, timeout=LAST_PROGRESS_S)
+
     def close(self) -> None:
         """End all watches at the members."""
         for task in self._tasks:
@@ -172,6 +180,19 @@ class Feed:
         if self._stream:
             self._stream.send(_ASK_PROGRESS)
         return self._progress
+
+    async def report_progress(self) -> None:
+        """Get a progress notification for the subscribers, if they have asked for such."""
+        subscriber = next(iter(self._subscribers), None)
+        if not (subscriber and self._stream):
+            return
+        if rpc.WatchCreateRequest.FromString(subscriber.selector).progress_notify:
+            subscribers = list(self._subscribers)  # the answer may merge this feed into another
+            if header := await shield(self.ask_progress()):
+                batch = Batch([rpc.WatchResponse(header=header)])
+                for each in subscribers:
+                    if each.feed:
+                        each.deliver(batch)
 
     def _answer_progress(self, header: rpc.ResponseHeader | None) -> None:
         if self._progress:

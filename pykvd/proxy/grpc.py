@@ -19,6 +19,7 @@ from pykvd.common.errors import Code, Failure, RpcError
 from pykvd.net.transport import Server as Listener
 from pykvd.net.transport import async_stream
 from pykvd.net.transport.budget import MemoryBudget
+from pykvd.net.transport.server import FAREWELL_S
 from pykvd.pb import migration_pb2, pykvd_pb2, quota_pb2
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.proxy.auth_watch import AuthWatch
@@ -128,7 +129,8 @@ class GrpcProxy:
 
     async def close(self) -> None:
         """End all connections, on both sides."""
-        await self.listener.close()
+        await self.watches.report_progress()
+        await self.listener.drain(FAREWELL_S)  # a cut could lose the notifications
         self.watches.close()
         self._leases.close()
         self._auth_watch.close()
