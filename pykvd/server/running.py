@@ -57,6 +57,8 @@ if TYPE_CHECKING:
 
 #: The default of --connection-memory-bytes is the memory divided by this.
 MEMORY_SHARE = 4
+#: Seconds that a stop may spend on progress notifications.
+LAST_PROGRESS_S = 2.0
 #: The error of a removed member, in etcd's words.
 REMOVED = (
     "the member has been permanently removed from the cluster; "
@@ -137,6 +139,10 @@ class RunningMember:
     async def stop(self, grace: float | None) -> None:
         """Hand leadership over, let calls finish for `grace` seconds, and close."""
         node, self.node = self.node, None
+        if node and self.in_process:
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(LAST_PROGRESS_S):
+                    await self.services.watch.report_progress()
         self._refusing.close()
         if node:
             await node.hand_over.resign()

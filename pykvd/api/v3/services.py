@@ -48,6 +48,7 @@ class Services:
     guard: Guard
     passwords: Passwords
     quota: SpaceQuota
+    watch: WatchService
 
     @property
     def overdue(self) -> dict[str, tuple[int, str]]:
@@ -116,7 +117,7 @@ def make_services(node: Node, config: Config, scratch: Path, quota: SpaceQuota) 
     # Outside the guard: reflection needs neither a leader nor permissions.
     reflection = _reflection((*unary, *streams))
     return Services(
-        guard.unary(unary), guard.streams(streams) | reflection, guard, passwords, quota
+        guard.unary(unary), guard.streams(streams) | reflection, guard, passwords, quota, watch
     )
 
 

@@ -49,7 +49,7 @@ class Offered:
             node, quota, auto_disarm=True, defragments=world.plan.compaction
         )
         lease = LeaseService(local, applier, proposals, reads, node.peers, quota, access)
-        self.watch = WatchService(
+        watch = WatchService(
             local,
             applier,
             node.hub,
@@ -57,7 +57,8 @@ class Offered:
             access,
             progress_interval=PROGRESS_SECONDS,
             congested_bytes=WINDOW_BYTES,
-        ).watch
+        )
+        self.watch = watch.watch
         kv = make_kv(node, quota, access, 128)
         logins = SimulatedPasswords(world.rng)
         services = (
@@ -77,7 +78,7 @@ class Offered:
         self._unary = guard.unary(unary)
         self._streams = guard.streams(lease.streams() | kv.streams())
         passwords: Any = None
-        self._overdue = Services(unary, {}, guard, passwords, quota).overdue
+        self._overdue = Services(unary, {}, guard, passwords, quota, watch).overdue
 
     def listener(self, scheduler: Scheduler) -> Server:
         """The real transport in front of the services."""
