@@ -91,14 +91,11 @@ class Endpoints:
     async def _stand_in(self, listen: Listen) -> None:
         """Serve probes, metrics and a survivor's methods on the client ports, until cancelled."""
         node, _, config, _, _ = self._parts
-        local, urls, http_urls = (
-            node.local,
-            config.listen_client_urls,
-            config.listen_client_http_urls,
-        )
+        local = node.local
+        urls, http_urls = config.listen_client_urls, config.listen_client_http_urls
         await asyncio.sleep(START_PATIENCE * local.config.election_timeout)
         try:
-            while True:
+            while self._standing_in:  # in Python 3.11 a drain may swallow the cancellation
                 survives = is_survivor(local)
                 async with (
                     self._stand_in_listener(listen, http_urls, grpc=False),
