@@ -99,6 +99,11 @@ class Lessor:
     def _start(self, lease: Lease, now: float) -> None:
         self._run_until(lease, now + (lease.remaining or lease.ttl))
 
+    def _restart(self, lease: Lease, now: float) -> None:
+        """Keep the grace period: the last leader may still answer a later renewal."""
+        granted = min(lease.expiry, self._promoted + lease.ttl)
+        self._run_until(lease, max(granted, now + lease.ttl))
+
     def _run_until(self, lease: Lease, expiry: float) -> None:
         if self.frozen:
             return
@@ -156,7 +161,7 @@ class Lessor:
         lease = self.leases.get(lease_id)
         if lease is None or lease.expiry <= now:
             return 0
-        self._run_until(lease, now + lease.ttl)
+        self._restart(lease, now)
         self.renewed += 1
         return lease.ttl
 
@@ -173,7 +178,7 @@ class Lessor:
         if remaining:
             lease.recording = max(0, lease.recording - 1)
         elif self.primary:
-            self._run_until(lease, now + lease.ttl)
+            self._restart(lease, now)
 
     def promote(self, now: float, grace: float) -> None:
         """Start to expire leases, as the leader: every lease gets its time plus a grace period.

@@ -50,6 +50,8 @@ class LocalMember:
         self.leads_from = 0
         #: When the term changed last, on the loop's clock.
         self.term_began = -math.inf
+        #: Until when this member, as leader, may renew leases without asking; on the same clock.
+        self.confirmed_until = -math.inf
         self.started = self.stopping = False
         #: Whether this member has applied its removal from the cluster.
         self.removed = self.member_id in self.membership.removed
@@ -73,6 +75,10 @@ class LocalMember:
     def keeps_leases(self) -> bool:
         """Whether this member leads and has applied what earlier leaders did to leases."""
         return self.leader == self.member_id and self._committer.index >= self.leads_from
+
+    def renews_leases(self, now: float) -> bool:
+        """Whether it keeps the leases, and any successor would honour a renewal at `now`."""
+        return self.keeps_leases and (self.alone or now < self.confirmed_until)
 
     @property
     def level(self) -> Level:

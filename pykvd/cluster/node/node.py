@@ -26,6 +26,7 @@ from pykvd.cluster.node.backlog import Backlog
 from pykvd.cluster.node.batches import Batches
 from pykvd.cluster.node.clock import ClusterClock
 from pykvd.cluster.node.config import NodeConfig
+from pykvd.cluster.node.confirmation import Confirmation
 from pykvd.cluster.node.driver import LogWriter, RaftDriver
 from pykvd.cluster.node.entries import Entries
 from pykvd.cluster.node.event_log import LOOK_INTERVAL, EventLog
@@ -202,6 +203,7 @@ class Node:
         self.large_writes = LargeWrites(local, raft, peers, applier, self.read_queue, self.applying)
 
         # The leader's work, and timers
+        self.confirmation = Confirmation(local, driver)
         self.lease_keeper = LeaseKeeper(
             applier.lessor,
             proposals.propose,
@@ -243,6 +245,7 @@ class Node:
             batches=self.batches,
             applying=self.applying,
             read_queue=self.read_queue,
+            confirmation=self.confirmation,
             large_writes=self.large_writes,
             feature_level=self.feature_level,
             membership_follower=self.membership_follower,
@@ -285,6 +288,8 @@ class Node:
         self.read_queue.tick(now)
         self.proposals.tick(now)
         self.quota_keeper.count()
+        if self.applier.lessor.leases:
+            self.confirmation.request(now)
 
     def _look(self) -> None:
         last = self.raft.status().last_index

@@ -7,6 +7,7 @@ from typing import Protocol
 
 from pykvd.cluster.node.applying import ApplyQueue
 from pykvd.cluster.node.batches import Batches
+from pykvd.cluster.node.confirmation import Confirmation
 from pykvd.cluster.node.event_log import EventLog
 from pykvd.cluster.node.feature_level import FeatureLevel
 from pykvd.cluster.node.large_writes import LargeWrites
@@ -53,6 +54,7 @@ class RaftEvents:
     batches: Batches
     applying: ApplyQueue
     read_queue: ReadQueue
+    confirmation: Confirmation
     large_writes: LargeWrites
     feature_level: FeatureLevel
     membership_follower: MembershipFollower
@@ -76,7 +78,7 @@ class RaftEvents:
         self.membership_follower.role_changed(before, state.role)
         if state.role is Role.LEADER and not lessor.primary:
             local.leads_from = self.raft.status().last_index
-            lessor.promote(asyncio.get_running_loop().time(), local.config.election_timeout)
+            lessor.promote(asyncio.get_running_loop().time(), self.confirmation.grace())
         elif state.role is not Role.LEADER and lessor.primary:
             lessor.demote()
             self.proposals.drop_leader_proposals()
@@ -90,6 +92,7 @@ class RaftEvents:
         self.event_log.leader_changed(before, local.leader, term)
         self.statistics_history.leader_changed(local.leader, term)
         self.proposals.leader_changed()
+        self.read_queue.leader_changed()
         self.peers.leader_changed()
 
     def apply(self, entries: Sequence[Entry]) -> None:
@@ -98,7 +101,7 @@ class RaftEvents:
 
     def reads_confirmed(self, states: Sequence[ReadState]) -> None:
         """Run these reads once their index is applied."""
-        self.read_queue.confirm(states)
+        self.read_queue.confirm(self.confirmation.take(states))
 
     def iteration_done(self) -> None:
         """After applying: send watch events, run reads that waited, propose the next batch."""

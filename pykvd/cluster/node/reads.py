@@ -69,6 +69,11 @@ class ReadQueue:
             self._ask_later()
         self._gathering.append(_Read(deadline, responder, read))
 
+    def leader_changed(self) -> None:
+        """Ask for the reads that had no leader."""
+        if self._gathering:
+            self._ask_later()
+
     def _ask_later(self) -> None:
         if self._timer is not None:
             self._timer.cancel()
