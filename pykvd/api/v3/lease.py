@@ -160,9 +160,10 @@ class LeaseService:
         """Apply all committed entries before answering that a lease does or does not exist.
 
         A leader with a slow disk may apply a grant later than the follower that answered it, and a
-        new leader may still have to apply a revoke of the previous one.
+        new leader may still have to apply a revoke of the previous one. The barrier also confirms
+        a leader that has not heard from a majority lately.
         """
-        if lease_id not in self._lessor.leases or not self._local.keeps_leases:
+        if lease_id not in self._lessor.leases or not self._local.renews_leases(self._now()):
             await self._reads.read_barrier()
 
     async def _answer_keep_alive(self, payload: bytes) -> bytes:
@@ -317,9 +318,10 @@ class _KeepAlive:
         start = self._applier.present_header() + self._identity
         if self._applier.auth.enabled:
             self._permit(lease_id)
-        lease = lessor.leases.get(lease_id) if self._local.keeps_leases else None
+        now = self._now()
+        lease = lessor.leases.get(lease_id) if self._local.renews_leases(now) else None
         if lease is not None and not (lease.recorded or lessor.frozen):
-            answer = start + _lasting(lessor.renew(lease_id, self._now()))
+            answer = start + _lasting(lessor.renew(lease_id, now))
             if self._renewals:
                 self._renewals.append(_Renewal(answer, is_whole=True))
             else:
