@@ -72,6 +72,7 @@ COMPILED = [
     "pykvd/raft/candidate.py",
     "pykvd/raft/codec.py",
     "pykvd/raft/core.py",
+    "pykvd/raft/fast_election.py",
     "pykvd/raft/follower.py",
     "pykvd/raft/inflights.py",
     "pykvd/raft/leader.py",

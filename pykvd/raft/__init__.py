@@ -4,6 +4,7 @@ Start reading at `raw_node` (the member), `ready` (the steps of its driver, and 
 `types`. The protocol itself is in `core` (terms, votes, roles), `follower`, `candidate` and
 `leader`; `log`, `progress`, `inflights`, `quorum`, `confchange` and `read_only` each implement one
 idea of the paper, independent of a member. `codec` turns messages into bytes and back.
+`fast_election` spares an election the random timeout.
 """
 
 from pykvd.raft.codec import decode_message, encode_message
@@ -32,6 +33,7 @@ from pykvd.raft.types import (
     Entry,
     EntryKind,
     HardState,
+    Link,
     Logger,
     ReadState,
     Role,
@@ -52,6 +54,7 @@ __all__ = [
     "EntryKind",
     "HardState",
     "InvariantError",
+    "Link",
     "Logger",
     "Message",
     "MessageDecodeError",

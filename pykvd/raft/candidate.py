@@ -81,9 +81,6 @@ class Candidate(RoleState):
         if result is VoteResult.LOST:
             raft.become_follower(raft.term, NONE)
         elif result is VoteResult.WON and self.kind is Role.PRE_CANDIDATE:
-            raft.become_candidate(transfer=False)
-            campaign = raft.role
-            assert isinstance(campaign, Candidate)
-            campaign.request_votes()
+            raft.request_votes()
         elif result is VoteResult.WON:
             raft.become_leader()

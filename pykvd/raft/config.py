@@ -28,6 +28,9 @@ class RaftConfig:
     check_quorum: bool = True
     """A leader cut off from a majority steps down, and members that hear from a leader ignore
     requests for votes (thesis 4.2.3 and 6.2)."""
+    fast_elections: bool = False
+    """Elect without the random timeout where possible (`fast_election`). The driver must report
+    links and a priority, and must not rely on a leader staying one for any time."""
     max_inflight_messages: int = 256
     """Appends with entries that may be in flight to one follower (thesis 10.2.1)."""
     max_inflight_bytes: int = 64 << 20

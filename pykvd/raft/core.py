@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING
 from pykvd.raft import confchange, quorum
 from pykvd.raft.candidate import Candidate
 from pykvd.raft.errors import InvariantError
+from pykvd.raft.fast_election import FastElection
 from pykvd.raft.follower import Follower
 from pykvd.raft.leader import Leader
 from pykvd.raft.message import CAMPAIGN_TRANSFER, Message, MessageKind
@@ -78,6 +79,7 @@ class Raft:
         self.randomized_election_timeout = 0
         self.campaign_delay = 0
         self.may_campaign = True
+        self.fast = FastElection(self)
         self.role: RoleState = Follower(self)
         self._reset_election_timer()
 
@@ -118,7 +120,9 @@ class Raft:
         if term != self.term:
             self.term = term
             self.vote = NONE
+            self.fast.term_changed()
         self.leader = leader
+        self.fast.may_replace = False
         self.reads.reset()
         self._reset_election_timer()
 
@@ -131,6 +135,7 @@ class Raft:
     def follow(self, leader: int) -> None:
         """Record the leader of this term; the election timer starts over."""
         self.election_elapsed = 0
+        self.fast.poll = None
         if self.leader != leader:
             self.leader = leader
             self.reads.reset()
@@ -151,6 +156,7 @@ class Raft:
     def become_leader(self) -> None:
         """Lead the term of the election just won."""
         self._enter(self.term, self.id)
+        self.fast.poll = None
         leader = Leader(self)
         self.role = leader
         self.logger.info("%x became leader at term %d", self.id, self.term)
@@ -161,8 +167,9 @@ class Raft:
     def tick_election(self) -> None:
         """A tick of a member that is not leader (5.2)."""
         self.election_elapsed += 1
+        self.fast.tick()
         timeout = self.randomized_election_timeout + self.campaign_delay
-        if self.promotable and self.election_elapsed >= timeout:
+        if self.promotable and self.election_elapsed >= timeout and not self.fast.may_replace:
             self.campaign()
 
     def campaign(self, *, transfer: bool = False) -> None:
@@ -184,7 +191,11 @@ class Raft:
             # The election would use an outdated configuration.
             self.logger.warning("%x cannot campaign: conf change not applied", self.id)
             return
-        if self.config.pre_vote and not transfer:
+        self.request_votes(pre_vote=self.config.pre_vote and not transfer, transfer=transfer)
+
+    def request_votes(self, *, pre_vote: bool = False, transfer: bool = False) -> None:
+        """Become a candidate or a pre-candidate, and ask the voters."""
+        if pre_vote:
             self.become_pre_candidate()
         else:
             self.become_candidate(transfer=transfer)
@@ -232,6 +243,8 @@ class Raft:
 
     def _handle_higher_term(self, message: Message) -> bool:
         kind = message.kind
+        if message.term == self.term + 1 and self.fast.step(message):
+            return False
         if kind in _VOTE_REQUESTS and self._in_lease and message.context != CAMPAIGN_TRANSFER:
             # Ignore it: removed and partitioned members campaign too (thesis 4.2.3).
             self.logger.info(
@@ -258,12 +271,13 @@ class Raft:
         return (
             self.config.check_quorum
             and self.leader != NONE
+            and self.fast.poll is None
             and self.election_elapsed < self.config.election_ticks
         )
 
     def _handle_lower_term(self, message: Message) -> None:
         if message.kind is MessageKind.PRE_VOTE:
-            self._answer_vote(message, grant=False)
+            self.answer_vote(message, grant=False)
         elif message.kind in FROM_LEADER and (self.config.check_quorum or self.config.pre_vote):
             # Our term may be higher after a failed campaign without answers: the leader must learn
             # it, or its messages and our votes would be ignored for ever.
@@ -290,9 +304,10 @@ class Raft:
         if grant and not pre_vote:
             self.election_elapsed = 0
             self.vote = message.sender
-        self._answer_vote(message, grant=grant)
+        self.answer_vote(message, grant=grant)
 
-    def _answer_vote(self, message: Message, *, grant: bool) -> None:
+    def answer_vote(self, message: Message, *, grant: bool) -> None:
+        """Grant or refuse a request for a vote or a pre-vote."""
         pre_vote = message.kind is MessageKind.PRE_VOTE
         self.logger.info(
             "%x %s %s to %x at term %d",

@@ -98,6 +98,7 @@ class Follower(RoleState):
     def _handle_heartbeat(self, message: Message) -> None:
         raft = self.raft
         raft.follow(message.sender)
+        raft.fast.may_replace = raft.config.fast_elections and bool(message.hint)
         raft.log.commit_to(message.commit)
         raft.send(
             Message(

@@ -59,6 +59,12 @@ class Leader(RoleState):
     def begin_term(self) -> None:
         """Append the empty entry of the term (8) and announce it."""
         self._append(EntryKind.NORMAL, b"")
+        self.greet()
+
+    def greet(self) -> None:
+        """Tell new followers at once who leads, and that a fast election may replace it."""
+        if self.raft.config.fast_elections:
+            self._heartbeat()
 
     def tick(self) -> None:
         """Send heartbeats, and with `check_quorum` check that a majority still answers."""

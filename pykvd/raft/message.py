@@ -33,13 +33,16 @@ class MessageKind(IntEnum):
     knows).
     """
     PRE_VOTE = 5
-    """Ask for a promise to vote. As VOTE; `term` is that of the intended campaign (thesis 9.6)."""
+    """Ask for a promise to vote. As VOTE; `term` is that of the intended campaign (thesis 9.6).
+    With the `context` `CAMPAIGN_POLL`, `hint` is the sender's priority, and `reject` says that it
+    only offers its vote."""
     PRE_VOTE_RESPONSE = 6
     """Accepted, with the requested term; or `reject` with the responder's own, and `commit` and
     `log_term` as in VOTE_RESPONSE."""
     HEARTBEAT = 7
     """The sender still leads. The receiver's log matches up to `commit`, which is committed.
-    `context` names the round of reads that the response confirms (thesis 6.4)."""
+    `context` names the round of reads that the response confirms (thesis 6.4). `hint` is 1 if the
+    sender may be replaced by a fast election."""
     HEARTBEAT_RESPONSE = 8
     """The answer to a heartbeat; `context` as received."""
     SNAPSHOT = 9
@@ -61,6 +64,8 @@ class MessageKind(IntEnum):
 
 CAMPAIGN_TRANSFER = b"transfer"
 """The `context` of a VOTE that must not be ignored in favour of the leader that asked for it."""
+CAMPAIGN_POLL = b"poll"
+"""The `context` of a PRE_VOTE in a fast election; to releases up to 0.4 it is a usual one."""
 
 
 # Not frozen, which would make it several times as expensive to create.

@@ -14,7 +14,7 @@ from pykvd.raft.errors import InvariantError, ProposalDropped
 from pykvd.raft.leader import Leader
 from pykvd.raft.log import RaftLog
 from pykvd.raft.ready import LogState, Ready, Status
-from pykvd.raft.types import NONE, Entry, EntryId, EntryKind, HardState, Logger, SoftState
+from pykvd.raft.types import NONE, Entry, EntryId, EntryKind, HardState, Link, Logger, SoftState
 
 if TYPE_CHECKING:
     import random
@@ -96,6 +96,12 @@ class RawNode:
     def allow_campaigns(self, *, allowed: bool) -> None:
         """Whether this member starts elections; it follows, votes and takes over in any case."""
         self._raft.may_campaign = allowed
+        if allowed:
+            self._raft.fast.start_if_leaderless()
+
+    def set_priority(self, priority: int | None) -> None:
+        """Rank this member in fast elections. 0 wins only if no other can, and None never."""
+        self._raft.fast.priority = priority
 
     def propose(self, data: bytes) -> None:
         """Append `data` to the replicated log, through the leader.
@@ -137,6 +143,13 @@ class RawNode:
         role = self._raft.role
         if isinstance(role, Leader):
             role.peers.report_unreachable(peer)
+
+    def report_link(self, peer: int, link: Link) -> None:
+        """Report a change of the connection to `peer`, or another refusal."""
+        self._raft.fast.link_changed(peer, link)
+        role = self._raft.role
+        if link is Link.UP and isinstance(role, Leader):
+            role.greet()
 
     def report_snapshot(self, peer: int, ok: bool) -> None:
         """Report that `peer` has got the snapshot of a SNAPSHOT message, or that sending it failed.

@@ -252,6 +252,7 @@ class Replication:
                     term=raft.term,
                     # After `match` the follower may have other entries than this log.
                     commit=min(progress.match, raft.log.commit),
+                    hint=int(raft.config.fast_elections),
                     context=context,
                 )
             )

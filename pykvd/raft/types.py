@@ -7,7 +7,7 @@ Terms, indexes and node ids are unsigned 64-bit integers; 0 means "none" for eac
 
 from __future__ import annotations
 
-from enum import IntEnum
+from enum import Enum, IntEnum
 from typing import Final, NamedTuple, Protocol
 
 from pykvd.raft.membership import ConfState  # noqa: TC001 - a compiled NamedTuple needs it
@@ -43,6 +43,15 @@ class EntryId(NamedTuple):
 
     index: int  # type: ignore[assignment]  # hides tuple.index
     term: int
+
+
+class Link(Enum):
+    """What the driver knows of its connection to another member."""
+
+    UP = "up"
+    DOWN = "down"
+    REFUSED = "refused"
+    """No connection is left in either direction, and a new one was refused."""
 
 
 class Role(IntEnum):

@@ -37,6 +37,8 @@ INTERVAL = 1.0
 #: The same while all addresses of --join are connected members, and the least before a first vote.
 CALM_INTERVAL = 10.0
 BLANK_INTERVAL = 0.05
+#: Seconds between two decisions of a member that may not campaign yet.
+ABSTAINING_INTERVAL = 0.05
 #: Longest time, in seconds, between two log lines about members that do not answer.
 SILENCE_MAX = 600.0
 
@@ -49,6 +51,8 @@ class Controls(NamedTuple):
     """What the rule may make a member do."""
 
     campaign: Callable[[], None]
+    process: Callable[[], None]
+    """Sends what Raft has ready."""
     leave: Callable[[], None]
     fail: Callable[[BaseException], None]
 
@@ -135,7 +139,14 @@ class Lookout:
                 asked = begun
                 await self._ask()
             self._follow_rule()
-            await asyncio.sleep(max(0.0, begun + on_beat(begun, INTERVAL) - self._now()))
+            await self._pause(begun + on_beat(begun, INTERVAL))
+
+    async def _pause(self, until: float) -> None:
+        """Wait for the next round; a member that abstains may be ready before it."""
+        while self._event_log.abstaining and self._now() + ABSTAINING_INTERVAL < until:
+            await asyncio.sleep(ABSTAINING_INTERVAL)
+            self._follow_rule()
+        await asyncio.sleep(max(0.0, until - self._now()))
 
     def _is_due(self, heard: rule.Heard, asked: float) -> bool:
         """Whether anything may have changed behind --join since the round at the time `asked`."""
@@ -269,6 +280,7 @@ class Lookout:
             self._abstain("")
             if len(self._local.membership.voters) == 1 and not self._local.is_learner:
                 self._controls.campaign()
+            self._controls.process()
 
     def _abstain(self, reason: str) -> None:
         self._event_log.abstaining = reason

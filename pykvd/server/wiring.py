@@ -99,7 +99,7 @@ def make_lookout(node: Node, config: Config, tls: TlsClient | None, *, is_fresh:
         raft=node.raft,
         committer=node.committer,
         event_log=node.event_log,
-        controls=Controls(node.ticker.campaign, node.leave, node.failed),
+        controls=Controls(node.ticker.campaign, node.driver.process, node.leave, node.failed),
         is_fresh=is_fresh,
     )
 

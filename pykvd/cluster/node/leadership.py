@@ -68,6 +68,7 @@ class Leadership:
         self._commit = 0
         #: When each member was last known as the leader.
         self._led: dict[int, float] = {}
+        self._raft.set_priority(local.config.leader_priority)
         peers.serve(REPORT, self._answer)
 
     @property
@@ -82,6 +83,8 @@ class Leadership:
         self.disks.tick(min(now - self._ticked, 2 * heartbeat))
         self._ticked = now
         self._raft.delay_campaigns(RELUCTANCE if self.reluctant else 0)
+        unfit = self.disks.stalled or self.stopping
+        self._raft.set_priority(None if unfit else self._local.config.leader_priority)
         if not self._local.is_leader:
             self._succession, self._voters = None, {}
             self._led[self._local.leader] = now

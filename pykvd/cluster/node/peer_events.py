@@ -12,7 +12,7 @@ from pykvd.cluster.node.feature_level import FeatureLevel
 from pykvd.cluster.node.local_member import LocalMember
 from pykvd.cluster.node.peers import Peers
 from pykvd.cluster.node.snapshot_transfer import SnapshotTransfer
-from pykvd.raft import InvariantError, Message
+from pykvd.raft import InvariantError, Link, Message
 from pykvd.store.announcement import Announcement
 from pykvd.store.mvcc.arriving import Arriving
 
@@ -48,6 +48,12 @@ class PeerEvents:
     def unreachable(self, peer_id: int) -> None:
         """Tell Raft that messages to a member were probably lost."""
         self.driver.raft.report_unreachable(peer_id)
+
+    def link_changed(self, peer_id: int, link: Link) -> None:
+        """Tell Raft of a connection that was made, lost or refused, which may start an election."""
+        self.driver.raft.report_link(peer_id, link)
+        if self.local.started and not self.local.stopping:
+            self.driver.process()
 
     def snapshot_sent(self, peer_id: int, ok: bool) -> None:
         """Handle the outcome of sending a snapshot."""

@@ -28,7 +28,12 @@ def make_raft(
     ticks = max(2, round(config.election_timeout / config.heartbeat_interval))
     mark = storage.replay.snapshot
     return RawNode(
-        RaftConfig(id=storage.identity.member_id, election_ticks=ticks, pre_vote=config.pre_vote),
+        RaftConfig(
+            id=storage.identity.member_id,
+            election_ticks=ticks,
+            pre_vote=config.pre_vote,
+            fast_elections=config.pre_vote,
+        ),
         hard_state=storage.hard_state,
         conf_state=storage.conf_state,
         snapshot_id=(mark.index, mark.term),

@@ -8,7 +8,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
     from pathlib import Path
 
-    from pykvd.raft import Message
+    from pykvd.raft import Link, Message
     from pykvd.store.announcement import Announcement
 
 
@@ -38,6 +38,9 @@ class PeerHandler(Protocol):
 
     def unreachable(self, peer_id: int) -> None:
         """Messages to this member were probably lost."""
+
+    def link_changed(self, peer_id: int, link: Link) -> None:
+        """The connection to this member was made or lost, or an attempt has failed."""
 
     def removed_from_cluster(self) -> None:
         """Another member refused this one because it was removed. Called once."""

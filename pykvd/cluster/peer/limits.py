@@ -42,6 +42,8 @@ class PeerLimits:
     """Timeout for the PING's answer; then the connection counts as lost (half-open peers)."""
     close_timeout: float = 0.3
     """Time for a peer to take the remaining output when this member disconnects."""
+    redial_pause: float = 0.002
+    """First pause after a connection that lasted `backoff_min`: a refusal may start an election."""
     backoff_min: float = 0.1
     """First pause between two attempts to connect."""
     backoff_max: float = 2.0

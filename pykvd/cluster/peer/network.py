@@ -21,7 +21,7 @@ from pykvd.common.errors import Code, RpcError
 from pykvd.common.histogram import Histogram, exponential, timing
 from pykvd.common.logs import get_logger
 from pykvd.net.transport import async_stream
-from pykvd.raft import MessageKind
+from pykvd.raft import Link, MessageKind
 from pykvd.store.membership import Member
 
 if TYPE_CHECKING:
@@ -92,6 +92,7 @@ class PeerNetwork:
             rng=rng or random.Random(),
             handshake=self._handshake,
             unreachable=self._unreachable,
+            link_changed=self._link_changed,
             removed=self._removed_from_cluster,
             name_of=handler.name_of,
             tls=tls,
@@ -299,6 +300,12 @@ class PeerNetwork:
     def _unreachable(self, peer_id: int) -> None:
         if not self._closed:
             self._handler.unreachable(peer_id)
+
+    def _link_changed(self, peer_id: int, link: Link) -> None:
+        if link is Link.REFUSED and self._inbox.announced(peer_id) is not None:
+            link = Link.DOWN  # its own stream is open, so a proxy or a firewall has refused
+        if not self._closed:
+            self._handler.link_changed(peer_id, link)
 
     def _removed_from_cluster(self) -> None:
         if not self._told_removed and not self._closed:

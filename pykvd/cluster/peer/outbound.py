@@ -19,7 +19,7 @@ from pykvd.common.logs import get_logger
 from pykvd.common.logs.repeats import Repeats
 from pykvd.common.oserrors import reason
 from pykvd.net.transport.client_call import no_listener
-from pykvd.raft import MessageKind
+from pykvd.raft import Link, MessageKind
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -200,18 +200,26 @@ class Peer:
             self._dialling = True
             self._settled.clear()
             self._retry.clear()
-            accepted = await self._connect()
+            link = await self._connect()
             self._dialling = False
             self._settled.set()
-            if accepted:
-                pause = limits.backoff_min
-                assert self._channel is not None
-                await asyncio.wait([self._channel.gone])
+            if link is Link.UP:
+                pause, link = await self._stay_connected(), Link.DOWN
             self._hang_up()
+            self._context.link_changed(self.member_id, link)
             if self.totals.rejected:
                 pause = limits.backoff_max
             await self._wait(pause * self._context.rng.uniform(0.5, 1.0))
             pause = min(2 * pause, limits.backoff_max)
+
+    async def _stay_connected(self) -> float:
+        """Wait for the end of the connection; returns the pause before the next one."""
+        assert self._channel is not None
+        limits, since = self._context.limits, self._loop.time()
+        self._context.link_changed(self.member_id, Link.UP)
+        await asyncio.wait([self._channel.gone])
+        has_lasted = self._loop.time() - since >= limits.backoff_min
+        return limits.redial_pause if has_lasted else limits.backoff_min
 
     async def _wait(self, seconds: float) -> None:
         try:
@@ -220,8 +228,9 @@ class Peer:
         except TimeoutError:
             pass
 
-    async def _connect(self) -> bool:
-        """Try the URLs in turn; whether one of them accepted our stream."""
+    async def _connect(self) -> Link:
+        """Try the URLs in turn, until one of them accepts our stream."""
+        link = Link.DOWN
         for url in self.all_urls:
             try:
                 context = self._context
@@ -234,14 +243,16 @@ class Peer:
             except (OSError, ValueError) as error:
                 told = reason(error) if isinstance(error, OSError) else str(error)
                 self._failed(f"{url}: {told or 'no answer'}", refused=False)
+                if isinstance(error, ConnectionRefusedError):
+                    link = Link.REFUSED
             else:
                 self._connected(url)
-                return True
+                return Link.UP
             self._stream = None
             if self._channel is not None:
                 self._channel.close()
                 self._channel = None
-        return False
+        return link
 
     async def _open_stream(self, channel: Channel) -> None:
         """Send the handshake and wait for the peer's answer."""
@@ -268,7 +279,8 @@ class Peer:
         self.totals.connections += 1
         self.totals.rejected = self.totals.error = ""
         self._repeats = Repeats()
-        _log.info("established connection to peer", **self.fields(), url=url)
+        # The text is etcd's: the start script of Bitnami's image waits for it.
+        _log.info("established TCP streaming connection with remote peer", **self.fields(), url=url)
         self.flush()
 
     def _failed(self, text: str, *, refused: bool) -> None:

@@ -12,6 +12,7 @@ if TYPE_CHECKING:
     from pykvd.cluster.peer import wire
     from pykvd.cluster.peer.limits import PeerLimits
     from pykvd.net.tls import TlsClient
+    from pykvd.raft import Link
 
 
 @dataclass(frozen=True, slots=True)
@@ -23,6 +24,7 @@ class PeerContext:
     handshake: Callable[[int], wire.Handshake]
     """Returns the handshake for the member with this id."""
     unreachable: Callable[[int], None]
+    link_changed: Callable[[int, Link], None]
     removed: Callable[[], None]
     """Called when a peer reports that this member was removed."""
     name_of: Callable[[int], str]

@@ -9,7 +9,7 @@ from unittest.mock import Mock
 
 from pykvd.cluster.peer import PeerLimits, PeerNetwork
 from pykvd.net.transport import RpcError, Server
-from pykvd.raft import ConfState, Entry, EntryKind, Message, MessageKind, Snapshot
+from pykvd.raft import ConfState, Entry, EntryKind, Link, Message, MessageKind, Snapshot
 from pykvd.store.announcement import Announcement
 from tests.harness import free_port
 
@@ -36,6 +36,7 @@ class Recorder:
     def __init__(self) -> None:
         self.batches: list[list[Message]] = []
         self.lost: list[int] = []
+        self.links: list[Link] = []
         self.removed = 0
         self.sent: list[tuple[int, bool]] = []
         self.arrivals: list[Mock] = []
@@ -56,6 +57,9 @@ class Recorder:
 
     def unreachable(self, peer_id: int) -> None:
         self.lost.append(peer_id)
+
+    def link_changed(self, peer_id: int, link: Link) -> None:
+        self.links.append(link)
 
     def removed_from_cluster(self) -> None:
         self.removed += 1

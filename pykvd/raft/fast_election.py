@@ -1,0 +1,201 @@
+"""Elections that need no random timeout (docs/adr/0018-fast-elections.md).
+
+A member with evidence that there is no leader starts a poll: it asks all voters for pre-votes, with
+its rank. Members yield to a better rank, so the order needs no timers and holds on slow disks and
+links. The vote that follows is Raft's own, and the random timeout keeps running as a fallback.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+from pykvd.raft.message import CAMPAIGN_POLL, Message, MessageKind
+from pykvd.raft.quorum import VoteResult
+from pykvd.raft.types import NONE, Link, Role
+
+if TYPE_CHECKING:
+    from pykvd.raft.core import Raft
+
+#: Ticks that a member with a majority waits for the other connected voters, which may rank higher.
+PATIENCE: Final = 2
+
+
+class Poll:
+    """One attempt, of at most an election timeout. `lost` is the leader to replace, or NONE."""
+
+    def __init__(self, lost: int) -> None:
+        self.lost = lost
+        self.elapsed = 0
+        self.ticks_with_majority = 0
+        self.granted: set[int] = set()
+        #: The voters whose logs are older than ours.
+        self.behind: set[int] = set()
+        self.has_yielded = False
+
+
+class FastElection:
+    """The evidence that one member has, and its poll. A leader's message or a new term ends it."""
+
+    def __init__(self, raft: Raft) -> None:
+        self._raft = raft
+        self._connected: set[int] = set()
+        #: Ticks for which the election of this term may still be in progress.
+        self._electing = 0
+        #: None while this member is unfit to lead.
+        self.priority: int | None = None
+        #: Whether the leader's heartbeats allow replacing it before the random timeout.
+        self.may_replace = False
+        self.poll: Poll | None = None
+
+    # Evidence
+
+    def term_changed(self) -> None:
+        """Leave the new term's election undisturbed for an election timeout."""
+        self.poll = None
+        self._electing = self._raft.config.election_ticks
+
+    def link_changed(self, peer: int, link: Link) -> None:
+        """Start, repeat or end a poll when a connection is made, lost or refused."""
+        raft = self._raft
+        if link is Link.UP:
+            self._connected.add(peer)
+            self.start_if_leaderless()
+            return
+        self._connected.discard(peer)
+        if not self._is_majority(self._connected):
+            # The fault may be in a proxy that all share; when it is back, so is the leader.
+            self.poll, self.may_replace = None, False
+        elif link is Link.REFUSED and peer == raft.leader and self.may_replace:
+            self._leader_is_gone("refuses connections")
+
+    def start_if_leaderless(self) -> None:
+        """Poll if a majority is connected, and neither a leader nor an election is known."""
+        raft = self._raft
+        # The driver calls the first election of a new cluster.
+        if raft.leader != NONE or self._electing or raft.term <= 1:
+            return
+        if raft.config.fast_elections and self._is_majority(self._connected):
+            self.poll = self.poll or Poll(NONE)
+            self._ask_all(self.poll)
+
+    def _leader_is_gone(self, evidence: str) -> None:
+        raft = self._raft
+        if self.poll is None:
+            raft.logger.info("%x asks for pre-votes: leader %x %s", raft.id, raft.leader, evidence)
+            self.poll = Poll(raft.leader)
+            self._ask_all(self.poll)
+
+    def tick(self) -> None:
+        """Repeat requests that may be lost, and give up a leader that is silent."""
+        raft, poll = self._raft, self.poll
+        self._electing = max(0, self._electing - 1)
+        if poll is not None:
+            poll.elapsed += 1
+            poll.ticks_with_majority += self._is_majority(poll.granted)
+            if poll.elapsed >= raft.config.election_ticks:
+                self.poll = None
+            elif self._is_won(poll):
+                raft.request_votes()
+            else:
+                self._ask_all(poll)
+        # The first tick may have come just after the leader's last message.
+        if self.may_replace and raft.election_elapsed > raft.config.election_ticks:
+            self._leader_is_silent()
+
+    def _leader_is_silent(self) -> None:
+        if self._raft.promotable:
+            self._leader_is_gone("is silent")
+            self._raft.become_follower(self._raft.term, NONE)
+
+    # Messages
+
+    def step(self, message: Message) -> bool:
+        """Look at a message about the next term; True if that has dealt with it."""
+        raft = self._raft
+        is_request = message.kind is MessageKind.PRE_VOTE
+        if is_request and self.may_replace:
+            if message.sender == raft.leader:
+                self._leader_is_gone("no longer leads")
+            elif raft.election_elapsed >= raft.config.election_ticks:
+                self._leader_is_silent()
+        poll = self.poll
+        if poll is None:
+            return False
+        if is_request and message.context == CAMPAIGN_POLL:
+            self._answer(poll, message)
+            return True
+        if message.kind is MessageKind.PRE_VOTE_RESPONSE and not message.reject:
+            poll.granted.add(message.sender)
+            if self._is_won(poll):
+                raft.request_votes()
+                return True
+        return False
+
+    def _answer(self, poll: Poll, request: Message) -> None:
+        raft = self._raft
+        is_current = raft.log.is_up_to_date(request.index, request.log_term)
+        if not is_current:
+            poll.behind.add(request.sender)
+        own = self._request(poll, request.sender)
+        if is_current and not request.reject and _rank(request) > _rank(own):
+            poll.has_yielded = True
+            if raft.role.kind is Role.PRE_CANDIDATE:
+                raft.become_follower(raft.term, NONE)
+            raft.answer_vote(request, grant=True)
+        elif not own.reject and request.sender not in poll.granted:
+            # It has ignored our request if it had no evidence yet.
+            raft.send(own)
+
+    def _ask_all(self, poll: Poll) -> None:
+        raft = self._raft
+        if raft.promotable and not poll.has_yielded:
+            for voter in sorted(self._connected_voters() - poll.granted):
+                raft.send(self._request(poll, voter))
+
+    def _request(self, poll: Poll, voter: int) -> Message:
+        raft = self._raft
+        return Message(
+            MessageKind.PRE_VOTE,
+            to=voter,
+            sender=raft.id,
+            term=raft.term + 1,
+            index=raft.log.last_index,
+            log_term=raft.log.last_term,
+            reject=not self._wants_to_lead(poll),
+            hint=self.priority or 0,
+            context=CAMPAIGN_POLL,
+        )
+
+    # The outcome
+
+    def _wants_to_lead(self, poll: Poll) -> bool:
+        raft = self._raft
+        if poll.has_yielded or self.priority is None or not (raft.may_campaign and raft.promotable):
+            return False
+        return (self.priority > 0 or self._is_only_choice(poll)) and (
+            not raft.has_unapplied_conf_change()
+        )
+
+    def _is_only_choice(self, poll: Poll) -> bool:
+        """Whether the others need this member's vote, and their logs are too old for it."""
+        others = self._connected_voters() - {poll.lost}
+        without_us = self._raft.vote_result(dict.fromkeys(others, True))
+        return others <= poll.behind and without_us is not VoteResult.WON
+
+    def _is_won(self, poll: Poll) -> bool:
+        if not (self._is_majority(poll.granted) and self._wants_to_lead(poll)):
+            return False
+        is_unanimous = self._connected_voters() - {poll.lost} <= poll.granted
+        return is_unanimous or poll.ticks_with_majority >= PATIENCE
+
+    def _connected_voters(self) -> set[int]:
+        return {each for each in self._connected if self._raft.conf.is_voter(each)}
+
+    def _is_majority(self, others: set[int]) -> bool:
+        votes = dict.fromkeys((self._raft.id, *others), True)
+        return self._raft.vote_result(votes) is VoteResult.WON
+
+
+def _rank(request: Message) -> list[int]:
+    """Among those that want to lead: the newest log, the highest priority, the lowest id."""
+    return [int(not request.reject), request.log_term, request.index, request.hint, -request.sender]
