@@ -41,9 +41,10 @@ def test_the_founder_does_not_compete_with_the_target_of_a_transfer(pre_vote: bo
         assert elections(script) == [(2, 1), (3, 2)]
 
 
-def test_repeated_calls_for_an_election_do_not_end_it() -> None:
+@pytest.mark.parametrize(("pre_vote", "winner"), [(True, 1), (False, 3)])
+def test_repeated_calls_for_an_election_do_not_end_it(pre_vote: bool, winner: int) -> None:
     """An embedded cluster calls every few milliseconds until its members serve."""
-    with Script() as script:
+    with Script(pre_vote=pre_vote) as script:
         for process in script.members:
             process.crash()
         script.world.plan.disk.sync = SLOW
@@ -54,4 +55,4 @@ def test_repeated_calls_for_an_election_do_not_end_it() -> None:
         for _ in range(150):
             caller.loop.run(caller.node.ticker.campaign)
             script.run(0.005)
-        assert elections(script) == [(2, 1), (3, 3)]
+        assert elections(script) == [(2, 1), (3, winner)]

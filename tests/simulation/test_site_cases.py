@@ -5,6 +5,8 @@ from functools import partial
 
 import pytest
 
+from pykvd.cluster.autopilot import rule
+from tests.simulation.simulator.run import SeedFailed
 from tests.simulation.simulator.site import Layout, site_of
 from tests.simulation.simulator.site_machine import SiteInspector
 
@@ -252,3 +254,36 @@ def test_a_forced_learner_tells_nobody_of_half_its_new_cluster(monkeypatch):
         assert 0 < len(before) < len(told)
         assert not any(each["removed"] for each in before)
         assert all(each["applied"][0] <= last for each in before)
+
+
+def restart_copies_of_all_listed_members(delay):
+    """They list only each other and all answer, as after a usual restart; two others know more."""
+    with site_of(layout=Layout()) as site:
+        listed = site.machines[:3]
+        serve(site, *listed)
+        site.wait(2.0)
+        copies = [each.copy_disk() for each in listed]
+        serve(site, *site.machines)
+        for machine, copy in zip(listed, copies, strict=True):
+            machine.stop()
+            machine.disk = copy
+        site.wait(6.0)
+        site.scheduler.run(site.scheduler.now + delay)
+        for machine in listed:
+            machine.start()
+        site.wait(10.0)
+        assert not site.checks.forked
+
+
+@pytest.mark.long
+def test_answers_of_all_listed_members_do_not_replace_listening(monkeypatch):
+    def hasty(disk, heard):
+        is_complete = isinstance(disk, rule.Data) and heard.answers and all(heard.answers.values())
+        return decide(disk, heard._replace(seconds=rule.LISTEN) if is_complete else heard)
+
+    delays = (0.0, 0.2, 0.4, 0.6, 0.8)  # the others call once a second
+    list(map(restart_copies_of_all_listed_members, delays))
+    decide = rule.decide
+    monkeypatch.setattr(rule, "decide", hasty)
+    with pytest.raises(SeedFailed, match="a member with more could be heard"):
+        list(map(restart_copies_of_all_listed_members, delays))

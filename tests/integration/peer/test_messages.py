@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 import pytest
 
 from pykvd.cluster.peer import outbound
-from pykvd.raft import Message, MessageKind
+from pykvd.raft import Link, Message, MessageKind
 from tests.harness import free_port
 from tests.integration.peer.harness import (
     QUICK,
@@ -42,6 +42,25 @@ async def test_all_pairs_exchange_batches_in_order(stations: list[Station]) -> N
             if other is not one:
                 mine = [m for m in one.handler.messages if m.sender == other.id]
                 assert mine == [append(one.id, other.id, n, bytes(n)) for n in range(1, 201)]
+
+
+async def test_a_peer_that_has_ended_is_reported_as_refusing(build: Builder) -> None:
+    one, two = await build(1), await build(2)
+    introduce(one, two)
+    await connected(one, two)
+    await two.stop()
+    await until(lambda: Link.REFUSED in one.handler.links, "the refusal")
+    assert one.handler.links[:2] == [Link.UP, Link.DOWN]
+
+
+async def test_a_refusal_does_not_count_while_the_peer_is_heard(build: Builder) -> None:
+    one, two = await build(1), await build(2)
+    async with Proxy(two.port) as proxy:
+        one.network.set_peer(2, [proxy.url])
+        two.network.set_peer(1, [one.url])
+        await connected(one, two)
+    await until(lambda: len(one.handler.links) > 3, "further attempts")
+    assert set(one.handler.links[1:]) == {Link.DOWN}
 
 
 async def test_messages_of_one_turn_are_one_batch(stations: list[Station]) -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from itertools import product
 from typing import TYPE_CHECKING
 
 from pykvd.raft import ProposalDropped
@@ -45,6 +46,9 @@ class Faults:
             "stumble": self.stumble,
             "transfer": self.transfer,
             "bad network": self.bad_network,
+            "kill": self.kill_one,
+            "reset": lambda: self.reset([self._often_the_leader()], self._running()),
+            "firewall": self.raise_firewall,
         }
 
     def begin(self) -> None:
@@ -166,6 +170,30 @@ class Faults:
 
         self._later(better)
 
+    def reset(self, some: list[Process], others: list[Process]) -> None:
+        """End the connections between these and those."""
+        for one, other in (*product(some, others), *product(others, some)):
+            if one.running:
+                one.links.reset(other)
+
+    def reject(self, some: list[Process], others: list[Process]) -> None:
+        """The same, and refuse new ones until the network is mended."""
+        network = self._world.network
+        for one, other in (*product(some, others), *product(others, some)):
+            network.cut([one.id], [other.id])
+            network.rejected.add((one.id, other.id))
+        self.reset(some, others)
+
+    def raise_firewall(self) -> None:
+        """A member that lives seems dead to some or all of the others."""
+        one = self._often_the_leader()
+        others = [each for each in self._world.members.values() if each is not one]
+        if self._rng.random() < 0.4:
+            others = self._rng.sample(others, self._rng.randint(1, len(others)))
+        self._world.note("a firewall rejects m%d and %s", one.id, [each.id for each in others])
+        self.reject([one], others)
+        self._later(self._mend)
+
     def _mend(self) -> None:
         self._world.note("network mended")
         self._world.network.heal()
@@ -182,6 +210,14 @@ class Faults:
         if running:
             some = leader if leader is not None and self._rng.random() < 0.4 else None
             self._crash(some or self._rng.choice(running))
+
+    def kill_one(self) -> None:
+        """Kill a process, which may be back before anybody is refused."""
+        process = self._often_the_leader()
+        if process.running:
+            self._world.note("m%d is killed", process.id)
+            process.kill()
+            self._later(lambda: self._start(process), longest=self._rng.choice((0.0, 3.0, 3.0)))
 
     def damage(self) -> None:
         """Power off one member, and have it find its directory damaged at first."""

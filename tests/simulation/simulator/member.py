@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from dataclasses import replace
 from random import Random
 from typing import TYPE_CHECKING
 
@@ -22,6 +23,7 @@ from pykvd.store.wal import WalError
 from tests.simulation.simulator.call import InjectedError
 from tests.simulation.simulator.corruption import Damage
 from tests.simulation.simulator.disk import Disk, SimulatedWalWriter, Unsynced
+from tests.simulation.simulator.links import Links
 from tests.simulation.simulator.loop import ProcessLoop
 from tests.simulation.simulator.offered import Offered
 from tests.simulation.simulator.peers import SimulatedPeers
@@ -95,6 +97,11 @@ def _make_node(process: Process, config: NodeConfig, storage: Storage) -> Node:
     node.applier.large_changes = plan.large_changes
     # The meter measures real time, which must not steer a run.
     node.timings.charge = lambda *_: None
+    if process.is_previous:
+        node.raft._raft.config = replace(node.raft._raft.config, fast_elections=False)
+        node.local.renews_leases = lambda _: node.local.keeps_leases
+        node.confirmation.request = lambda _: None
+        node.confirmation.grace = lambda: config.election_timeout
     return node
 
 
@@ -149,6 +156,10 @@ class Process:
         """Whether it is started with --force-new-cluster."""
         self.release = self.next_release = Release.NEW
         """What it runs as, and what its next start runs."""
+        self.is_previous = host.id in self.world.plan.previous
+        """Whether it elects and renews as 0.4.0 does."""
+        self.refuses = False
+        """Whether its host has outlived the process, and refuses connections."""
         self.steps_to_error = 0
         """After this many steps of applying, one raises an unexpected error; 0 means never."""
         self.stumbled = False
@@ -157,6 +168,7 @@ class Process:
         """When an error has ended its leadership."""
         self.loop: ProcessLoop
         self.peers: SimulatedPeers
+        self.links: Links
         self.node: Node
         self.offered: Offered
         self.autopilot: Autopilot
@@ -226,6 +238,9 @@ class Process:
         self.offered = Offered(self)
         self.autopilot = make_autopilot(self.node, self.host.config, None)
         self.world.checks.started(self)
+        self.links, self.refuses = Links(self), False
+        for other in self._others():
+            other.links.dial(self)
         self.loop.create_task(self._serve())
 
     async def _serve(self) -> None:
@@ -268,6 +283,19 @@ class Process:
         self.running = self.serving = False
         self.disk.crash()
         self.world.disconnected(self)
+
+    def kill(self) -> None:
+        """Crash, and have the kernel close the connections and refuse new ones."""
+        self.crash()
+        self._close_connections()
+
+    def _close_connections(self) -> None:
+        self.refuses = True
+        for other in self._others():
+            other.links.reset(self)
+
+    def _others(self) -> list[Process]:
+        return [each for each in self.world.members.values() if each.running and each is not self]
 
     def stop(self) -> None:
         """End the process gracefully, as SIGTERM does; nothing when it is not up."""
@@ -318,6 +346,7 @@ class Process:
             self.loop.kill()
             self.running = self.serving = False
             self.disk.leave()
+            self._close_connections()
             self.world.disconnected(self)
 
     def pause(self, seconds: float) -> None:

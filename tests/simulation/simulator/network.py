@@ -35,6 +35,8 @@ class Network:
         self._scheduler = scheduler
         self._rng = rng
         self._cut: set[tuple[int, int]] = set()
+        #: The cuts at which a firewall refuses connections.
+        self.rejected: set[tuple[int, int]] = set()
         self._busy_until: dict[tuple[int, int], float] = {}
 
     def cut(self, sources: Iterable[int], targets: Iterable[int]) -> None:
@@ -45,6 +47,7 @@ class Network:
     def heal(self) -> None:
         """Everything passes again."""
         self._cut.clear()
+        self.rejected.clear()
 
     def passes(self, source: int, target: int) -> bool:
         """Whether the way is not cut."""

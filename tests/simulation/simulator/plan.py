@@ -36,6 +36,8 @@ FAULTS = (
 """What may go wrong; `faults` has a method for each."""
 DISK_FAULTS = ("hung disk", "failing disk")
 """Some runs have these too."""
+LINK_FAULTS = ("kill", "reset", "firewall")
+"""And some these: true and false evidence that a member is gone."""
 LASTING = ("hung log", "hung store", "slow disk", "failing disk", "deaf", "mute", "dead")
 """How a member may be broken for good."""
 LASTING_UNTIL = 31.0
@@ -47,6 +49,8 @@ ROLLOUT_SHARE = 0.2
 """Of the runs have members of two releases."""
 
 LASTING_SHARE, ROT_SHARE, EVEN_SHARE, DISK_FAULTS_SHARE = 0.1, 0.08, 0.2, 0.25
+
+LINK_FAULTS_SHARE, PREVIOUS_SHARE = 0.4, 0.25
 
 QUOTAS_SHARE = 0.25
 """Of the runs have quotas for prefixes."""
@@ -86,6 +90,10 @@ class Plan:
     pre_vote: bool = True
     priorities: tuple[int, ...] = ()
     """--leader-priority of the first hosts; the others have the default."""
+    previous: tuple[int, ...] = ()
+    """The hosts that elect and renew as 0.4.0 does."""
+    holder: bool = False
+    """Whether a further client renews leases at deposed leaders."""
     clients: int = 3
     greedy: int = 0
     """Further clients, which keep many large Puts in flight."""
@@ -214,6 +222,11 @@ def draw_plan(rng: Random) -> Plan:
         _make_heavy(plan, rng)
     # Lasting faults and rot have clients whose writes must succeed.
     plan.prefix_quotas = not (plan.lasting or plan.rot) and rng.random() < QUOTAS_SHARE
+    if rng.random() < LINK_FAULTS_SHARE:
+        plan.faults = (*plan.faults, *LINK_FAULTS)
+        plan.holder = not plan.users
+    if rng.random() < PREVIOUS_SHARE:
+        plan.previous = tuple(rng.sample(range(1, plan.size + 1), rng.randint(1, plan.size - 1)))
     return plan
 
 

@@ -25,6 +25,8 @@ from pykvd.cluster.maintenance.autopilot import Autopilot
 from pykvd.cluster.node.batches import Batches
 from pykvd.cluster.node.clock import ClusterClock
 from pykvd.cluster.node.feature_level import FeatureLevel
+from pykvd.cluster.node.local_member import LocalMember
+from pykvd.cluster.node.local_reads import LocalReads
 from pykvd.cluster.node.node import Node
 from pykvd.cluster.node.proposals import Proposals
 from pykvd.cluster.node.responder import refuse
@@ -185,6 +187,20 @@ def _let_anybody_begin(patch: pytest.MonkeyPatch) -> None:
 def _compact_beside_snapshots(patch: pytest.MonkeyPatch) -> None:
     compact = RawNode.compact
     patch.setattr(RawNode, "compact", lambda self, index, _: compact(self, index, 0))
+
+
+# Deposed leaders
+
+
+@fault("renewals unconfirmed", "a leader renews leases though no majority has confirmed it lately")
+def _renew_while_leading(patch: pytest.MonkeyPatch) -> None:
+    patch.setattr(LocalMember, "renews_leases", lambda self, _: self.keeps_leases)
+
+
+@fault("reads by the clock", "a leader that was confirmed lately reads without asking")
+def _read_while_confirmed(patch: pytest.MonkeyPatch) -> None:
+    confirmed = property(lambda self: self._local.renews_leases(self._now()))
+    patch.setattr(LocalReads, "can_read", confirmed)
 
 
 # Releases

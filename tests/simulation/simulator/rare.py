@@ -7,7 +7,7 @@ import re
 from contextlib import contextmanager
 from typing import TYPE_CHECKING
 
-from tests.simulation.simulator.plan import DISK_FAULTS, FAULTS, LASTING
+from tests.simulation.simulator.plan import DISK_FAULTS, FAULTS, LASTING, LINK_FAULTS
 
 if TYPE_CHECKING:
     from collections import Counter
@@ -20,6 +20,9 @@ LOGGED = (
     "gives up transfer",
     "learns of commit",
     "it hears from leader",
+    "refuses connections",
+    "no longer leads",
+    "is silent",
     "restores snapshot",
     "ignores snapshot",
     # Disks
@@ -47,6 +50,7 @@ LOGGED = (
 COUNTED = (
     *FAULTS,
     *DISK_FAULTS,
+    *LINK_FAULTS,
     *(f"lasting: {kind}" for kind in LASTING),
     "paused in a write",
     "size 2",

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 from pykvd.cluster.peer import wire
 from pykvd.cluster.peer.inbound import PeerValidator
 from pykvd.common.errors import Code, Failure, RpcError
-from pykvd.raft import decode_message, encode_message
+from pykvd.raft import Link, decode_message, encode_message
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Sequence
@@ -77,9 +77,13 @@ class SiteNetwork:
             reached = (each for each in found if each and site.passes(self._machine, each))
             target = next(filter(None, (self._greet(peer, each) for each in reached)), None)
             if target is None:
-                self._connected.pop(peer, None)
+                lost, _ = self._connected.pop(peer, (None, None))
+                if lost:
+                    link = Link.DOWN if lost._loop.alive else Link.REFUSED
+                    self.node.peer_events.link_changed(peer, link)
             elif self._connected.get(peer, (None,))[0] is not target:
                 self._connected[peer] = target, self._loop.time()
+                self.node.peer_events.link_changed(peer, Link.UP)
 
     def _greet(self, peer: int, machine: Machine) -> SiteNetwork | None:
         handshake = self._handshake(peer)

@@ -28,6 +28,7 @@ from tests.simulation.simulator.faults import Faults
 from tests.simulation.simulator.fleet import Fleet
 from tests.simulation.simulator.greedy import Greedy
 from tests.simulation.simulator.history import check_history
+from tests.simulation.simulator.holder import Holder
 from tests.simulation.simulator.host import peer_url
 from tests.simulation.simulator.lasting import Lasting
 from tests.simulation.simulator.lease_check import check_leases
@@ -96,6 +97,7 @@ class World:
         self.clients = [Worker(self, number) for number in range(1, self.plan.clients + 1)]
         self.clients += [Greedy(self, 100 + number) for number in range(self.plan.greedy)]
         self.clients += [QuotaSetter(self)] if self.plan.prefix_quotas else []
+        self.clients += [Holder(self, 90)] if self.plan.holder else []
         self.readers = [Reader(self, -number) for number in range(1, self.plan.readers + 1)]
         self.administrator = Administrator(self)
         self.lasting, self.rot = Lasting(self), Rot(self)

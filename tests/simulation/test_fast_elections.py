@@ -1,0 +1,300 @@
+"""Elections on evidence (ADR 18), on virtual time: when they happen, who wins, what is kept."""
+
+from __future__ import annotations
+
+import pytest
+
+from pykvd.cluster.node.confirmation import Confirmation
+from pykvd.pb import rpc_pb2 as rpc
+from pykvd.raft.fast_election import FastElection
+from pykvd.store.lessor import Lessor
+from tests.simulation.simulator.disk import DiskSpeed
+from tests.simulation.simulator.network import NetworkConditions
+from tests.simulation.simulator.operation import Method, Outcome
+from tests.simulation.simulator.planted import FAULTS
+from tests.simulation.simulator.raft_checks import Violation
+from tests.simulation.simulator.script import Script
+from tests.simulation.simulator.world import ELECTION_SECONDS, HEARTBEAT_SECONDS
+
+AT_ONCE = HEARTBEAT_SECONDS / 2
+RENEWAL = rpc.LeaseKeepAliveRequest(ID=1)
+
+sizes = pytest.mark.parametrize("size", [3, 5])
+
+
+def cluster(size=3, sync=0.002, delay=0.002, **settings):
+    disk, network = DiskSpeed(sync=(0.002, sync)), NetworkConditions(delay / 2, delay / 2)
+    return Script(size=size, disk=disk, network=network, **settings)
+
+
+def settled(script):
+    """The leader, some time after the start and at any phase of the ticks."""
+    for process in script.members:
+        process.pause(script.world.rng.uniform(1, 2) * HEARTBEAT_SECONDS)
+    script.run(2 * ELECTION_SECONDS + script.world.rng.random())
+    return script.leader
+
+
+def next_election(script):
+    """The seconds until it and its winner. It must take one term, and be the only one."""
+    elections, now = script.world.checks.raft.elections, script.world.scheduler.now
+    last = elections[-1]
+    script.until(lambda: elections[-1] is not last)
+    assert elections[-1].term == last.term + 1
+    return elections[-1].time - now, elections[-1].member
+
+
+def restart(*processes):
+    for process in processes:
+        process.kill()
+    for process in processes:
+        process.start()
+
+
+# When, and who
+
+
+@sizes
+@pytest.mark.quick
+def test_a_killed_leader_is_replaced_at_once(size):
+    with cluster(size) as script:
+        settled(script).kill()
+        seconds, winner = next_election(script)
+        assert (seconds < AT_ONCE, winner) == (True, 2)
+
+
+def test_so_is_its_successor():
+    with cluster(5) as script:
+        for _ in range(2):
+            script.put(script.leader, b"k1")
+            script.leader.kill()
+            assert next_election(script)[0] < AT_ONCE
+
+
+@pytest.mark.parametrize("may_campaign", [True, False])
+def test_so_is_a_leader_that_is_back_before_any_refusal(may_campaign):
+    with cluster() as script:
+        leader = settled(script)
+        restart(leader)
+        leader.node.raft.allow_campaigns(allowed=may_campaign)
+        seconds, winner = next_election(script)
+        assert (seconds < AT_ONCE, winner) == (True, 1 if may_campaign else 2)
+
+
+@sizes
+@pytest.mark.parametrize("seed", range(3))
+def test_silence_takes_the_timeout_and_a_heartbeat(size, seed):
+    with cluster(size, seed=seed) as script:
+        leader = settled(script)
+        script.ask(leader, Method.RANGE, rpc.RangeRequest(key=b"k1"))  # sends a last heartbeat
+        script.run(0.005)
+        leader.pause(5.0)
+        assert -0.005 < next_election(script)[0] - ELECTION_SECONDS < HEARTBEAT_SECONDS + 0.02
+
+
+@sizes
+def test_after_a_restart_of_all_a_majority_elects_at_once(size):
+    with cluster(size) as script:
+        settled(script)
+        for process in script.members:
+            process.kill()
+        for process in script.members[size // 2 :]:
+            script.run(0.7)
+            process.start()
+        assert next_election(script)[0] < AT_ONCE
+
+
+@pytest.mark.parametrize(
+    ("priorities", "behind", "expected"),
+    [
+        ((3, 1, 2), 0, 3),
+        ((3, 2, 1), 2, 3),
+        ((1, 0, 1), 0, 3),
+        ((1, 0, 1), 3, 2),
+        ((9, 1, 4, 3, 2), 3, 4),
+    ],
+)
+def test_the_newest_log_wins_and_then_the_priority(priorities, behind, expected):
+    with cluster(len(priorities), priorities=priorities) as script:
+        leader = settled(script)
+        script.world.network.cut([leader.id], [behind])
+        script.put(leader, b"k1")
+        leader.kill()
+        script.reconnect()
+        seconds, winner = next_election(script)
+        assert (seconds < AT_ONCE, winner) == (True, expected)
+
+
+def test_a_frozen_favourite_costs_two_heartbeats():
+    with cluster(5) as script:
+        settled(script).kill()
+        script.world.members[2].pause(5.0)
+        assert next_election(script)[0] < 2 * HEARTBEAT_SECONDS + AT_ONCE
+
+
+@sizes
+@pytest.mark.parametrize(("sync", "delay"), [(0.02, 0.002), (0.2, 0.002), (0.002, 0.1), (0.2, 0.1)])
+def test_slow_disks_and_links_split_no_votes(size, sync, delay):
+    with cluster(size, sync, delay) as script:
+        for _ in range(4):
+            leader = settled(script)
+            leader.kill()
+            assert next_election(script)[0] < 2 * sync + 8 * delay
+            leader.start()
+
+
+@pytest.mark.parametrize(
+    ("size", "previous", "is_fast"), [(3, 1, False), (3, 2, False), (5, 1, False), (5, 2, True)]
+)
+def test_beside_0_4_the_leader_and_a_majority_must_be_newer(size, previous, is_fast):
+    with cluster(size, previous=(previous,)) as script:
+        leader = settled(script)
+        script.put(leader, b"k1")
+        leader.kill()
+        assert (next_election(script)[0] < 3 * HEARTBEAT_SECONDS) == is_fast
+
+
+# False evidence
+
+
+def reset_all(script):
+    script.world.faults.reset(script.members, script.members)
+
+
+def reject_a_minority(script):
+    script.world.faults.reject([script.leader], script.followers[: len(script.members) // 2])
+
+
+def restart_a_shared_proxy(script):
+    """It opens the leader's ports last."""
+    leader, followers = script.leader, script.followers
+    script.world.faults.reject(script.members, script.members)
+    script.run(0.2)
+    script.reconnect()
+    reset_all(script)
+    script.world.faults.reject([leader], followers)
+    script.run(0.2)
+    script.reconnect()
+
+
+def restart_a_minority(script):
+    restart(*script.followers[: len(script.members) // 2])
+
+
+@sizes
+@pytest.mark.parametrize(
+    "event", [reset_all, reject_a_minority, restart_a_shared_proxy, restart_a_minority]
+)
+def test_false_evidence_causes_no_election(size, event):
+    with cluster(size) as script:
+        term = settled(script).node.raft.term
+        event(script)
+        script.run(4 * ELECTION_SECONDS)
+        assert {each.node.raft.term for each in script.members} == {term}, "an election"
+
+
+def test_campaigning_without_pre_votes_is_found(monkeypatch):
+    monkeypatch.setattr(FastElection, "_is_won", lambda *_: True)
+    with pytest.raises(AssertionError, match="an election"):
+        test_false_evidence_causes_no_election(3, reject_a_minority)
+
+
+def test_polls_without_an_order_are_found(monkeypatch):
+    monkeypatch.setattr(
+        FastElection, "_answer", lambda self, _, asked: self._raft.answer_vote(asked, grant=True)
+    )
+    with pytest.raises(AssertionError):
+        test_slow_disks_and_links_split_no_votes(3, 0.2, 0.1)
+
+
+# A deposed leader that lives on
+
+
+def rejected(script, leader):
+    script.world.faults.reject([leader], script.followers)
+
+
+def frozen(script, leader):
+    script.isolate(leader)
+    leader.pause(4.0)
+
+
+def others_restarted(script, leader):
+    script.isolate(leader)
+    restart(*script.followers)
+
+
+def renewed_at_both(script, leader):
+    rejected(script, leader)
+    next_election(script)
+    script.do(script.leader, Method.KEEP_ALIVE, RENEWAL)
+
+
+def trust_own_clock(patch):
+    FAULTS["renewals unconfirmed"][1](patch)
+
+
+def replace_any_leader(patch):
+    always = property(lambda self: self._raft.leader == 1 != self._raft.id, lambda *_: None)
+    patch.setattr(FastElection, "may_replace", always, raising=False)
+
+
+def forget_the_restart(patch):
+    patch.setattr(Confirmation, "grace", lambda _: ELECTION_SECONDS)
+
+
+def end_grace_at_a_renewal(patch):
+    patch.setattr(Lessor, "_restart", lambda self, each, now: self._run_until(each, now + each.ttl))
+
+
+#: What happens to the leader, the members of 0.4.0, and a fault that would end the lease early.
+DEPOSED = [
+    (rejected, (), trust_own_clock),
+    (frozen, (), trust_own_clock),
+    (renewed_at_both, (), end_grace_at_a_renewal),
+    (rejected, (1,), replace_any_leader),
+    (others_restarted, (1,), forget_the_restart),
+]
+
+
+def renew_at_a_deposed_leader(event, previous):
+    """The checks at the end of a script compare the lease's end with its last renewal."""
+    for seed, size in enumerate((3, 5, 3, 3)):
+        with cluster(size, seed=seed, previous=previous, checkpoint_seconds=60.0) as script:
+            leader = settled(script)
+            script.do(leader, Method.GRANT, rpc.LeaseGrantRequest(ID=1, TTL=8))
+            script.run(2 * HEARTBEAT_SECONDS)
+            event(script, leader)
+            while leader.node.local.is_leader:
+                script.ask(leader, Method.KEEP_ALIVE, RENEWAL)
+                script.run(0.05)
+            script.until(lambda: 1 in script.world.checks.truth.lease_ends)
+
+
+@pytest.mark.parametrize(("event", "previous", "plant"), DEPOSED)
+def test_no_lease_ends_early_unless_a_fault_is_planted(event, previous, plant, monkeypatch):
+    renew_at_a_deposed_leader(event, previous)
+    plant(monkeypatch)
+    with pytest.raises(Violation, match="lease 1 of 8s, renewed at"):
+        renew_at_a_deposed_leader(event, previous)
+
+
+def test_a_confirmed_leader_renews_without_a_round_trip():
+    with cluster() as script:
+        leader = settled(script)
+        script.do(leader, Method.GRANT, rpc.LeaseGrantRequest(ID=1, TTL=60))
+        script.run(2 * ELECTION_SECONDS)
+        script.isolate(leader)
+        assert script.do(leader, Method.KEEP_ALIVE, RENEWAL).TTL == 60
+
+
+def test_a_deposed_leader_answers_no_read():
+    with cluster() as script:
+        old = settled(script)
+        rejected(script, old)
+        next_election(script)
+        script.put(script.leader, b"k1")
+        read = script.ask(old, Method.RANGE, rpc.RangeRequest(key=b"k1"))
+        script.run(HEARTBEAT_SECONDS)
+        assert old.node.local.is_leader
+        assert read.outcome is not Outcome.ANSWERED
