@@ -148,7 +148,7 @@ class Benchmark:
             _say(f"  {row.name}, {name}: {measured[row.name].value:,.6g} {row.unit}")
 
     def _failover(self, name: str) -> None:
-        for row, figures in failover.measure(name, self._options.data_root):
+        for row, figures in failover.measure(name, self._options.data_root, self._failover_rows):
             self.results.add(row.name, name, figures)
             _say(f"  {row.name}, {name}: {figures.value:,.6g} {row.unit}")
 
