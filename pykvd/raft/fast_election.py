@@ -113,10 +113,10 @@ class FastElection:
         """Look at a message about the next term; True if that has dealt with it."""
         raft = self._raft
         is_request = message.kind is MessageKind.PRE_VOTE
-        if is_request and self.may_replace:
+        if is_request and raft.config.fast_elections:
             if message.sender == raft.leader:
                 self._leader_is_gone("no longer leads")
-            elif raft.election_elapsed >= raft.config.election_ticks:
+            elif self.may_replace and raft.election_elapsed >= raft.config.election_ticks:
                 self._leader_is_silent()
         poll = self.poll
         if poll is None:

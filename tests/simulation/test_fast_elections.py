@@ -154,6 +154,14 @@ def test_beside_0_4_the_leader_and_a_majority_must_be_newer(size, previous, is_f
         assert (next_election(script)[0] < 3 * HEARTBEAT_SECONDS) == is_fast
 
 
+def test_a_leader_of_0_4_that_is_back_as_a_follower_renews_nothing_and_is_replaced():
+    with cluster(previous=(1,)) as script:
+        leader = settled(script)
+        leader.is_previous = False
+        restart(leader)
+        assert next_election(script)[0] < AT_ONCE
+
+
 # False evidence
 
 

@@ -7,7 +7,7 @@ import sys
 
 import pytest
 
-import pykvd
+from pykvd.client import Client
 from tests.harness import wait_until
 from tests.integration.cluster.cluster import clustered
 
@@ -24,7 +24,7 @@ def cluster():
 def test_clients_of_a_killed_leader_go_on(cluster):
     leader = cluster.leader()
     endpoints = [each.endpoint for each in (leader, *cluster.followers())]
-    with pykvd.connect(endpoints, timeout=PATIENCE) as client:
+    with Client(endpoints, timeout=PATIENCE) as client:
         client.put("key", "before")
         leader.kill()
         assert client.get("key").value == b"before"
