@@ -111,3 +111,4 @@ nav:
           - Applying in slices: adr/0015-applying-in-slices.md
           - Checksums: adr/0016-checksums.md
           - A daemon for a directory: adr/0017-a-daemon-for-a-directory.md
+          - Fast elections: adr/0018-fast-elections.md
