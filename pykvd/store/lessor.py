@@ -101,7 +101,7 @@ class Lessor:
 
     def _restart(self, lease: Lease, now: float) -> None:
         """Keep the grace period: the last leader may still answer a later renewal."""
-        granted = min(lease.expiry, self._promoted + lease.ttl)
+        granted = lease.expiry if lease.expiry < inf else self._promoted + lease.ttl
         self._run_until(lease, max(granted, now + lease.ttl))
 
     def _run_until(self, lease: Lease, expiry: float) -> None:

@@ -43,7 +43,7 @@ class LessorMachine(RuleBasedStateMachine):
         lease.expiry = lease.due = self.now + (lease.remaining or lease.ttl) + grace
 
     def _restart(self, lease: Expected) -> None:
-        lease.expiry = lease.due = self.now + lease.ttl
+        lease.expiry = lease.due = max(lease.expiry, self.now + lease.ttl)
 
     @initialize(leads=st.sampled_from((True, True, True, False)))
     def begin(self, leads: bool) -> None:
