@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Final
 
 from pykvd.raft.message import CAMPAIGN_POLL, Message, MessageKind
 from pykvd.raft.quorum import VoteResult
-from pykvd.raft.types import NONE, Link, Role
+from pykvd.raft.types import NONE, Link
 
 if TYPE_CHECKING:
     from pykvd.raft.core import Raft
@@ -124,6 +124,8 @@ class FastElection:
         if is_request and message.context == CAMPAIGN_POLL:
             self._answer(poll, message)
             return True
+        if is_request and raft.log.is_up_to_date(message.index, message.log_term):
+            poll.has_yielded = True  # a usual pre-candidate gets our pre-vote, and never withdraws
         if message.kind is MessageKind.PRE_VOTE_RESPONSE and not message.reject:
             poll.granted.add(message.sender)
             if self._is_won(poll):
@@ -139,8 +141,6 @@ class FastElection:
         own = self._request(poll, request.sender)
         if is_current and not request.reject and _rank(request) > _rank(own):
             poll.has_yielded = True
-            if raft.role.kind is Role.PRE_CANDIDATE:
-                raft.become_follower(raft.term, NONE)
             raft.answer_vote(request, grant=True)
         elif not own.reject and request.sender not in poll.granted:
             # It has ignored our request if it had no evidence yet.

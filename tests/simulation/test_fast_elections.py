@@ -162,6 +162,17 @@ def test_a_leader_of_0_4_that_is_back_as_a_follower_renews_nothing_and_is_replac
         assert next_election(script)[0] < AT_ONCE
 
 
+def test_a_poll_yields_to_a_member_of_0_4_that_asks_at_the_same_time():
+    for seed in range(4):
+        with cluster(delay=0.1, seed=seed, previous=(3,)) as script:
+            settled(script).kill()
+            script.run(HEARTBEAT_SECONDS * (2 + seed / 4))
+            old = script.world.members[3]
+            old.loop.run(old.node.raft.campaign)
+            old.loop.run(old.node.driver.process)
+            next_election(script)
+
+
 # False evidence
 
 

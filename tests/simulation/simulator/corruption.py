@@ -117,7 +117,8 @@ class Damage:
     def _judge(self, kind: str, whole: _Found, found: _Found | Exception) -> None:
         process = self._process
         process.world.count(f"{kind}: {'refused' if isinstance(found, Exception) else 'whole'}")
-        process.world.note("m%d finds its %s: %s", process.id, kind, str(found)[:200])
+        text = str(found).replace(str(process.world.directory), "")  # it differs in a replay
+        process.world.note("m%d finds its %s: %s", process.id, kind, text[:200])
         if isinstance(found, Exception):
             if str(self._directory) not in str(found):
                 raise Violation(f"m{process.id}, {kind}: {found} does not name the directory")

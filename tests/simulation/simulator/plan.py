@@ -223,7 +223,9 @@ def draw_plan(rng: Random) -> Plan:
     # Lasting faults and rot have clients whose writes must succeed.
     plan.prefix_quotas = not (plan.lasting or plan.rot) and rng.random() < QUOTAS_SHARE
     if rng.random() < LINK_FAULTS_SHARE:
-        plan.faults = (*plan.faults, *LINK_FAULTS)
+        # Among many kinds a deposed leader rarely lives long.
+        others = plan.faults if rng.random() < 0.6 else ("firewall", "pause leader")
+        plan.faults = (*others, *LINK_FAULTS)
         plan.holder = not plan.users
     if rng.random() < PREVIOUS_SHARE:
         plan.previous = tuple(rng.sample(range(1, plan.size + 1), rng.randint(1, plan.size - 1)))
