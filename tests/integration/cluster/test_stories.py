@@ -234,7 +234,7 @@ def test_a_member_is_removed_wiped_and_added_again(three: Cluster) -> None:
 @pytest.mark.parametrize("state", ["new", "existing"])
 def test_a_member_that_lost_its_data_is_refused(three: Cluster, state: str) -> None:
     # One that was there from the start: its id follows from the addresses.
-    victim = next(member for member in three.followers() if member.state == "new")
+    victim = next(member for member in three if member.state == "new")
     put(three.leader(), b"known", b"v")
     victim.kill()
     data = victim.data.rename(victim.home / "lost")
@@ -254,7 +254,7 @@ def test_a_member_that_lost_its_data_is_refused(three: Cluster, state: str) -> N
 
 def test_a_member_that_lost_its_data_is_refused_when_all_start_at_once(three: Cluster) -> None:
     """No peer answers while it founds itself anew; it must not vote before one has answered."""
-    victim = next(member for member in three.followers() if member.state == "new")
+    victim = next(member for member in three if member.state == "new")
     put(three.leader(), b"known", b"v")
     for member in three:
         member.kill()
