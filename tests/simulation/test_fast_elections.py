@@ -4,15 +4,10 @@ from __future__ import annotations
 
 import pytest
 
-from pykvd.cluster.node.confirmation import Confirmation
 from pykvd.pb import rpc_pb2 as rpc
-from pykvd.raft.fast_election import FastElection
-from pykvd.store.lessor import Lessor
 from tests.simulation.simulator.disk import DiskSpeed
 from tests.simulation.simulator.network import NetworkConditions
 from tests.simulation.simulator.operation import Method, Outcome
-from tests.simulation.simulator.planted import FAULTS
-from tests.simulation.simulator.raft_checks import Violation
 from tests.simulation.simulator.script import Script
 from tests.simulation.simulator.world import ELECTION_SECONDS, HEARTBEAT_SECONDS
 
@@ -212,20 +207,6 @@ def test_false_evidence_causes_no_election(size, event):
         assert {each.node.raft.term for each in script.members} == {term}, "an election"
 
 
-def test_campaigning_without_pre_votes_is_found(monkeypatch):
-    monkeypatch.setattr(FastElection, "_is_won", lambda *_: True)
-    with pytest.raises(AssertionError, match="an election"):
-        test_false_evidence_causes_no_election(3, reject_a_minority)
-
-
-def test_polls_without_an_order_are_found(monkeypatch):
-    monkeypatch.setattr(
-        FastElection, "_answer", lambda self, _, asked: self._raft.answer_vote(asked, grant=True)
-    )
-    with pytest.raises(AssertionError):
-        test_slow_disks_and_links_split_no_votes(3, 0.2, 0.1)
-
-
 # A deposed leader that lives on
 
 
@@ -249,34 +230,17 @@ def renewed_at_both(script, leader):
     script.do(script.leader, Method.KEEP_ALIVE, RENEWAL)
 
 
-def trust_own_clock(patch):
-    FAULTS["renewals unconfirmed"][1](patch)
-
-
-def replace_any_leader(patch):
-    always = property(lambda self: self._raft.leader == 1 != self._raft.id, lambda *_: None)
-    patch.setattr(FastElection, "may_replace", always, raising=False)
-
-
-def forget_the_restart(patch):
-    patch.setattr(Confirmation, "grace", lambda _: ELECTION_SECONDS)
-
-
-def end_grace_at_a_renewal(patch):
-    patch.setattr(Lessor, "_restart", lambda self, each, now: self._run_until(each, now + each.ttl))
-
-
-#: What happens to the leader, the members of 0.4.0, and a fault that would end the lease early.
-DEPOSED = [
-    (rejected, (), trust_own_clock),
-    (frozen, (), trust_own_clock),
-    (renewed_at_both, (), end_grace_at_a_renewal),
-    (rejected, (1,), replace_any_leader),
-    (others_restarted, (1,), forget_the_restart),
-]
-
-
-def renew_at_a_deposed_leader(event, previous):
+@pytest.mark.parametrize(
+    ("event", "previous"),
+    [
+        (rejected, ()),
+        (frozen, ()),
+        (renewed_at_both, ()),
+        (rejected, (1,)),
+        (others_restarted, (1,)),
+    ],
+)
+def test_no_lease_ends_early(event, previous):
     """The checks at the end of a script compare the lease's end with its last renewal."""
     for seed, size in enumerate((3, 5, 3, 3)):
         with cluster(size, seed=seed, previous=previous, checkpoint_seconds=60.0) as script:
@@ -288,14 +252,6 @@ def renew_at_a_deposed_leader(event, previous):
                 script.ask(leader, Method.KEEP_ALIVE, RENEWAL)
                 script.run(0.05)
             script.until(lambda: 1 in script.world.checks.truth.lease_ends)
-
-
-@pytest.mark.parametrize(("event", "previous", "plant"), DEPOSED)
-def test_no_lease_ends_early_unless_a_fault_is_planted(event, previous, plant, monkeypatch):
-    renew_at_a_deposed_leader(event, previous)
-    plant(monkeypatch)
-    with pytest.raises(Violation, match="lease 1 of 8s, renewed at"):
-        renew_at_a_deposed_leader(event, previous)
 
 
 def test_a_confirmed_leader_renews_without_a_round_trip():

@@ -1,0 +1,59 @@
+"""Breaks each rule of ADR 18, and sees a test of `test_fast_elections` fail."""
+
+import pytest
+
+from pykvd.cluster.node.confirmation import Confirmation
+from pykvd.raft.fast_election import FastElection
+from pykvd.store.lessor import Lessor
+from tests.simulation import test_fast_elections as cases
+from tests.simulation.simulator.planted import FAULTS
+from tests.simulation.simulator.raft_checks import Violation
+from tests.simulation.simulator.world import ELECTION_SECONDS
+
+
+def test_campaigning_without_pre_votes_is_found(monkeypatch):
+    monkeypatch.setattr(FastElection, "_is_won", lambda *_: True)
+    with pytest.raises(AssertionError, match="an election"):
+        cases.test_false_evidence_causes_no_election(3, cases.reject_a_minority)
+
+
+def test_polls_without_an_order_are_found(monkeypatch):
+    monkeypatch.setattr(
+        FastElection, "_answer", lambda self, _, asked: self._raft.answer_vote(asked, grant=True)
+    )
+    with pytest.raises(AssertionError):
+        cases.test_slow_disks_and_links_split_no_votes(3, 0.2, 0.1)
+
+
+def trust_own_clock(patch):
+    FAULTS["renewals unconfirmed"][1](patch)
+
+
+def replace_any_leader(patch):
+    always = property(lambda self: self._raft.leader == 1 != self._raft.id, lambda *_: None)
+    patch.setattr(FastElection, "may_replace", always, raising=False)
+
+
+def forget_the_restart(patch):
+    patch.setattr(Confirmation, "grace", lambda _: ELECTION_SECONDS)
+
+
+def end_grace_at_a_renewal(patch):
+    patch.setattr(Lessor, "_restart", lambda self, each, now: self._run_until(each, now + each.ttl))
+
+
+#: What happens to the leader, the members of 0.4.0, and a fault that would end the lease early.
+DEPOSED = [
+    (cases.rejected, (), trust_own_clock),
+    (cases.frozen, (), trust_own_clock),
+    (cases.renewed_at_both, (), end_grace_at_a_renewal),
+    (cases.rejected, (1,), replace_any_leader),
+    (cases.others_restarted, (1,), forget_the_restart),
+]
+
+
+@pytest.mark.parametrize(("event", "previous", "plant"), DEPOSED)
+def test_a_lease_that_ends_early_is_found(event, previous, plant, monkeypatch):
+    plant(monkeypatch)
+    with pytest.raises(Violation, match="lease 1 of 8s, renewed at"):
+        cases.test_no_lease_ends_early(event, previous)
