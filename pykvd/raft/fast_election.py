@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from pykvd.raft.core import Raft
 
 #: Ticks that a member with a majority waits for the other connected voters, which may rank higher.
-PATIENCE: Final = 2
+WAIT_TICKS: Final = 2
 
 
 class Poll:
@@ -186,7 +186,7 @@ class FastElection:
         if not (self._is_majority(poll.granted) and self._wants_to_lead(poll)):
             return False
         is_unanimous = self._connected_voters() - {poll.lost} <= poll.granted
-        return is_unanimous or poll.ticks_with_majority >= PATIENCE
+        return is_unanimous or poll.ticks_with_majority >= WAIT_TICKS
 
     def _connected_voters(self) -> set[int]:
         return {each for each in self._connected if self._raft.conf.is_voter(each)}

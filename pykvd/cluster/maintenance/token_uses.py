@@ -18,7 +18,7 @@ from pykvd.store.auth.tokens import SimpleTokens
 #: The peer call: seconds in decimal; the answer is the auth revision and `SimpleTokens.uses`.
 TOKEN_USES = "token-uses"  # noqa: S105 - no secret
 #: Most seconds between two rounds, and seconds to wait for an answer.
-INTERVAL = PATIENCE = 1.0
+INTERVAL_S = TIMEOUT_S = 1.0
 #: Most tokens in an answer; it has those that were used last.
 MAX_USES = 50_000
 
@@ -52,7 +52,7 @@ class TokenUses:
 
     async def _run(self) -> None:
         while True:
-            await asyncio.sleep(on_beat(self._now(), min(INTERVAL, self._tokens.ttl / 4)))
+            await asyncio.sleep(on_beat(self._now(), min(INTERVAL_S, self._tokens.ttl / 4)))
             await self._round()
 
     async def _round(self) -> None:
@@ -64,9 +64,9 @@ class TokenUses:
 
     async def _ask(self, member: int) -> None:
         asked, known = self._now(), self._known
-        seconds = asked - known.get(member, -inf) + PATIENCE
+        seconds = asked - known.get(member, -inf) + TIMEOUT_S
         try:
-            answer = await self._peers.call(member, TOKEN_USES, b"%f" % seconds, PATIENCE)
+            answer = await self._peers.call(member, TOKEN_USES, b"%f" % seconds, TIMEOUT_S)
         except RpcError:  # also from releases before 0.5.0, which do not know this call
             return
         revision, uses = json.loads(answer)

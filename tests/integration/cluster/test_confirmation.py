@@ -1,0 +1,29 @@
+"""A leader's right to renew leases by itself ends in real time."""
+
+import asyncio
+import time
+
+import uvloop
+
+from tests.integration.cluster.together import together
+from tests.integration.store.serving import eventually
+
+
+def test_it_ends_during_a_long_iteration_of_the_loop(tmp_path):
+    async def story():
+        now = asyncio.get_running_loop().time
+        async with together(tmp_path) as cluster:
+
+            async def is_confirmed():
+                nonlocal node
+                node = cluster.node(await cluster.leader())
+                node.confirmation.request(now())
+                return node.local.renews_leases(now())
+
+            node = None
+            await eventually(is_confirmed, "a confirmation")
+            time.sleep(node.local.config.election_timeout)  # noqa: ASYNC251 - the stall
+            assert node.local.keeps_leases
+            assert not node.local.renews_leases(now())
+
+    uvloop.run(story())
