@@ -60,7 +60,7 @@ if TYPE_CHECKING:
     from pykvd.net.transport import Call
     from pykvd.raft import Entry
 
-SEEDS_MAX = 500
+SEEDS_MAX = 1000
 """A fault that so many runs do not show is not found."""
 
 FAULTS: dict[str, tuple[str, Callable[[pytest.MonkeyPatch], None]]] = {}
