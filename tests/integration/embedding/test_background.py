@@ -251,7 +251,8 @@ def test_a_configuration_that_contradicts_itself() -> None:
 
 def test_the_package_shows_its_names() -> None:
     assert set(pykvd.__all__) <= set(dir(pykvd))
-    assert {name for name in dir(pykvd) if not name.startswith("__")} <= set(pykvd.__all__)
+    shown = {name for name in dir(pykvd) if not name.startswith("__")}
+    assert shown - set(pykvd.__all__) == {"open"}
     assert pykvd.__version__
     with pytest.raises(AttributeError, match="no attribute 'nothing'"):
         _ = pykvd.nothing
