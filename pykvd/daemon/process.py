@@ -67,11 +67,12 @@ class _Daemon:
         try:
             code = process.run(
                 self._config,
-                beside=self._report,
+                beside=self._follow_start,
                 on_failure=lambda reason: self._control.announce(failed=reason),
             )
             if self._term and self._control.was_idle and not code:
-                durable.write_file(self._stopped, f"{self._term} {time.time()}\n".encode())
+                with suppress(OSError):  # a full disk: leases then last longer
+                    durable.write_file(self._stopped, f"{self._term} {time.time()}\n".encode())
         except Exception:
             _log.exception("the daemon has failed")
             raise
@@ -79,17 +80,25 @@ class _Daemon:
             self._control.close()
         return code
 
-    async def _report(self, server: Server) -> None:
-        ready = asyncio.create_task(server.wait_ready())
-        while not (await asyncio.wait([ready], timeout=REPORT_S))[0]:
-            self._control.announce(waiting=server.waiting_for)
-        if not ready.exception() and (running := server._running):
-            assert running.node
-            assert running.maintenance
+    async def _follow_start(self, server: Server) -> None:
+        reporting = asyncio.create_task(self._report(server))
+        try:
+            await server.wait_ready()
+        except Exception:  # noqa: BLE001 - `on_failure` gets it
+            return
+        finally:
+            reporting.cancel()
+        running = server._running
+        if running and running.node and running.maintenance:
             term = running.node.applier.header.term
             await running.maintenance.catch_up(self._downtime(term))
             self._term = term
             self._control.announce(ready=self._is_public)
+
+    async def _report(self, server: Server) -> None:
+        while True:
+            await asyncio.sleep(REPORT_S)
+            self._control.announce(waiting=server.waiting_for)
 
     def _downtime(self, term: int) -> float:
         """Seconds in which no lease can have had a holder; 0 if that is unknown."""
