@@ -144,13 +144,24 @@ def median_put(endpoint: str) -> float:
         return median(durations(lambda: client.put("k", value())))
 
 
-def busy_threads(root: str) -> Figures:
-    """Another process puts, while this one has the server or is its user."""
+@contextmanager
+def spinning(threads: int) -> Iterator[None]:
+    done = threading.Event()
 
-    def spin(until: Callable[[], bool]) -> None:
-        while not until():
+    def spin() -> None:
+        while not done.is_set():
             sum(range(1000))
 
+    for _ in range(threads):
+        threading.Thread(target=spin).start()
+    try:
+        yield
+    finally:
+        done.set()
+
+
+def busy_threads(root: str) -> Figures:
+    """Another process puts, while this one has the server or is its user."""
     with (
         ProcessPoolExecutor(1, SPAWN) as pool,
         pykvd.open(f"{root}/open") as db,
@@ -158,10 +169,9 @@ def busy_threads(root: str) -> Figures:
     ):
         for name, endpoint in (("open", db.endpoints[0]), ("serve", server.endpoint)):
             for threads in (0, 4):
-                run = pool.submit(median_put, endpoint)
-                for _ in range(threads):
-                    threading.Thread(target=spin, args=(run.done,)).start()
-                yield f"put beside {threads} busy threads", name, run.result()
+                with spinning(threads):
+                    seconds = pool.submit(median_put, endpoint).result()
+                yield f"put beside {threads} busy threads", name, seconds
     db.wait_stopped()
 
 
