@@ -217,7 +217,7 @@ def test_a_removed_directory_is_not_made_again_and_its_successor_is_left_alone(p
         with pykvd.open(path) as new:
             old.resume()
             wait_until(lambda: has_ended(old), "the old daemon's end")
-            assert new.get("k") is None
+            assert (new.get("k"), starts(path)) == (None, 1)
         new.wait_stopped()
         shutil.rmtree(path)
         with pytest.raises(Unavailable, match="the directory was removed"):
