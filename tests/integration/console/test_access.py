@@ -82,8 +82,14 @@ def test_an_open_page_shows_the_loss(browser, address, refusal):
         dialog.get_by_label("Password").fill("pw")
         dialog.get_by_role("button", name="Log in").click()
         follows("third value")
+        # Reads that an event has caused are still on their way when the role goes.
+        held = []
+        page.route("**/timeline/times", lambda route: held.append(route))  # noqa: PLW0108
         follows("fourth value")
+        if address == "#/key/k":
+            wait_until(lambda: page.title() and held, "the page to ask for the time of the write")
         root.auth.revoke_role("ann", "ann")
+        page.unroute("**/timeline/times")  # lets the held requests go
         root.put("k", "new secret")
-        page.get_by_text(refusal).first.wait_for()
+        page.locator("main").get_by_text(refusal).first.wait_for()
         assert "new secret" not in page.content()

@@ -1,8 +1,8 @@
 // Shows the page that the URL names, and what all pages have in common.
 
-import { session } from "./api.js";
+import { ApiError, session } from "./api.js";
 import { arrive } from "./arrive.js";
-import { button, failure, h, replace } from "./dom.js";
+import { button, failure, h, replace, tell } from "./dom.js";
 import * as keys from "./keys.js";
 import "./login.js";
 import { routeOf } from "./route.js";
@@ -90,6 +90,13 @@ document.addEventListener("revoked", () => {
 
 document.addEventListener("contact", ({ detail: why }) => {
   lost.textContent = why && `${why} This page continues when the server answers again.`;
+});
+
+// A read that an event or a timer began has no caller to show its refusal.
+addEventListener("unhandledrejection", (event) => {
+  if (!(event.reason instanceof ApiError)) return;
+  event.preventDefault();
+  tell(event.reason.message);
 });
 
 addEventListener("hashchange", show);
