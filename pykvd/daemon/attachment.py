@@ -184,9 +184,9 @@ class Attachment:
                 if launcher:
                     spawning.reap(launcher)
             if not answer.keys() & {"launched", "failed"}:
-                raise OpenError(
-                    f"sys.executable did not run pykvd: {answer.get('output', 'it ended')}"
-                )
+                if "output" in answer:
+                    raise OpenError(f"sys.executable did not run pykvd: {answer['output']}")
+                return {"launched": launcher}  # killed, which counts as a start that died
             # A fork during the spawn holds both ends, and would hide the daemon's death.
             return (self._connect(deadline) or {}) if "ready" in answer else answer
 

@@ -100,6 +100,7 @@ def test_calls_say_why_a_restart_fails_and_work_once_it_can(path):
         ("python", "echo No module named pykvd >&2", "did not run pykvd: No module named pykvd"),
         ("python", None, "cannot run sys.executable"),
         ("python", "echo '{\"launched\": 1}'", "died 3 times"),
+        ("python", "kill -9 $$", "died 3 times"),
     ],
 )
 def test_an_executable_that_cannot_run_it(path, monkeypatch, name, script, text):
