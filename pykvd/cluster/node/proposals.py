@@ -184,7 +184,9 @@ class Proposals:
             if self._limit.paced_cost and in_flight < MAX_PACED:
                 self._propose_paced()
             return
-        probing = self.backlog.cost > limit and self._now() >= self._limit.probe_at
+        # Not against `limit`: one that has outgrown the load would never be measured again.
+        loaded = self.backlog.cost + self._batch_cost > ENTRY_COST_MIN
+        probing = loaded and self._now() >= self._limit.probe_at
         if probing and not self._throttled:
             if not in_flight:
                 self._send([], self._now(), 0)
