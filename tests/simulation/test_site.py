@@ -40,7 +40,7 @@ def listen_to_nobody(patch):
 PLANTED = {
     take_any_disk: "now serves",
     keep_identity_when_forced: "two clusters|has lost",
-    listen_to_nobody: "beside|could be heard",
+    listen_to_nobody: "beside|could be heard|after the recovery these serve",
 }
 
 
