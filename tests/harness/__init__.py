@@ -11,13 +11,14 @@ from tests.harness.server import (
     ETCD,
     PYKVD,
     Kind,
+    SecureServer,
     Server,
     ServerError,
     kind_from_environment,
     newest_etcd,
     running,
 )
-from tests.harness.wait import wait_until
+from tests.harness.wait import eventually, wait_until
 from tests.harness.watching import WatchStream
 
 __all__ = [
@@ -27,9 +28,11 @@ __all__ = [
     "Failure",
     "Forked",
     "Kind",
+    "SecureServer",
     "Server",
     "ServerError",
     "WatchStream",
+    "eventually",
     "free_port",
     "kind_from_environment",
     "newest_etcd",

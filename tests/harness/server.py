@@ -221,6 +221,15 @@ class Server:
             stray.check_output(self.log_text())
 
 
+class SecureServer(Server):
+    """One process that serves clients over TLS."""
+
+    @property
+    def url(self) -> str:
+        """The client listener as a URL."""
+        return f"https://{self.endpoint}"
+
+
 @contextlib.contextmanager
 def memory_directory() -> Iterator[Path]:
     """A directory for the time of a test, in memory if there is a place for that."""

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 import pytest
 
 from pykvd.client import TLS, Unavailable
-from tests.harness import Server
+from tests.harness import SecureServer, Server
 from tests.harness.certificates import CertificateAuthority
 
 if TYPE_CHECKING:
@@ -19,14 +19,6 @@ if TYPE_CHECKING:
     from pykvd.client import Client
     from tests.harness import Kind
     from tests.integration.client.blocked import Making
-
-
-class SecureServer(Server):
-    """Serves clients with TLS."""
-
-    @property
-    def url(self) -> str:
-        return f"https://{self.endpoint}"
 
 
 @pytest.fixture(scope="module")

@@ -9,8 +9,8 @@ import pytest
 
 from pykvd.cluster.maintenance import autocompaction
 from pykvd.cluster.maintenance.autocompaction import AutoCompactor
+from tests.harness import eventually
 from tests.integration.cluster.together import NAMES, Together, together
-from tests.integration.store.serving import eventually
 
 if TYPE_CHECKING:
     from pathlib import Path

@@ -11,9 +11,9 @@ import pytest
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.server import maintenance
 from pykvd.server.wiring import make_monitor
+from tests.harness import eventually
 from tests.harness.damage import forge, forge_stopped
 from tests.integration.cluster.together import NAMES, Together, together
-from tests.integration.store.serving import eventually
 
 if TYPE_CHECKING:
     from pathlib import Path

@@ -5,8 +5,8 @@ import time
 
 import uvloop
 
+from tests.harness import eventually
 from tests.integration.cluster.together import together
-from tests.integration.store.serving import eventually
 
 
 def test_it_ends_during_a_long_iteration_of_the_loop(tmp_path):

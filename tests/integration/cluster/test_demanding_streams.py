@@ -7,8 +7,8 @@ from typing import Any
 import grpc.aio
 
 from pykvd.pb import rpc_pb2 as rpc
+from tests.harness import eventually
 from tests.integration.cluster.together import NAMES, together
-from tests.integration.store.serving import eventually
 
 
 async def test_their_watchers_are_forgotten(tmp_path: Path) -> None:

@@ -6,9 +6,9 @@ import grpc
 
 from pykvd.common.errors import Failure
 from pykvd.pb import rpc_pb2 as rpc
-from tests.harness import methods
+from tests.harness import eventually, methods
 from tests.integration.cluster.together import NAMES, Together, together
-from tests.integration.store.serving import eventually, refused
+from tests.integration.store.serving import refused
 
 ENABLE, CANCEL = rpc.DowngradeRequest.ENABLE, rpc.DowngradeRequest.CANCEL
 VALIDATE = rpc.DowngradeRequest.VALIDATE

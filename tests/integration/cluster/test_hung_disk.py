@@ -6,9 +6,9 @@ import asyncio
 from typing import TYPE_CHECKING
 
 from pykvd.cluster.node import disks
+from tests.harness import eventually
 from tests.integration.cluster.together import NAMES, together
 from tests.integration.http.serving import get
-from tests.integration.store.serving import eventually
 
 if TYPE_CHECKING:
     from pathlib import Path

@@ -7,8 +7,8 @@ from typing import TYPE_CHECKING
 from pykvd.cluster.maintenance import checksums
 from pykvd.server import maintenance
 from pykvd.server.wiring import make_monitor
+from tests.harness import eventually
 from tests.integration.cluster.together import NAMES, together
-from tests.integration.store.serving import eventually
 
 if TYPE_CHECKING:
     from pathlib import Path

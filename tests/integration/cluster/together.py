@@ -9,8 +9,8 @@ from typing import TYPE_CHECKING, Any
 from pykvd.config import Config
 from pykvd.config.urls import parse_urls
 from pykvd.server.member import Server
-from tests.harness import free_port
-from tests.integration.store.serving import ANY_PORT, Client, connected, eventually
+from tests.harness import eventually, free_port
+from tests.integration.store.serving import ANY_PORT, Client, connected
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator

@@ -1,10 +1,9 @@
 """HTTP servers and clients for tests: raw bytes in, parsed answers out."""
 
-import asyncio
 import io
 import json
 import socket
-from collections.abc import AsyncIterator, Callable, Mapping
+from collections.abc import AsyncIterator, Mapping
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
 from http.client import HTTPResponse
@@ -150,13 +149,6 @@ async def serving(
     finally:
         await listener.close()
         await http.close()
-
-
-async def eventually(condition: Callable[[], bool]) -> None:
-    """Wait until `condition()` holds."""
-    async with asyncio.timeout(TIMEOUT):
-        while not condition():  # noqa: ASYNC110 - whatever the condition is about
-            await asyncio.sleep(0.005)
 
 
 def echo(exchange: Exchange) -> None:

@@ -9,7 +9,8 @@ import pytest
 
 from pykvd.net.http import Exchange, HttpLimits, Response
 from pykvd.net.transport.budget import MemoryBudget
-from tests.integration.http.serving import Connection, echo, eventually, serving
+from tests.harness import eventually
+from tests.integration.http.serving import Connection, echo, serving
 
 SHORT = HttpLimits(
     max_head_bytes=2048,

@@ -19,10 +19,9 @@ from pykvd.cluster.node.responder import FutureResponder
 from pykvd.pb import quota_pb2
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.store.apply.commands import Command
-from tests.harness import methods
+from tests.harness import eventually, methods
 from tests.harness.certificates import CertificateAuthority
 from tests.integration.cluster.together import NAMES, Together, together
-from tests.integration.store.serving import eventually
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Iterator

@@ -15,8 +15,9 @@ from pykvd.api.metrics import Metrics
 from pykvd.common.logs import open_log
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.server.member import Server
+from tests.harness import eventually
 from tests.harness.methods import TXN
-from tests.integration.store.serving import config, connected, eventually, serving
+from tests.integration.store.serving import config, connected, serving
 
 Labels = frozenset[tuple[str, str]]
 

@@ -10,7 +10,8 @@ from typing import TYPE_CHECKING
 import pytest
 import uvloop
 
-from tests.integration.peer.harness import CLUSTER, QUICK, Station, introduce, until
+from tests.harness import eventually
+from tests.integration.peer.harness import CLUSTER, QUICK, Station, introduce
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Callable
@@ -43,7 +44,7 @@ async def no_leaks() -> AsyncIterator[None]:
     tasks, before = asyncio.all_tasks(), _descriptors()
     yield
     with contextlib.suppress(AssertionError):
-        await until(lambda: _descriptors().keys() <= before.keys(), "descriptors to be closed")
+        await eventually(lambda: _descriptors().keys() <= before.keys(), "descriptors to be closed")
     assert [text for place, text in _descriptors().items() if place not in before] == []
     mine = asyncio.current_task()
     left = {task for task in asyncio.all_tasks() - tasks if task is not mine}

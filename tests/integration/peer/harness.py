@@ -11,7 +11,7 @@ from pykvd.cluster.peer import PeerLimits, PeerNetwork
 from pykvd.net.transport import RpcError, Server
 from pykvd.raft import ConfState, Entry, EntryKind, Link, Message, MessageKind, Snapshot
 from pykvd.store.announcement import Announcement
-from tests.harness import free_port
+from tests.harness import eventually, free_port
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
@@ -174,16 +174,7 @@ async def connected(*stations: Station) -> None:
             for other in stations
         )
 
-    await until(complete, "all connections")
-
-
-async def until(condition: Callable[[], bool], what: str, patience: float = 60.0) -> None:
-    """Return when `condition()` is true."""
-    deadline = asyncio.get_running_loop().time() + patience
-    while not condition():
-        if asyncio.get_running_loop().time() > deadline:
-            raise AssertionError(f"waited {patience} s for {what}")
-        await asyncio.sleep(0.002)
+    await eventually(complete, "all connections")
 
 
 def append(to: int, sender: int, index: int, data: bytes = b"") -> Message:

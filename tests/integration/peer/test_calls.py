@@ -13,15 +13,8 @@ import uvloop
 from pykvd.cluster.peer import fetch_members
 from pykvd.cluster.peer.channel import Channel
 from pykvd.net.transport import Code, RpcError
-from tests.integration.peer.harness import (
-    CLUSTER,
-    QUICK,
-    Builder,
-    Station,
-    connected,
-    introduce,
-    until,
-)
+from tests.harness import eventually
+from tests.integration.peer.harness import CLUSTER, QUICK, Builder, Station, connected, introduce
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -50,16 +43,16 @@ async def test_time_limit_ends_the_call_on_both_sides(stations: list[Station]) -
     await one.network.call(2, "echo", b"", 60.0)
     with pytest.raises(RpcError, match="DEADLINE_EXCEEDED"):
         await one.network.call(2, "wait", b"", 0.5)
-    await until(lambda: two.handler.cancelled == ["wait"], "the far side to give up")
+    await eventually(lambda: two.handler.cancelled == ["wait"], "the far side to give up")
 
 
 async def test_a_cancelled_call_is_cancelled_on_the_other_side(stations: list[Station]) -> None:
     one, two, _ = stations
     await one.network.call(2, "echo", b"", 60.0)
     call = asyncio.ensure_future(one.network.call(2, "wait", b"", 60.0))
-    await until(lambda: bool(two.network._call_server._tasks), "the call to arrive")
+    await eventually(lambda: bool(two.network._call_server._tasks), "the call to arrive")
     call.cancel()
-    await until(lambda: two.handler.cancelled == ["wait"], "the far side to give up")
+    await eventually(lambda: two.handler.cancelled == ["wait"], "the far side to give up")
     with pytest.raises(asyncio.CancelledError):
         await call
 
@@ -68,12 +61,12 @@ async def test_unreachable_and_unknown_peers_fail_at_once(stations: list[Station
     one, two, _ = stations
     await one.network.call(2, "echo", b"", 60.0)
     call = asyncio.ensure_future(one.network.call(2, "wait", b"", 60.0))
-    await until(lambda: bool(two.network._call_server._tasks), "the call to arrive")
+    await eventually(lambda: bool(two.network._call_server._tasks), "the call to arrive")
     await two.stop()
     with pytest.raises(RpcError) as lost:
         await call
     assert lost.value.code == Code.UNAVAILABLE
-    await until(lambda: one.network.connected_since(2) is None, "the loss")
+    await eventually(lambda: one.network.connected_since(2) is None, "the loss")
     with pytest.raises(RpcError, match="UNAVAILABLE"):
         await one.network.call(2, "echo", b"", 60.0)
     with pytest.raises(RpcError, match="UNAVAILABLE: peer 9 is unknown"):
@@ -85,12 +78,12 @@ async def test_calls_being_served_are_bounded(build: Builder) -> None:
     introduce(one, two)
     await connected(one, two)
     waiting = [asyncio.ensure_future(one.network.call(2, "wait", b"", 60.0)) for _ in range(2)]
-    await until(lambda: len(two.network._call_server._tasks) == 2, "both calls to arrive")
+    await eventually(lambda: len(two.network._call_server._tasks) == 2, "both calls to arrive")
     with pytest.raises(RpcError, match="RESOURCE_EXHAUSTED: etcdserver: too many requests"):
         await one.network.call(2, "echo", b"", 60.0)
     for call in waiting:
         call.cancel()
-    await until(lambda: not two.network._call_server._tasks, "both to be given up")
+    await eventually(lambda: not two.network._call_server._tasks, "both to be given up")
     assert await one.network.call(2, "echo", b"", 60.0) == b"echo:"
 
 
@@ -99,7 +92,7 @@ async def test_a_graceful_stop_of_the_listener_frees_the_peers(stations: list[St
     one, two, _ = stations
     await connected(*stations)
     await asyncio.wait_for(two.server.drain(30.0), 60.0)
-    await until(lambda: 2 in one.handler.lost, "the loss")
+    await eventually(lambda: 2 in one.handler.lost, "the loss")
 
 
 async def test_a_joining_member_fetches_the_members(stations: list[Station]) -> None:
@@ -129,7 +122,7 @@ def test_nothing_is_written_between_a_close_and_its_report() -> None:
         unreported = Unreported()
         channel._transport.set_protocol(unreported)
         channel._transport.abort()
-        await until(lambda: unreported.lost, "the close")
+        await eventually(lambda: unreported.lost, "the close")
         channel.open("/any", ())
         channel.flush()
         channel.connection_lost(None)

@@ -11,7 +11,7 @@ import pytest
 
 from pykvd.cluster.peer import outbound
 from pykvd.raft import Link, Message, MessageKind
-from tests.harness import free_port
+from tests.harness import eventually, free_port
 from tests.integration.peer.harness import (
     QUICK,
     Builder,
@@ -20,7 +20,6 @@ from tests.integration.peer.harness import (
     connected,
     introduce,
     snapshot_message,
-    until,
 )
 from tests.integration.peer.proxy import Proxy
 
@@ -37,7 +36,7 @@ async def test_all_pairs_exchange_batches_in_order(stations: list[Station]) -> N
         if number % 7 == 0:
             await asyncio.sleep(0)
     for one in stations:
-        await until(lambda one=one: len(one.handler.messages) == 400, "all messages")  # type: ignore[misc]
+        await eventually(lambda one=one: len(one.handler.messages) == 400, "all messages")  # type: ignore[misc]
         for other in stations:
             if other is not one:
                 mine = [m for m in one.handler.messages if m.sender == other.id]
@@ -49,7 +48,7 @@ async def test_a_peer_that_has_ended_is_reported_as_refusing(build: Builder) -> 
     introduce(one, two)
     await connected(one, two)
     await two.stop()
-    await until(lambda: Link.REFUSED in one.handler.links, "the refusal")
+    await eventually(lambda: Link.REFUSED in one.handler.links, "the refusal")
     assert one.handler.links[:2] == [Link.UP, Link.DOWN]
 
 
@@ -59,7 +58,7 @@ async def test_a_refusal_does_not_count_while_the_peer_is_heard(build: Builder) 
         one.network.set_peer(2, [proxy.url])
         two.network.set_peer(1, [one.url])
         await connected(one, two)
-    await until(lambda: len(one.handler.links) > 3, "further attempts")
+    await eventually(lambda: len(one.handler.links) > 3, "further attempts")
     assert set(one.handler.links[1:]) == {Link.DOWN}
 
 
@@ -69,7 +68,7 @@ async def test_messages_of_one_turn_are_one_batch(stations: list[Station]) -> No
     sent = [append(2, 1, number) for number in range(1, 6)]
     one.network.send(sent[:2])
     one.network.send(sent[2:])
-    await until(lambda: bool(two.handler.batches), "the batch")
+    await eventually(lambda: bool(two.handler.batches), "the batch")
     assert two.handler.batches == [sent]
     assert one.network.statistics().peers[2].batches_sent == 1
 
@@ -81,9 +80,9 @@ async def test_a_commit_index_travels_with_the_next_append(stations: list[Statio
     commit = replace(append(2, 1, 1), kind=MessageKind.COMMIT, entries=())
     one.network.send([commit])
     one.network.send([append(2, 1, 1)])
-    await until(lambda: bool(two.handler.batches), "the append")
+    await eventually(lambda: bool(two.handler.batches), "the append")
     one.network.send([commit])
-    await until(lambda: len(two.handler.batches) == 2, "the commit index")
+    await eventually(lambda: len(two.handler.batches) == 2, "the commit index")
     one.network.send([commit])
     one.network.flush_now(2)
     one.network.flush_now(99)
@@ -91,7 +90,7 @@ async def test_a_commit_index_travels_with_the_next_append(stations: list[Statio
     assert one.network.statistics().peers[2].batches_sent == 3
     one.network.send([commit], at_once=True)
     assert one.network.statistics().peers[2].batches_sent == 4
-    await until(lambda: len(two.handler.batches) == 4, "all")
+    await eventually(lambda: len(two.handler.batches) == 4, "all")
     assert two.handler.batches == [[append(2, 1, 1)], [commit], [commit], [commit]]
 
 
@@ -105,11 +104,11 @@ async def test_a_commit_index_waits_longer_only_between_close_appends(
     commit = replace(entries[0], kind=MessageKind.COMMIT, entries=())
     for sent in (entries[0], commit, entries[1]):
         one.network.send([sent])
-        await until(lambda sent=sent: two.handler.messages[-1:] == [sent], "the message")
+        await eventually(lambda sent=sent: two.handler.messages[-1:] == [sent], "the message")
     one.network.send([commit])
     await asyncio.sleep(20 * outbound.PATIENCE)
     one.network.send([entries[2]])
-    await until(lambda: entries[2] in two.handler.messages, "the append")
+    await eventually(lambda: entries[2] in two.handler.messages, "the append")
     assert two.handler.messages == [entries[0], commit, *entries[1:]]
 
 
@@ -117,7 +116,7 @@ async def test_first_messages_wait_for_the_dial_under_way(build: Builder) -> Non
     one, two = await build(1), await build(2)
     introduce(one, two)
     one.network.send([append(2, 1, 1)])
-    await until(lambda: bool(two.handler.messages), "the message")
+    await eventually(lambda: bool(two.handler.messages), "the message")
     assert one.handler.lost == []
 
 
@@ -126,7 +125,7 @@ async def test_a_batch_larger_than_every_window_arrives(stations: list[Station])
     await connected(*stations)
     big = append(2, 1, 1, bytes(range(256)) * (4 << 12) * 5)  # 20 MiB
     one.network.send([big, append(2, 1, 2)])
-    await until(lambda: len(two.handler.messages) == 2, "both messages")
+    await eventually(lambda: len(two.handler.messages) == 2, "both messages")
     assert two.handler.messages == [big, append(2, 1, 2)]
 
 
@@ -134,16 +133,16 @@ async def test_restart_of_a_member_is_noticed_and_overcome(stations: list[Statio
     one, two, _ = stations
     await connected(*stations)
     await two.stop()
-    await until(lambda: one.network.connected_since(2) is None, "the loss")
+    await eventually(lambda: one.network.connected_since(2) is None, "the loss")
     assert 2 in one.handler.lost
     one.handler.lost.clear()
     one.network.send([append(2, 1, 1)])
-    await until(lambda: 2 in one.handler.lost, "the report")
+    await eventually(lambda: 2 in one.handler.lost, "the report")
     two.handler.batches.clear()
     await two.start()
-    await until(lambda: one.network.connected_since(2) is not None, "the return")
+    await eventually(lambda: one.network.connected_since(2) is not None, "the return")
     one.network.send([append(2, 1, 2)])
-    await until(lambda: append(2, 1, 2) in two.handler.messages, "the message")
+    await eventually(lambda: append(2, 1, 2) in two.handler.messages, "the message")
     assert one.network.statistics().peers[2].connections == 2
 
 
@@ -153,7 +152,7 @@ async def test_a_member_that_returns_is_dialled_when_it_speaks(build: Builder) -
     one, two = await build(1, limits=patient), await build(2)
     await two.stop()
     one.network.set_peer(2, [two.url])
-    await until(lambda: bool(one.network.statistics().peers[2].error), "the first failure")
+    await eventually(lambda: bool(one.network.statistics().peers[2].error), "the first failure")
     await two.start()
     introduce(two)
     two.network.set_peer(1, [one.url])
@@ -167,7 +166,7 @@ async def test_new_urls_are_used(stations: list[Station]) -> None:
     two.port = free_port()
     await two.start()
     one.network.set_peer(2, ["http://127.0.0.1:1", two.url])
-    await until(lambda: one.network.connected_since(2) is not None, "the new address")
+    await eventually(lambda: one.network.connected_since(2) is not None, "the new address")
 
 
 async def test_a_dead_connection_is_found_by_silence(stations: list[Station]) -> None:
@@ -175,7 +174,7 @@ async def test_a_dead_connection_is_found_by_silence(stations: list[Station]) ->
     silent = socket.create_server(("127.0.0.1", 0))
     port = silent.getsockname()[1]
     one.network.set_peer(9, [f"http://127.0.0.1:{port}"])
-    await until(lambda: bool(one.network.statistics().peers[9].error), "the failure")
+    await eventually(lambda: bool(one.network.statistics().peers[9].error), "the failure")
     assert one.network.connected_since(9) is None
     silent.close()
 
@@ -187,12 +186,12 @@ async def test_a_connection_that_went_silent_is_replaced(build: Builder) -> None
     async with Proxy(two.port) as proxy:
         one.network.remove_peer(2)  # an open connection would stay
         one.network.set_peer(2, [proxy.url])
-        await until(lambda: proxy.connections == 1, "the proxy to be used")
+        await eventually(lambda: proxy.connections == 1, "the proxy to be used")
         await connected(one, two)
         one.handler.lost.clear()
         proxy.freeze()
-        await until(lambda: 2 in one.handler.lost, "the loss")
-        await until(lambda: proxy.connections == 2, "another connection")
+        await eventually(lambda: 2 in one.handler.lost, "the loss")
+        await eventually(lambda: proxy.connections == 2, "another connection")
         await connected(one, two)
 
 
@@ -202,7 +201,7 @@ async def test_cuts_lose_messages_but_keep_their_order_and_are_reported(build: B
     async with Proxy(two.port) as proxy:
         one.network.remove_peer(2)  # an open connection would stay
         one.network.set_peer(2, [proxy.url])
-        await until(lambda: proxy.connections == 1, "the proxy to be used")
+        await eventually(lambda: proxy.connections == 1, "the proxy to be used")
         await connected(one, two)
         one.handler.lost.clear()
         number = 0
@@ -215,7 +214,7 @@ async def test_cuts_lose_messages_but_keep_their_order_and_are_reported(build: B
         proxy.cut_after = None
         await connected(one, two)
         one.network.send([append(2, 1, number + 1)])
-        await until(lambda: append(2, 1, number + 1) in two.handler.messages, "the last one")
+        await eventually(lambda: append(2, 1, number + 1) in two.handler.messages, "the last one")
     indexes = [message.entries[0].index for message in two.handler.messages]
     assert indexes == sorted(set(indexes))
     assert len(one.handler.lost) >= 5
@@ -234,7 +233,9 @@ async def test_strangers_are_refused(
     one, two = await build(1, cluster_id=cluster_id), await build(2)
     two.network.set_peer(1, [one.url])
     one.network.set_peer(known_as, [two.url])
-    await until(lambda: one.network.statistics().peers[known_as].rejected == text, "the refusal")
+    await eventually(
+        lambda: one.network.statistics().peers[known_as].rejected == text, "the refusal"
+    )
     assert one.network.connected_since(known_as) is None
     assert two.handler.batches == []
 
@@ -244,24 +245,26 @@ async def test_a_removed_member_learns_it_at_once_and_on_return(stations: list[S
     await connected(*stations)
     two.network.removed.add(1)
     two.network.remove_peer(1)
-    await until(lambda: one.handler.removed == 1, "the news")
+    await eventually(lambda: one.handler.removed == 1, "the news")
     assert "permanently removed" in one.network.statistics().peers[2].rejected
     three.network.removed.add(1)
     one.network.send([append(3, 1, 1)])
-    await until(lambda: "removed" in one.network.statistics().peers[3].rejected, "the second news")
+    await eventually(
+        lambda: "removed" in one.network.statistics().peers[3].rejected, "the second news"
+    )
     assert one.handler.removed == 1
     assert three.handler.messages == []
     await one.stop()
     await one.start()
     one.network.set_peer(2, [two.url])
-    await until(lambda: one.handler.removed == 2, "the refusal on return")
+    await eventually(lambda: one.handler.removed == 2, "the refusal on return")
 
 
 async def test_a_removed_member_learns_it_from_the_successor_of_its_peer(build: Builder) -> None:
     removed, successor = await build(1), await build(5)
     successor.network.removed.update((1, 2))
     removed.network.set_peer(2, [successor.url])
-    await until(lambda: removed.handler.removed == 1, "the news")
+    await eventually(lambda: removed.handler.removed == 1, "the news")
 
 
 async def test_an_unknown_member_of_the_cluster_is_answered(build: Builder) -> None:
@@ -272,16 +275,16 @@ async def test_an_unknown_member_of_the_cluster_is_answered(build: Builder) -> N
     answer = Message(MessageKind.APPEND_RESPONSE, 2, 1, term=1, index=1)
     behind.handler.on_receive = lambda messages: behind.network.send([answer])
     leader.network.send([append(1, 2, 1)])
-    await until(lambda: leader.handler.messages == [answer], "the answer")
+    await eventually(lambda: leader.handler.messages == [answer], "the answer")
     leader.network.remove_peer(1)
-    await until(lambda: not behind.network.statistics().peers, "the stranger to be forgotten")
+    await eventually(lambda: not behind.network.statistics().peers, "the stranger to be forgotten")
 
 
 async def test_an_unknown_member_without_urls_is_refused(build: Builder) -> None:
     one, two = await build(1), await build(2)
     one.network.set_peer(2, [two.url])
     refused = "etcdserver: unknown member 1"
-    await until(lambda: one.network.statistics().peers[2].rejected == refused, "the refusal")
+    await eventually(lambda: one.network.statistics().peers[2].rejected == refused, "the refusal")
 
 
 async def test_a_peer_that_reads_nothing_costs_bounded_memory(build: Builder) -> None:
@@ -307,7 +310,7 @@ async def test_a_peer_that_reads_nothing_costs_bounded_memory(build: Builder) ->
     assert 2 in one.handler.lost
     for protocol in list(two.server._protocols):
         protocol._transport.resume_reading()
-    await until(lambda: vote in two.handler.messages, "the vote")
+    await eventually(lambda: vote in two.handler.messages, "the vote")
 
 
 async def test_unix_sockets(build: Builder, tmp_path: Path) -> None:
@@ -316,14 +319,14 @@ async def test_unix_sockets(build: Builder, tmp_path: Path) -> None:
     two.network.set_peer(1, [one.url])
     one.network.set_peer(2, [f"unix://{tmp_path}/peer.sock"])
     one.network.send([append(2, 1, 1)])
-    await until(lambda: bool(two.handler.messages), "the message")
+    await eventually(lambda: bool(two.handler.messages), "the message")
 
 
 async def test_a_url_that_needs_tls_is_refused_without(stations: list[Station]) -> None:
     one = stations[0]
     one.network.set_peer(7, ["https://127.0.0.1:2380"])
     text = "needs TLS, which is not configured"
-    await until(lambda: text in one.network.statistics().peers[7].error, "the reason")
+    await eventually(lambda: text in one.network.statistics().peers[7].error, "the reason")
 
 
 async def test_snapshots_do_not_go_with_messages(stations: list[Station]) -> None:

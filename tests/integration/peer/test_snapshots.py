@@ -20,6 +20,7 @@ import pytest
 from pykvd.cluster.peer import snapshot_packing, snapshot_receiver, snapshot_sender, wire
 from pykvd.cluster.peer.channel import Channel
 from pykvd.common.optional import import_zstd, warn_once
+from tests.harness import eventually
 from tests.integration.peer.harness import (
     QUICK,
     Builder,
@@ -27,7 +28,6 @@ from tests.integration.peer.harness import (
     connected,
     introduce,
     snapshot_message,
-    until,
 )
 from tests.integration.peer.proxy import Proxy
 
@@ -71,7 +71,7 @@ async def test_a_member_that_has_moved_gets_it_where_it_is(build: Builder, tmp_p
     one.network.set_peer(2, [f"unix://{tmp_path}/gone"])
     two.network.advertise([two.url])
     two.network.set_peer(1, [one.url])
-    await until(lambda: one.network.connected_since(2) is not None, "the connection")
+    await eventually(lambda: one.network.connected_since(2) is not None, "the connection")
     path, data = make_file(tmp_path, 100)
     await one.network.send_snapshot(snapshot_message(2, 1), path)
     assert [received for _, received in two.handler.snapshots] == [data]
@@ -101,7 +101,7 @@ async def test_a_cut_in_the_middle_of_50_mib_resumes(
     async with Proxy(two.port) as proxy:
         one.network.remove_peer(2)  # an open connection would stay
         one.network.set_peer(2, [proxy.url])
-        await until(lambda: one.network.connected_since(2) is not None, "the connection")
+        await eventually(lambda: one.network.connected_since(2) is not None, "the connection")
         proxy.cut_after = 25 * MIB
         await one.network.send_snapshot(snapshot_message(2, 1), path)
         assert proxy.connections >= 3  # messages, and the snapshot twice
@@ -119,9 +119,9 @@ async def test_a_restarted_receiver_goes_on_with_what_it_had(
     async with Proxy(two.port) as proxy:
         one.network.remove_peer(2)  # an open connection would stay
         one.network.set_peer(2, [proxy.url])
-        await until(lambda: one.network.connected_since(2) is not None, "the connection")
+        await eventually(lambda: one.network.connected_since(2) is not None, "the connection")
         sending = asyncio.ensure_future(one.network.send_snapshot(snapshot_message(2, 1), path))
-        await until(lambda: one.network.statistics().peers[2].snapshot_sent, "a part of it")
+        await eventually(lambda: one.network.statistics().peers[2].snapshot_sent, "a part of it")
         await two.stop()
         kept = sum(file.stat().st_size for file in two.scratch_files)
         assert kept > MIB
@@ -151,7 +151,7 @@ async def test_a_receiver_closes_the_file_that_it_was_opening_when_it_stopped(
     usage = shutil.disk_usage
     monkeypatch.setattr(shutil, "disk_usage", slowly)
     sending = asyncio.ensure_future(one.network.send_snapshot(snapshot_message(2, 1), path))
-    await until(opening.is_set, "the receiver")
+    await eventually(opening.is_set, "the receiver")
     stopping = asyncio.ensure_future(two.stop())
     assert not (await asyncio.wait([stopping], timeout=0.1))[0]
     go_on.set()
@@ -167,7 +167,7 @@ async def test_a_damaged_chunk_is_sent_again(pair: tuple[Station, Station], tmp_
     async with Proxy(two.port) as proxy:
         one.network.remove_peer(2)  # an open connection would stay
         one.network.set_peer(2, [proxy.url])
-        await until(lambda: one.network.connected_since(2) is not None, "the connection")
+        await eventually(lambda: one.network.connected_since(2) is not None, "the connection")
         # In the payload of some frame: the checksum, not HTTP/2, must find it.
         proxy.damage_at = proxy.passed + MIB + 5000
         await one.network.send_snapshot(snapshot_message(2, 1), path)
@@ -198,7 +198,7 @@ async def _leave_partial(one: Station, two: Station, path: Path) -> Path:
         await hasty.start()
         hasty.network.remove_peer(2)  # an open connection would stay
         hasty.network.set_peer(2, [proxy.url])
-        await until(lambda: hasty.network.connected_since(2) is not None, "the connection")
+        await eventually(lambda: hasty.network.connected_since(2) is not None, "the connection")
         await hasty.network.send_snapshot(snapshot_message(2, 1), path)
         assert hasty.handler.sent == [(2, False)]
         await hasty.stop()
@@ -214,7 +214,7 @@ async def test_a_newer_snapshot_replaces_what_is_left_of_an_older_one(
     partial = await _leave_partial(one, two, path)
     two.handler.install_gate = asyncio.Event()
     newer = asyncio.ensure_future(one.network.send_snapshot(snapshot_message(2, 1, 8), path))
-    await until(lambda: two.scratch_files not in ([], [partial]), "the newer one")
+    await eventually(lambda: two.scratch_files not in ([], [partial]), "the newer one")
     assert partial not in two.scratch_files
     two.handler.install_gate.set()
     await newer
@@ -245,9 +245,9 @@ async def test_a_cut_while_installing_does_not_disturb_it(
         one.network.set_peer(2, [proxy.url])
         await connected(one, two)
         sending = asyncio.ensure_future(one.network.send_snapshot(snapshot_message(2, 1), path))
-        await until(lambda: two.network._receiver._installing is not None, "the installation")
+        await eventually(lambda: two.network._receiver._installing is not None, "the installation")
         proxy.cut()
-        await until(
+        await eventually(
             lambda: one.network.statistics().peers[2].snapshot_sent == MIB, "the receiver's word"
         )
         two.handler.install_gate.set()
@@ -264,9 +264,9 @@ async def test_removing_the_peer_ends_the_attempts(
     async with Proxy(two.port) as proxy:
         one.network.remove_peer(2)  # an open connection would stay
         one.network.set_peer(2, [proxy.url])
-        await until(lambda: proxy.connections > 0, "the proxy to be used")
+        await eventually(lambda: proxy.connections > 0, "the proxy to be used")
         sending = asyncio.ensure_future(one.network.send_snapshot(snapshot_message(2, 1), path))
-        await until(lambda: proxy.passed > MIB, "the beginning")
+        await eventually(lambda: proxy.passed > MIB, "the beginning")
         one.network.remove_peer(2)
         await sending
     assert one.handler.sent == [(2, False)]
@@ -315,11 +315,11 @@ async def test_an_older_sender_gets_the_answers_that_it_knows(build: Builder) ->
     channel = await Channel.connect(two.url, QUICK)
     call = channel.open(wire.SNAPSHOT, wire.Handshake(0xC0FFEE, 1, 2).metadata())
     channel.send(call, _offer(5))
-    await until(lambda: call.messages, "the answer")
+    await eventually(lambda: call.messages, "the answer")
     channel.send(call, wire.encode_chunk(0, b"12345"))
-    await until(lambda: len(call.messages) == 2, "the progress")
+    await eventually(lambda: len(call.messages) == 2, "the progress")
     channel.send(call, wire.encode_digest(hashlib.sha256(b"12345").digest()), last=True)
-    await until(lambda: call.code is not None, "the status")
+    await eventually(lambda: call.code is not None, "the status")
     assert (call.code, [each[:1] for each in call.messages]) == (0, [b"R", b"P"])
     await channel.wait_closed()
 
@@ -370,7 +370,7 @@ async def test_broken_transfers(
     call = channel.open(wire.SNAPSHOT, greeting.metadata())
     for part in parts:
         channel.send(call, part, last=part is parts[-1])
-    await until(lambda: call.code is not None, "the status")
+    await eventually(lambda: call.code is not None, "the status")
     assert call.text == text
     assert two.handler.snapshots == []
     await channel.wait_closed()

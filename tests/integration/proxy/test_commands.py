@@ -15,9 +15,9 @@ from pykvd.config.urls import URL
 from pykvd.net.http.client import fetch
 from pykvd.proxy.front import FrontOptions, start_front
 from pykvd.proxy.gateway import start_gateway
+from tests.harness import eventually
 from tests.harness.certificates import CertificateAuthority, Pair
 from tests.harness.ports import free_port
-from tests.integration.store.serving import eventually
 
 
 @asynccontextmanager

@@ -27,9 +27,9 @@ from pykvd.net.http.client import fetch
 from pykvd.proxy import commands
 from pykvd.proxy.forwarding import Forwarder
 from pykvd.proxy.front import FrontOptions
+from tests.harness import eventually
 from tests.harness.listener import listening_on_loop
 from tests.harness.ports import free_port
-from tests.integration.store.serving import eventually
 
 #: `etcd grpc-proxy start --help` of 3.4 to 3.7, each with a value that is not its default.
 FLAGS = {

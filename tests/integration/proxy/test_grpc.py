@@ -15,8 +15,9 @@ from pykvd.client.txn import put
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.proxy.grpc import GrpcProxy
 from pykvd.proxy.upstream import Upstream
+from tests.harness import eventually
 from tests.harness.methods import RANGE
-from tests.integration.store.serving import Client, eventually, refused
+from tests.integration.store.serving import Client, refused
 from tests.integration.store.test_long_ranges import streamed
 
 

@@ -1,8 +1,6 @@
 """A whole server in the test's own event loop, and a client on grpcio's asyncio API."""
 
-import asyncio
-import time
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Any
@@ -123,14 +121,6 @@ async def serving(data_dir: Path, **options: Any) -> AsyncIterator[Client]:
     """A server on the directory, stopped gracefully at the end, and a client of it."""
     async with Server(config(data_dir, **options)) as server, connected(server) as client:
         yield client
-
-
-async def eventually(condition: Callable[[], Awaitable[bool]], what: str) -> None:
-    """Wait until `condition()` is true."""
-    deadline = time.monotonic() + TIMEOUT_S
-    while not await condition():
-        assert time.monotonic() < deadline, f"waited {TIMEOUT_S} s for {what}"
-        await asyncio.sleep(0.01)
 
 
 @asynccontextmanager

@@ -10,8 +10,8 @@ from pathlib import Path
 from pykvd.store.mvcc.environment import Environment
 from pykvd.store.mvcc.hash import hash_kv
 from pykvd.store.mvcc.record import MAIN_SHIFT, key_of
-from tests.harness import methods
-from tests.integration.store.serving import Client, eventually, serving
+from tests.harness import eventually, methods
+from tests.integration.store.serving import Client, serving
 
 #: Far above the pauses of a busy test machine.
 STALL_S = 5.0

@@ -12,15 +12,8 @@ from pykvd.pb import rpc_pb2 as rpc
 from pykvd.server.member import Server
 from pykvd.server.wiring import make_quota, make_space_keeper
 from pykvd.store.mvcc.backend import Backend
-from tests.harness import methods
-from tests.integration.store.serving import (
-    Client,
-    config,
-    connected,
-    eventually,
-    refused,
-    serving,
-)
+from tests.harness import eventually, methods
+from tests.integration.store.serving import Client, config, connected, refused, serving
 
 QUOTA = 2 << 20
 NO_SPACE = (grpc.StatusCode.RESOURCE_EXHAUSTED, "etcdserver: mvcc: database space exceeded")

@@ -13,15 +13,8 @@ from pykvd.pb import rpc_pb2 as rpc
 from pykvd.server.member import Server
 from pykvd.store.mvcc.environment import Environment
 from pykvd.store.wal import DataDirLocked, WalDamaged
-from tests.harness import methods
-from tests.integration.store.serving import (
-    Client,
-    config,
-    connected,
-    eventually,
-    refused,
-    serving,
-)
+from tests.harness import eventually, methods
+from tests.integration.store.serving import Client, config, connected, refused, serving
 
 ALL_FIELDS = ("key", "create_revision", "mod_revision", "version", "value", "lease")
 

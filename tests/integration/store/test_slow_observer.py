@@ -7,8 +7,8 @@ from urllib.request import urlopen
 
 from pykvd.pb import v3election_pb2 as electionpb
 from pykvd.server.member import Server
-from tests.harness import methods
-from tests.integration.store.serving import config, connected, eventually
+from tests.harness import eventually, methods
+from tests.integration.store.serving import config, connected
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator

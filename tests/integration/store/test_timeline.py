@@ -7,8 +7,9 @@ from typing import Any
 import grpc
 
 from pykvd.pb import pykvd_pb2 as pb
+from tests.harness import eventually
 from tests.harness.methods import Method
-from tests.integration.store.serving import Client, eventually, refused, serving
+from tests.integration.store.serving import Client, refused, serving
 
 REVISION_AT = Method("/pykvdpb.Timeline/RevisionAt", pb.RevisionAtRequest, pb.RevisionAtResponse)
 TIMES = Method("/pykvdpb.Timeline/Times", pb.TimesRequest, pb.TimesResponse)

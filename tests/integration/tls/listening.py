@@ -93,12 +93,3 @@ def rejections(caplog: pytest.LogCaptureFixture) -> list[str]:
         and record.msg.text.startswith("rejected connection on")
         and record.levelno >= logging.WARNING
     ]
-
-
-async def until(condition: object, what: str) -> None:
-    """Wait until `condition()` is true."""
-    assert callable(condition)
-    deadline = asyncio.get_running_loop().time() + TIMEOUT
-    while not condition():
-        assert asyncio.get_running_loop().time() < deadline, f"waited for {what}"
-        await asyncio.sleep(0.005)

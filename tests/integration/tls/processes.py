@@ -12,7 +12,7 @@ import grpc
 import pytest
 
 from pykvd.pb import rpc_pb2
-from tests.harness import PYKVD, Forked, Server
+from tests.harness import PYKVD, Forked, SecureServer
 from tests.harness.methods import PUT, RANGE
 from tests.harness.server import memory_directory
 from tests.integration.cluster.cluster import QUICK, Cluster, Member
@@ -25,14 +25,6 @@ if TYPE_CHECKING:
     from tests.harness.certificates import CertificateAuthority, Pair
 
 TIMEOUT = 60.0
-
-
-class SecureServer(Server):
-    """One process that serves clients over TLS."""
-
-    @property
-    def url(self) -> str:
-        return f"https://{self.endpoint}"
 
 
 @contextlib.contextmanager

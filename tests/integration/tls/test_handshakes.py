@@ -16,6 +16,7 @@ import pytest
 from pykvd.client.wire.tls import verifying_context
 from pykvd.net.transport import Limits, Server
 from pykvd.server.descriptors import raise_limit
+from tests.harness import eventually
 from tests.harness.certificates import CertificateAuthority, Pair
 from tests.integration.tls.listening import (
     CLOSED,
@@ -26,7 +27,6 @@ from tests.integration.tls.listening import (
     rejections,
     serving,
     settings,
-    until,
     visited,
 )
 
@@ -98,7 +98,7 @@ async def test_who_only_looks_whether_the_port_is_open_is_no_warning(
     async with serving(settings(papers.server)) as port:
         _, writer = await asyncio.open_connection("127.0.0.1", port)
         writer.close()
-        await until(lambda: "error=EOF" in caplog.text, "the log")
+        await eventually(lambda: "error=EOF" in caplog.text, "the log")
         assert rejections(caplog) == []
 
 
@@ -183,7 +183,9 @@ async def test_a_flood_of_half_open_handshakes_is_bounded(papers: Papers) -> Non
         ended = [asyncio.ensure_future(reader.read()) for reader, _ in flood]
         try:
             oldest, youngest = ended[: 4 * limit], ended[4 * limit :]
-            await until(lambda: all(each.done() for each in oldest), "the oldest to be dropped")
+            await eventually(
+                lambda: all(each.done() for each in oldest), "the oldest to be dropped"
+            )
             assert not any(each.done() for each in youngest)
             assert await visited(port, client_context(papers.ca.file)) == SERVED
             assert not any(each.done() for each in youngest[1:])

@@ -11,6 +11,7 @@ import pytest
 from cryptography import x509
 from cryptography.hazmat.primitives.serialization import Encoding
 
+from tests.harness import eventually
 from tests.harness.certificates import Pair
 from tests.integration.tls.listening import (
     CLOSED,
@@ -20,7 +21,6 @@ from tests.integration.tls.listening import (
     rejections,
     serving,
     settings,
-    until,
     visited,
 )
 
@@ -63,7 +63,7 @@ async def test_certificates_are_verified(
     async with serving(tls, kind) as port:
         assert await visited(port, client_context(papers.ca.file, pair)) == seen
         if logged:
-            await until(lambda: rejections(caplog), "the log")
+            await eventually(lambda: rejections(caplog), "the log")
         assert rejections(caplog) == ([logged] if logged else [])
         record = next((r for r in caplog.records if "rejected" in r.getMessage()), None)
         assert record is None or f"on {kind} endpoint" in record.getMessage()

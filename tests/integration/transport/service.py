@@ -1,7 +1,7 @@
 """A service with all four kinds of call, and a running server for it."""
 
 import asyncio
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 
 from pykvd.net.transport import (
@@ -150,10 +150,3 @@ async def running(
     )
     async with started(server) as target:
         yield server, service, target
-
-
-async def eventually(condition: Callable[[], bool]) -> None:
-    """Wait until the condition holds; fails after a minute."""
-    async with asyncio.timeout(60):
-        while not condition():  # noqa: ASYNC110 - what is waited for is not ours to signal
-            await asyncio.sleep(0.005)

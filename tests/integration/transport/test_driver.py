@@ -11,16 +11,9 @@ import pytest
 from pykvd.common.steps import REQUESTS_SLICE_S
 from pykvd.net.transport import Call, Limits, Server, frame_message, frames
 from pykvd.net.transport.request import RequestHead
+from tests.harness import eventually
 from tests.integration.transport.raw import Raw
-from tests.integration.transport.service import (
-    ECHO,
-    NEVER,
-    QUIET,
-    SIZED,
-    eventually,
-    running,
-    started,
-)
+from tests.integration.transport.service import ECHO, NEVER, QUIET, SIZED, running, started
 
 
 async def test_replies_of_one_read_leave_together(clients: list[Raw]) -> None:

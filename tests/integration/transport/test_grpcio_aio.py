@@ -10,6 +10,7 @@ import grpc.aio
 import pytest
 
 from pykvd.net.transport import Call, Limits, Server
+from tests.harness import eventually
 from tests.integration.transport.service import (
     CHAT,
     COUNT,
@@ -22,7 +23,6 @@ from tests.integration.transport.service import (
     SIZED,
     SUM,
     Service,
-    eventually,
     running,
 )
 

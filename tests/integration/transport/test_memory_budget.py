@@ -4,8 +4,9 @@ import asyncio
 
 from pykvd.net.transport import Server, frame_message, frames
 from pykvd.net.transport.budget import MemoryBudget
+from tests.harness import eventually
 from tests.integration.transport.raw import Raw
-from tests.integration.transport.service import ECHO, SIZED, eventually, running, started
+from tests.integration.transport.service import ECHO, SIZED, running, started
 
 LIMIT = 1_000_000
 PIECE = 16_384

@@ -10,7 +10,8 @@ from h2.events import DataReceived, PingAckReceived, StreamEnded
 from pykvd.net.transport import Limits, Server, frame_message, pacing
 from pykvd.net.transport import server as server_module
 from pykvd.net.transport.budget import MemoryBudget
-from tests.integration.transport.service import ECHO, eventually, started
+from tests.harness import eventually
+from tests.integration.transport.service import ECHO, started
 
 CHAT, FRAME = "/test.Test/Chat", 16_000
 
