@@ -5,6 +5,7 @@ from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
 
+from pykvd.cluster.maintenance.periodic import PeriodicTask
 from pykvd.cluster.node.local_member import LocalMember
 from pykvd.cluster.node.proposals import Proposals
 from pykvd.common import clocks
@@ -26,7 +27,7 @@ HOUR = 3600.0
 _log = get_logger("compactor")
 
 
-class AutoCompactor:
+class AutoCompactor(PeriodicTask):
     """Compacts in the background; a retention of 0 turns it off.
 
     `retention` is in seconds in mode `periodic` and a number of revisions in mode `revision`, which
@@ -45,6 +46,7 @@ class AutoCompactor:
         interval: float = REVISION_INTERVAL,
         is_urgent: Callable[[], bool] = lambda: False,
     ) -> None:
+        super().__init__()
         self._local = local
         self._applier = applier
         self._proposals = proposals
@@ -52,18 +54,12 @@ class AutoCompactor:
         self._interval = interval
         self._is_urgent = is_urgent
         self._mode = mode
-        self._task: asyncio.Task[None] | None = None
 
     def start(self) -> None:
         """Start the compaction task, unless the retention is 0."""
         if self._retention > 0:
             work = self._periodic() if self._mode == "periodic" else self._by_revision()
-            self._task = asyncio.get_running_loop().create_task(work)
-
-    def stop(self) -> None:
-        """Stop the compaction task."""
-        if self._task:
-            self._task.cancel()
+            self._spawn(work)
 
     async def catch_up(self) -> None:
         """Compact at once; the stored times of revisions replace the samples that a start lacks."""

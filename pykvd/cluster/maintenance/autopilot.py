@@ -20,7 +20,7 @@ from pykvd.cluster.autopilot.changes import (
     Refused,
     may_remove,
 )
-from pykvd.common.beat import on_beat
+from pykvd.cluster.maintenance.periodic import PeriodicTask
 from pykvd.common.errors import Code, Failure, RpcError
 from pykvd.common.logs import get_logger
 from pykvd.pb import rpc_pb2 as rpc
@@ -54,7 +54,7 @@ JOIN, ADMIT, VOTE, LEAVE = "join", "admit", "vote", "leave"
 _log = get_logger("autopilot")
 
 
-class Autopilot:
+class Autopilot(PeriodicTask):
     """Runs on every member; only the leader's changes the membership."""
 
     def __init__(
@@ -71,6 +71,7 @@ class Autopilot:
         leadership: Leadership,
         hand_over: HandOver,
     ) -> None:
+        super().__init__()
         self._local = local
         self._applier = applier
         self._proposals = proposals
@@ -93,7 +94,6 @@ class Autopilot:
         self._planner = MembershipPlanner(self._policy)
         self._wishes: dict[int, float] = {}
         self._changing = asyncio.Lock()
-        self._task: asyncio.Task[None] | None = None
         peers.serve(JOIN, self._join)
         peers.serve(ADMIT, self._admit)
         peers.serve(VOTE, self._note_wish)
@@ -102,20 +102,13 @@ class Autopilot:
     def start(self) -> None:
         """Start the periodic checks, if there are other members or may be some."""
         if self._peers.network:
-            self._task = asyncio.get_running_loop().create_task(self._run())
+            self._every(INTERVAL, self._round)
 
-    def stop(self) -> None:
-        """Stop the periodic checks."""
-        if self._task:
-            self._task.cancel()
-
-    async def _run(self) -> None:
-        while True:
-            await asyncio.sleep(on_beat(self._now(), INTERVAL))
-            try:
-                await self._check_members()
-            except RpcError as error:
-                _log.warn("could not change the membership; trying again", error=error.message)
+    async def _round(self) -> None:
+        try:
+            await self._check_members()
+        except RpcError as error:
+            _log.warn("could not change the membership; trying again", error=error.message)
 
     async def _check_members(self) -> None:
         if not self._local.is_leader:

@@ -22,11 +22,11 @@ from pykvd.cluster.maintenance.checksums import (
     Checksums,
     Reading,
 )
+from pykvd.cluster.maintenance.periodic import PeriodicTask
 from pykvd.cluster.node.local_member import LocalMember
 from pykvd.cluster.node.peers import Peers
 from pykvd.cluster.node.proposals import Proposals
 from pykvd.cluster.node.responder import IGNORED
-from pykvd.common.beat import on_beat
 from pykvd.common.logs import get_logger
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.store.apply.applier import Applier
@@ -70,7 +70,7 @@ def divergent_members(readings: Mapping[int, Reading], members: int) -> list[int
     return [UNKNOWN_MEMBER, *unreadable]
 
 
-class ConsistencyMonitor:
+class ConsistencyMonitor(PeriodicTask):
     """The comparisons that a leader makes; other members only answer.
 
     The whole store is compared every `hash_interval` seconds, new compactions every
@@ -92,6 +92,7 @@ class ConsistencyMonitor:
         compact_hash_interval: float = 0.0,
         interval: float = INTERVAL,
     ) -> None:
+        super().__init__()
         self._local = local
         self._applier = applier
         self._proposals = proposals
@@ -107,7 +108,6 @@ class ConsistencyMonitor:
         self._cursor = self._last = 0
         self._compared = -1
         self._undecided: Counter[str] = Counter()
-        self._tasks: list[asyncio.Task[None]] = []
         #: Comparisons by kind and outcome (CHECKS, OUTCOMES).
         self.outcomes: Counter[tuple[str, str]] = Counter()
         #: How often all stored records have been compared.
@@ -117,27 +117,18 @@ class ConsistencyMonitor:
 
     def start(self) -> None:
         """Begin to compare whenever this member leads."""
-        self._every(self._interval, self._compare_digest)
-        self._every(self._interval, self._compare_slice)
-        self._every(self._hash_interval, self._compare_hash)
-        self._every(self._compact_hash_interval, self._compare_compaction)
+        self._while_leading(self._interval, self._compare_digest)
+        self._while_leading(self._interval, self._compare_slice)
+        self._while_leading(self._hash_interval, self._compare_hash)
+        self._while_leading(self._compact_hash_interval, self._compare_compaction)
 
-    def stop(self) -> None:
-        """Stop comparing."""
-        for task in self._tasks:
-            task.cancel()
-
-    def _every(self, seconds: float, compare: Callable[[], Awaitable[None]]) -> None:
-        loop = asyncio.get_running_loop()
-
+    def _while_leading(self, seconds: float, compare: Callable[[], Awaitable[None]]) -> None:
         async def run() -> None:
-            while True:
-                await asyncio.sleep(on_beat(loop.time(), seconds))
-                if self._local.is_leader and len(self._local.membership.members) > 1:
-                    await compare()
+            if self._local.is_leader and len(self._local.membership.members) > 1:
+                await compare()
 
         if seconds > 0:
-            self._tasks.append(loop.create_task(run()))
+            self._every(seconds, run)
 
     # The comparisons
 

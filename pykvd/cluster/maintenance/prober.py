@@ -1,10 +1,10 @@
 """Measures the round trip to the other members, and compares their clocks with this one's."""
 
 import asyncio
-from collections.abc import Coroutine
 from contextlib import suppress
 from itertools import count
 
+from pykvd.cluster.maintenance.periodic import PeriodicTask
 from pykvd.cluster.node.clock import ClusterClock
 from pykvd.cluster.node.local_member import LocalMember
 from pykvd.cluster.node.peers import Peers
@@ -24,15 +24,15 @@ PING = "ping"
 ROUND_TRIP_BOUNDS = exponential(0.0001, 2, 16)
 
 
-class Prober:
+class Prober(PeriodicTask):
     """Probes every other member regularly; `seconds` has the round trips by member."""
 
     def __init__(self, local: LocalMember, peers: Peers, clock: ClusterClock) -> None:
+        super().__init__()
         self.seconds: dict[int, Histogram] = {}
         self._local = local
         self._peers = peers
         self._clock = clock
-        self._tasks: list[asyncio.Task[None]] = []
         #: The others' clocks, as `ClusterClock.compare` takes them.
         self._clocks_ns: dict[int, int] = {}
         self._settled = asyncio.Event()
@@ -40,25 +40,15 @@ class Prober:
 
     async def start(self) -> None:
         """Begin to probe, and wait for the comparison so that the first writes get a right time."""
-        self._begin(self._run())
+        self._spawn(self._run())
         with suppress(TimeoutError):
             async with asyncio.timeout(PATIENCE):
                 await self._settled.wait()
 
-    def stop(self) -> None:
-        """Stop probing."""
-        for task in self._tasks:
-            task.cancel()
-
-    def _begin(self, work: Coroutine[None, None, None]) -> None:
-        task = asyncio.get_running_loop().create_task(work)
-        self._tasks.append(task)
-        task.add_done_callback(self._tasks.remove)
-
     async def _run(self) -> None:
         for number in count():
             # Rounds may overlap, so that a lost probe does not delay the next comparison.
-            self._begin(self._round())
+            self._spawn(self._round())
             await asyncio.sleep(FIRST_INTERVAL)
             if self._settled.is_set() or number >= FIRST_ROUNDS:
                 await asyncio.sleep(INTERVAL - FIRST_INTERVAL)

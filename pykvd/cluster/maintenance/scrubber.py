@@ -1,11 +1,9 @@
 """Has every member read its own store again, round and round, a slice each second."""
 
-import asyncio
-
 import lmdb
 
+from pykvd.cluster.maintenance.periodic import PeriodicTask
 from pykvd.cluster.node.machine import Machine
-from pykvd.common.beat import on_beat
 from pykvd.common.logs import get_logger
 from pykvd.store.mvcc.errors import CorruptStoreError
 from pykvd.store.mvcc.store import Store
@@ -16,31 +14,26 @@ INTERVAL = 1.0
 _log = get_logger("corruption")
 
 
-class Scrubber:
+class Scrubber(PeriodicTask):
     """What it finds becomes the member's `corruption`."""
 
     def __init__(self, store: Store, machine: Machine, interval: float = INTERVAL) -> None:
+        super().__init__()
         self._store = store
         self._machine = machine
         self._interval = interval
-        self._task: asyncio.Task[None] | None = None
         #: When the whole store was last found intact, in seconds since the epoch; a start does it.
         self.passed_at = machine.time_ns() / 1e9
 
     def start(self) -> None:
         """Begin the first pass."""
-        self._task = asyncio.get_running_loop().create_task(self._run())
-
-    def stop(self) -> None:
-        """Stop reading."""
-        if self._task:
-            self._task.cancel()
+        self._spawn(self._run())
 
     async def _run(self) -> None:
         backend, slices = self._store.backend, 1
         file = backend.environment.path
         while True:
-            await asyncio.sleep(on_beat(asyncio.get_running_loop().time(), slices * self._interval))
+            await self._pause(slices * self._interval)
             try:
                 slices, has_ended = (1, False) if backend.altered else await backend.scrub()
             except CorruptStoreError:

@@ -9,7 +9,7 @@ import asyncio
 import math
 from typing import TYPE_CHECKING
 
-from pykvd.common.beat import on_beat
+from pykvd.cluster.maintenance.periodic import PeriodicTask
 from pykvd.common.errors import Failure, RpcError
 from pykvd.common.logs import get_logger
 from pykvd.common.logs.repeats import Repeats
@@ -41,7 +41,7 @@ DISARM = "disarm"
 _log = get_logger("quota")
 
 
-class SpaceKeeper:
+class SpaceKeeper(PeriodicTask):
     """Frees space and lifts NOSPACE alarms; runs on every member.
 
     `auto_disarm` allows it to lift this member's alarm, `defragments` to defragment.
@@ -60,6 +60,7 @@ class SpaceKeeper:
         auto_disarm: bool,
         defragments: bool,
     ) -> None:
+        super().__init__()
         self._local = local
         self._applier = applier
         self._proposals = proposals
@@ -74,24 +75,13 @@ class SpaceKeeper:
         self._repeats = Repeats()
         #: Members with an alarm at the start. After a restore they are those of the old cluster.
         self._alarmed_before = {member for member, _ in applier.alarms}
-        self._task: asyncio.Task[None] | None = None
         peers.serve(DISARM, self._disarm)
 
     def start(self) -> None:
         """Start the periodic checks; call it after the node has started."""
         if self._is_alarmed():
             self._quota.alarmed_at = math.inf  # raised before a restart, at an unknown size
-        self._task = asyncio.get_running_loop().create_task(self._run())
-
-    def stop(self) -> None:
-        """Stop the periodic checks."""
-        if self._task:
-            self._task.cancel()
-
-    async def _run(self) -> None:
-        while True:
-            await asyncio.sleep(on_beat(asyncio.get_running_loop().time(), INTERVAL))
-            await self.look()
+        self._every(INTERVAL, self.look)
 
     def is_short(self) -> bool:
         """Whether this member's quota is nearly used up, or that of any member was."""

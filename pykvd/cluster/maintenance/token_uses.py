@@ -7,9 +7,9 @@ import asyncio
 import json
 from math import inf
 
+from pykvd.cluster.maintenance.periodic import PeriodicTask
 from pykvd.cluster.node.local_member import LocalMember
 from pykvd.cluster.node.peers import Peers
-from pykvd.common.beat import on_beat
 from pykvd.common.errors import RpcError
 from pykvd.common.steps import STEP
 from pykvd.store.auth.store import AuthStore
@@ -23,18 +23,18 @@ INTERVAL_S = TIMEOUT_S = 1.0
 MAX_USES = 50_000
 
 
-class TokenUses:
+class TokenUses(PeriodicTask):
     """Asks and answers while auth is on."""
 
     def __init__(
         self, local: LocalMember, peers: Peers, auth: AuthStore, tokens: SimpleTokens
     ) -> None:
+        super().__init__()
         self._local = local
         self._peers = peers
         self._auth = auth
         self._tokens = tokens
         self._now = asyncio.get_running_loop().time
-        self._task: asyncio.Task[None] | None = None
         #: By member: up to when its uses are known, as of `_resets`.
         self._known: dict[int, float] = {}
         self._resets = tokens.resets
@@ -42,18 +42,8 @@ class TokenUses:
 
     async def start(self) -> None:
         """Get the tokens in use before the first client comes, and go on asking."""
-        self._task = asyncio.create_task(self._run())
+        self._every(min(INTERVAL_S, self._tokens.ttl / 4), self._round)
         await self._round()
-
-    def stop(self) -> None:
-        """Stop asking."""
-        if self._task:
-            self._task.cancel()
-
-    async def _run(self) -> None:
-        while True:
-            await asyncio.sleep(on_beat(self._now(), min(INTERVAL_S, self._tokens.ttl / 4)))
-            await self._round()
 
     async def _round(self) -> None:
         if self._resets != self._tokens.resets:
