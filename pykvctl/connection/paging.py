@@ -3,18 +3,20 @@
 from collections.abc import Iterator
 
 from pykvctl.connection.client import Client
+from pykvd.client.paging import FIRST_PAGE, turn_page
 from pykvd.common.methods import RANGE
 from pykvd.pb import kv_pb2 as kvpb
 from pykvd.pb import rpc_pb2 as rpc
 
-#: Pairs in one answer; with values of the usual limit of 1.5 MiB that stays below gRPC's 2 GiB.
+#: Pairs in one answer at most; with values of 1.5 MiB that stays below gRPC's 2 GiB.
 PAGE = 1000
 
 
 class Pages:
     """The pairs of a range in key order, all as of one revision; `revision` is that of the read.
 
-    Iterating raises RequestError, also if the revision is compacted before the end.
+    Iterating raises RequestError, also if the revision is compacted before the end. Unless
+    `pinned`, each page is read at the newest revision, so that a compaction does no harm.
     """
 
     def __init__(
@@ -26,6 +28,7 @@ class Pages:
         revision: int = 0,
         keys_only: bool = False,
         serializable: bool = False,
+        pinned: bool = True,
     ) -> None:
         self._client = client
         self._timeout_s = timeout_s
@@ -35,13 +38,14 @@ class Pages:
             revision=revision,
             keys_only=keys_only,
             serializable=serializable,
-            limit=PAGE,
+            limit=PAGE if keys_only else FIRST_PAGE,
         )
         self._page = self._read()
         self.newest: int = self._page.header.revision
         self.count: int = self._page.count
         self.revision = revision or self.newest
-        self._request.revision = self.revision
+        if pinned:
+            self._request.revision = self.revision
 
     def _read(self) -> rpc.RangeResponse:
         return self._client.unary(RANGE, self._request, self._timeout_s)
@@ -51,5 +55,5 @@ class Pages:
             yield from self._page.kvs
             if not (self._page.more and self._page.kvs):
                 return
-            self._request.key = self._page.kvs[-1].key + b"\0"
+            turn_page(self._request, self._page.kvs, PAGE)
             self._page = self._read()

@@ -8,6 +8,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final, Literal
 
 from pykvd.client import arguments, errors, methods, retry
+from pykvd.client.paging import turn_page
 from pykvd.client.steps import Pause, mapped
 from pykvd.client.values import (
     Alarm,
@@ -81,14 +82,15 @@ def compact(engine: Engine, revision: int, timeout: float | None, *, physical: b
 
 
 class Scan:
-    """A range in pages, all of the same revision."""
+    """A range in pages, all of the same revision; the request's limit is that of the first."""
 
     def __init__(
         self, engine: Engine, request: rpc.RangeRequest, page_size: int, timeout: float | None
     ) -> None:
         self._engine = engine
         self._request = request
-        self._request.limit = arguments.integer("page_size", page_size, 1)
+        self._page_size = arguments.integer("page_size", page_size, 1)
+        request.limit = request.limit or self._page_size
         self._timeout = timeout
         self._learnt = 0
         """The revision that the first page was read at, unless the caller chose it."""
@@ -102,7 +104,7 @@ class Scan:
             request.revision = self._learnt = found.revision
         self.done = not found.more
         if found.kvs:
-            request.key = found.kvs[-1].key + b"\0"
+            turn_page(request, found.kvs, self._page_size)
         return found.kvs
 
     def _read(self) -> Plan[RangeResult]:

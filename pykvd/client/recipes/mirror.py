@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Any, Final, Generic, NamedTuple, TypeVar
 
 from pykvd.client import arguments, calls, errors, retry
 from pykvd.client.log import logger
+from pykvd.client.paging import FIRST_PAGE
 from pykvd.client.recipes.waiting import commit
 from pykvd.client.requests import range_request, watch_request
 from pykvd.client.steps import Await
@@ -36,9 +37,7 @@ V = TypeVar("V")
 
 #: Bytes counted for each key in addition to the key and its value.
 KEY_OVERHEAD: Final = 200
-#: The target size of a page, and the number of keys in the first page and in the largest.
-PAGE_BYTES: Final = 4 << 20
-FIRST_PAGE: Final = 32
+#: Keys in a page at most.
 LARGEST_PAGE: Final = 10_000
 #: Seconds between attempts after a failure that will last, such as a missing permission.
 REFUSED_PAUSE: Final = 5.0
@@ -161,8 +160,8 @@ class Replica(Generic[V]):
 
     def _load(self, timeout: float | None) -> Plan[list[Change]]:
         """Replace the copy with the present state; returns the differences."""
-        request = range_request(self._prefix, prefix=True)
-        scan = calls.Scan(self._engine, request, FIRST_PAGE, timeout)
+        request = range_request(self._prefix, prefix=True, limit=FIRST_PAGE)
+        scan = calls.Scan(self._engine, request, LARGEST_PAGE, timeout)
         data: dict[str, V] = {}
         sizes: dict[str, int] = {}
         total = 0
@@ -173,8 +172,6 @@ class Replica(Generic[V]):
                 total = self._within_limit(total + size)
                 if (value := self._value(found)) is not _ABSENT:
                     data[name] = value
-            fitting = PAGE_BYTES * len(sizes) // max(total, 1)
-            request.limit = max(1, min(fitting, 4 * request.limit, LARGEST_PAGE))
         before = self.snapshot()
         with self._lock:
             self.data, self.count, self.revision = data, len(data), request.revision

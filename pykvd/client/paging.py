@@ -1,0 +1,28 @@
+"""Divides a long range into pages of a few megabytes; the caller sends the requests."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+
+    from pykvd.client.values import KeyValue
+    from pykvd.pb import kv_pb2
+    from pykvd.pb import rpc_pb2 as rpc
+
+PAGE_BYTES: Final = 4 << 20
+#: Keys in a first page: few, because each value may have 1.5 MiB.
+FIRST_PAGE: Final = 32
+#: The most that a page grows over the one before, whose values may have been the small ones.
+GROWTH: Final = 4
+
+
+def turn_page(
+    request: rpc.RangeRequest, page: Sequence[KeyValue | kv_pb2.KeyValue], most: int
+) -> None:
+    """Make `request` ask for up to `most` keys after `page`, which is not empty."""
+    size = sum(len(each.key) + len(each.value) for each in page)
+    fitting = PAGE_BYTES * len(page) // max(size, 1)
+    request.key = page[-1].key + b"\0"
+    request.limit = max(1, min(fitting, GROWTH * request.limit, most))
