@@ -1,33 +1,15 @@
 """diff: what changed between two revisions."""
 
 import os
-from collections.abc import Iterator
 
 from pykvctl.connection.paging import Pages
 from pykvctl.connection.ranges import key_range
 from pykvctl.errors import BadArgumentsError
 from pykvctl.options.command import command, flag
-from pykvctl.output.differences import Difference, show_differences
+from pykvctl.output.differences import differences, show_differences
 from pykvctl.session import Session
 from pykvd.common.flags.values import BOOL
 from pykvd.common.gotext.numbers import parse_int
-from pykvd.pb import kv_pb2 as kvpb
-
-
-def differences(old: Iterator[kvpb.KeyValue], new: Iterator[kvpb.KeyValue]) -> Iterator[Difference]:
-    """Merge two lists of pairs in key order."""
-    before, after = next(old, None), next(new, None)
-    while before is not None or after is not None:
-        if after is None or (before is not None and before.key < after.key):
-            yield Difference(before, None)
-            before = next(old, None)
-        elif before is None or after.key < before.key:
-            yield Difference(None, after)
-            after = next(new, None)
-        else:
-            if before.mod_revision != after.mod_revision:
-                yield Difference(before, after)
-            before, after = next(old, None), next(new, None)
 
 
 @command(
@@ -65,7 +47,7 @@ def diff(
     client, timeout_s = session.client, session.timeout_s
     old = Pages(client, bounds, timeout_s, revision=first)
     new = Pages(client, bounds, timeout_s, revision=second)
-    found = differences(iter(old), iter(new))
+    found = differences(iter(old), iter(new), lambda pair: pair.mod_revision)
     show_differences(
         session,
         found,

@@ -176,14 +176,15 @@ def _import(
         with progress_of_keys(session, "importing", hidden=hidden) as progress:
             changes = job.changes(lambda done: progress(done, wanted.count))
             found = chain(changes, job.surplus(target) if prune else ())
-            done = _counted(found if dry_run else job.write(found), signs)
+            done = _counted(found if dry_run else job.writer.write(found), signs)
             try:
                 heads = {"dry_run": dry_run}
                 show_differences(session, done, heads, keys_only=keys_only, readable=True)
             except (RequestError, CommandError) as error:
                 if dry_run:
                     raise
-                text = f"{error}; at least {_keys(job.written)} changed; a second run does the rest"
+                written = _keys(job.writer.written)
+                text = f"{error}; at least {written} changed; a second run does the rest"
                 raise CommandError(text) from None
     if job.spared:
         session.streams.error_line(f"Warning: keys with a lease were not pruned: {job.spared}")

@@ -1,6 +1,6 @@
 """Prints how keys differ: for diff, import and the restore of keys from a backup."""
 
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
@@ -56,6 +56,26 @@ class Difference:
         summary, details = described(before, after, whole=decode)
         yield f"{self.sign} {quote(self.key)}  {summary}"
         yield from (INDENT + line for line in details)
+
+
+def differences(
+    old: Iterator[kvpb.KeyValue],
+    new: Iterator[kvpb.KeyValue],
+    by: Callable[[kvpb.KeyValue], object],
+) -> Iterator[Difference]:
+    """Merge two lists of pairs in key order; `by` gives what to compare of a key in both."""
+    before, after = next(old, None), next(new, None)
+    while before is not None or after is not None:
+        if after is None or (before is not None and before.key < after.key):
+            yield Difference(before, None)
+            before = next(old, None)
+        elif before is None or after.key < before.key:
+            yield Difference(None, after)
+            after = next(new, None)
+        else:
+            if by(before) != by(after):
+                yield Difference(before, after)
+            before, after = next(old, None), next(new, None)
 
 
 def show_differences(

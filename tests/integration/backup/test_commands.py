@@ -8,8 +8,7 @@ from pathlib import Path
 import pytest
 
 import pykvd
-from pykvctl.commands import backup_into
-from pykvd.backup.write_back import Change, transaction
+from pykvctl.tasks.guarded_writer import GuardedWriter
 from pykvd.store.archive.objects import Archive
 from tests.harness import PYKVD, Server, running, wait_until
 from tests.integration.pykvctl.conftest import environment
@@ -152,17 +151,18 @@ def test_large_and_busy_keys_do_not_keep_others_back(
     backups: Backups, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     values = {"big/a": 500_000, "big/b": 1_200_000, "big/busy": 1, "big/c": 1, "big/d": 1}
+    values["big/no room for a guard" + "." * 100] = 1536 * 1024 - 190
     with pykvd.Client(backups.server.endpoint) as client:
         for key, size in values.items():
             client.put(key, bytes(size))
         revision = backups.archived()
         client.delete("big/", prefix=True)
 
-        def interfering(batch: list[Change]) -> object:
+        def interfering(writer, batch, commit=GuardedWriter._commit):
             client.put("big/busy", "meanwhile")
-            return transaction(batch)
+            return commit(writer, batch)
 
-        monkeypatch.setattr(backup_into, "transaction", interfering)
+        monkeypatch.setattr(GuardedWriter, "_commit", interfering)
         into = ("--into", backups.server.endpoint, "--prefix=big/", f"--revision={revision}")
         out, err, status = backups.run("backup", "restore", backups.place, *into, "--keys-only")
         read, *warnings = err.splitlines()
@@ -170,7 +170,7 @@ def test_large_and_busy_keys_do_not_keep_others_back(
         assert warnings == ['Warning: "big/busy" has changed meanwhile and is left alone']
         assert status == 0
         assert out.endswith(
-            f"4 keys were written, as they were at revision {revision}; 1 had changed meanwhile\n"
+            f"5 keys were written, as they were at revision {revision}; 1 had changed meanwhile\n"
         )
         found = {each.key.decode(): len(each.value) for each in client.range("big/", prefix=True)}
         assert found == values | {"big/busy": len("meanwhile")}

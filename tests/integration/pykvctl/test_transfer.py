@@ -8,7 +8,7 @@ from base64 import b64encode
 
 import pytest
 
-from pykvctl.tasks.importing import Import
+from pykvctl.tasks.guarded_writer import GuardedWriter
 from pykvd.client import Client, put
 from pykvd.client.errors import RequestTooLarge
 from tests.harness import PYKVD
@@ -105,13 +105,13 @@ def test_a_prefix_that_reaches_neighbours_is_pruned_only_on_request(client, cli,
 
 
 def test_a_concurrent_write_is_not_overwritten(client, cli, monkeypatch):
-    commit = Import._commit
+    commit = GuardedWriter._commit
 
     def after_another_client(self, batch):
         client.put("b", "theirs")
         return commit(self, batch)
 
-    monkeypatch.setattr(Import, "_commit", after_another_client)
+    monkeypatch.setattr(GuardedWriter, "_commit", after_another_client)
     _, err, status = cli("import", "-", stdin="a: 1\nb: 2\n")
     assert (status, "changed by another client" in err) == (1, True)
     assert stored(client) == {b"b": b"theirs"}

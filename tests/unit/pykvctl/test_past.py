@@ -6,13 +6,12 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from pykvctl.commands.diff import differences
 from pykvctl.commands.top import TITLES, Reading, compare, fitting
 from pykvctl.commands.tree import build
 from pykvctl.commands.v2 import names_below
 from pykvctl.connection.metrics import parse_metrics
 from pykvctl.errors import BadArgumentsError
-from pykvctl.output.differences import Difference
+from pykvctl.output.differences import Difference, differences
 from pykvctl.tasks.timeline import parse_time
 from pykvd.common.gotext.durations import SECOND
 from pykvd.pb import kv_pb2 as kvpb
@@ -33,7 +32,7 @@ def test_differences_turn_one_store_into_the_other(
     old: dict[bytes, int], new: dict[bytes, int]
 ) -> None:
     store = dict(old)
-    for each in differences(pairs(old), pairs(new)):
+    for each in differences(pairs(old), pairs(new), lambda pair: pair.mod_revision):
         if each.after is None:
             assert each.before is not None
             del store[each.before.key]
