@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 from pykvd.client import arguments
 from pykvd.client.engine import Engine
 from pykvd.client.pool import Pool
-from pykvd.client.wire.endpoint import Endpoint
+from pykvd.client.wire.endpoint import Endpoint, clean
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
@@ -29,10 +29,9 @@ IN_PROCESS = "in-process"
 def parse_endpoints(given: str | Iterable[str]) -> list[str]:
     """Endpoints, or several in one string with commas, each checked."""
     texts = given.split(",") if isinstance(given, str) else arguments.several("endpoints", given)
-    found = [arguments.text("endpoints", text).strip() for text in texts]
-    for text in found:
-        Endpoint.parse(text)
-    return list(dict.fromkeys(found))
+    found = [arguments.text("endpoints", text) for text in texts]
+    named = [text for text in found if clean(text)] or found  # a list may end with a comma
+    return list(dict.fromkeys(Endpoint.parse(text).text for text in named))
 
 
 def make_engine(

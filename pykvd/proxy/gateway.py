@@ -8,6 +8,7 @@ import socket
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
+from pykvd.client.wire.endpoint import Endpoint
 from pykvd.cluster.discovery.srv import Host, LookupFailed, lookup_clients
 from pykvd.common.hostport import split_host_port
 from pykvd.common.logs import get_logger
@@ -70,9 +71,9 @@ def parse_listen_address(text: str) -> tuple[str, int]:
 def parse_endpoint(text: str) -> Host:
     """Return host and port of an endpoint, with or without a scheme. Raises GatewayError."""
     with suppress(ValueError):
-        host = Host(*split_host_port(re.sub(r"^[a-z]+://", "", text).partition("/")[0], 2379))
-        if host.name:
-            return host
+        endpoint = Endpoint.parse(re.sub(r"^[a-z]+://", "http://", text))  # any scheme will do
+        if endpoint.host:
+            return Host(endpoint.host, endpoint.port)
     raise GatewayError(f'error parsing endpoint "{text}"')
 
 

@@ -2,13 +2,38 @@
 
 from __future__ import annotations
 
+import re
 from errno import ECONNREFUSED
 from typing import NamedTuple
 
-from pykvd.common.hostport import join_host_port, split_host_port
+from pykvd.common.hostport import MissingPortError, join_host_port, split_host_port
 
 DEFAULT_PORT = 2379
-_UNIX = ("unix", "unixs")
+UNIX = ("unix", "unixs")
+
+
+class EndpointError(ValueError):
+    """A text is no endpoint; `go_text` says why in the words of etcdctl."""
+
+    def __init__(self, message: str, go_text: str = "invalid host name") -> None:
+        super().__init__(message)
+        self.go_text = go_text
+
+
+def clean(text: str) -> str:
+    """An endpoint without blanks, the quotes of CSV, and a login, which etcdctl ignores too."""
+    return re.sub(r"(?i)^(https?://)[^/?#]*@", r"\1", text.strip().strip('"'))
+
+
+def split_scheme(text: str) -> tuple[str, str]:
+    """The scheme in lower case, if it is a known one, and the address or path."""
+    scheme, colon, rest = text.partition(":")
+    scheme = scheme.lower()
+    if colon and scheme in UNIX:
+        return scheme, rest.removeprefix("//")
+    if scheme in {"http", "https"} and rest.startswith("//"):
+        return scheme, re.split("[/?#]", rest[2:], maxsplit=1)[0]
+    return "", text.rstrip("/")
 
 
 def nothing_listens(error: BaseException) -> bool:
@@ -38,26 +63,36 @@ class Endpoint(NamedTuple):
         return join_host_port(self.host, self.port)
 
     @classmethod
-    def parse(cls, text: str) -> Endpoint:
-        """Raises ValueError that quotes the text."""
-        scheme, colon, rest = text.partition(":")
-        if colon and scheme in _UNIX:
-            path = "/" + rest[2:].lstrip("/") if rest.startswith("///") else rest.removeprefix("//")
-            if not path:
-                raise ValueError(f"endpoint {text!r} has no path")
-            return cls(text, path=path, secure=scheme == "unixs")
-        scheme, _, rest = text.partition("://") if "://" in text else ("", "", text)
-        scheme, address = scheme.lower(), rest.strip().rstrip("/")
-        if scheme not in {"", "http", "https"}:
-            raise ValueError(f"endpoint {text!r} has an unknown scheme")
-        plain = not any(sign in address for sign in "/?#@")
+    def parse(cls, text: str, *, needs_port: bool = False) -> Endpoint:
+        """Raises EndpointError that quotes the text."""
+        text = clean(text)
+        scheme, address = split_scheme(text)
+        secure = scheme.endswith("s") if scheme else None
+        if scheme in UNIX:
+            if not address:
+                raise EndpointError(f"endpoint {text!r} has no path", "missing address")
+            return cls(text, path=address, secure=secure)
+        if "://" in text and not scheme:
+            raise EndpointError(f"endpoint {text!r} has an unknown scheme", "unknown scheme")
+        default = None if needs_port else DEFAULT_PORT
         try:
-            host, port = split_host_port(address, DEFAULT_PORT) if plain else ("", 0)
-        except ValueError:
-            raise ValueError(f"endpoint {text!r} has no valid port") from None
-        if not host:
-            raise ValueError(f"endpoint {text!r} is not a host and a port")
-        secure = scheme == "https" if scheme else None
+            host, port = split_host_port(address.replace(":+", ":"), default, bare_ipv6=needs_port)
+        except ValueError as error:
+            missing = isinstance(error, MissingPortError)
+            why = "missing port in address" if missing else "invalid port"
+            raise EndpointError(f"endpoint {text!r} has no valid port", why) from None
+        if not host and address[-1:].isdigit():
+            host = "localhost"
+        if not _is_host(host):
+            raise EndpointError(f"endpoint {text!r} is not a host and a port")
         # The zone of an IPv6 address is the name of an interface, and keeps its case.
         name, percent, zone = host.partition("%")
-        return cls(text, name.lower() + percent + zone, port or DEFAULT_PORT, secure=secure)
+        return cls(text, name.lower() + percent + zone, port or default or 0, secure=secure)
+
+
+def _is_host(host: str) -> bool:
+    try:
+        # The resolver encodes a name in this way, and would raise no OSError.
+        return bool(host.encode("idna")) and not any(sign in host for sign in "/?#@")
+    except UnicodeError:
+        return False

@@ -104,7 +104,7 @@ def test_wrong_types_name_the_field(client: Client, call: object, field: str) ->
         ({"endpoints": []}, "endpoints"),
         ({"endpoints": "ftp://host:1"}, "scheme"),
         ({"endpoints": "host:port"}, "port"),
-        ({"endpoints": "http://host:1/path"}, "host"),
+        ({"endpoints": "host/path"}, "host"),
         ({"user": "root"}, "user"),
         ({"timeout": -1}, "timeout"),
         ({"sync_interval": 0}, "sync_interval"),

@@ -1,0 +1,41 @@
+"""pykvctl and the library take endpoints in all the ways that etcdctl does."""
+
+import pytest
+
+import pykvd
+from tests.integration.pykvctl.runner import run_cli
+
+#: Each of these works with etcdctl 3.7.
+SPELLINGS = [
+    *(":{port}", "http://:{port}", "HTTP://{at}", "http://{at}/v3/x", "http://{at}?a=b"),
+    *("http://ann:secret@{at}", " {at} ", "{at},", '"{at}"', '"{at}","http://{at}"', "{at}\r"),
+    *("[127.0.0.1]:{port}", "127.0.0.1:+{port}", "unix:s", "unix://s", "unix:{home}/s"),
+    "UNIX://{home}/s",
+]
+
+
+def test_endpoints(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    config = pykvd.Config(
+        listen_client_urls=f"http://127.0.0.1:0,unix://{tmp_path}/s",
+        advertise_client_urls="http://127.0.0.1:0",
+    )
+    with pykvd.serve(config, data_dir=tmp_path / "data") as server:
+        for each in SPELLINGS:
+            text = each.format(at=f"127.0.0.1:{server.port}", port=server.port, home=tmp_path)
+            environ = {"ETCDCTL_ENDPOINTS": text}
+            assert run_cli(["put", "variable", each], environ=environ)[0] == b"OK\n", each
+            assert run_cli(["put", "flag", each, "--endpoints", text], environ={})[0] == b"OK\n"
+            with pykvd.Client.from_env(environ) as client:
+                assert client.get_text("variable") == client.get_text("flag") == each
+                assert "secret" not in str(client.endpoints)
+
+
+@pytest.mark.parametrize(
+    "text", ["", ",", "a..b:1", "\udcff:1", "h:x", "h:1/x", "tcp://h:1", "unix:"]
+)
+def test_no_endpoint(text):
+    with pytest.raises(ValueError, match="endpoint"):
+        pykvd.Client(text)
+    _, err, status = run_cli(["get", "k", "--endpoints", text, "--dial-timeout=50ms"], environ={})
+    assert (bool(status), b"Error: " in err, b"internal" in err) == (True, True, False)
