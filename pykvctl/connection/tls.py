@@ -1,11 +1,13 @@
 """The TLS flags as settings of `pykvd.client`; unusable files are refused as by etcdctl."""
 
+import os
 import ssl
 
 from pykvctl.errors import BadArgumentsError
 from pykvctl.options.global_flags import GlobalFlags
-from pykvd.client.wire.tls import TLS, load_identity
-from pykvd.common.pem import is_der
+from pykvd.client.wire.tls import TLS
+from pykvd.common.oserrors import opening
+from pykvd.common.pem import DER, PemError, load_ca, load_key_pair
 
 
 def check_files(flags: GlobalFlags) -> None:
@@ -14,38 +16,19 @@ def check_files(flags: GlobalFlags) -> None:
         raise BadArgumentsError(
             f"KeyFile and CertFile must both be present[key: {flags.key}, cert: {flags.cert}]"
         )
-    ca, _, cert = _read(flags.cacert), _read(flags.key), _read(flags.cert)
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    if ca is not None:
-        try:
-            context.load_verify_locations(cafile=flags.cacert)
-        except ssl.SSLError:
-            if is_der(ca):
-                raise BadArgumentsError(f"tls: ca {flags.cacert}: it is DER, not PEM") from None
-            raise BadArgumentsError("x509: malformed tbs certificate") from None
-    if cert is not None:
-
-        def passphrase() -> str:
-            """Without this OpenSSL would ask at the terminal."""
-            raise BadArgumentsError(
-                f"tls: key {flags.key} is encrypted: decrypt it with `openssl pkey -in {flags.key}`"
-            )
-
-        try:
-            load_identity(context, flags.cert, flags.key, passphrase)
-        except ValueError as error:
-            raise BadArgumentsError(str(error)) from None
-
-
-def _read(path: str) -> bytes | None:
-    if not path:
-        return None
     try:
-        with open(path, "rb") as file:
-            return file.read()
+        if flags.cacert:
+            load_ca(context, flags.cacert)
+        if flags.cert:
+            os.stat(flags.key)  # of two missing files etcdctl names the key
+            load_key_pair(context, flags.cert, flags.key)
     except OSError as error:
-        reason = (error.strerror or str(error)).lower()
-        raise BadArgumentsError(f"open {path}: {reason}") from None
+        raise BadArgumentsError(opening(error)) from None
+    except PemError as error:
+        if error.role == "ca" and error.fault != DER:
+            raise BadArgumentsError("x509: malformed tbs certificate") from None
+        raise BadArgumentsError(str(error)) from None
 
 
 def tls_settings(flags: GlobalFlags) -> TLS:

@@ -1,23 +1,119 @@
-"""Describes what a file holds when it is not the PEM file that TLS needs."""
+"""Loads certificates and keys, for the server, the client and pykvctl."""
 
+import os
+import ssl
+import stat
+from errno import EFBIG
+from functools import cache
+from pathlib import Path
 from typing import Final
 
-CERTIFICATE: Final = "CERTIFICATE"
-PRIVATE_KEY: Final = "PRIVATE KEY"
+#: Above the revocation lists of public CAs.
+FILE_BYTES_MAX: Final = 128 << 20
+DER: Final = "it is DER, not PEM"
+ENCRYPTED: Final = "it is encrypted"
+MISMATCH: Final = "tls: private key does not match public key"
 
 
-def is_der(data: bytes) -> bool:
-    """Whether `data` looks like a certificate or key in DER: a SEQUENCE, and no PEM block."""
-    return data.startswith(b"0") and b"-----BEGIN" not in data
+class PemError(ValueError):
+    """A file cannot be used; the fields let a program say so in the words of etcd's."""
+
+    def __init__(self, role: str, path: str | Path, fault: str, text: str = "") -> None:
+        super().__init__(text or f"tls: {role} {path}: {fault}")
+        #: "ca", "cert" or "key".
+        self.role = role
+        self.path = path
+        self.fault = fault
 
 
-def pem_fault(data: bytes, kind: str) -> str:
-    """Return why `data` has no block of `kind` (CERTIFICATE, PRIVATE_KEY); empty if it has one."""
+class NoBlockError(PemError):
+    """The file holds something else than it should."""
+
+
+def read_file(path: str | Path) -> bytes:
+    """The content of a file, or of a pipe however often it is asked for; raises OSError."""
+    return _read(_rereadable(path))
+
+
+def load_ca(context: ssl.SSLContext, path: str | Path) -> None:
+    """Trust the CAs in a file. Raises OSError if it cannot be read, and PemError."""
+    data = _checked("ca", path)
+    try:
+        if b"TRUSTED CERTIFICATE" in data:  # OpenSSL takes its own kind of block only from a file
+            context.load_verify_locations(_rereadable(path))
+        else:
+            context.load_verify_locations(cadata=data.decode("ascii", "ignore"))
+    except (ssl.SSLError, ValueError) as error:
+        raise PemError("ca", path, str(error)) from None
+
+
+def load_key_pair(
+    context: ssl.SSLContext, cert: str | Path, key: str | Path, password: str | None = None
+) -> None:
+    """Load a chain and its key. Raises OSError if one cannot be read, and PemError."""
+    _checked("cert", cert)
+    data = _checked("key", key)
+    is_encrypted = b"BEGIN ENCRYPTED" in data or b",ENCRYPTED" in data
+    if is_encrypted and password is None:
+        text = f"tls: key {key} is encrypted: decrypt it with `openssl pkey -in {key}`"
+        raise PemError("key", key, ENCRYPTED, text)
+    try:
+        # With a password given OpenSSL does not prompt for one on the terminal.
+        context.load_cert_chain(_rereadable(cert), _rereadable(key), password or "")
+    except OSError as error:
+        reason = str(getattr(error, "reason", ""))
+        if reason == "KEY_VALUES_MISMATCH":
+            text = f"tls: key {key} does not belong to cert {cert}"
+            raise PemError("key", key, MISMATCH, text) from None
+        if reason.endswith("KEY_TOO_SMALL"):
+            raise PemError("cert", cert, "an RSA key needs at least 2048 bits") from None
+        if is_encrypted:
+            raise PemError("key", key, f"wrong passphrase, or corrupt: {error}") from None
+        raise PemError("cert", f"{cert}, key {key}", str(error)) from None
+
+
+def _checked(role: str, path: str | Path) -> bytes:
+    data = read_file(path)
+    kind, other = "certificate", "private key"
+    if role == "key":
+        kind, other = other, kind
     if b"-----BEGIN" not in data:
-        return "it is DER, not PEM" if is_der(data) else "it is not a PEM file"
-    if f"{kind}-----".encode() in data:
-        return ""
-    other = PRIVATE_KEY if kind == CERTIFICATE else CERTIFICATE
-    if f"{other}-----".encode() in data:
-        return f"it holds a {other.lower()}, not a {kind.lower()}"
-    return f"it holds no {kind.lower()}"
+        fault = DER if data.startswith(b"0") else "it is not a PEM file"
+    elif f"{kind.upper()}-----".encode() in data:
+        return data
+    elif f"{other.upper()}-----".encode() in data:
+        fault = f"it holds a {other}, not a {kind}"
+    else:
+        fault = f"it holds no {kind}"
+    raise NoBlockError(role, path, fault)
+
+
+def _read(path: str | Path) -> bytes:
+    data = bytearray()
+    with open(path, "rb") as file:
+        while len(data) <= FILE_BYTES_MAX:
+            if not (piece := file.read(1 << 16)):
+                return bytes(data)
+            data += piece
+    raise OSError(EFBIG, os.strerror(EFBIG), path)
+
+
+def _rereadable(path: str | Path) -> str | Path:
+    """The path, or for a pipe that of a copy: OpenSSL reads keys only from files."""
+    found = os.stat(path)
+    if not stat.S_ISFIFO(found.st_mode):
+        return path
+    copy = _copy_of_pipe(str(path), found.st_ino)
+    os.lseek(copy, 0, os.SEEK_SET)  # on macOS all who open it share the position
+    return f"/dev/fd/{copy}"
+
+
+@cache
+def _copy_of_pipe(path: str, _inode: int) -> int:
+    """A file without a name, kept until the process ends; on Linux a key reaches no disk."""
+    from tempfile import TemporaryFile  # noqa: PLC0415 - seldom used
+
+    memfd = getattr(os, "memfd_create", None)
+    with open(memfd("pem"), "wb") if memfd else TemporaryFile() as file:
+        file.write(_read(path))
+        return os.dup(file.fileno())

@@ -12,6 +12,7 @@ from pykvd.common.flags.values import BOOL, STRING, UINT, FlagType, ListType, Op
 from pykvd.common.logs import get_logger, open_log
 from pykvd.common.logs.unhandled import new_event_loop
 from pykvd.common.optional import warn_of_fallbacks
+from pykvd.common.pem import PemError
 from pykvd.config.values import format_duration, parse_duration
 from pykvd.proxy.front import FrontOptions, start_front
 from pykvd.proxy.gateway import GatewayError, start_gateway
@@ -75,7 +76,7 @@ def serve(
     with open_log(level), asyncio.Runner(loop_factory=new_event_loop) as runner:
         try:
             runner.run(main())
-        except (GatewayError, OSError) as error:
+        except (GatewayError, OSError, PemError) as error:
             sys.stderr.write(f"{error}\n")
             return 1
     return 0

@@ -5,7 +5,6 @@ import sys
 import threading
 from collections.abc import Callable
 from contextlib import suppress
-from pathlib import Path
 from queue import Empty, SimpleQueue
 
 import grpc
@@ -16,6 +15,7 @@ from pykvd.client.wire.endpoint import Endpoint
 from pykvd.client.wire.limits import CLOSED, DEADLINE, Times
 from pykvd.client.wire.tls import TLS
 from pykvd.common import clocks
+from pykvd.common.pem import read_file
 from pykvd.common.status import Code
 
 #: Messages that a stream reads before they are asked for.
@@ -111,7 +111,7 @@ class GrpcioTransport:
 
     def _read_files(self) -> list[bytes | None]:
         paths = (self._tls.ca, self._tls.key, self._tls.cert) if self._tls else ()
-        return [None if path is None else Path(path).read_bytes() for path in paths]
+        return [None if path is None else read_file(path) for path in paths]
 
     def _open(self) -> grpc.Channel:
         path = self._endpoint.path

@@ -5,13 +5,10 @@ from __future__ import annotations
 import ssl
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 
 from pykvd.client.wire.reasons import reason
-from pykvd.common.pem import CERTIFICATE, PRIVATE_KEY, pem_fault
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
+from pykvd.common.pem import ENCRYPTED, PemError, load_ca, load_key_pair
 
 ALPN = "h2"
 
@@ -20,9 +17,13 @@ def verifying_context(ca: str | Path | None = None) -> ssl.SSLContext:
     """A client's context that trusts the CAs in a PEM file, or else the system's.
 
     As in Go an intermediate CA may be trusted by itself, and certificates need not have all
-    fields of RFC 5280; Python 3.13 is stricter by default. Raises OSError.
+    fields of RFC 5280; Python 3.13 is stricter by default. Raises OSError, PemError.
     """
-    context = ssl.create_default_context(cafile=ca)
+    if ca:
+        context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+        load_ca(context, ca)
+    else:
+        context = ssl.create_default_context()
     context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
     context.verify_flags &= ~ssl.VERIFY_X509_STRICT
     from pykvd.common.keyusage import accept_usage_like_go  # noqa: PLC0415 - only with TLS
@@ -79,48 +80,20 @@ class TLS:
     def _load(self) -> ssl.SSLContext:
         try:
             context = verifying_context(self.ca)
+            if self.cert is not None and self.key is not None:
+                load_key_pair(context, self.cert, self.key, self.password)
         except OSError as error:
-            fault = _fault(self.ca, CERTIFICATE, error)
-            raise ValueError(f"tls: ca {self.ca}: {fault}") from None
+            roles = {str(self.key): "key", str(self.cert): "cert"}
+            role = roles.get(str(error.filename), "ca")
+            raise ValueError(f"tls: {role} {error.filename}: {error.strerror}") from None
+        except PemError as error:
+            encrypted = f"tls: key {self.key} is encrypted: give its passphrase as password"
+            raise ValueError(encrypted if error.fault == ENCRYPTED else str(error)) from None
         if not self.verify:
             context.check_hostname = False
             context.verify_mode = ssl.CERT_NONE
-        if self.cert is not None and self.key is not None:
-            self._identify(context, self.cert, self.key)
         context.set_alpn_protocols([ALPN])
         return context
-
-    def _identify(self, context: ssl.SSLContext, cert: str | Path, key: str | Path) -> None:
-        def passphrase() -> str:
-            """Without this OpenSSL would ask at the terminal."""
-            if self.password is None:
-                raise ValueError(f"tls: key {key} is encrypted: give its passphrase as password")
-            return self.password
-
-        load_identity(context, cert, key, passphrase)
-
-
-def load_identity(
-    context: ssl.SSLContext, cert: str | Path, key: str | Path, passphrase: Callable[[], str]
-) -> None:
-    """Load a certificate and its key; `passphrase` is called if the key is encrypted.
-
-    Raises ValueError with the name of the file that cannot be used.
-    """
-    try:
-        context.load_cert_chain(cert, key, passphrase)
-    except OSError as error:
-        for name, path, kind in (("cert", cert, CERTIFICATE), ("key", key, PRIVATE_KEY)):
-            fault = _fault(path, kind, None)
-            if fault:
-                raise ValueError(f"tls: {name} {path}: {fault}") from None
-        if getattr(error, "reason", None) == "KEY_VALUES_MISMATCH":
-            raise ValueError(f"tls: key {key} does not belong to cert {cert}") from None
-        if str(getattr(error, "reason", "")).endswith("KEY_TOO_SMALL"):
-            raise ValueError(f"tls: cert {cert}: an RSA key needs at least 2048 bits") from None
-        if b"ENCRYPTED" in Path(key).read_bytes():
-            raise ValueError(f"tls: key {key}: wrong passphrase, or corrupt: {error}") from None
-        raise ValueError(f"tls: cert {cert}, key {key}: {error}") from None
 
 
 def _stamp(path: str | Path | None) -> object:
@@ -132,15 +105,6 @@ def _stamp(path: str | Path | None) -> object:
     except OSError:
         return None
     return found.st_ino, found.st_size, found.st_mtime_ns
-
-
-def _fault(path: str | Path | None, kind: str, error: OSError | None) -> str:
-    """Describe what is wrong with a PEM file of a `kind`; else return the text of the error."""
-    try:
-        data = Path(path or "").read_bytes()
-    except OSError as unreadable:
-        return unreadable.strerror or str(unreadable)
-    return pem_fault(data, kind) or (str(error) if error else "")
 
 
 class TlsSession:

@@ -5,17 +5,16 @@ from __future__ import annotations
 import ssl
 from typing import TYPE_CHECKING
 
+from pykvd.common import pem
 from pykvd.common.keyusage import accept_usage_like_go
-from pykvd.common.pem import CERTIFICATE, PRIVATE_KEY, pem_fault
 from pykvd.net.tls.ciphers import openssl_names
 from pykvd.net.tls.errors import TlsError
-from pykvd.net.tls.reloading import read_bytes
+from pykvd.net.tls.reloading import file_errors
 
 if TYPE_CHECKING:
     from pykvd.net.tls.settings import TlsSettings
 
 _VERSIONS = {"TLS1.2": ssl.TLSVersion.TLSv1_2, "TLS1.3": ssl.TLSVersion.TLSv1_3}
-_NO_PEM = "tls: failed to find any PEM data in"
 
 
 def server_context(settings: TlsSettings) -> ssl.SSLContext:
@@ -62,23 +61,9 @@ def client_key_pair(settings: TlsSettings) -> tuple[str, str]:
 
 
 def load_key_pair(context: ssl.SSLContext, certificate: str, key: str) -> None:
-    """Load a chain and its key. Raises TlsError, which begins with Go's text if there is one."""
-    if fault := pem_fault(read_bytes(certificate), CERTIFICATE):
-        raise TlsError(f"{_NO_PEM} certificate input ({certificate}: {fault})")
-    data = read_bytes(key)
-    if fault := pem_fault(data, PRIVATE_KEY):
-        raise TlsError(f"{_NO_PEM} key input ({key}: {fault})")
-    if b"ENCRYPTED" in data:
-        raise TlsError(f"tls: {key} is encrypted: decrypt it with `openssl pkey -in {key}`")
-    try:
-        # With a password given OpenSSL does not prompt for one on the terminal.
-        context.load_cert_chain(certificate, key, password="")
-    except ssl.SSLError as error:
-        if error.reason == "KEY_VALUES_MISMATCH":
-            raise TlsError("tls: private key does not match public key") from None
-        raise TlsError(f"tls: {certificate} and {key} cannot be used: {error}") from None
-    except (OSError, ValueError) as error:
-        raise TlsError(f"tls: {certificate} and {key} cannot be used: {error}") from None
+    """Load a chain and its key. Raises TlsError."""
+    with file_errors(certificate):
+        pem.load_key_pair(context, certificate, key)
 
 
 def _trust(context: ssl.SSLContext, path: str, purpose: ssl.Purpose) -> None:
@@ -88,13 +73,8 @@ def _trust(context: ssl.SSLContext, path: str, purpose: ssl.Purpose) -> None:
     if not path:
         context.load_default_certs(purpose)
         return
-    data = read_bytes(path)
-    if fault := pem_fault(data, CERTIFICATE):
-        raise TlsError(f"tls: {path} has no certificate: {fault}")
-    try:
-        context.load_verify_locations(cadata=data.decode("ascii", "ignore"))
-    except (OSError, ValueError) as error:
-        raise TlsError(f"tls: {path} cannot be used: {error}") from None
+    with file_errors(path):
+        pem.load_ca(context, path)
 
 
 def _set_versions(context: ssl.SSLContext, settings: TlsSettings) -> None:

@@ -3,13 +3,16 @@
 from __future__ import annotations
 
 import os
+from contextlib import contextmanager
 from typing import TYPE_CHECKING, Generic, TypeVar
 
+from pykvd.common import pem
 from pykvd.common.logs import get_logger
+from pykvd.common.oserrors import reason
 from pykvd.net.tls.errors import TlsError
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Iterator
 
 T = TypeVar("T")
 Stamp = tuple[tuple[int, ...] | None, ...]
@@ -77,11 +80,26 @@ def _stamp_of(path: str) -> tuple[int, ...] | None:
 
 def read_bytes(path: str) -> bytes:
     """The content of a file; raises TlsError with etcd's text if it cannot be read."""
+    with file_errors(path):
+        return pem.read_file(path)
+
+
+@contextmanager
+def file_errors(path: str) -> Iterator[None]:
+    """Turn the errors of `pem` into TlsError, which begins with Go's text if there is one."""
     try:
-        with open(path, "rb") as file:
-            return file.read()
-    except IsADirectoryError:
-        raise TlsError(f"read {path}: is a directory") from None
-    except (OSError, ValueError) as error:
-        text = (getattr(error, "strerror", None) or str(error)).lower()
-        raise TlsError(f"open {path}: {text}") from None
+        yield
+    except pem.NoBlockError as error:
+        if error.role == "ca":
+            raise TlsError(f"tls: {path} has no certificate: {error.fault}") from None
+        kind = "key" if error.role == "key" else "certificate"
+        text = f"tls: failed to find any PEM data in {kind} input ({error.path}: {error.fault})"
+        raise TlsError(text) from None
+    except pem.PemError as error:
+        raise TlsError(error.fault if error.fault == pem.MISMATCH else str(error)) from None
+    except IsADirectoryError as error:
+        raise TlsError(f"read {error.filename}: is a directory") from None
+    except OSError as error:
+        raise TlsError(f"open {error.filename or path}: {reason(error)}") from None
+    except ValueError as error:  # a null byte
+        raise TlsError(f"open {path}: {error}") from None

@@ -2,6 +2,8 @@
 
 import re
 import shutil
+import subprocess
+import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
 from datetime import timedelta
@@ -9,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.harness import PYKVD, Forked, Server, kind_from_environment, wait_until
+from tests.harness import PYKVD, Forked, SecureServer, Server, kind_from_environment, wait_until
 from tests.harness.certificates import CLIENT, DAY, LOCAL, CertificateAuthority, encrypt, to_der
 from tests.integration.pykvctl.conftest import GOLDEN_IDS, environment
 from tests.integration.pykvctl.normalise import masked_port, recorded, replayed
@@ -26,15 +28,6 @@ NOT_OURS = {
     r"--insecure-skip-tls-verify (get|--command)": "enough by itself since 3.6: below",
     "endpoint health --cluster": "the port is in the member list: below",
 }
-
-
-class SecureServer(Server):
-    """One process that serves clients over TLS."""
-
-    @property
-    def url(self) -> str:
-        """The client listener as a URL."""
-        return f"https://{self.endpoint}"
 
 
 @contextmanager
@@ -259,3 +252,20 @@ def test_a_watch_goes_on_with_renewed_certificates(folder: Path) -> None:
         finally:
             watch.process.kill()
             watch.finish()
+
+
+@pytest.mark.parametrize("command", ["put k v", "endpoint status", "doctor"])
+def test_certificates_from_pipes(folder, command):
+    files = "--cacert <(cat ca.pem) --cert <(cat client.pem) --key <(cat client-key.pem)"
+    with secured(folder, *VERIFY) as server:
+        line = f'"$0" -m pykvctl --endpoints {server.url} --command-timeout 60s {command} {files}'
+        done = subprocess.run(
+            ["bash", "-c", line, sys.executable], capture_output=True, check=False
+        )
+    assert done.stderr == b""
+    assert done.returncode == 0 or b"certificate" in done.stdout  # the doctor's finding
+
+
+def test_an_endless_file_is_refused():
+    _, err, _ = run_cli(["get", "k", "--cacert=/dev/zero"], {})
+    assert err == b"Error: open /dev/zero: file too large\n"
