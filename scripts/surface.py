@@ -34,6 +34,8 @@ MODULES = """
 NAMES = (
     "pykvd.daemon.sync:open",  # `pykvd.open`, which `__all__` leaves out
     "pykvd.cli:main",
+    "pykvd.client.wire.endpoint:Endpoint",
+    "pykvd.client.wire.grpcio:GrpcioTransport",
     "pykvd.config.config:Config",
     "pykvd.config.urls:URL",
     "pykvd.logs:open_log",

@@ -230,7 +230,7 @@ def _row(now: Reading, before: Reading | None, newest: int) -> Row:
 )
 @flag("--cluster", type=BOOL, default=True, help="All members, not only those of --endpoints")
 @flag("--interval", type=DURATION, default=SECOND, help="Time between two looks")
-@flag("--count", type=INT, default=0, help="End after this many updates (0: see above)")
+@flag("--count", type=INT, default=0, help="Updates to show (0: until Ctrl-C; one in a pipe)")
 @flag("--by", type=STRING, default="", help="Show the load by client, user or prefix")
 @flag("--limit", type=INT, default=20, help="With --by: most rows")
 @flag("--depth", type=INT, default=2, help="With --by prefix: slashes in a prefix")

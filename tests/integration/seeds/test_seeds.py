@@ -1,4 +1,11 @@
-"""The documents that this project was born from: each command that they have their readers type."""
+"""Three public guides to etcd: each command that they have their readers type.
+
+- `static_cluster`: "etcd総選挙妨害メモ" (notes on disturbing etcd's elections).
+- `three_machines`: "etcdクラスタ構築(static方式)" (building a static etcd cluster), on Qiita.
+- `containers`: "docker-compose方式启动etcd" (starting etcd with docker-compose).
+
+The commands are their authors'.
+"""
 
 from pathlib import Path
 
