@@ -137,6 +137,7 @@ class Cause(Enum):
 
     REMOVED = "was removed from its cluster"
     FORGOTTEN = "has already been bootstrapped, and its data are gone"
+    DUPLICATE = "already runs at another address: both were restored as the same member"
     OLD_COPY = "has an old copy of its data, from when it was the only voter"
     REMEMBERED = "has been refused before"
 
@@ -237,6 +238,8 @@ def _itself(own: Standing) -> Member:
 def _blank(disk: Data, heard: Heard, same_id: list[Standing]) -> Decision:
     """A member that lost its disk must not vote again, and only the others can tell that it did."""
     own = _itself(disk.standing)
+    if disk.joins and (decision := _among_duplicates(disk.standing, same_id)):
+        return decision
     for other in same_id:
         for each in other.members:
             # Without --join its successor has its URLs, and would be started with these flags.
@@ -253,6 +256,22 @@ def _blank(disk: Data, heard: Heard, same_id: list[Standing]) -> Decision:
     if 2 * answered <= len(members):
         return Wait("waiting for other members before voting")
     return Serve()
+
+
+def _among_duplicates(own: Standing, same_id: list[Standing]) -> Decision | None:
+    """Of directories restored as the same lone member, one runs: the first, or the lowest URL."""
+    if len(own.members) > 1:
+        return None
+    here = dict(own.addresses).get(own.member_id, ())
+    decision = None
+    for other in same_id:
+        there = dict(other.addresses).get(own.member_id, here)
+        if other.member_id == own.member_id and there != here:
+            if _itself(other).started:
+                return Stop(Cause.DUPLICATE, _itself(own), other)
+            if there < here:
+                decision = Wait(f"{', '.join(there)} was restored as the same member")
+    return decision
 
 
 def _with_entries(disk: Data, same_id: list[Standing]) -> Decision:
