@@ -6,6 +6,8 @@ ANY_WAY_OUT = (
     "`--initial-cluster-state=existing`; if there are no others: move them aside too, and "
     "`pykvctl snapshot restore` a backup, or what `pykvctl snapshot salvage` saves of the store"
 )
+#: How to make a member a cluster of its own. Unlike the flag, the file cannot reach other members.
+FORCE_ADVICE = "make an empty file force-new-cluster in its --data-dir and restart it"
 #: The failure reason for a peer whose address answers, but whose data directory is empty.
 NO_DATA = "it has no data, and waits to join"
 #: The advice for a member whose --join reaches another cluster.

@@ -11,6 +11,7 @@ from datetime import UTC, datetime
 from threading import Thread
 from typing import TYPE_CHECKING
 
+from pykvd.common.corruption import FORCE_ADVICE
 from pykvd.common.formats import NewerFormatError
 from pykvd.server.bootstrap import ForgottenError, directory_of
 from pykvd.store.archive import ArchiveError
@@ -47,20 +48,24 @@ def advise(config: Config, error: DamagedError, members: Sequence[Member] = ()) 
     """
     directory = directory_of(config)
     store = _store_file(directory)
-    is_sound = bool(store and not isinstance(error, ForgottenError | StoreDamagedError))
+    if isinstance(error, ForgottenError):
+        # A member with data has just answered, so a restore here would make a second cluster.
+        error.way_out = (
+            f"{_replacing(config, error.members, f'{error.member.id:x}')}; if the majority is lost "
+            f"for good, first choose one of the running members, {FORCE_ADVICE}"
+        )
+        return
+    is_sound = bool(store and not isinstance(error, StoreDamagedError))
     if not members and store:
         members, is_sound = _read_members(store), is_sound and _is_sound(store)
-    if isinstance(error, ForgottenError):
-        members, own = error.members, f"{error.member.id:x}"
-    else:
-        own = _member_id(directory, members, _own_urls(config))
+    own = _member_id(directory, members, _own_urls(config))
     aside, moved = _aside(directory)
     kept = str(moved / store.relative_to(directory.member)) if store else ""
     if is_sound and members:
         what, source = "what its store holds", ["snapshot", "restore", kept, "--skip-hash-check"]
     else:
         what, source = _newest_backup(config)
-    error.is_alone = len(members) == 1 and not isinstance(error, ForgottenError)
+    error.is_alone = len(members) == 1
     if len(members or config.initial_members or ()) <= 1 and (members or not config.join):
         restore = _restoring(config, source, {config.name: _own_urls(config)})
         error.way_out = f"back to {what}: {_quoted(*aside, restore)}, and start it again"
@@ -69,28 +74,43 @@ def advise(config: Config, error: DamagedError, members: Sequence[Member] = ()) 
             error.way_out += f"; {SALVAGE}: `{salvage}`"
         return
     others = [each for each in members if f"{each.id:x}" != own]
-    endpoints = ",".join(url for each in others for url in each.client_urls)
-    replacing = (
-        f"export ETCDCTL_ENDPOINTS={shlex.quote(endpoints or 'HOST:2379')}",
-        f"pykvctl member remove {own}",
-        _typed("pykvctl", "member", "add", config.name, f"--peer-urls={_own_urls(config)}"),
-        *aside,
-    )
     named = {each.name: ",".join(each.peer_urls) for each in others if each.started}
-    named = {**(named or _initial(config)), config.name: _own_urls(config)}
+    if not (named or config.join):
+        named = _initial(config)
+    named[config.name] = _own_urls(config)
     token = f"--initial-cluster-token={config.initial_cluster_token}-restored"
     restore = _restoring(config, [*source, token], named)
-    rejoining = (
-        f"{_quoted(*replacing)}, and start this member with `--initial-cluster-state=existing` "
-        "and the `--initial-cluster` that the addition printed"
+    steps = (
+        f"on every member and with copies of one file: {_quoted(*aside, restore)}, "
+        "and start it again"
     )
+    if len(named) == 1:
+        steps = (
+            f"stop all members and set the data of each aside: {_quoted(*aside)}; then on one "
+            f"member only, since each restore makes a cluster: `{restore}`; start it, and let the "
+            "others join it without data"
+        )
+    error.way_out = f"{_replacing(config, members, own)}; if the majority is lost for good, {steps}"
+
+
+def _replacing(config: Config, members: Sequence[Member], own: str) -> str:
+    """How to replace the member with the id `own` in a cluster that works."""
+    aside, _ = _aside(directory_of(config))
     if config.join:
-        rejoining = f"{_quoted(*aside)}, and start it again: --join replaces the old member"
-    error.way_out = (
-        f"while the other members work: {rejoining}; "
-        "if the majority is lost for good, on every member and with copies of one file: "
-        f"{_quoted(*aside, restore)}, and start it again"
-    )
+        steps = f"{_quoted(*aside)}, and start it again: --join replaces the old member"
+    else:
+        urls = (url for each in members if f"{each.id:x}" != own for url in each.client_urls)
+        commands = _quoted(
+            f"export ETCDCTL_ENDPOINTS={shlex.quote(','.join(urls) or 'HOST:2379')}",
+            f"pykvctl member remove {own}",
+            _typed("pykvctl", "member", "add", config.name, f"--peer-urls={_own_urls(config)}"),
+            *aside,
+        )
+        steps = (
+            f"{commands}, and start this member with `--initial-cluster-state=existing` "
+            "and the `--initial-cluster` that the addition printed"
+        )
+    return f"while the other members work: {steps}"
 
 
 def _initial(config: Config) -> dict[str, str]:

@@ -27,6 +27,8 @@ OnFailure: TypeAlias = "Callable[[BaseException], None]"
 
 #: A file of this name in --data-dir stands for --force-new-cluster at the next start only.
 FORCE_ONCE = "force-new-cluster"
+#: This file in --data-dir says that the last start had the flag, which therefore has done its work.
+FLAG_USED = "force-flag-used"
 #: Seconds between checks for corruption that the running member has detected.
 CORRUPTION_INTERVAL = 1.0
 
@@ -45,8 +47,9 @@ class Lifecycle:
         make: Callable[[Config, OnFailure], RunningMember],
         on_failure: OnFailure,
     ) -> None:
-        if os.path.exists(Path(config.data_dir) / FORCE_ONCE):
-            config = replace(config, force_new_cluster=True)
+        self._has_force_flag = config.force_new_cluster
+        if (forces := _forces_new_cluster(config)) != config.force_new_cluster:
+            config = replace(config, force_new_cluster=forces)
         #: The process in which the member runs; a fork must leave it alone.
         self.pid = os.getpid()
         self._config = config
@@ -113,14 +116,23 @@ class Lifecycle:
     async def _serve(self) -> None:
         config = self._config
         await self.member.start()
-        if config.force_new_cluster:
-            (Path(config.data_dir) / FORCE_ONCE).unlink(missing_ok=True)
-            durable.sync(Path(config.data_dir))
+        self._record_forcing()
         left_file(config).unlink(missing_ok=True)  # still a member, so a request to leave failed
         self.serving = True
         if not self.up.done():
             self.up.set_result(None)
         await (self._leave_when_corrupt() if config.on_damage == "rejoin" else asyncio.Future())
+
+    def _record_forcing(self) -> None:
+        """Keep the next start from expelling the members that join from now on."""
+        directory = Path(self._config.data_dir)
+        if not self._has_force_flag:
+            (directory / FLAG_USED).unlink(missing_ok=True)
+        elif self._config.force_new_cluster:
+            durable.write_file(directory / FLAG_USED, b"")
+        if self._config.force_new_cluster:
+            (directory / FORCE_ONCE).unlink(missing_ok=True)
+            durable.sync(directory)
 
     def _rejoins(self, error: BaseException) -> bool:
         removed_before = isinstance(error, RemovedError) and not self.serving
@@ -170,3 +182,18 @@ class Lifecycle:
                 if not (self._failed.done() and isinstance(self._failed.result(), RemovedError)):
                     _log.warn("stopping without leaving the cluster", error=error.message)
         await (self.member.kill() if kill else self.member.stop(grace))
+
+
+def _forces_new_cluster(config: Config) -> bool:
+    """Whether this start expels the other members; a flag left in the settings does so once."""
+    once = Path(config.data_dir) / FORCE_ONCE
+    if os.path.exists(once):
+        return True
+    if config.force_new_cluster and os.path.exists(once.with_name(FLAG_USED)):
+        _log.warn(
+            "ignoring --force-new-cluster, which the last start had too: remove it from the "
+            "settings. To force a new cluster again, make this empty file and restart",
+            file=once,
+        )
+        return False
+    return config.force_new_cluster

@@ -187,7 +187,7 @@ class RunningMember:
             on_failure=failed,
         )
         report_opened(storage, config)
-        if config.force_new_cluster:
+        if config.force_new_cluster and not storage.fresh:
             _force_new_cluster(storage)
         return storage, bootstrap.names if bootstrap else {}
 

@@ -6,7 +6,7 @@ import time
 from collections import deque
 from typing import TYPE_CHECKING, NamedTuple
 
-from pykvd.common.corruption import NO_DATA, TWO_CLUSTERS
+from pykvd.common.corruption import FORCE_ADVICE, NO_DATA, TWO_CLUSTERS
 from pykvd.common.logs import get_logger
 from pykvd.store.membership import Action
 
@@ -27,8 +27,8 @@ BEHIND = 1000
 
 MAJORITY_LOST = (
     "a majority of the voters has lost its data, so the cluster cannot recover by itself; way out: "
-    "bring their disks back, or restart one member that has its data once with --force-new-cluster "
-    "(or with an empty file force-new-cluster in its --data-dir), and the others will join it"
+    f"bring their disks back, or choose one member that has its data, {FORCE_ADVICE}, "
+    "and the others will join it"
 )
 
 _DONE = {

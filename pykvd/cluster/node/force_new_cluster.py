@@ -34,8 +34,8 @@ def expel_others(storage: Storage, identity: str) -> None:
     members = _member_ids(storage)
     if own not in members:
         raise RemovedMemberError(
-            f"member {own:x} was removed from its cluster and cannot form a new one: use "
-            "--force-new-cluster on a member that is left, or `pykvctl snapshot restore`"
+            f"member {own:x} was removed from its cluster and cannot form a new one: do that "
+            "on a member that is left, or `pykvctl snapshot restore`"
         )
     others = [each for each in members if each != own]
     # Removals already in the log still need the mark if power failed before it was written.

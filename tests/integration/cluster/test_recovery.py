@@ -181,7 +181,7 @@ def test_a_survivor_says_the_way_out_and_it_works(formed: Cluster) -> None:
     for member in lost:
         member.wipe()
         member.spawn()
-    wait_until(lambda: "--force-new-cluster" in survivor.messages(), "the way out")
+    wait_until(lambda: "file force-new-cluster" in survivor.messages(), "the way out")
 
     def is_open() -> bool:
         with socket.socket() as probe:
