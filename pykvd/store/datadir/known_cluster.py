@@ -3,6 +3,7 @@
 from pathlib import Path
 
 from pykvd.common import durable
+from pykvd.common.corruption import FORCE_ADVICE
 
 
 class KnownCluster:
@@ -11,7 +12,7 @@ class KnownCluster:
     _NAME = "cluster-seen"
     _REFUSAL = (
         "this member has seen a cluster with data ({evidence}) and bootstraps no other. Start "
-        "that cluster's members again, one with --force-new-cluster if its majority is lost. "
+        f"that cluster's members again; if its majority is lost, choose one, {FORCE_ADVICE}. "
         "Only if all its data are gone for good, delete {path} on every member"
     )
 
@@ -43,6 +44,6 @@ class OldCopy(KnownCluster):
     _NAME = "old-copy"
     _REFUSAL = (
         "this member has an old copy of its data ({evidence}). Move its data directory away, so "
-        "that it joins as a new member. Only if all newer data are gone for good, start it once "
-        "with --force-new-cluster"
+        "that it joins as a new member. Only if all newer data are gone for good, "
+        f"{FORCE_ADVICE}"
     )
