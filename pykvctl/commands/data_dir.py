@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 
 from pykvctl.commands.snapshot_input import snapshot_input, unpack_limit
 from pykvctl.errors import BadArgumentsError, CommandError, ReportedError
-from pykvctl.options.command import command, flag
+from pykvctl.options.command import command, flag, lock_timeout
 from pykvctl.output import Printer
 from pykvctl.session import Session
 from pykvd.common.flags.values import BOOL, INT, STRING
@@ -183,6 +183,7 @@ def _value(found: "Verification") -> dict[str, object]:
 )
 @flag("--rev", type=INT, default=0, help="Revision to hash up to (0: the newest)")
 @unpack_limit
+@lock_timeout
 def hashkv(session: Session, args: list[str], rev: int, max_unpacked_bytes: int) -> None:
     """Print hash, hash revision and compact revision of a file."""
     if len(args) != 1:
@@ -204,6 +205,7 @@ def hashkv(session: Session, args: list[str], rev: int, max_unpacked_bytes: int)
 @flag("--data-dir", type=STRING, default="", help="Data directory of the member")
 @flag("--force", type=BOOL, default=False, help="Accepted, without effect")
 @flag("--target-version", type=STRING, default="", help="Version to migrate to, as X.Y")
+@lock_timeout
 def migrate(
     session: Session,
     args: list[str],  # noqa: ARG001

@@ -5,7 +5,7 @@ import time
 from pykvctl.commands.data_dir import defragment_directory
 from pykvctl.connection.cluster import CLUSTER, addressed_endpoints
 from pykvctl.errors import ReportedError, RequestError
-from pykvctl.options.command import command, flag
+from pykvctl.options.command import command, flag, lock_timeout
 from pykvctl.session import Session
 from pykvd.common.flags.values import STRING
 from pykvd.common.gotext.durations import format_duration
@@ -21,6 +21,7 @@ from pykvd.pb import rpc_pb2 as rpc
     params=[CLUSTER],
 )
 @flag("--data-dir", type=STRING, default="", help="Data directory of a stopped member")
+@lock_timeout
 def defrag(session: Session, args: list[str], cluster: bool, data_dir: str) -> None:  # noqa: ARG001
     """Defragment one member after the other; the exit status shows failures."""
     if data_dir:

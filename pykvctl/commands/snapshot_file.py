@@ -8,7 +8,7 @@ from typing import Any
 
 from pykvctl.commands.snapshot_input import snapshot_input, unpack_limit
 from pykvctl.errors import BadArgumentsError
-from pykvctl.options.command import command, flag
+from pykvctl.options.command import command, flag, lock_timeout
 from pykvctl.options.new_member import new_member
 from pykvctl.session import Session
 from pykvctl.terminal.fancy import progress_of_bytes
@@ -25,6 +25,7 @@ _CALLER = "pykvctl/commands/snapshot_file.py"
     "or altered.",
 )
 @unpack_limit
+@lock_timeout
 def status(session: Session, args: list[str], max_unpacked_bytes: int) -> None:
     """Print the content of a snapshot file."""
     if len(args) != 1:
@@ -67,6 +68,7 @@ def status(session: Session, args: list[str], max_unpacked_bytes: int) -> None:
 @flag("--skip-v2", type=BOOL, default=False, help="Leave the v2 keys of --from-data-dir behind")
 @flag("--wal-dir", type=STRING, default="", help="Directory of the log (default in --data-dir)")
 @unpack_limit
+@lock_timeout
 def restore(
     session: Session,
     /,

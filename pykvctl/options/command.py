@@ -6,7 +6,7 @@ from typing import Any
 import click
 
 from pykvd.common.flags import commands
-from pykvd.common.flags.values import Option
+from pykvd.common.flags.values import DURATION, Option
 from pykvd.common.gotext.quoting import quote
 
 
@@ -66,6 +66,12 @@ def command(name: str, **attributes: Any) -> Callable[[Callable[..., Any]], Comm
 def flag(*names: str, **attributes: Any) -> Callable[[Any], Any]:
     """Decorator: a flag of a command, with `type`, `default` and `help`."""
     return click.option(*names, cls=Option, **attributes)
+
+
+#: etcdutl waits this long for the lock of a file; our commands never wait for one.
+lock_timeout = flag(
+    "--timeout", type=DURATION, default=0, expose_value=False, help="Accepted, without effect"
+)
 
 
 def _distance(left: bytes, right: bytes) -> int:

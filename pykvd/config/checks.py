@@ -8,7 +8,6 @@ from pykvd.common.logs import FORMATS, LEVELS, STREAMS
 from pykvd.config.backup import Keep, check_place
 from pykvd.config.errors import ConfigError
 from pykvd.config.retention import parse_retention
-from pykvd.config.sizes import MAX_REQUEST_BYTES
 from pykvd.config.urls import (
     URL,
     check_bindable,
@@ -197,13 +196,8 @@ def _advertise_given(config: AllOptions) -> None:
 
 
 def _request_size(config: AllOptions) -> None:
-    size = config.max_request_bytes
-    if size == 0:
+    if config.max_request_bytes == 0:
         raise ConfigError("--max-request-bytes must be >0 (set to 0)")
-    if size > MAX_REQUEST_BYTES:
-        raise ConfigError(
-            f"--max-request-bytes[{size}] is too large, and should be at most {MAX_REQUEST_BYTES}"
-        )
 
 
 def _compaction(config: AllOptions) -> None:

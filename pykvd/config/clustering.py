@@ -75,7 +75,7 @@ class ClusterOptions(Options):
         DURATION,
         "Remove members that were not seen for this long, one at a time; 0 means never.",
     )
-    min_members: Int = option(3, INT, "Dead members are not removed below this number of members.")
+    min_members: Int = option(3, INT, "Dead members are not removed below this number of voters.")
     leader_priority: Int = option(
         1,
         INT,
@@ -92,7 +92,9 @@ class ClusterOptions(Options):
         "Keep the cluster's feature level where it is, so that an upgrade can be taken back.",
     )
     force_new_cluster: Bool = option(
-        False, BOOL, "Restart as a cluster of one out of the local data. For one start only."
+        False,
+        BOOL,
+        "Restart as a cluster of one out of the local data. Ignored if the last start had it too.",
     )
 
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import warnings
 from dataclasses import fields
 
+from pykvd.common.logs import get_logger
 from pykvd.config.backup import BackupOptions
 from pykvd.config.catalog import OPTIONS
 from pykvd.config.clustering import DEFAULT_INITIAL_CLUSTER, ClusterOptions, DiscoveryOptions
@@ -12,6 +13,7 @@ from pykvd.config.member import DEFAULT_NAME, AddressOptions, StorageOptions, Ti
 from pykvd.config.operation import LegacyOptions, LogOptions, ObservationOptions, UpkeepOptions
 from pykvd.config.retention import parse_retention
 from pykvd.config.security import AuthOptions, ClientSecurityOptions, PeerSecurityOptions
+from pykvd.config.sizes import MAX_REQUEST_BYTES
 from pykvd.config.urls import URL, parse_members
 
 _ZERO_IS_DEFAULT = [option for option in OPTIONS.values() if option.zero_is_default]
@@ -39,6 +41,13 @@ class AllOptions(
         for option in _ZERO_IS_DEFAULT:
             values[option.field_name] = values[option.field_name] or option.default
         values["data_dir"] = self.data_dir or f"{self.name}.etcd"
+        if self.max_request_bytes > MAX_REQUEST_BYTES:
+            get_logger("config").warn(
+                "--max-request-bytes is too large; using the highest limit",
+                given=self.max_request_bytes,
+                limit=MAX_REQUEST_BYTES,
+            )
+            values["max_request_bytes"] = MAX_REQUEST_BYTES
 
     @property
     def initial_cluster_is_chosen(self) -> bool:

@@ -10,6 +10,7 @@ from pykvd.common.logs import get_logger
 from pykvd.config.catalog import OPTIONS
 from pykvd.config.checks import check
 from pykvd.config.combined import AllOptions
+from pykvd.config.retention import is_ignored
 from pykvd.config.support import check_support, without_effect
 
 if TYPE_CHECKING:
@@ -74,6 +75,11 @@ class Config(AllOptions):
         check_support(self)
         for flag in without_effect(self):
             _log.warn("flag is accepted but has no effect yet", flag=flag)
+        if is_ignored(self.auto_compaction_mode, self.auto_compaction_retention):
+            _log.warn(
+                "nothing is compacted: a duration needs --auto-compaction-mode=periodic",
+                auto_compaction_retention=self.auto_compaction_retention,
+            )
 
     def as_flags(self) -> dict[str, str]:
         """Every option in its text form by flag name, for the log; passwords are left out."""

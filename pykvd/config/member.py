@@ -16,6 +16,7 @@ from pykvd.config.options import (
     URLS,
     Options,
     option,
+    sized,
 )
 from pykvd.config.urls import parse_urls
 
@@ -42,10 +43,14 @@ class AddressOptions(Options):
     listen_metrics_urls: Urls = option(
         (), URLS, "Further addresses for /metrics and the health paths."
     )
-    max_request_bytes: Int = option(1_572_864, UINT, "Largest request a client may send, in bytes.")
+    max_request_bytes: Int = option(
+        1_572_864,
+        sized(UINT),
+        "Largest request a client may send, in bytes; more than 64MiB counts as that.",
+    )
     connection_memory_bytes: Int = option(
         0,
-        UINT64,
+        sized(UINT64),
         "Memory for unfinished requests and unread replies of all connections; 0 for a quarter of "
         "what the process may use.",
     )
@@ -95,7 +100,7 @@ class StorageOptions(Options):
     )
     quota_backend_bytes: Int = option(
         2 * 1024**3,
-        INT64,
+        sized(INT64),
         "Database size that raises the NOSPACE alarm; negative means no quota.",
         zero_is_default=True,
     )

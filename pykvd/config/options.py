@@ -14,7 +14,13 @@ from typing import TYPE_CHECKING, Any, Generic, NamedTuple, NoReturn, TypeVar, d
 from pykvd.common.gotext.numbers import NumberError, parse_uint
 from pykvd.config.arguments import checked
 from pykvd.config.urls import URL, format_urls, parse_urls
-from pykvd.config.values import format_duration, parse_bool, parse_duration, parse_integer
+from pykvd.config.values import (
+    format_duration,
+    parse_bool,
+    parse_duration,
+    parse_integer,
+    parse_size,
+)
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
@@ -50,6 +56,16 @@ def _integer(file_type: str, low: int, high: int) -> Kind[int]:
         return parse_integer(text, low, high)
 
     return Kind("number", parse, str, file_type, low, high)
+
+
+def sized(kind: Kind[int]) -> Kind[int]:
+    """A number of bytes, which may have a unit."""
+
+    def parse(text: str) -> int:
+        size = parse_size(text)
+        return kind.parse(text if size is None else str(size))
+
+    return kind._replace(parse=parse)
 
 
 def _parse_uint32(text: str) -> int:

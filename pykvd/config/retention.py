@@ -14,7 +14,7 @@ def parse_retention(mode: str, text: str) -> float:
     """The history to keep: seconds in mode `periodic`, revisions in `revision`; 0 keeps all.
 
     A whole number means hours in mode `periodic`. Raises ValueError with etcd's text; a duration in
-    mode `revision` is refused, although etcd takes its nanoseconds as a number.
+    mode `revision` keeps all, as it does in effect in etcd, which counts its nanoseconds.
     """
     if _COUNT.fullmatch(text):
         return int(text) * (_HOUR if mode == "periodic" else 1)
@@ -22,8 +22,13 @@ def parse_retention(mode: str, text: str) -> float:
         seconds = parse_duration(text)
     except ValueError as error:
         raise ValueError(f"error parsing CompactionRetention: {error}") from None
-    if mode == "revision" or seconds < 0:
+    if seconds < 0:
         raise ValueError(
             f"error parsing CompactionRetention: {quote(text)} is not valid for {mode}"
         )
-    return seconds
+    return 0 if is_ignored(mode, text) else seconds
+
+
+def is_ignored(mode: str, text: str) -> bool:
+    """Whether a valid retention is a duration where revisions are counted."""
+    return mode == "revision" and not _COUNT.fullmatch(text)

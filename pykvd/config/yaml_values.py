@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import re
 from contextlib import suppress
-from decimal import Decimal
 from typing import TYPE_CHECKING
 
 import yaml
@@ -17,7 +16,7 @@ import yaml
 from pykvd.common.gotext.durations import SECOND
 from pykvd.common.gotext.numbers import parse_int, parse_uint
 from pykvd.config.options import DURATION, URLS
-from pykvd.config.values import quote
+from pykvd.config.values import parse_size, quote
 
 if TYPE_CHECKING:
     from pykvd.config.catalog import Flag
@@ -32,7 +31,6 @@ _FLOAT = re.compile(r"[-+]?(\.[0-9]+|[0-9]+(\.[0-9]*)?)([eE][-+]?[0-9]+)?", re.A
 _BOOLS = dict.fromkeys(("y", "yes", "true", "on"), True) | dict.fromkeys(
     ("n", "no", "false", "off"), False
 )
-_SIZE = re.compile(r"([0-9]{1,20}(?:\.[0-9]{1,20})?) ?([KMGT])(I?)B?", re.IGNORECASE)
 #: Options that are comma-separated lists although their kind is not a list.
 _LISTS = frozenset({"initial-cluster", "feature-gates"})
 
@@ -76,7 +74,7 @@ def convert(flag: Flag, node: yaml.Node) -> object:
         return items if kind.file_type == "[]string" else _parse(flag, ",".join(items))
     if kind.file_type == "bool" and node.value.lower() in _BOOLS:
         return _BOOLS[node.value.lower()]
-    number: float | None = _size(node.value) if flag.name.endswith("-bytes") else None
+    number: float | None = parse_size(node.value) if flag.name.endswith("-bytes") else None
     if number is None and kind.high:
         number = _number(node.value)
     if number is None:
@@ -92,15 +90,6 @@ def _items(flag: Flag, node: yaml.Node) -> tuple[str, ...]:
     if not all(isinstance(item, yaml.ScalarNode) for item in node.value):
         raise ValueError("expected a list of single values, or a text with commas")
     return tuple(item.value for item in node.value)
-
-
-def _size(text: str) -> int | None:
-    """Bytes of a size with a unit: 1 GB is 10**9, 1 GiB is 2**30."""
-    found = _SIZE.fullmatch(text)
-    if found is None:
-        return None
-    unit = (1024 if found[3] else 1000) ** ("KMGT".index(found[2].upper()) + 1)
-    return int(Decimal(found[1]) * unit)
 
 
 def _parse(flag: Flag, text: str) -> object:

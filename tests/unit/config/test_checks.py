@@ -24,10 +24,6 @@ CLIENT = "--advertise-client-urls=http://a:1"
             "--election-timeout[60000ms] is too long, and should be set less than 50000ms",
         ),
         (["--max-request-bytes=0"], "--max-request-bytes must be >0 (set to 0)"),
-        (
-            ["--max-request-bytes=67108865"],
-            "--max-request-bytes[67108865] is too large, and should be at most 67108864",
-        ),
         (["--auto-compaction-mode=x"], 'unknown auto-compaction-mode "x"'),
         (["--auto-compaction-mode="], "undefined auto-compaction-mode"),
         (

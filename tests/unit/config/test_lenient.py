@@ -1,0 +1,38 @@
+"""Command lines that start etcd start pykvd too, and sizes take units everywhere."""
+
+import pytest
+
+from pykvd.config import Config
+from pykvd.config.catalog import OPTIONS
+from pykvd.config.errors import ConfigError
+from pykvd.config.options import variable_of
+
+SIZES = [each for each in OPTIONS.values() if each.flag.endswith("-bytes")]
+
+
+@pytest.mark.parametrize("option", SIZES, ids=lambda each: each.flag)
+@pytest.mark.parametrize(("text", "size"), [("1.5MiB", 3 << 19), ("8mb", 8_000_000), ("0x1B", 27)])
+def test_sizes_take_units(option, text, size):
+    for config in (
+        Config.from_args([f"--{option.flag}={text}"], {}),
+        Config.from_args([], {variable_of(option.flag): text}),
+        Config(**{option.field_name: text}),
+    ):
+        assert getattr(config, option.field_name) == size
+
+
+@pytest.mark.parametrize("text", ["8XB", "GB", "-1GB", "99999999999TB"])
+def test_other_sizes_are_refused(text):
+    with pytest.raises(ConfigError, match="quota-backend-bytes"):
+        Config.from_args([f"--quota-backend-bytes={text}"], {})
+
+
+def test_too_large_a_request_limit_becomes_the_highest(caplog):
+    assert Config.from_args(["--max-request-bytes=104857600"], {}).max_request_bytes == 64 << 20
+    assert "using the highest limit" in caplog.text
+
+
+def test_a_duration_in_the_mode_revision_compacts_nothing(caplog):
+    flags = ["--auto-compaction-mode=revision", "--auto-compaction-retention=5m"]
+    assert Config.from_args(flags, {}).compaction_retention == 0
+    assert "nothing is compacted" in caplog.text
