@@ -1,0 +1,31 @@
+"""An installation writes nothing into the checkout: after sudo, its owner could not build there."""
+
+import shutil
+import subprocess
+import sys
+import zipfile
+
+from tests.integration.packaging.conftest import ROOT
+
+AS_PIP = """
+import sys
+sys.path.insert(0, "packaging")
+import build_backend as backend
+backend.get_requires_for_build_wheel()
+backend.build_wheel("..", None, "../" + backend.prepare_metadata_for_build_wheel(".."))
+"""
+
+
+def test_a_build_leaves_nothing_behind(tmp_path):
+    source = tmp_path / "source"
+    for name in ("pykvd", "pykvctl", "packaging"):
+        shutil.copytree(ROOT / name, source / name, ignore=shutil.ignore_patterns("*.pyc", "build"))
+    for name in ("pyproject.toml", "setup.py", "MANIFEST.in", "README.md", "LICENSE"):
+        shutil.copy(ROOT / name, source)
+    before = set(source.rglob("*"))
+    subprocess.run([sys.executable, "-B", "-c", AS_PIP], cwd=source, env={}, check=True)
+    assert set(source.rglob("*")) == before
+    (wheel,) = tmp_path.glob("*.whl")
+    files = (str(each.relative_to(source)) for each in before if each.is_file())
+    with zipfile.ZipFile(wheel) as packed:
+        assert {each for each in files if each.startswith("pykv")} <= set(packed.namelist())
