@@ -62,6 +62,8 @@ spec:
             - --remove-dead-after=10m
             - --min-members=3
             - --auto-compaction-retention=1h
+            # 2 GiB. Change the memory limit and the volume's size with it.
+            - --quota-backend-bytes=2147483648
           env:
             - name: POD_NAME
               valueFrom:
@@ -107,8 +109,10 @@ spec:
             requests:
               cpu: 250m
               memory: 512Mi
+            # Five times the quota: the index of small keys takes twice the store's size, and a
+            # member that installs a snapshot has two. Raise the request to what yours use.
             limits:
-              memory: 2Gi
+              memory: 10Gi
           securityContext:
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true

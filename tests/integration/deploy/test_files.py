@@ -131,3 +131,12 @@ def test_the_service_starts_and_says_so(tmp_path: Path) -> None:
 def test_init_writes_the_unit_of_this_folder() -> None:
     packaged = DEPLOY.parent / "pykvctl/site/files/pykvd.service"
     assert (DEPLOY / "systemd/pykvd.service").read_text() == packaged.read_text()
+
+
+def test_the_statefulset_has_memory_and_disk_for_its_quota() -> None:
+    text = (DEPLOY / "kubernetes/statefulset.yaml").read_text()
+    (quota,) = re.findall(r"--quota-backend-bytes=(\d+)", text)
+    (memory,) = re.findall(r"limits:\s+memory: (\d+)Gi", text)
+    (disk,) = re.findall(r"storage: (\d+)Gi", text)
+    assert int(memory) << 30 >= 5 * int(quota)
+    assert int(disk) << 30 >= 4 * int(quota)
