@@ -125,7 +125,7 @@ class Doctor:
         """The facts of all members; as with `Overview.Top`, only root sees the clients."""
         async with self._collecting:
             if clocks.monotonic() >= self._fresh_until:
-                members = self._local.membership.in_order()
+                members = sorted(self._local.membership.in_order(), key=lambda each: each.name)
                 self._members = await asyncio.gather(*map(self._examine, members))
                 self._usage = await self._sample() if any(map(is_busy, self._members)) else {}
                 self._fresh_until = clocks.monotonic() + REUSE_S

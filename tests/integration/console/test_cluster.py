@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from typing import TYPE_CHECKING
 
 import pytest
@@ -24,6 +25,8 @@ def test_a_member_is_killed_under_the_page(browser: Browser) -> None:
             page = tab.open("#/cluster")
             card = page.get_by_role("region", name=lost.name, exact=True)
             card.get_by_text("0 entries", exact=True).wait_for()
+            shown = page.get_by_role("region", name=re.compile(r"n\d$")).all_inner_texts()
+            assert [re.findall(r"n\d", text)[0] for text in shown] == ["n2", "n1", "n3"]  # by name
             lost.kill()
             card.get_by_text("Down: does not answer").wait_for()
             banner = page.locator("#verdict")

@@ -12,11 +12,13 @@ const LOOK_MS = 3000;
 const PLOT_MS = 10000;
 const LINES = 100;
 
+const byName = (a, b) => (a.member.name ?? "").localeCompare(b.member.name ?? "", "en", { numeric: true });
+
 /** The status of each member; with a real etcd, only that of the member that answers. */
 async function members(signal) {
   try {
     const reply = await call("overview/members", {}, { signal });
-    return { ...reply, whole: true };
+    return { ...reply, members: reply.members.sort(byName), whole: true };
   } catch (error) {
     if (!isLacking(error)) throw error;
     const [list, status] = await Promise.all([
@@ -24,7 +26,7 @@ async function members(signal) {
       call("maintenance/status", {}, { signal }),
     ]);
     const found = list.members.map((member) => ({ member, status: member.ID === status.header.member_id ? status : null }));
-    return { header: status.header, members: found, whole: false };
+    return { header: status.header, members: found.sort(byName), whole: false };
   }
 }
 
