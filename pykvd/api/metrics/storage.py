@@ -113,7 +113,7 @@ def _stalls(disks: DiskWatch) -> Iterator[Family]:
     yield gauges(
         "pykvd_disk_outstanding_write_seconds",
         "How long the oldest unfinished write to the log or the store has been waiting.",
-        ((label, each.wait) for label, each in files),
+        ((label, each.outstanding()) for label, each in files),
     )
     yield counters(
         "pykvd_disk_stalls_total",

@@ -61,6 +61,10 @@ class WatchedFile:
         self._write, self._log_at = write, self._limit
         self.wait = self._age = 0.0
 
+    def outstanding(self) -> float:
+        """`wait`, or 0 if that write has finished since the last check."""
+        return self.wait if self._writing()[0] == self._write else 0.0
+
     def _waited(self, wait: float) -> None:
         self.stalls += self.wait < self._limit <= wait
         self.wait = wait

@@ -130,4 +130,5 @@ def test_lag_behind_a_hung_disk():
         for fault in ("slow-disk", "hung-disk"):
             (sick.home / fault).unlink()
         doctor.is_content("lag")
-        assert "hung" not in texts(doctor.last)
+        # The lag ends with the log's write; that of the store may finish later.
+        wait_until(lambda: "hung" not in texts(doctor.examine()), "both writes to finish")
