@@ -22,12 +22,14 @@ groups:
           description: Writes and linearizable reads fail there. Check that a majority runs and that members reach each other's peer URLs.
 
       - alert: PykvdManyLeaderChanges
-        expr: increase(etcd_server_leader_changes_seen_total[15m]) >= 4
+        expr: >-
+          increase(etcd_server_leader_changes_seen_total[15m]) - increase(pykvd_leader_handovers_seen_total[15m]) >= 4
+          unless etcd_server_is_learner == 1
         for: 5m
         labels: { severity: warning }
         annotations:
           check: elections
-          summary: "{{ $labels.instance }} saw {{ $value }} leaders come in 15 minutes."
+          summary: "{{ $labels.instance }} saw {{ $value }} unplanned elections in 15 minutes."
           description: Often a slow disk, an overloaded machine or a lossy network; compare the disk and loop panels.
 
       - alert: PykvdSeveralClusters
@@ -74,6 +76,24 @@ groups:
           check: releases
           summary: "The members of {{ $labels.job }} run different releases."
           description: Finish the upgrade, one member at a time.
+
+      - alert: PykvdSettingsDiffer
+        expr: count by (job, flag) (count by (job, flag, value) (pykvd_setting_info)) > 1
+        for: 1h
+        labels: { severity: warning }
+        annotations:
+          check: drift
+          summary: "The members of {{ $labels.job }} differ in --{{ $labels.flag }}."
+          description: Give all members the same value, and restart one at a time.
+
+      - alert: PykvdSetupUnfinished
+        expr: max by (job) (pykvd_setup_unfinished) > 0
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          check: setup
+          summary: "Auth is still off in {{ $labels.job }}."
+          description: Every certificate has root's rights. Run pykvctl auth init.
 
       - alert: PykvdNoSyncs
         expr: pykvd_unsafe_no_fsync > 0
@@ -317,6 +337,51 @@ groups:
           check: descriptors
           summary: "{{ $labels.instance }} has used {{ $value | humanizePercentage }} of its descriptors."
           description: Clients that open connections without closing them, or a low limit (LimitNOFILE).
+
+      - alert: PykvdDiskLow
+        expr: >-
+          pykvd_disk_available_bytes{flag="data-dir"} < ignoring (flag) group_left () (etcd_mvcc_db_total_size_in_use_in_bytes + 268435456)
+          or pykvd_disk_available_bytes < 268435456
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          check: space
+          summary: "{{ $labels.instance }} has {{ $value | humanize }}B free on the disk of --{{ $labels.flag }}."
+          description: It needs room for the log and for a copy of its store. Delete other files there, or enlarge the disk.
+
+      - alert: PykvdDiskFull
+        expr: pykvd_disk_available_bytes < 67108864
+        labels: { severity: critical }
+        annotations:
+          check: space
+          summary: "{{ $labels.instance }} has {{ $value | humanize }}B free on the disk of --{{ $labels.flag }}."
+          description: The member stops when the disk is full. Delete other files there, never any below member/ or of the log, or enlarge the disk.
+
+      - alert: PykvdMemoryLow
+        expr: pykvd_memory_used_bytes / pykvd_memory_usable_bytes >= 0.8
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          check: memory
+          summary: "{{ $labels.instance }} uses {{ $value | humanizePercentage }} of the memory that it can get."
+          description: Raise its limit or add memory; or delete keys and compact.
+
+      - alert: PykvdMemoryFull
+        expr: pykvd_memory_used_bytes / pykvd_memory_usable_bytes >= 0.95
+        labels: { severity: critical }
+        annotations:
+          check: memory
+          summary: "{{ $labels.instance }} uses {{ $value | humanizePercentage }} of the memory that it can get."
+          description: It is about to be killed, and the other members hold the same keys. Raise the limits or add memory.
+
+      - alert: PykvdClientCertificateExpires
+        expr: min by (job, common_name) (pykvd_client_certificate_expiry_timestamp_seconds) - time() < 1209600
+        for: 1h
+        labels: { severity: warning }
+        annotations:
+          check: certificates
+          summary: "The certificate of the client {{ $labels.common_name }} expires in {{ $value | humanizeDuration }}."
+          description: Give that client a new one, and restart it.
 
       - alert: PykvdCertificateExpires
         expr: pykvd_certificate_expiry_timestamp_seconds - time() < 1209600 # 14 days

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
@@ -16,11 +17,33 @@ MEMBERSHIP: Final = Path("/proc/self/cgroup")
 def usable_memory(cgroups: Path = CGROUPS, membership: Path = MEMBERSHIP) -> int:
     """The smallest limit that applies to the process, in bytes."""
     physical = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")
-    return min([physical, *_limits(cgroups, membership)])
+    return min([physical, *(limit for _, limit in _limits(cgroups, membership))])
 
 
-def _limits(cgroups: Path, membership: Path) -> Iterator[int]:
-    """The limits of the process's groups and of all groups around them."""
+def memory_use(cgroups: Path = CGROUPS, membership: Path = MEMBERSHIP) -> tuple[int, int] | None:
+    """The bytes that the process uses, and those that are left for it; None without /proc.
+
+    Cached and mapped files do not count: the kernel drops them before it kills a process.
+    """
+    used = _sum(Path("/proc/self/status"), "RssAnon:") << 10
+    if not used:
+        return None
+    left = _sum(Path("/proc/meminfo"), "MemAvailable:") << 10
+    for group, limit in _limits(cgroups, membership):
+        names = (
+            "total_rss|total_shmem" if group.is_relative_to(cgroups / "memory") else "anon|shmem"
+        )
+        left = min(left, limit - max(used, _sum(group / "memory.stat", names)))
+    return used, max(0, left)
+
+
+def _sum(path: Path, names: str) -> int:
+    """The sum of the numbers behind these names, which are a pattern."""
+    return sum(map(int, re.findall(rf"^(?:{names})\s+(\d+)", _read(path), re.MULTILINE)))
+
+
+def _limits(cgroups: Path, membership: Path) -> Iterator[tuple[Path, int]]:
+    """The process's groups and all groups around them that have a limit, each with it."""
     for line in _read(membership).splitlines():
         _, controllers, path = line.split(":", 2)
         if not controllers:
@@ -34,7 +57,7 @@ def _limits(cgroups: Path, membership: Path) -> Iterator[int]:
         for directory in (group, *group.parents):
             limit = _read(directory / name).strip()
             if limit.isdecimal():
-                yield int(limit)
+                yield directory, int(limit)
             if directory == root:
                 break
 

@@ -15,6 +15,7 @@ from pykvd.cluster.node.node import Node
 from pykvd.common.logs import get_logger
 from pykvd.config import Config, ConfigError
 from pykvd.server.addresses import Addresses
+from pykvd.server.machine_memory import memory_use
 from pykvd.server.wiring import (
     make_autopilot,
     make_monitor,
@@ -86,7 +87,9 @@ class MaintenanceTasks:
         self._addresses = Addresses(node.local, node.peers, node.reconfigurer, config)
         self.archiver = _make_archiver(node, config, archive) if archive else None
         state = self.archiver.state if self.archiver else None
-        self.metrics = Metrics(node, config, self._prober, self._monitor, self._scrubber, state)
+        self.metrics = Metrics(
+            node, config, self._prober, self._monitor, self._scrubber, state, memory=memory_use
+        )
         self._tracer = _make_tracer(config) if config.enable_distributed_tracing else None
 
     def traced(self, services: Services) -> Services:

@@ -57,6 +57,7 @@ class CertificateAuthority:
         *,
         usages: Sequence[x509.ObjectIdentifier] = (),
         is_ca: bool = True,
+        ends: timedelta = 10 * DAY,
     ):
         self.directory = directory
         self.name = name
@@ -72,7 +73,7 @@ class CertificateAuthority:
             .public_key(self._key.public_key())
             .serial_number(x509.random_serial_number())
             .not_valid_before(now - DAY)
-            .not_valid_after(now + 10 * DAY)
+            .not_valid_after(now + ends)
             .add_extension(x509.BasicConstraints(ca=is_ca, path_length=None), critical=True)
         )
         if usages:

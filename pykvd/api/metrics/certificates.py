@@ -1,9 +1,15 @@
-"""The metric of certificate expiry times."""
+"""The metrics of certificate expiry times."""
 
-from collections.abc import Iterator, Mapping
+import time
+from collections.abc import Iterator, Mapping, Sequence
 
 from pykvd.api.metrics.exposition import Family, gauges, labels
 from pykvd.net.tls.inventory import certificates
+from pykvd.net.transport.client_certificates import expiries
+from pykvd.net.transport.statistics import Counters
+
+#: Most clients that get a series.
+CLIENTS_MAX = 20
 
 
 def families(files: Mapping[str, str]) -> Iterator[Family]:
@@ -15,3 +21,14 @@ def families(files: Mapping[str, str]) -> Iterator[Family]:
     if samples:
         text = "When a certificate in the file of a flag expires, in seconds since the epoch."
         yield gauges("pykvd_certificate_expiry_timestamp_seconds", text, samples.items())
+
+
+def of_clients(listeners: Sequence[Counters]) -> Iterator[Family]:
+    """Yield a sample for each of the clients whose certificates expire first."""
+    if found := expiries([each.certificates for each in listeners], time.time()):
+        first = sorted(found, key=found.__getitem__)[:CLIENTS_MAX]
+        yield gauges(
+            "pykvd_client_certificate_expiry_timestamp_seconds",
+            "When a certificate that a client uses expires, in seconds since the epoch.",
+            ((labels(common_name=name), found[name]) for name in first),
+        )

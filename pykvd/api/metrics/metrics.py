@@ -13,7 +13,7 @@ from pykvd.api.metrics.process import LoopLag
 from pykvd.cluster.maintenance.consistency import CHECKS, OUTCOMES
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import Callable, Iterator
 
     from pykvd.cluster.archiver.archive_state import ArchiveState
     from pykvd.cluster.maintenance.consistency import ConsistencyMonitor
@@ -28,6 +28,7 @@ class Metrics:
     """The metrics of one server; belongs to its event loop.
 
     `clients` are the counters of the client listeners; the health endpoints update `health`.
+    `memory` tells the bytes that the process uses, and those that are left for it.
     """
 
     def __init__(
@@ -38,7 +39,10 @@ class Metrics:
         monitor: ConsistencyMonitor,
         scrubber: Scrubber,
         backups: ArchiveState | None = None,
+        *,
+        memory: Callable[[], tuple[int, int] | None],
     ) -> None:
+        self._memory = memory
         self.clients: list[Counters] = []
         self.health = HealthCounts()
         #: The archiver's state, if there is one.
@@ -95,7 +99,7 @@ class Metrics:
         yield from self._lag.families()
 
     def _families(self) -> Iterator[Family]:
-        from pykvd.api.metrics import certificates, process  # noqa: PLC0415
+        from pykvd.api.metrics import certificates, process, resources, settings  # noqa: PLC0415
         from pykvd.net.tls.inventory import member_files  # noqa: PLC0415
 
         yield from self._counts()
@@ -106,6 +110,9 @@ class Metrics:
 
             yield from backups.families(self.backups, self._config.backup_every)
         yield from certificates.families(member_files(self._config))
+        yield from certificates.of_clients(self.clients)
+        yield from settings.families(self._config, has_auth=self._node.applier.auth.enabled)
+        yield from resources.families(self._config, self._memory())
         yield from process.families()
         yield from self.health.families()
 

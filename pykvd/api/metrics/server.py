@@ -119,6 +119,11 @@ def consensus(
         local.leader_changes,
     )
     yield counter(
+        "pykvd_leader_handovers_seen_total",
+        "Changes of the leader that the leader before had asked for; a learner sees none.",
+        local.handovers,
+    )
+    yield counter(
         "etcd_server_heartbeat_send_failures_total",
         "Ticks at which a leader's heartbeats were late.",
         ticker.late_ticks,

@@ -44,6 +44,9 @@ class LocalMember:
         self.leader = 0
         #: How often a new leader was elected, as seen by this member.
         self.leader_changes = 0
+        #: How many of those the leader before had asked for, and the last term that began so.
+        self.handovers = 0
+        self.handover_term = 0
         #: When the current leader was first seen, nanoseconds since the epoch.
         self.leader_since = 0
         #: The last index of the log when this member became leader.

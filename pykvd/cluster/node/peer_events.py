@@ -13,6 +13,7 @@ from pykvd.cluster.node.local_member import LocalMember
 from pykvd.cluster.node.peers import Peers
 from pykvd.cluster.node.snapshot_transfer import SnapshotTransfer
 from pykvd.raft import InvariantError, Link, Message
+from pykvd.raft.message import CAMPAIGN_TRANSFER, MessageKind
 from pykvd.store.announcement import Announcement
 from pykvd.store.mvcc.arriving import Arriving
 
@@ -35,12 +36,15 @@ class PeerEvents:
         """Pass another member's messages to Raft; not before the start, when it must not vote."""
         if self.local.stopping or not self.local.started:
             return
+        term = self.driver.raft.term
         try:
             for message in messages:
                 self.driver.raft.step(message)
         except InvariantError as error:
             self.failed(error)
             return
+        if self.driver.raft.term != term and any(map(_is_handover, messages)):
+            self.local.handover_term = self.driver.raft.term
         if messages and messages[-1].commit > self.event_log.heard:
             self.event_log.heard = messages[-1].commit
         self.driver.process()
@@ -93,3 +97,7 @@ class PeerEvents:
     def removed_from_cluster(self) -> None:
         """Leave: another member reported that this one was removed."""
         self.leave()
+
+
+def _is_handover(message: Message) -> bool:
+    return message.kind == MessageKind.TIMEOUT_NOW or message.context == CAMPAIGN_TRANSFER

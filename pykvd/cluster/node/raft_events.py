@@ -88,6 +88,7 @@ class RaftEvents:
     def _leader_changed(self, before: int) -> None:
         local, term = self.local, self.raft.term
         local.leader_changes += bool(local.leader)
+        local.handovers += bool(local.leader) and term == local.handover_term
         local.leader_since = local.machine.time_ns()
         self.event_log.leader_changed(before, local.leader, term)
         self.statistics_history.leader_changed(local.leader, term)

@@ -9,8 +9,8 @@ from collections.abc import Callable, Iterator
 from pykvd.doctor.checks.clients import load, requests
 from pykvd.doctor.checks.consensus import clusters, elections, lag, leader, members, voters
 from pykvd.doctor.checks.data import alarms, backups, compaction, integrity, prefixes, quota
-from pykvd.doctor.checks.machines import clocks, cpu, descriptors, disks, links
-from pykvd.doctor.checks.settings import certificates, durability, exposure, releases
+from pykvd.doctor.checks.machines import clocks, cpu, descriptors, disks, links, memory, space
+from pykvd.doctor.checks.settings import certificates, drift, durability, exposure, releases, setup
 from pykvd.doctor.facts import Facts
 from pykvd.doctor.findings import Finding
 
@@ -18,6 +18,6 @@ from pykvd.doctor.findings import Finding
 CHECKS: tuple[Callable[[Facts], Iterator[Finding]], ...] = (
     *(leader, members, clusters, alarms, integrity),
     *(load, cpu, disks, links, descriptors, clocks, elections, lag, voters),
-    *(quota, prefixes, compaction, requests, backups),
-    *(durability, certificates, releases, exposure),
+    *(space, memory, quota, prefixes, compaction, requests, backups),
+    *(durability, certificates, releases, drift, setup, exposure),
 )

@@ -7,7 +7,7 @@ from pykvd.doctor.facts import Facts, MemberFacts
 from pykvd.doctor.findings import Finding, Severity, lately, names, span
 from pykvd.doctor.windows import ELECTION_WINDOWS
 
-#: Changes of the leader that are too many; a rolling restart of three members has three at most.
+#: Changes of the leader that are too many, not counting handovers.
 ELECTIONS = 4
 #: Entries of the log that a member may be behind.
 LAG = 1000
@@ -33,8 +33,9 @@ def leader(facts: Facts) -> Iterator[Finding]:
     if len(lost) == len(asked):
         detail = "" if facts.listed else asked[0].health.get("detail")
         advice = (
-            "start the missing members; if a majority is gone for good, restart one member with "
-            "`--force-new-cluster`"
+            "start the missing members; their logs say why they stopped, and a full disk only "
+            "needs room. Only if the data of a majority are gone for good, run "
+            "`touch DATA_DIR/force-new-cluster` on one survivor and restart it"
         )
         text = str(detail or "no leader: writes and linearizable reads fail")
         yield Finding(Severity.CRITICAL, text, advice)
@@ -131,10 +132,12 @@ def voters(facts: Facts) -> Iterator[Finding]:
 
 
 def elections(facts: Facts) -> Iterator[Finding]:
-    """Frequent changes of the leader, by the member that has seen the most."""
+    """Frequent unplanned changes of the leader, by the voter that has seen the most."""
+    changes, planned = "etcd_server_leader_changes_seen_total", "pykvd_leader_handovers_seen_total"
     seen = [
-        (int(window.total("etcd_server_leader_changes_seen_total")), window)
+        (int(window.total(changes) - window.total(planned)), window)
         for each in facts.members
+        if not each.metrics.value("etcd_server_is_learner")
         for window in each.recent(ELECTION_WINDOWS * facts.window_s)[:1]
     ]
     count, window = max(seen, key=lambda pair: pair[0], default=(0, None))

@@ -63,6 +63,14 @@ def quota(facts: Facts) -> Iterator[Finding]:
     share = worst.size / worst.quota
     room = human_bytes(max(0, worst.quota - worst.size))
     text = f"{room} left below the quota of {human_bytes(worst.quota)} ({share:.0%} used)"
+    disks = (
+        (int(free), each.name)
+        for each in facts.members
+        for labels, free in each.metrics.each("pykvd_disk_available_bytes")
+        if labels.get("flag") == "data-dir" and free < each.quota - each.size
+    )
+    if smallest := min(disks, default=None):
+        text += f", but the disk of {smallest[1]} has only {human_bytes(smallest[0])}"
     if share < FILLING:
         yield Finding(Severity.OK, text)
     else:

@@ -1,4 +1,4 @@
-"""Checks of what the members run on: CPU, disks, network, descriptors and clocks."""
+"""Checks of what the members run on: CPU, memory, disks, network, descriptors and clocks."""
 
 from collections.abc import Iterator
 from statistics import median_high
@@ -32,6 +32,11 @@ SLOW_LINK_S = 0.1
 DESCRIPTORS = 0.8
 #: Seconds by which clocks may differ, as in `ClusterClock`.
 CLOCK_S = 10
+#: Free bytes that a disk needs beside room for a copy of the store, and those at which it is full:
+#: four segments of the log, and one.
+SPACE_LOW, SPACE_FULL = 256 << 20, 64 << 20
+#: The shares of its usable memory at which a member has little left, and is about to be killed.
+MEMORY_LOW, MEMORY_FULL = 0.8, 0.95
 
 MORE_CPU = "raise its CPU limit or priority, or move other work off its machine"
 
@@ -93,6 +98,40 @@ def _slow_writes(member: MemberFacts, seconds: float) -> Iterator[str]:
             took = window.counted.quantile(metric, share, FEW)
             if took - _own_delay(member, seconds) >= limit:
                 yield f"p{share * 100:.0f} of {what} was above {span(took)} {lately(window)}"
+
+
+def space(facts: Facts) -> Iterator[Finding]:
+    """Disks that are nearly full; a defragmentation or a received snapshot copies the store."""
+    advice = (
+        "delete other files there, never any below member/ or of the log, or enlarge the disk; "
+        "a member stops when it is full"
+    )
+    for each in facts.members:
+        for labels, free in each.metrics.each("pykvd_disk_available_bytes"):
+            flag = labels.get("flag")
+            needed = SPACE_LOW + (each.size_in_use if flag == "data-dir" else 0)
+            if free < needed:
+                text = (
+                    f"{each.name} has {human_bytes(int(free))} free on the disk of --{flag}, "
+                    f"and should have {human_bytes(needed)}"
+                )
+                severity = Severity.CRITICAL if free < SPACE_FULL else Severity.WARNING
+                yield Finding(severity, text, advice)
+
+
+def memory(facts: Facts) -> Iterator[Finding]:
+    """Members that have nearly all the memory that they can get."""
+    advice = (
+        "raise its limit or add memory before it is killed; or delete keys and compact, "
+        "since each key and revision takes memory"
+    )
+    for each in facts.members:
+        used = int(each.metrics.value("pykvd_memory_used_bytes") or 0)
+        usable = int(each.metrics.value("pykvd_memory_usable_bytes") or 0)
+        if usable and used >= MEMORY_LOW * usable:
+            text = f"{each.name} uses {human_bytes(used)} of memory, of {human_bytes(usable)}"
+            severity = Severity.CRITICAL if used >= MEMORY_FULL * usable else Severity.WARNING
+            yield Finding(severity, f"{text} that it can get", advice)
 
 
 def links(facts: Facts) -> Iterator[Finding]:

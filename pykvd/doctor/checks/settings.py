@@ -1,11 +1,11 @@
-"""Checks of how the members are set up: syncs, certificates, releases, auth and TLS."""
+"""Checks of how the members are set up: syncs, certificates, releases, flags, auth and TLS."""
 
 from collections import defaultdict
 from collections.abc import Iterator
 from ipaddress import ip_address
 from urllib.parse import urlsplit
 
-from pykvd.doctor.facts import Facts
+from pykvd.doctor.facts import Facts, MemberFacts
 from pykvd.doctor.findings import DAY_S, Finding, Severity, names, span
 
 CERTIFICATE_WARNING_S = 14 * DAY_S
@@ -28,14 +28,53 @@ def certificates(facts: Facts) -> Iterator[Finding]:
         for flag, left in files.items():
             decisive = max(left) if "trusted-ca" in flag else min(left)
             ends.append((decisive, f"the certificate in --{flag} of {each.name}"))
-    for at, (seconds, which) in enumerate(sorted(ends)):
-        advice = "replace the file; it is read again without a restart"
-        if seconds <= 0:
-            yield Finding(Severity.CRITICAL, f"{which} expired {span(-seconds)} ago", advice)
-        elif seconds < CERTIFICATE_WARNING_S:
-            yield Finding(Severity.WARNING, f"{which} expires in {span(seconds)}", advice)
-        elif at == 0:
-            yield Finding(Severity.OK, f"the first certificate expires in {span(seconds)}")
+    advice = "replace the file; it is read again without a restart"
+    for seconds, which in sorted(ends):
+        if seconds < CERTIFICATE_WARNING_S:
+            severity = Severity.WARNING if seconds > 0 else Severity.CRITICAL
+            yield Finding(severity, f"{which} {_expiry(seconds)}", advice)
+    clients = _client_certificates(facts)
+    for name, seconds in clients.items():
+        if seconds < CERTIFICATE_WARNING_S:
+            text = f'the certificate of the client "{name}" {_expiry(seconds)}'
+            yield Finding(Severity.WARNING, text, "give that client a new one, and restart it")
+    first = min([*(seconds for seconds, _ in ends), *clients.values()], default=0)
+    if first >= CERTIFICATE_WARNING_S:
+        yield Finding(Severity.OK, f"the first certificate {_expiry(first)}")
+
+
+def _client_certificates(facts: Facts) -> dict[str, float]:
+    """The seconds that each client has left, by its name."""
+    found: dict[str, float] = {}
+    for each in facts.members:
+        for labels, end in each.metrics.each("pykvd_client_certificate_expiry_timestamp_seconds"):
+            name, left = labels.get("common_name", ""), end - facts.now
+            found[name] = min(left, found.get(name, left))
+    return found
+
+
+def _expiry(seconds: float) -> str:
+    return f"expires in {span(seconds)}" if seconds > 0 else f"expired {span(-seconds)} ago"
+
+
+def drift(facts: Facts) -> Iterator[Finding]:
+    """Flags that all members should share, but do not."""
+    flags: dict[str, dict[str, list[MemberFacts]]] = defaultdict(lambda: defaultdict(list))
+    for each in facts.members:
+        for labels, _ in each.metrics.each("pykvd_setting_info"):
+            flags[labels.get("flag", "")][labels.get("value", "")].append(each)
+    for flag, values in flags.items():
+        if len(values) > 1:
+            groups = ", ".join(f"{value} ({names(them)})" for value, them in values.items())
+            advice = "give all members the same value, and restart one at a time"
+            yield Finding(Severity.WARNING, f"--{flag} differs: {groups}", advice)
+
+
+def setup(facts: Facts) -> Iterator[Finding]:
+    """A cluster of `pykvctl init` whose last step is missing."""
+    if any(each.metrics.value("pykvd_setup_unfinished") for each in facts.members):
+        text = "the set-up is not finished: auth is off, so every certificate has root's rights"
+        yield Finding(Severity.WARNING, text, "`pykvctl auth init`")
 
 
 def releases(facts: Facts) -> Iterator[Finding]:

@@ -149,9 +149,17 @@ class Acceptor:
     """Makes TLS connections of one listener's sockets. `make` is the factory of `create_server`."""
 
     def __init__(
-        self, tls: TlsServer, make_protocol: Callable[[], asyncio.Protocol], handshakes: Handshakes
+        self,
+        tls: TlsServer,
+        make_protocol: Callable[[], asyncio.Protocol],
+        handshakes: Handshakes,
+        on_certificate: Callable[[str, float], Callable[[], None]],
     ) -> None:
-        """`make_protocol` makes the protocol of each accepted connection."""
+        """`make_protocol` makes the protocol of each accepted connection.
+
+        `on_certificate` gets a client's name and expiry, and returns what to call when it is gone.
+        """
+        self._on_certificate = on_certificate
         self._tls = tls
         self._make_protocol = make_protocol
         self._handshakes = handshakes
@@ -211,6 +219,8 @@ class Acceptor:
         self._handshakes.done(layer)
         if certificate is not None and self._tls.settings.client_cert_auth:
             layer.common_name = certificate.common_name
+        if certificate is not None and not layer.gone:
+            layer.on_close = self._on_certificate(certificate.common_name, certificate.expires)
         layer.attach(self._make_protocol())
 
     def _refuse(self, layer: TlsLayer, error: TlsError) -> None:

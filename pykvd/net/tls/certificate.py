@@ -18,12 +18,14 @@ class PeerCertificate(NamedTuple):
     dns_names, ip_addresses: its subject alternative names of these kinds, the latter in the
         shortest form of each.
     chain: DER of this certificate and of its issuers.
+    expires: its end, in seconds since the epoch.
     """
 
     common_name: str = ""
     dns_names: tuple[str, ...] = ()
     ip_addresses: tuple[str, ...] = ()
     chain: tuple[bytes, ...] = ()
+    expires: float = 0.0
 
     def is_valid_for(self, host: str) -> bool:
         """Whether a SAN matches a host name or an IP address (RFC 6125 6.4).
@@ -68,6 +70,7 @@ def _read(fields: Any, chain: tuple[bytes, ...]) -> PeerCertificate:
             if kind == "IP Address" and (address := parse_address(value))
         ),
         chain,
+        ssl.cert_time_to_seconds(fields["notAfter"]),
     )
 
 

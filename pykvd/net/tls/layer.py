@@ -55,6 +55,8 @@ class TlsLayer(asyncio.Transport, asyncio.Protocol):
         """The other end's certificate, once it is verified."""
         self.common_name = ""
         """The client's name by its certificate, if that logs it in."""
+        self.on_close: Callable[[], None] | None = None
+        """Called when the socket is closed."""
         self.peername: object = None
         """The other end's address, kept for the log after the socket is closed."""
         self.gone = False
@@ -164,6 +166,8 @@ class TlsLayer(asyncio.Transport, asyncio.Protocol):
     def connection_lost(self, exc: Exception | None) -> None:
         """Report the closed socket to the protocol, or to the handshaker."""
         self.gone = self._ended = True
+        if self.on_close:
+            self.on_close()
         if self._cut is not None:
             self._cut.cancel()
         error = self._error or exc

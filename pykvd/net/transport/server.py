@@ -170,7 +170,9 @@ class Server:
             most = min(self.limits.max_handshakes, self.limits.max_connections)
             self._handshakes = Handshakes(most, self.limits.handshake_timeout)
             self._handshakes.exceeded = self._count_handshake
-        acceptor = Acceptor(tls, self._make_protocol, self._handshakes)
+        acceptor = Acceptor(
+            tls, self._make_protocol, self._handshakes, self.counters.certificates.connected
+        )
         return (lambda: Http2Protocol(self, acceptor)) if plain else acceptor.make
 
     def _count_handshake(self) -> None:

@@ -4,6 +4,7 @@ from typing import NamedTuple
 
 from pykvd.common.histogram import Histogram
 from pykvd.common.status import Code
+from pykvd.net.transport.client_certificates import ClientCertificates
 
 #: Most client API versions to distinguish; clients may send any text.
 MAX_CLIENT_VERSIONS = 16
@@ -39,12 +40,13 @@ class MethodCounters:
 
 
 class Counters:
-    """Totals of all connections of a server; they only grow."""
+    """Totals of all connections of a server, which only grow, and its clients' certificates."""
 
     __slots__ = (
         "bytes_received",
         "bytes_sent",
         "calls",
+        "certificates",
         "connections_accepted",
         "connections_refused",
         "cutoffs",
@@ -57,6 +59,7 @@ class Counters:
         self.calls = 0
         self.bytes_received = 0
         self.bytes_sent = 0
+        self.certificates = ClientCertificates()
         self.cutoffs: dict[str, int] = {}
         """Connections of the process that a limit has ended, by limit."""
         self.methods: dict[str, dict[str, MethodCounters]] = {}
@@ -70,6 +73,7 @@ class Counters:
         self.bytes_received = other.bytes_received
         self.bytes_sent = other.bytes_sent
         self.cutoffs.update(other.cutoffs)
+        self.certificates = other.certificates
         self.methods = other.methods
 
     def of_method(self, path: str, version: str = "unknown") -> MethodCounters:

@@ -62,7 +62,7 @@ class Worker:
             await _listen(server, setup)
             gc.freeze()
             self._channel.send(kind.READY)
-            self._count(server.counters, -1)
+            self._count(server.counters, None)
             await server.drain(await self._draining)
             self._channel.send(kind.COUNTERS, 0, 0, pickle.dumps(server.counters))
             self._channel.flush()
@@ -79,15 +79,17 @@ class Worker:
             scheduler=self._scheduler,
         )
         server.counters.copy_from(setup.counters)
+        server.counters.certificates.connections.clear()  # they ended with the last worker
         return server
 
-    def _count(self, counters: Counters, sent: int) -> None:
+    def _count(self, counters: Counters, sent: tuple[int, int] | None) -> None:
         """Send the counters to the main process if there was any traffic."""
         received = counters.bytes_received + counters.connections_accepted
         received += sum(counters.cutoffs.values())
-        if received != sent:
+        state = received, len(counters.certificates.connections)
+        if state != sent:
             self._channel.send(kind.COUNTERS, 0, 0, pickle.dumps(counters))
-        self._loop.call_later(COUNT_S, self._count, counters, received)
+        self._loop.call_later(COUNT_S, self._count, counters, state)
 
 
 async def _listen(server: Server, setup: Setup) -> None:

@@ -8,7 +8,7 @@ from tests.harness import wait_until
 from tests.integration.pykvctl.runner import run_cli
 
 #: Checks that a busy machine may set off in any test.
-BY_LOAD = frozenset({"cpu", "load", "disks", "links", "elections", "requests"})
+BY_LOAD = frozenset({"cpu", "load", "disks", "space", "memory", "links", "elections", "requests"})
 STATUSES = {"ok": 0, "warning": 1, "critical": 2}
 
 

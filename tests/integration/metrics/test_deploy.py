@@ -63,11 +63,24 @@ CONSTANT = {
     "pykvd_backup_allowed_age_seconds",
     "pykvd_certificate_expiry_timestamp_seconds",
     "process_start_time_seconds",
+    "pykvd_setting_info",
     "pykvd_unsafe_no_fsync",
     "pykvd_version",
 }
 #: What tests/integration/doctor moves, with other clusters, other members and a busy machine.
-BY_DOCTOR = {"pykvd_cluster_info", "pykvd_cluster_voters", "pykvd_loop_cpu_wait_seconds_total"}
+BY_DOCTOR = {
+    "pykvd_cluster_info",
+    "pykvd_cluster_voters",
+    "pykvd_loop_cpu_wait_seconds_total",
+    "pykvd_disk_available_bytes",
+    "pykvd_memory_used_bytes",
+    "pykvd_memory_usable_bytes",
+    "pykvd_setup_unfinished",
+    "pykvd_leader_handovers_seen_total",
+    "etcd_server_is_learner",
+}
+#: What exists only once a client has shown a certificate, as in tests/integration/doctor.
+OF_CLIENTS = {"pykvd_client_certificate_expiry_timestamp_seconds"}
 
 
 def named_by(expression: str) -> set[str]:
@@ -256,6 +269,7 @@ async def test_what_dashboards_and_alerts_name_exists_and_moves(
         )
         await break_everything(cluster, leader, scrapes)
         scrapes.take()
+    ours -= OF_CLIENTS
     assert ours | OF_ETCD <= scrapes.values.keys()
     still = {name for name in (ours | OF_ETCD) - CONSTANT - BY_DOCTOR if not scrapes.moved(name)}
     assert still == set()

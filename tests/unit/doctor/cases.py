@@ -72,7 +72,18 @@ ARCHIVES = 'pykvd_version{version="0.3.0"} 1\netcd_server_id 1\npykvd_backup_fai
 AGE = ARCHIVES + "pykvd_backup_allowed_age_seconds 60\npykvd_backup_restorable_age_seconds "
 SYNC = "etcd_disk_wal_fsync_duration_seconds"
 TRIP = "etcd_network_peer_round_trip_time_seconds"
+FREE = 'pykvd_disk_available_bytes{{flag="{}-dir"}} {}'
+MEMORY = "pykvd_memory_usable_bytes 100\npykvd_memory_used_bytes "
+CLIENT = 'pykvd_client_certificate_expiry_timestamp_seconds{common_name="shop"} '
 SICK = {
+    "warning space n2 has 268 MB free": member(2, FREE.format("data", 256 << 20), dbSize=1),
+    "critical space n2 has 3.0 MB free on the disk of --wal": member(2, FREE.format("wal", 3e6)),
+    "warning memory n2 uses 80 B": member(2, MEMORY + "80"),
+    "critical memory n2 uses 95 B": member(2, MEMORY + "95"),
+    "warning setup the set-up is not finished": member(2, "pykvd_setup_unfinished 1"),
+    'warning certificates the certificate of the client "shop" expired 1d ago': member(
+        2, f"{CLIENT}{NOW - DAY}"
+    ),
     "warning leader n2 has no leader": member(2, leader=0),
     "warning leader n2 fails reads": member(2, health={"reason": "RANGE ERROR:timed out"}),
     "warning members n2 is down: connection refused": member(2, down=True),
@@ -136,6 +147,10 @@ SICK = {
     "warning exposure TLS is off for clients at http://10.0.0.2": member(2, host="10.0.0.2"),
 }
 WELL = [
+    member(2, FREE.format("wal", 256 << 20), dbSize=1),
+    member(2, f"{MEMORY}79\n{CLIENT}{NOW + 14 * DAY}"),
+    lately(2, f"{ELECTED} 9\npykvd_leader_handovers_seen_total 6"),
+    lately(2, f"{ELECTED} 9", "etcd_server_is_learner 1"),
     lately(2, histogram(SYNC, 2, 0.512) + histogram(TRIP, 40, 0.2, 'To="1",')),
     lately(2, histogram(SYNC, 50, 0.032) + late(2, 1) + f"{WAITED} 74\n{ELECTED} 3"),
     lately(2, calls(OK=381, Unavailable=20) + "pykvd_loop_cpu_seconds_total 209"),

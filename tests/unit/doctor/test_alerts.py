@@ -52,6 +52,11 @@ LIMITS = {
     "PeerSlow": [0.5, machines.SLOW_LINK_S],
     "FewDescriptors": [machines.DESCRIPTORS],
     "CertificateExpires": [settings.CERTIFICATE_WARNING_S],
+    "ClientCertificateExpires": [settings.CERTIFICATE_WARNING_S],
+    "DiskLow": [machines.SPACE_LOW],
+    "DiskFull": [machines.SPACE_FULL],
+    "MemoryLow": [machines.MEMORY_LOW],
+    "MemoryFull": [machines.MEMORY_FULL],
     "BackupOld": [2, data.SNAPSHOT_GRACE_S],
     "BackupLags": [data.BACKUP_GRACE_S],
 }

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from pykvd.server.machine_memory import usable_memory
+from pykvd.server.machine_memory import memory_use, usable_memory
 
 PHYSICAL = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")
 SMALL = 123_000_000
@@ -41,3 +41,22 @@ def test_the_smallest_limit_counts(
 
 def test_a_machine_without_control_groups(tmp_path: Path) -> None:
     assert usable_memory(tmp_path, tmp_path / "none") == PHYSICAL
+
+
+@pytest.mark.parametrize(
+    ("membership", "limit", "stat"),
+    [
+        ("0::/", "memory.max", "anon {}\nfile 900\nshmem 30\nanon_thp 7"),
+        ("4:memory:/", "memory/memory.limit_in_bytes", "shmem 30\ntotal_rss {}\ntotal_shmem 30"),
+    ],
+)
+def test_the_whole_group_uses_up_its_limit_but_cached_files_do_not(
+    tmp_path: Path, membership: str, limit: str, stat: str
+) -> None:
+    (tmp_path / "memory").mkdir()
+    (tmp_path / "membership").write_text(membership)
+    (tmp_path / limit).write_text(str(PHYSICAL + 1000))
+    (tmp_path / limit).with_name("memory.stat").write_text(stat.format(PHYSICAL))
+    use = memory_use(tmp_path, tmp_path / "membership")
+    assert use
+    assert use[1] == 970

@@ -1,0 +1,37 @@
+"""Metrics of the settings that all members should share, and of a set-up that was not finished."""
+
+from collections.abc import Iterator
+
+from pykvd.api.metrics.exposition import Family, gauge, gauges, labels
+from pykvd.config import Config
+from pykvd.config.catalog import OPTIONS
+
+#: Where these differ, the cluster behaves differently from one member or leader to the next.
+#: Metrics need no login, so no path, URL or secret belongs here.
+SHARED = (
+    *("heartbeat-interval", "election-timeout", "pre-vote"),
+    *("quota-backend-bytes", "max-request-bytes", "max-txn-ops"),
+    *("auto-compaction-mode", "auto-compaction-retention", "backup-every", "backup-keep"),
+    *("max-learners", "min-members", "remove-dead-after"),
+    *("client-cert-auth", "peer-client-cert-auth", "auth-token-ttl", "enable-v2"),
+)
+#: The --peer-cert-allowed-cn of a cluster that `pykvctl init` has set up.
+INIT_PEER_NAME = "pykvd-member"
+
+
+def families(config: Config, *, has_auth: bool) -> Iterator[Family]:
+    """Yield the metrics of a member with these settings."""
+    options = (OPTIONS[flag] for flag in SHARED)
+    values = {each.flag: each.kind.show(getattr(config, each.field_name)) for each in options}
+    yield gauges(
+        "pykvd_setting_info",
+        "The value of a flag that all members should share.",
+        ((labels(flag=flag, value=value), 1) for flag, value in values.items()),
+    )
+    # Other clusters, such as that of Kubernetes, rely on client certificates alone by design.
+    is_of_init = config.client_cert_auth and INIT_PEER_NAME in config.peer_cert_allowed_cn
+    yield gauge(
+        "pykvd_setup_unfinished",
+        "Whether it was set up by pykvctl init, and auth is still off.",
+        int(is_of_init and not has_auth),
+    )
