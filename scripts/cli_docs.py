@@ -52,7 +52,7 @@ def server_flags() -> Iterator[str]:
     yield (
         "These are the flags of `pykvd` and `pykvd discovery`; the proxies' come last. A server "
         "flag has a variable: `--data-dir` is `ETCD_DATA_DIR`.\n"
-        "The server's sizes in bytes take units, as in `8GB` or `64MiB`.\n"
+        "Sizes in bytes take units, as in `8GB` or `64MiB`.\n"
         "Durations are written `300ms` or "
         "`1h30m`, and `--flag=false` turns a switch off. "
         "[Installing](../installing.md#configuring-the-server) covers the configuration file."

@@ -62,7 +62,7 @@ FLAGS = {
     "--listen-cipher-suites": "A,B",
     "--max-concurrent-streams": "7",
     "--max-recv-bytes": "7",
-    "--max-send-bytes": "7",
+    "--max-send-bytes": "7MiB",
     "--metrics-addr": "a:1",
     "--namespace": "x",
     "--permit-without-stream": "",
