@@ -124,6 +124,7 @@ def test_a_revoked_member_is_refused_when_it_comes_again(tmp_path: Path) -> None
         wait_until(lambda: unreachable(cluster, "n1", text), "n1 to refuse it as a server")
         works(cluster, "n1", "n2")
         ca.revoke()
+        cluster["n3"].wait_ready()
         works(cluster, "n1", "n2", "n3")
 
 
