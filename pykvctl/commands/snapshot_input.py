@@ -10,7 +10,7 @@ from pykvctl.errors import BadArgumentsError, CommandError
 from pykvctl.options.command import flag
 from pykvctl.session import Session
 from pykvctl.terminal.interrupts import interruptible
-from pykvd.common.flags.values import UINT
+from pykvd.common.flags.values import UINT, Sized
 from pykvd.common.oserrors import opening
 
 #: Twice the largest database that etcd recommends.
@@ -18,7 +18,7 @@ UNPACKED_BYTES = 16 << 30
 
 unpack_limit = flag(
     "--max-unpacked-bytes",
-    type=UINT,
+    type=Sized(UINT),
     default=UNPACKED_BYTES,
     help="Most bytes to take from a compressed file, an archive or a pipe",
 )

@@ -4,7 +4,7 @@ from collections.abc import Mapping
 from typing import Any, NamedTuple
 
 from pykvd.common.flags.commands import Line
-from pykvd.common.flags.values import BOOL, DURATION, INT, LIST, STRING, FlagType, Option
+from pykvd.common.flags.values import BOOL, DURATION, INT, LIST, STRING, FlagType, Option, Sized
 from pykvd.common.gotext.durations import SECOND
 
 PREFIX = "ETCDCTL_"
@@ -67,8 +67,8 @@ GLOBAL_OPTIONS: list[Option] = [
     _flag("--keepalive-time", DURATION, 2 * SECOND, "idle time before a connection is probed"),
     _flag("--keepalive-timeout", DURATION, 6 * SECOND, "time to wait for the answer to a probe"),
     _flag("--key", STRING, "", "identify the client using this TLS key file"),
-    _flag("--max-recv-bytes", INT, 0, "largest answer accepted, in bytes (0: 2147483647)"),
-    _flag("--max-request-bytes", INT, 0, "largest request sent, in bytes (0: 2097152)"),
+    _flag("--max-recv-bytes", Sized(INT), 0, "largest answer accepted, in bytes (0: 2147483647)"),
+    _flag("--max-request-bytes", Sized(INT), 0, "largest request sent, in bytes (0: 2097152)"),
     _flag("--password", STRING, "", "password (--user then holds the name only)"),
     _flag("--proxy", STRING, "auto", "use HTTPS_PROXY: always, never, or auto (unless it fails)"),
     _flag("--user", STRING, "", "username[:password] (prompts if there is no password)"),

@@ -11,16 +11,10 @@ from functools import partial
 from inspect import Parameter, Signature
 from typing import TYPE_CHECKING, Any, Generic, NamedTuple, NoReturn, TypeVar, dataclass_transform
 
-from pykvd.common.gotext.numbers import NumberError, parse_uint
+from pykvd.common.gotext.numbers import NumberError, parse_size, parse_uint
 from pykvd.config.arguments import checked
 from pykvd.config.urls import URL, format_urls, parse_urls
-from pykvd.config.values import (
-    format_duration,
-    parse_bool,
-    parse_duration,
-    parse_integer,
-    parse_size,
-)
+from pykvd.config.values import format_duration, parse_bool, parse_duration, parse_integer
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator

@@ -1,26 +1,15 @@
 """The text forms of options' values, read and printed as Go's `flag` package does.
 
-But for sizes with units, a value is accepted here exactly when etcd accepts it. Every parser raises
-ValueError whose text is the reason.
+A value is accepted here exactly when etcd accepts it. Every parser raises ValueError whose text is
+the reason.
 """
 
 from __future__ import annotations
 
-import re
-
 from pykvd.common.gotext import durations, numbers
 from pykvd.common.gotext.quoting import quote
 
-__all__ = [
-    "format_duration",
-    "parse_bool",
-    "parse_duration",
-    "parse_integer",
-    "parse_size",
-    "quote",
-]
-
-_SIZE = r"(?ai)([0-9]{1,20})(?:\.([0-9]{1,20}))? ?([KMGT])(I?)B?"
+__all__ = ["format_duration", "parse_bool", "parse_duration", "parse_integer", "quote"]
 
 
 def parse_bool(text: str) -> bool:
@@ -43,15 +32,6 @@ def parse_integer(text: str, low: int, high: int) -> int:
     if not low <= value <= high:
         raise ValueError("value out of range")
     return value
-
-
-def parse_size(text: str) -> int | None:
-    """Bytes of a size with a unit: 1 GB is 10**9, 1 GiB is 2**30. None for any other text."""
-    if not (found := re.fullmatch(_SIZE, text)):
-        return None
-    whole, fraction, prefix, binary = found.groups("")
-    unit = (1024 if binary else 1000) ** ("KMGT".index(prefix.upper()) + 1)
-    return int(int(whole + fraction) * unit // 10 ** len(fraction))
 
 
 def _flag_error(error: numbers.NumberError) -> ValueError:

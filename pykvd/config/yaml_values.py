@@ -14,9 +14,9 @@ from typing import TYPE_CHECKING
 import yaml
 
 from pykvd.common.gotext.durations import SECOND
-from pykvd.common.gotext.numbers import parse_int, parse_uint
+from pykvd.common.gotext.numbers import parse_int, parse_size, parse_uint
 from pykvd.config.options import DURATION, URLS
-from pykvd.config.values import parse_size, quote
+from pykvd.config.values import quote
 
 if TYPE_CHECKING:
     from pykvd.config.catalog import Flag

@@ -8,12 +8,12 @@ import sys
 from typing import TYPE_CHECKING, Any
 
 from pykvd.common.flags.commands import Command, Group
-from pykvd.common.flags.values import BOOL, STRING, UINT, FlagType, ListType, Option, UintType
+from pykvd.common.flags.values import BOOL, STRING, UINT, FlagType, ListType, Option, Sized
 from pykvd.common.logs import get_logger, open_log
 from pykvd.common.logs.unhandled import new_event_loop
 from pykvd.common.optional import warn_of_fallbacks
 from pykvd.common.pem import PemError
-from pykvd.config.values import format_duration, parse_duration, parse_size
+from pykvd.config.values import format_duration, parse_duration
 from pykvd.proxy.front import FrontOptions, start_front
 from pykvd.proxy.gateway import GatewayError, start_gateway
 
@@ -35,14 +35,6 @@ class _Seconds(FlagType):
         return format_duration(value)
 
 
-class _Size(UintType):
-    """A number of bytes, which may have a unit."""
-
-    def parse(self, text: str) -> int:
-        size = parse_size(text)
-        return super().parse(text if size is None else str(size))
-
-
 class _Several(ListType):
     """A list with commas, as a tuple without empty words."""
 
@@ -61,7 +53,7 @@ _TYPES = {str: STRING, bool: BOOL, int: UINT, float: _Seconds(), tuple: _Several
 
 def _option(name: str, default: object, text: str, *, hidden: bool = False) -> Option:
     flag = "--" + name.replace("_", "-")
-    kind = _Size() if flag.endswith("-bytes") else _TYPES[type(default)]
+    kind = Sized(UINT) if flag.endswith("-bytes") else _TYPES[type(default)]
     return Option([flag], type=kind, default=default, help=text, hidden=hidden)
 
 

@@ -10,7 +10,7 @@ from typing import Any
 import click
 
 from pykvd.common.gotext.durations import format_duration, parse_duration
-from pykvd.common.gotext.numbers import parse_bool, parse_int, parse_uint
+from pykvd.common.gotext.numbers import parse_bool, parse_int, parse_size, parse_uint
 from pykvd.common.gotext.quoting import quote
 
 
@@ -112,6 +112,21 @@ class UintType(FlagType):
     def parse(self, text: str) -> int:
         """A number with strconv's base prefixes."""
         return parse_uint(text, 0)
+
+    show = FlagType.text
+
+
+class Sized(FlagType):
+    """A number of bytes, which may have a unit."""
+
+    def __init__(self, number: IntType | UintType) -> None:
+        self._number = number
+        self.name = number.name
+
+    def parse(self, text: str) -> int:
+        """Parse the size to bytes."""
+        size = parse_size(text)
+        return self._number.parse(text if size is None else str(size))
 
     show = FlagType.text
 

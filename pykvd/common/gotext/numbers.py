@@ -13,6 +13,7 @@ _LITERAL = re.compile(
 )
 #: More digits than 64 bits need in any base; Python refuses integers of several thousand digits.
 _MAX_DIGITS = 70
+_SIZE = r"(?ai)([0-9]{1,20})(?:\.([0-9]{1,20}))? ?([KMGT])(I?)B?"
 _TRUE = frozenset({"1", "t", "T", "TRUE", "true", "True"})
 _FALSE = frozenset({"0", "f", "F", "FALSE", "false", "False"})
 
@@ -73,6 +74,15 @@ def parse_bool(text: str) -> bool:
     if text in _FALSE:
         return False
     raise NumberError("ParseBool", text, "invalid syntax")
+
+
+def parse_size(text: str) -> int | None:
+    """Bytes of a size with a unit: 1 GB is 10**9, 1 GiB is 2**30. None for any other text."""
+    if not (found := re.fullmatch(_SIZE, text)):
+        return None
+    whole, fraction, prefix, binary = found.groups("")
+    unit = (1024 if binary else 1000) ** ("KMGT".index(prefix.upper()) + 1)
+    return int(int(whole + fraction) * unit // 10 ** len(fraction))
 
 
 def human_bytes(size: int) -> str:

@@ -1,4 +1,4 @@
-"""pykvctl and the library take endpoints in all the ways that etcdctl does."""
+"""The ways to write an endpoint, for pykvctl and the library alike, and a size."""
 
 import pytest
 
@@ -39,3 +39,8 @@ def test_no_endpoint(text):
         pykvd.Client(text)
     _, err, status = run_cli(["get", "k", "--endpoints", text, "--dial-timeout=50ms"], environ={})
     assert (bool(status), b"Error: " in err, b"internal" in err) == (True, True, False)
+
+
+def test_sizes_take_units(server):
+    words = ["put", "k", "v" * 2000, "--max-request-bytes=1KiB", "--endpoints", server.endpoint]
+    assert b"vs. 1024)" in run_cli(words, {})[1]
