@@ -1,16 +1,8 @@
-"""Checks a data file record by record: their encoding, and the rules between records.
+"""Checks a data file record by record: their encoding, and the rules between records."""
 
-LMDB has no checksums and trusts its pages, so a corrupt file may crash the process that reads it.
-`check_store` therefore runs this module in a separate process (`python -m
-pykvd.offline.store_check FILE`), which prints one JSON object.
-"""
-
-import json
 import struct
-import subprocess
-import sys
 from collections.abc import Callable, Iterator
-from dataclasses import asdict, dataclass, field
+from dataclasses import dataclass, field
 from itertools import islice
 from pathlib import Path
 from struct import Struct
@@ -21,7 +13,6 @@ from google.protobuf.message import DecodeError
 
 from pykvd.common.corruption import ANY_WAY_OUT
 from pykvd.common.formats import NewerFormatError
-from pykvd.common.interpreter import module_command
 from pykvd.common.oserrors import reason
 from pykvd.common.protowire import KEY_VALUE, read_varint
 from pykvd.offline.findings import Finding, Severity
@@ -93,10 +84,11 @@ class Problem(NamedTuple):
 
 
 def check_store(file: Path) -> tuple[StoreReport, list[Finding]]:
-    """Check a data file in a separate process."""
+    """Check a data file; first its pages, because LMDB trusts them and could crash."""
     try:
         if not is_etcd(file):
             check_file(file)
+        report = examine(file)
     except NewerFormatError as error:
         return StoreReport(), [Finding(Severity.NEWER, str(file), -1, str(error))]
     except StoreDamagedError as error:
@@ -104,14 +96,8 @@ def check_store(file: Path) -> tuple[StoreReport, list[Finding]]:
         return StoreReport(), [finding]
     except OSError as error:
         return StoreReport(), [Finding(Severity.DAMAGE, str(file), -1, reason(error), ANY_WAY_OUT)]
-    command = module_command("pykvd.offline.store_check", str(file))
-    child = subprocess.run(command, capture_output=True, check=False)
-    if child.returncode:
-        how = f"signal {-child.returncode}" if child.returncode < 0 else "an error"
-        last = child.stderr.decode("utf-8", "replace").strip().rpartition("\n")[2]
-        text = f"reading it ends in {how}: its pages are damaged" + (f" ({last})" if last else "")
-        return StoreReport(), [Finding(Severity.DAMAGE, str(file), -1, text, ANY_WAY_OUT)]
-    report = StoreReport(**json.loads(child.stdout))
+    except Exception as error:  # noqa: BLE001 - damaged content can break any parser
+        report = StoreReport(problems=[(-1, f"reading it ends in an error: {error!r}")])
     return report, [
         Finding(Severity.DAMAGE, str(file), offset, text, ANY_WAY_OUT)
         for offset, text in report.problems
@@ -119,7 +105,7 @@ def check_store(file: Path) -> tuple[StoreReport, list[Finding]]:
 
 
 def examine(file: Path) -> StoreReport:
-    """Check a data file in this process."""
+    """Check the records of a data file whose pages are sound."""
     report = StoreReport()
     try:
         with opened_snapshot(file) as environment:
@@ -273,7 +259,3 @@ def parse_strictly(framed: bytes) -> KeyValue:
     if not kv.key:
         raise ValueError("it has no key")
     return kv
-
-
-if __name__ == "__main__":
-    print(json.dumps(asdict(examine(Path(sys.argv[1])))))  # noqa: T201
