@@ -1,6 +1,5 @@
 """Options of the member itself: its addresses, its storage, its clocks and its limits."""
 
-from pykvd.config.arguments import UnsetUrls
 from pykvd.config.fields import AutoBool, Bool, FilePath, Int, Seconds, Urls
 from pykvd.config.options import (
     AUTO_BOOL,
@@ -15,6 +14,7 @@ from pykvd.config.options import (
     UINT64,
     URLS,
     Options,
+    UnsetUrls,
     option,
     sized,
 )

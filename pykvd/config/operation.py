@@ -1,6 +1,5 @@
 """Options for operators: compaction, metrics, tracing, logs, old APIs."""
 
-from pykvd.config.arguments import UnsetText
 from pykvd.config.fields import Bool, Converted, Int, Seconds, Strings
 from pykvd.config.gates import FEATURE_GATES, FeatureGates
 from pykvd.config.options import (
@@ -11,6 +10,7 @@ from pykvd.config.options import (
     TEXT,
     UINT,
     Options,
+    UnsetText,
     choice,
     option,
 )

@@ -15,8 +15,8 @@ from pykvd.common.hostport import join_host_port
 from pykvd.common.logs import STREAMS
 from pykvd.common.version import VERSION
 from pykvd.config import URL, Config, ConfigError, FeatureGates
-from pykvd.config.arguments import Unset
 from pykvd.config.gates import FEATURE_GATES
+from pykvd.config.options import Unset
 from pykvd.config.paths import with_absolute_paths
 from pykvd.config.urls import parse_address
 from pykvd.daemon.protocol import OpenError, compatible
