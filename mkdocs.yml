@@ -112,3 +112,4 @@ nav:
           - Checksums: adr/0016-checksums.md
           - A daemon for a directory: adr/0017-a-daemon-for-a-directory.md
           - Fast elections: adr/0018-fast-elections.md
+          - Dating archives: adr/0019-dating-archives.md

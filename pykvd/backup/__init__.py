@@ -20,9 +20,8 @@ from pykvd.backup.verbs import (
     verify,
 )
 from pykvd.offline.restore import RestoreError, Target
-from pykvd.store.archive import ArchiveError, StoreError
+from pykvd.store.archive import BUMP_REVISION, ArchiveError, StoreError
 from pykvd.store.archive.history import Stretch
-from pykvd.store.archive.lineages import BUMP_REVISION
 
 __all__ = [
     "BUMP_REVISION",

@@ -8,15 +8,16 @@ from typing import NamedTuple
 
 import google_crc32c
 
-from pykvd.backup.replay import Entries, Replay, ReplayOfFormat1
 from pykvd.offline.snapshot_file import opened
 from pykvd.offline.snapshot_file import revision_of as store_revision
 from pykvd.pb.rpc_pb2 import CORRUPT
 from pykvd.store.archive.changes import Changes, sampled_revision
 from pykvd.store.archive.container import damaged
+from pykvd.store.archive.format_1 import ReplayOfFormat1
 from pykvd.store.archive.history import Plan
 from pykvd.store.archive.names import Name, ObjectKind
 from pykvd.store.archive.objects import Archive, BadObjectError
+from pykvd.store.archive.replay import Entries, Replay
 from pykvd.store.mvcc.digest import Digest
 from pykvd.store.mvcc.environment import Environment
 from pykvd.store.mvcc.record import LEASED, MAIN_SHIFT, key_of, parse

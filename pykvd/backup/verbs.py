@@ -20,10 +20,9 @@ from pykvd.offline.restore import Target, make_member, restored_cluster_id
 from pykvd.offline.store_check import check_store
 from pykvd.pb.kv_pb2 import KeyValue
 from pykvd.server.bootstrap import new_cluster
-from pykvd.store.archive import FORMAT, PARENT_KEY, ArchiveError, NewerArchiveError
+from pykvd.store.archive import BUMP_REVISION, FORMAT, PARENT_KEY, ArchiveError, NewerArchiveError
 from pykvd.store.archive.catalog import Catalog
 from pykvd.store.archive.history import RestorableHistory, Stretch
-from pykvd.store.archive.lineages import BUMP_REVISION
 from pykvd.store.archive.names import History, Name
 from pykvd.store.archive.objects import Archive, BadObjectError
 from pykvd.store.archive.retention import to_remove

@@ -6,7 +6,6 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from pykvd.backup.replay import Part, Replay
 from pykvd.cluster.archiver import archive_writer, change_journal
 from pykvd.cluster.archiver.archive_check import Inspector, Verdict
 from pykvd.cluster.archiver.archive_formats import Format1, Tables
@@ -14,6 +13,7 @@ from pykvd.store.archive import retention
 from pykvd.store.archive.catalog import Catalog
 from pykvd.store.archive.history import RestorableHistory
 from pykvd.store.archive.names import Name, ObjectKind
+from pykvd.store.archive.replay import Part, Replay
 from tests.harness.models import new_seeds, seeds
 from tests.simulation.simulator.archive_world import (
     LAG_SECONDS,

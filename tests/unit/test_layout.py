@@ -40,6 +40,7 @@ PURE = (
     "common/fairqueue",
     "raft",
     "store/apply",
+    "store/archive/labels",
     "store/lessor",
     "store/membership",
     "store/announcement",

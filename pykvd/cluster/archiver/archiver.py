@@ -81,7 +81,7 @@ class Archiver:
         self._parts = Parts(source, archive, self._journal, self.state, run)
         self._tip_finder = TipFinder(self._parts, self._check_s)
         self._writer: Writer | None = None
-        #: The newest snapshot of this cluster that this member knows of, and since when.
+        #: The cluster's newest known snapshot, and the monotonic time at which it was first seen.
         self._base: Name | None = None
         self._base_seen = 0.0
         self._main: asyncio.Task[None] | None = None

@@ -20,7 +20,7 @@ from pykvd.store.mvcc.record import MAIN_SHIFT
 #: Records read from the store in one loop iteration: about half a millisecond.
 SLICE_RECORDS = 500
 SLICE_BYTES = 1 << 20
-#: Waiting changes may delay a sweep up to this many bytes, and this part of what the quota leaves.
+#: Compaction waits for unarchived changes until they reach this size or share of the free quota.
 WAITING_BYTES_MAX = 256 << 20
 ROOM_SHARE = 0.25
 

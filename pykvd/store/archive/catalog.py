@@ -9,14 +9,12 @@ from copy import copy
 
 from pykvd.store.archive import FORMAT, ArchiveError, RefusedError
 from pykvd.store.archive.format_1 import HistoryOfFormat1
-from pykvd.store.archive.history import Archived, Plan, RestorableHistory, Stretch
-from pykvd.store.archive.labels import Labels
+from pykvd.store.archive.history import Archived, Lineage, Plan, RestorableHistory, Stretch
+from pykvd.store.archive.labels import periods_of
 from pykvd.store.archive.lineages import replaces
 from pykvd.store.archive.names import History, Name, show_time
 from pykvd.store.archive.stores import UNREADABLE
 from pykvd.store.archive.stretches import stretches_of
-
-Lineage = Sequence[RestorableHistory]
 
 
 class Catalog:
@@ -95,7 +93,7 @@ class Catalog:
         for lineage in self.lineages():
             histories = [each for each in lineage if each.id not in listed]
             listed.update(each.id for each in histories)
-            own = list(stretches_of(histories, Labels(lineage, self.now_ns)))
+            own = list(stretches_of(histories, periods_of(lineage, self.now_ns)))
             found += own[1:] if own[0].keys_only and not past else own
         return found
 
@@ -131,7 +129,7 @@ class Catalog:
 
     def restorable(self, lineage: Lineage) -> list[Stretch]:
         """The stretches of a lineage that are no gaps."""
-        return [e for e in stretches_of(lineage, Labels(lineage, self.now_ns)) if not e.gap]
+        return [e for e in stretches_of(lineage, periods_of(lineage, self.now_ns)) if not e.gap]
 
     def lacks(self, lineage: Lineage, what: str, near: int) -> ArchiveError:
         """The error for a moment that is not in the archive; it is close to revision `near`."""

@@ -13,11 +13,13 @@ which they were made. So a restore can stop at any revision, and before any step
 import sys
 from array import array
 from collections.abc import Iterable, Iterator, Sequence
+from itertools import dropwhile
 from struct import Struct
 from struct import error as StructError  # noqa: N812 - it is one
 from typing import NamedTuple
 
 from pykvd.common.protowire import read_varint
+from pykvd.store.mvcc.errors import UncertainTimeError
 from pykvd.store.mvcc.record import ID_BYTES, MAIN_SHIFT
 from pykvd.store.mvcc.tables import (
     ALARM_TABLE,
@@ -30,6 +32,7 @@ from pykvd.store.mvcc.tables import (
     TIME_TABLE,
     USER_TABLE,
 )
+from pykvd.store.mvcc.timeline import TOLERANCE_NS
 
 #: The tables that a restored cluster keeps; it gets new members and a new log position.
 TABLES = (LEASE_TABLE, ALARM_TABLE, AUTH_TABLE, USER_TABLE, ROLE_TABLE, TIME_TABLE)
@@ -53,6 +56,22 @@ class TableChange(NamedTuple):
     value: bytes | None
     entry: int = 0
     """The index in the Raft log; 0 in format 1."""
+
+
+class Step(NamedTuple):
+    """A change: its entry in the Raft log (0 in format 1), its label, the revision before it."""
+
+    entry: int
+    time_ns: int
+    before: int
+
+
+def first_after(steps: Sequence[Step], time_ns: int) -> Step | None:
+    """The first step after a time. Raises UncertainTimeError if a much earlier label follows it."""
+    rest = list(dropwhile(lambda each: each.time_ns <= time_ns, steps))
+    if any(each.time_ns < time_ns - TOLERANCE_NS for each in rest):
+        raise UncertainTimeError
+    return rest[0] if rest else None
 
 
 class Changes(NamedTuple):

@@ -1,4 +1,4 @@
-"""Orders a history of format 1, whose names have revisions but no entries of the Raft log.
+"""Reads the frozen format 1, whose names have revisions but no entries of the Raft log.
 
 Users, roles and leases change without a new revision. So a log may begin and end at the same one,
 and among the objects that end at one revision the labels have to serve as sequence numbers.
@@ -9,9 +9,29 @@ did not.
 from collections.abc import Iterable, Iterator, Sequence
 from itertools import groupby
 
-from pykvd.store.archive.history import Archived, RestorableHistory, Run, connected
+from pykvd.store.archive import BUMP_REVISION
+from pykvd.store.archive.changes import (
+    TABLES,
+    Changes,
+    Step,
+    TableChange,
+    first_after,
+    sampled_revision,
+)
+from pykvd.store.archive.history import Archived, Plan, Read, RestorableHistory, Run, connected
 from pykvd.store.archive.names import Name, ObjectKind
-from pykvd.store.mvcc.timeline import TOLERANCE_NS
+from pykvd.store.archive.replay import Entries, Part, Replay, entries_upto
+from pykvd.store.mvcc.environment import Environment
+from pykvd.store.mvcc.errors import UncertainTimeError
+from pykvd.store.mvcc.tables import (
+    AUTH_TABLE,
+    LEASE,
+    LEASE_TABLE,
+    ROLE_TABLE,
+    TIME_TABLE,
+    USER_TABLE,
+)
+from pykvd.store.mvcc.timeline import RESOLUTION_NS, TOLERANCE_NS
 
 
 def is_keyless(name: Name) -> bool:
@@ -74,6 +94,41 @@ class HistoryOfFormat1(RestorableHistory):
                 ends.append(name.last)
         return min(ends, key=lambda each: abs(each - revision))
 
+    def plan_time(self, run: Run, count: int, point: Name, time_ns: int, read: Read) -> Plan:
+        """Only a log's `since` says that nothing changed until then."""
+        base, logs = self.chain(run, count)
+        before, later = run[count - 1].name, {each.name for each in run[count:]}
+        whole = [each for each in logs if each not in later]
+        log = next((each for each in logs if each in later), None)
+        if before == point:
+            return Plan(base, whole)
+        if log is None:
+            return Plan(base, whole, before.last, keys_only=True)
+        changes = read(log)
+        if time_ns < log.since:
+            # A log with all tables that begins at a snapshot says nothing of the time before it.
+            unknown = changes.complete and point.kind is ObjectKind.SNAPSHOT
+            return Plan(base, whole, before.last, keys_only=unknown)
+        steps = self.steps(log, changes)
+        # A change dated outside its log shows a wrong clock; only from 0.4.0 on does the name too.
+        low, high = log.since - TOLERANCE_NS, log.until + TOLERANCE_NS + RESOLUTION_NS
+        if any(not low <= each.time_ns <= high for each in steps):
+            raise UncertainTimeError
+        step = first_after(steps, time_ns)
+        revision = max(step.before if step else log.last, before.last)
+        return Plan(base, [*whole, log], revision, loose=True)
+
+    def steps(self, log: Name, changes: Changes) -> list[Step]:
+        """Those that the log's samples imply, up to a second late."""
+        samples = sorted(
+            (sampled_revision(value), int.from_bytes(key))
+            for _, table, key, value, _ in changes.tables
+            if table == TIME_TABLE and value and log.first <= sampled_revision(value) < log.last
+        )
+        if log.first < log.last and not (samples and samples[0][0] == log.first):
+            samples.insert(0, (log.first, log.since))
+        return [Step(0, time_ns + RESOLUTION_NS, before) for before, time_ns in samples]
+
     def _is_newest(self, name: Name) -> bool:
         return name == self.newest
 
@@ -94,3 +149,109 @@ def _in_order(names: Sequence[Name], leaving: Name | None) -> bool:
     if arriving and (is_keyless(names[0]) or keyless[0].until + TOLERANCE_NS < arriving.since):
         return False
     return not (leaving and leaving.until + TOLERANCE_NS < names[-1].until)
+
+
+def is_upgrade(child: RestorableHistory, parent: RestorableHistory) -> bool:
+    """Whether a parent of format 1 ends where its child begins, but for a deposed leader's log."""
+    if parent.id.format > 1 or parent.id.cluster_id != child.id.cluster_id:
+        return False
+    beyond = [name.kind for name, _ in parent.objects if name.last > child.oldest.last]
+    return beyond in ([], [ObjectKind.LOG])
+
+
+def follows(later: RestorableHistory, history: RestorableHistory) -> bool:
+    """Whether `later` continued or raised the revisions of a history, which has no identity."""
+    ahead, is_old = later.oldest.last - history.newest.last, later.id.format == 1
+    if history.id.format > 1 or ahead < 0:
+        return False
+    if (is_old or not later.snapshots) and later.newest.last == history.newest.last:
+        return False  # only its label would say that it is the later one
+    return later.id.cluster_id == history.id.cluster_id or (is_old and ahead >= BUMP_REVISION // 2)
+
+
+class ReplayOfFormat1(Replay):
+    """Replays format 1, in which a table change has only a revision.
+
+    The first log of each leader has the tables as it found them, which may be newer than most of
+    its records. Where that or a loose position leaves a doubt, the result is `inexact`.
+    """
+
+    def __init__(self, plan: Plan, environment: Environment) -> None:
+        super().__init__(plan)
+        self._tables: Entries = {
+            (table, key): value for table in TABLES for key, value in environment.table(table)
+        }
+        #: The last log that had all tables.
+        self._takeover: Name | None = None
+        #: The previous log, whose table changes the next one may repeat.
+        self._previous = Changes((), (), [])
+
+    def take(self, name: Name, changes: Changes, at: int) -> Part:
+        """The part of the next log, when the store is at revision `at`."""
+        loose = self._plan.loose and name == self._plan.logs[-1]
+        if self._is_stale(name, changes, at):
+            self.inexact |= loose
+            return Part(at, {})
+        revision = max(at, min(self._plan.revision or name.last, name.last))
+        is_last = loose or revision < name.last
+        tables, complete = self._news(name, changes)
+        cleared: Entries = {key: None for key in self._tables if complete and key[0] in TABLES}
+        if complete and is_last and self._hides_changes(cleared, tables, at):
+            if revision == at and not loose:
+                return Part(at, {}, is_last=True)  # the last state that is known to have it
+            self.inexact = True
+            self.known = min(at, name.last, key=lambda each: abs(each - revision))
+        elif loose:
+            before = cleared | entries_upto(tables, revision - 1) if revision > at else {}
+            for made_at, table, key, value, _ in tables:
+                if made_at == revision or made_at <= revision == at:
+                    entry = table, key
+                    after = self._effect(entry, {entry: value})
+                    self.inexact |= after != self._effect(entry, before)
+        entries = cleared | entries_upto(tables, revision)
+        self._tables |= entries
+        return Part(revision, entries, is_last)
+
+    def _news(self, name: Name, changes: Changes) -> tuple[Sequence[TableChange], bool]:
+        """A log's table changes without what it repeats, and whether they replace all entries."""
+        before, self._previous = self._previous, changes
+        if changes.complete:
+            self._takeover, previous = name, before.tables if before.complete else []
+        else:
+            previous = [each for each in before.tables if each.revision >= name.first]
+        rest = changes.tables[len(previous) :]
+        # Another leader's tables may begin alike, but they end with the times of later revisions.
+        is_other = any(each.table == TIME_TABLE and each.revision <= name.first for each in rest)
+        if previous and changes.tables[: len(previous)] == previous and not is_other:
+            return rest, False
+        return changes.tables, changes.complete
+
+    def _hides_changes(self, cleared: Entries, tables: Sequence[TableChange], at: int) -> bool:
+        """Whether a new leader's tables show that something changed at an unknown revision."""
+        found = cleared | entries_upto(tables, at)
+        granted = {each.key for each in tables if each.table == LEASE_TABLE and each.value}
+        ended = {each.key for each in tables if each.table == LEASE_TABLE} - granted
+        return any(self._effect(key, found) != self._effect(key, {}) for key in found) or any(
+            not self._tables.get((LEASE_TABLE, key)) for key in ended
+        )
+
+    def _is_stale(self, name: Name, changes: Changes, at: int) -> bool:
+        """Whether a deposed leader wrote this log: its successor's logs have all that is in it."""
+        if name.last > at:
+            return False
+        key, takeover = (AUTH_TABLE, b"revision"), self._takeover
+        present = self._tables.get(key) or b"0"
+        if int(entries_upto(changes.tables, at).get(key) or present) < int(present):
+            return True
+        if takeover is None or changes.complete:
+            return False
+        if not name.since:
+            return takeover.last == at
+        return takeover.last == at and takeover.since <= name.since < takeover.until
+
+    def _effect(self, key: tuple[str, bytes], changes: Entries) -> object:
+        """What a restore keeps of an entry of users, roles or leases after some changes."""
+        value = changes[key] if key in changes else self._tables.get(key)
+        if key[0] == LEASE_TABLE and isinstance(value, bytes):
+            return LEASE.unpack(value)[0]
+        return value if key[0] in (AUTH_TABLE, USER_TABLE, ROLE_TABLE) else None

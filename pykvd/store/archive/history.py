@@ -5,11 +5,12 @@ restored. A snapshot also has the past of its keys back to the last compaction, 
 users, roles and leases: such revisions are *keys only*.
 """
 
-from collections.abc import Container, Iterable, Iterator, Sequence
+from collections.abc import Callable, Container, Iterable, Iterator, Sequence
 from functools import cached_property
 from itertools import dropwhile
 from typing import NamedTuple
 
+from pykvd.store.archive.changes import STEP, Changes, Step, first_after
 from pykvd.store.archive.names import History, Name, ObjectKind
 
 
@@ -21,6 +22,7 @@ class Archived(NamedTuple):
 
 
 Run = list[Archived]
+Read = Callable[[Name], Changes]
 
 
 class Stretch(NamedTuple):
@@ -95,7 +97,7 @@ class RestorableHistory:
 
     def _connected(self) -> Iterator[list[Archived]]:
         """The objects between two holes, in order."""
-        # The name of a snapshot is enough to know that nothing changed in its span.
+        # An unreadable snapshot leaves no hole: nothing changed between the entries in its name.
         usable = [
             each
             for each in self.objects
@@ -124,6 +126,20 @@ class RestorableHistory:
         found = next((each for each in past if each.first <= revision < each.last), None)
         return Plan(found, (), revision, keys_only=True) if found else None
 
+    def plan_time(self, run: Run, count: int, point: Name, time_ns: int, read: Read) -> Plan:
+        """Plan for a time between a run's first objects and `point`. Raises UncertainTimeError."""
+        base, logs = self.chain(run, count)
+        before, logs = run[count - 1].name, [each for each in logs if each.start < point.end]
+        later = (each for each in logs if each.end > before.end and before != point)
+        steps = [e for log in later for e in self.steps(log, read(log)) if e.entry > before.end]
+        step = first_after(steps, time_ns) or Step(point.end + 1, 0, point.last)
+        revision = min(max(step.before, before.last), point.last)
+        return Plan(base, logs, revision, min(step.entry - 1, point.end))
+
+    def steps(self, _log: Name, changes: Changes, /) -> list[Step]:
+        """The steps of a log."""
+        return [Step(*changes.steps[at : at + STEP]) for at in range(0, len(changes.steps), STEP)]
+
     def closest(self, run: Run, revision: int) -> int:
         """The revision of a run that is closest to one, and sure to be restorable."""
         return min(max(revision, run[0].name.last), run[-1].name.last)
@@ -150,6 +166,9 @@ class RestorableHistory:
 
     def _leads_on(self, name: Name, at: int) -> bool:
         return name.span[0] <= at < name.span[1]
+
+
+Lineage = Sequence[RestorableHistory]
 
 
 def connected(objects: Sequence[Archived]) -> Iterator[list[Archived]]:

@@ -1,21 +1,22 @@
 """Describes what a cluster's histories can restore, and the gaps, for `backup list`."""
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 from itertools import groupby, pairwise
 
-from pykvd.store.archive.history import RestorableHistory, Run, Stretch
-from pykvd.store.archive.labels import Labels
+from pykvd.store.archive.history import Lineage, RestorableHistory, Stretch
+from pykvd.store.archive.labels import Period
+from pykvd.store.archive.names import Name
 
 
-def stretches_of(histories: Sequence[RestorableHistory], labels: Labels) -> Iterator[Stretch]:
+def stretches_of(histories: Lineage, periods: dict[Name, Period]) -> Iterator[Stretch]:
     """The spans of successive histories, with the gaps between and after them."""
     stretches: list[Stretch] = []
     for history in histories:
-        own = list(_of_history(history, labels))
+        own = list(_of_history(history, periods))
         if not history.plan_newest():
             oldest, newest = history.oldest, history.newest
-            first, since = (own[-1].last, own[-1].until) if own else (0, labels.shown(oldest))
-            span = (first or oldest.first, newest.last, since, labels.shown(newest))
+            first, since = (own[-1].last, own[-1].until) if own else (0, periods[oldest].until)
+            span = (first or oldest.first, newest.last, since, periods[newest].until)
             own.append(Stretch(history.id, *span, gap=True))
         if stretches and own[0].keys_only and own[0].first <= stretches[-1].last <= own[0].last:
             # The previous history restores these revisions fully, not only their keys.
@@ -31,7 +32,7 @@ def stretches_of(histories: Sequence[RestorableHistory], labels: Labels) -> Iter
         yield after
 
 
-def _of_history(history: RestorableHistory, labels: Labels) -> Iterator[Stretch]:
+def _of_history(history: RestorableHistory, periods: dict[Name, Period]) -> Iterator[Stretch]:
     """What one history can restore, whole or keys only, in order."""
     before: Stretch | None = None
     for run in history.runs:
@@ -42,22 +43,10 @@ def _of_history(history: RestorableHistory, labels: Labels) -> Iterator[Stretch]
                 first, since = before.last, before.until
             span = (first, base.last, min(since, base.until), base.until)
             yield Stretch(history.id, *span, gap=True, keys_only=True)
-        for before in _of_run(history, run, labels):
+        for dated, group in groupby(run, lambda each: periods[each.name].dated):
+            names, sizes = zip(*group, strict=True)
+            start, end = periods[names[0]], names[-1]
+            span = (start.before.last, end.last, start.since, periods[end].until)
+            snapshots = sum(map(history.is_base, names))
+            before = Stretch(history.id, *span, sum(sizes), snapshots, dated=dated)
             yield before
-
-
-def _of_run(history: RestorableHistory, run: Run, labels: Labels) -> Iterator[Stretch]:
-    """Split a run into dated and undated spans."""
-    start = run[0].name
-    pairs = pairwise([run[0], *run])
-    for dated, group in groupby(pairs, lambda two: bool(labels.period(two[0].name, two[1].name))):
-        objects = [each for _, each in group]
-        end = objects[-1].name
-        yield Stretch(
-            history.id,
-            *(start.last, end.last, labels.shown(start), labels.shown(end)),
-            size=sum(each.size for each in objects),
-            snapshots=sum(history.is_base(each.name) for each in objects),
-            dated=dated,
-        )
-        start = end

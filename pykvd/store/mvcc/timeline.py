@@ -28,7 +28,7 @@ MAX_SAMPLES = 1 << 18
 #: Overriding earlier samples takes more than this many: a wrong clock may come right after the
 #: first change.
 FEW = 3
-#: Most breaks that are remembered separately.
+#: If time goes back more often than this, the samples between those breaks are dropped.
 MAX_BREAKS = 8
 #: The revision of an empty store.
 EMPTY = 1

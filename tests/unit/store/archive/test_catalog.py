@@ -508,3 +508,18 @@ def test_a_time_that_a_clock_showed_twice_is_refused_in_format_1() -> None:
     right = [log(6, 7, 0, 109), snapshot(7, 115), snapshot(7, 121)]
     with pytest.raises(ArchiveError, match="a clock was wrong"):
         plan_at(catalog(snapshot(1, 115), *ahead, *right), 119)
+
+
+def labelled(*times: int) -> Catalog:
+    """One revision for each label."""
+    logs = [log(at, at + 1, *two) for at, two in enumerate(pairwise(times), 1)]
+    return catalog(snapshot(1, times[0]), *logs)
+
+
+def test_a_skewed_label_does_not_widen_the_dispute_of_a_wrong_one() -> None:
+    assert plan_at(labelled(5000, 5010, 5020, 5030, 1440, 5060, 5055, 5070), 5010).revision == 2
+
+
+def test_a_skewed_label_disputes_the_times_by_which_it_goes_back() -> None:
+    with pytest.raises(ArchiveError, match="a clock was wrong"):
+        plan_at(labelled(100, 235, 237, 239, 232, 233, 336), 236)

@@ -1,0 +1,52 @@
+"""Decides how much of each log object lies before the position that is restored."""
+
+from collections.abc import Iterable
+from typing import NamedTuple
+
+from pykvd.store.archive.changes import Changes, TableChange, sampled_revision
+from pykvd.store.archive.history import Plan
+from pykvd.store.archive.names import Name
+from pykvd.store.mvcc.tables import TIME_TABLE
+
+Entries = dict[tuple[str, bytes], bytes | None]
+"""Entries of the small tables by table and key; None deletes."""
+
+
+class Part(NamedTuple):
+    """The part of a log to apply: records up to `revision`, and `entries`."""
+
+    revision: int
+    entries: Entries
+    is_last: bool = False
+
+
+class Replay:
+    """Replays format 2, in which every change has its position in the Raft log."""
+
+    def __init__(self, plan: Plan) -> None:
+        self._plan = plan
+        self._entry = plan.snapshot.end
+        #: Whether users, roles or leases may be those of another moment.
+        self.inexact = plan.keys_only
+        #: Then a revision close by of which they are known, if the replay has met one.
+        self.known: int | None = None
+
+    def take(self, name: Name, changes: Changes, at: int) -> Part:
+        """The part of the next log, when the store is at revision `at`."""
+        revision = max(at, min(self._plan.revision or name.last, name.last))
+        first, last = self._entry, min(self._plan.entry or name.end, name.end)
+        self._entry = last
+        wanted = (each for each in changes.tables if first < each.entry <= last)
+        times = (each for each in changes.tables if each.table == TIME_TABLE)
+        entries = entries_upto(wanted, revision) | entries_upto(times, revision)
+        return Part(revision, entries, is_last=last < name.end)
+
+
+def entries_upto(changes: Iterable[TableChange], limit: int) -> Entries:
+    """The result of the table changes up to a revision."""
+    return {
+        (table, key): value
+        for revision, table, key, value, _ in changes
+        # A sample has the time of the change after its revision.
+        if (sampled_revision(value) < limit if table == TIME_TABLE and value else revision <= limit)
+    }
