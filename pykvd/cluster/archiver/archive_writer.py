@@ -88,6 +88,7 @@ class Writer:
         self._inherited: int | None = None
         #: The journal's `jumps` at the last snapshot.
         self._jumps = 0
+        self._last_snapshot: Tip | None = None
 
     @property
     def is_current(self) -> bool:
@@ -193,6 +194,12 @@ class Writer:
             at_least_ns = now_ns - (self._machine.elapsed_ns() - confirmed)
         return min(max((at_least_ns, *steps[-STEP:][1:2])), now_ns)
 
+    def _raised(self, end: Tip) -> Tip:
+        """An unconfirmed label is a lower bound: below an earlier object's it would look wrong."""
+        earlier = (e.time_ns for e in (self.tip, self._last_snapshot) if e and e.entry <= end.entry)
+        now_ns = self._journal.now_ns()
+        return end._replace(time_ns=max([end.time_ns, *(e for e in earlier if e < now_ns)]))
+
     # The log
 
     @property
@@ -276,9 +283,9 @@ class Writer:
         dated = self._journal.doubted < tip.entry and _ascend([tip.time_ns, *times])
         if self.format.owes_log and confirmed is None and not steps:
             dated = False  # its tables may have changed at any time since the tip
-        if not dated and confirmed is None:
-            # The steps do not say since when this state lasts, and the next log begins here.
-            end = end._replace(time_ns=self._journal.now_ns())
+        if confirmed is None:
+            # Undated steps do not say since when this state lasts, and the next log begins here.
+            end = self._raised(end) if dated else end._replace(time_ns=self._journal.now_ns())
         since, until, tables = self.format.log(tip, end, tip.time_ns if dated else 0, min(times))
         end = end._replace(time_ns=until)
         name = self._name(ObjectKind.LOG, tip._replace(time_ns=since), end)
@@ -313,6 +320,8 @@ class Writer:
                 if not self._journal.covers(begun):
                     # A snapshot from the next leader replaced the store, so its time is unknown.
                     end = end._replace(time_ns=0)
+                elif first.time_ns:
+                    self._last_snapshot = end = self._raised(end) if confirmed is None else end
                 yield partial(self._write_snapshot, export, first, end, self._journal.jumps)
         finally:
             self.export = None

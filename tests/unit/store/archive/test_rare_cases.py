@@ -227,3 +227,27 @@ async def test_the_next_leader_replaces_a_lost_log_before_those_without_keys(tmp
     store.delete(store.paths("snapshot")[1:])
     for moment in (Moment(), Moment(revision=3)):
         assert restore(member.archive, moment, tmp_path) == (3, leases[1:])
+
+
+@pytest.mark.parametrize("kind", ["log", "snapshot"])
+async def test_labels_do_not_go_back_when_the_majority_is_lost(tmp_path, kind):
+    """A write commits late, after an object of the other kind; all clocks are right (seed 146)."""
+    store = MemoryStore()
+    async with Member(tmp_path / "member", store) as member:
+        await archive(member, put())
+        writer = member.archiver._writer
+
+        async def snapshot():
+            async with writer.exporting() as write:
+                await write()
+
+        first, second = (snapshot, writer.write_log)[:: 1 if kind == "log" else -1]
+        with mock.patch.multiple(Writer, has_news=False, is_behind=False):
+            proposed = member.time_ns()
+            member.skip(3)
+            await first()
+            member.node.proposals._time_ns = lambda: proposed
+            await member.do(put())
+            member.node.reads.read_barrier = no_majority
+            await second()
+            assert restore(member.archive, Moment(at=proposed - SECOND), tmp_path).revision == 2
