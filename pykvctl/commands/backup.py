@@ -155,7 +155,7 @@ def verify(session: Session, args: list[str], key_file: str) -> None:
     "newest snapshot, so the newest state always stays.",
 )
 @flag("--keep", type=STRING, default="", help="As --backup-keep: 7d, or 2d,daily=14,weekly=8")
-@flag("--history", type=STRING, default="", help="Only this cluster, where there are several")
+@flag("history", "--timeline", "--history", type=STRING, default="", help="Only this --timeline")
 @flag("--dry-run", type=BOOL, default=False, help="Only show what would be removed")
 def prune(session: Session, args: list[str], keep: str, history: str, dry_run: bool) -> None:
     """Remove old objects."""

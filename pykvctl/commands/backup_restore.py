@@ -41,7 +41,7 @@ class _Repeated(ListType):
 @flag("--at", type=STRING, default="", help="A time; 10m or 2d ago, 2026-01-01T10:00")
 @flag("--revision", type=UINT, default=0, help="A revision")
 @flag("--latest", type=BOOL, default=False, help="The newest state there is")
-@flag("--history", type=STRING, default="", help="Which history, where there are several")
+@flag("history", "--timeline", "--history", type=STRING, default="", help="Only this --timeline")
 @flag("--key-file", type=STRING, default="", help="Keys that the archive is encrypted with")
 @flag("--into", type=STRING, default="", help="Endpoints of a running cluster to write to")
 @flag("--prefix", type=_Repeated(), default="", help="With --into: keys to bring back; repeatable")

@@ -58,7 +58,7 @@ class Option(click.Option):
 
     def __init__(self, names: Sequence[str], **attributes: Any) -> None:
         super().__init__(names, multiple=True, **attributes)
-        self.long = max(self.opts, key=len)
+        self.long = self.opts[-1]
         if self.type.switch:
             self.metavar = ""
 

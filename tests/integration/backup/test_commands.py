@@ -198,6 +198,8 @@ def test_large_and_busy_keys_do_not_keep_others_back(
         ("restore PLACE --latest --only-missing", "--only-missing and --keys-only need --into"),
         ("restore PLACE --latest --exact --bump-revision 5", "give no bump"),
         ("prune PLACE --keep=1d --history abc", "no history 'abc'"),
+        ("prune PLACE --keep=1d --timeline abc", "no history 'abc'"),
+        ("restore PLACE --latest --timeline=abc", "no history 'abc'; it has: "),
         ("prune PLACE", "needs --keep"),
         ("prune PLACE --keep=0", "keeps nothing"),
         ("list s3://me:secret@bucket", "credentials come from variables"),
