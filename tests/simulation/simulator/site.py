@@ -19,8 +19,11 @@ from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any, NamedTuple
 from unittest.mock import patch
 
+from pykvd.cluster.autopilot.rule import LISTEN
+from pykvd.cluster.discovery import survey
 from pykvd.common.errors import RpcError
 from pykvd.pb import rpc_pb2 as rpc
+from pykvd.server.lookout import CALM_INTERVAL
 from pykvd.store.apply.commands import Command
 from pykvd.store.datadir.known_cluster import KnownCluster
 from tests.harness.server import memory_directory
@@ -29,15 +32,17 @@ from tests.simulation.simulator.loop import Scheduler
 from tests.simulation.simulator.raft_checks import Violation
 from tests.simulation.simulator.run import SeedFailed, quiet_logs
 from tests.simulation.simulator.site_checks import SiteChecks
-from tests.simulation.simulator.site_machine import Machine, SiteDisk
+from tests.simulation.simulator.site_machine import ELECTION_MS, Machine, SiteDisk
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
     from pathlib import Path
 
 TROUBLE_SECONDS = 35.0
-#: How long the operator waits for a cluster to serve by itself, and then for all to join it.
-PATIENCE_SECONDS = 30.0
+#: How long a majority may take to serve: it surveys its peers, listens for another cluster, and
+#: holds up to five elections of at most two timeouts each.
+SERVING_SECONDS = CALM_INTERVAL + survey.TIMEOUT + LISTEN + 5 * 2 * ELECTION_MS / 1000
+#: How long the operator then waits for all machines to join.
 RECOVERY_SECONDS = 120.0
 #: Where Debian puts a machine's own name; a call there does not pass the check of certificates.
 LOOPBACK = "127.0.1.1"
@@ -312,7 +317,7 @@ class Site:
             return self.checks.promised() - set(self.serving_since(begun).values())
 
         self.wait(2.0)
-        self.wait(PATIENCE_SECONDS, lambda: not missing())
+        self.wait(SERVING_SECONDS, lambda: not missing())
         if missing():
             raise Violation(f"cluster {min(missing()):.6} has its majority and does not serve")
         return self.checks.promised()

@@ -35,6 +35,7 @@ if TYPE_CHECKING:
     from pykvd.raft import SoftState
     from tests.simulation.simulator.site import Site
 
+ELECTION_MS = 1200
 NO_OBSERVER = SimpleNamespace(submitted=lambda _: None, reported=lambda _: None)
 
 
@@ -114,7 +115,7 @@ class Machine:
             listen_peer_urls=(URL.parse(f"http://{self.address}:2380"),),
             initial_advertise_peer_urls=(URL.parse(self.url),),
             heartbeat_interval=400,
-            election_timeout=1200,
+            election_timeout=ELECTION_MS,
             stabilization_time=1.0,
             snapshot_count=site.snapshot_count,
             snapshot_catchup_entries=5,
