@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from typing import TYPE_CHECKING
 
 import pytest
@@ -15,6 +16,7 @@ from pykvd.store.archive.history import RestorableHistory
 from pykvd.store.archive.names import Name, ObjectKind
 from pykvd.store.archive.replay import Part, Replay
 from tests.harness.models import new_seeds, seeds
+from tests.simulation.simulator.archive_checks import EXCUSED
 from tests.simulation.simulator.archive_world import (
     LAG_SECONDS,
     ArchiveWorld,
@@ -45,6 +47,17 @@ def test_also_in_new_runs(block: int) -> None:
 @pytest.mark.parametrize("seed", seeds(40, short=1))
 def test_also_in_format_1(seed: int) -> None:
     assert run_archive(seed, old_format=True).counts["restored"]
+
+
+@pytest.mark.parametrize("seed", seeds(40, short=2))
+def test_with_right_clocks_every_covered_time_restores(seed: int) -> None:
+    assert run_archive(seed, right_clocks=True).counts["covered time"]
+
+
+@pytest.mark.long
+def test_few_answers_are_excused_by_a_wrong_clock() -> None:
+    counts = sum((run_archive(seed).counts for seed in range(100, 160)), Counter[str]())
+    assert counts[EXCUSED] < counts["restored by time"] / 10
 
 
 def test_every_change_is_archived_within_the_lag() -> None:
@@ -125,7 +138,13 @@ def _only_the_newest_snapshot_is_used(patch: pytest.MonkeyPatch) -> None:
     )
 
 
+def _right_clocks_are_doubted(patch: pytest.MonkeyPatch) -> None:
+    """The listing agrees with the refusals, so only the model can object."""
+    patch.setattr(archive_writer, "_ascend", lambda _: False)
+
+
 PLANTED = (
+    _right_clocks_are_doubted,
     _jumps_are_not_noticed,
     _format_1_repeats_nothing,
     _only_the_newest_snapshot_is_used,

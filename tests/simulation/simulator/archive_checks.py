@@ -1,7 +1,8 @@
 """Restores moments from a simulated archive, and judges the results and the refusals.
 
 A result is the cluster's state at that moment. A revision or the newest state is refused only if
-an object that it needs is lost or damaged, and each refusal names a revision that works.
+an object that it needs is lost or damaged, and each refusal names a revision that works. While all
+clocks are right, the same holds for a time (docs/adr/0019-dating-archives.md).
 
 For a time there are two cases that no archive can show, which are counted: a wrong clock showed
 that time and no right label claims it; or the time lies between a right label and a wrong one, and
@@ -15,29 +16,30 @@ import shutil
 from itertools import pairwise
 from typing import TYPE_CHECKING
 
-from pykvd.backup.moments import Moment, rebuild_moment
+from pykvd.backup.moments import INEXACT, Moment, Restored, rebuild_moment
 from pykvd.backup.rebuilding import read_log
 from pykvd.backup.verbs import survey
 from pykvd.store.archive import ArchiveError
 from pykvd.store.archive.catalog import Catalog
 from pykvd.store.archive.names import Name, ObjectKind
 from pykvd.store.archive.objects import Archive
+from pykvd.store.mvcc.timeline import TOLERANCE_NS
 from tests.simulation.simulator.archive_clocks import SECOND
-from tests.simulation.simulator.archive_model import Version, read_store
+from tests.simulation.simulator.archive_model import Access, Version, read_store
 from tests.simulation.simulator.clocks import right_time
 from tests.simulation.simulator.raft_checks import Violation
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-    from pykvd.store.archive.catalog import Lineage
-    from pykvd.store.archive.history import RestorableHistory, Stretch
+    from pykvd.store.archive.history import Lineage, RestorableHistory, Stretch
     from tests.simulation.simulator.archive_world import ArchiveWorld
 
 SETTLE_SECONDS = 5.0
 """What is older than this at the end of the quiet time must be restorable."""
 MOMENTS = 6
 """Revisions, and as many times, that are restored."""
+EXCUSED = "restored by a clock that nothing contradicts"
 _ADVICE = re.compile(r"--revision ([0-9]+)")
 
 
@@ -89,24 +91,33 @@ class Restores:
             self._check_latest(catalog, lineage[-1])
             self._check_revisions(catalog, lineage, promised)
             self._check_times(catalog, lineage, promised)
+            if not self._world.jumping.errors:
+                self._check_covered_times(catalog, lineage)
+
+    def _rebuild(
+        self, catalog: Catalog, moment: Moment, *, whole: bool = True
+    ) -> tuple[Restored, Access]:
+        """Restore, and check that the keys are those of the revision. Raises ArchiveError."""
+        directory = self._world.directory / "restored"
+        shutil.rmtree(directory, ignore_errors=True)
+        directory.mkdir()
+        done = rebuild_moment(self._archive, catalog, moment, directory, whole=whole)
+        pairs, access = read_store(directory)
+        if pairs != list(self._world.checks.truth.state(done.revision)):
+            raise Violation(f"{moment} has other keys than revision {done.revision} had")
+        return done, access
 
     def _restore(self, catalog: Catalog, moment: Moment, hops: int = 0) -> Version | None:
         """The restored state, whose keys are those of its revision; None if it is refused."""
         world = self._world
-        directory = world.directory / "restored"
-        shutil.rmtree(directory, ignore_errors=True)
-        directory.mkdir()
         try:
-            done = rebuild_moment(self._archive, catalog, moment, directory)
+            done, access = self._rebuild(catalog, moment)
         except ArchiveError as error:
             world.note("%s is refused: %s", moment, error)
             world.count("restore refused")
             self._follow(catalog, moment, str(error), hops)
             return None
         world.count("restored")
-        pairs, access = read_store(directory)
-        if pairs != list(world.checks.truth.state(done.revision)):
-            raise Violation(f"{moment} has other keys than revision {done.revision} had")
         if access not in [each.access for each in self._model.with_revision(done.revision)]:
             raise Violation(f"{moment} has {access}, which revision {done.revision} never had")
         if not done.label_ns:
@@ -202,9 +213,47 @@ class Restores:
             if found and not self._was_at(found, at, world.slack_ns, exact=exact):
                 if not self._is_unknowable(found, at, lineage):
                     raise Violation(f"time {at} gives {found}, not {self._model.during(at, at)}")
-                world.count("restored by a clock that nothing contradicts")
+                world.count(EXCUSED)
             elif found:
                 world.count("restored by time")
+            else:
+                world.count("refused by time")
+
+    def _covered(self, base: Name, end: Name) -> range:
+        """The times from a snapshot to a later object; true times count if labels claim less."""
+        slack_ns = self._world.slack_ns
+        since = min(base.until, self._store.written[str(base)].time_ns)
+        until = max(end.until, self._model.with_revision(end.last)[0].proposed - SECOND)
+        return range(since + slack_ns, min(until - slack_ns, self._now_ns))
+
+    def _check_covered_times(self, catalog: Catalog, lineage: Lineage) -> None:
+        """With right clocks, a time between any two objects restores if whole ones lead there."""
+        for history in lineage:
+            covered = [self._covered(*each) for each in self._reach(history)]
+            edges = {edge for each in covered for edge in (each.start, each.stop)}
+            edges |= {name.until for name, _ in history.objects}
+            for since, until in pairwise(sorted(edges)):
+                if any(since in each for each in covered):
+                    at = self._rng.randrange(since, until)
+                    self._must_restore(catalog, at, exact=history.id.format > 1)
+
+    def _must_restore(self, catalog: Catalog, at: int, *, exact: bool) -> None:
+        """Format 1 does not date users, roles and leases, so it may give only the keys."""
+        slack_ns = self._world.slack_ns
+        try:
+            done, access = self._rebuild(catalog, Moment(at=at), whole=exact)
+        except ArchiveError as error:
+            raise Violation(f"time {at} is refused, although it is covered: {error}") from None
+        found = Version(done.revision, access, 0, 0)
+        self._world.count("covered time")
+        if INEXACT in done.warnings:
+            self._world.count("covered time, keys only")
+            around = self._model.during(at - slack_ns - SECOND, at + slack_ns)
+            is_right = found.revision in [each.revision for each in around]
+        else:
+            is_right = self._was_at(found, at, slack_ns, exact=exact)
+        if not is_right:
+            raise Violation(f"time {at} gives {found}, not {self._model.during(at, at)}")
 
     def _was_at(self, found: Version, at: int, slack_ns: int, *, exact: bool) -> bool:
         since, until = at - slack_ns, at + slack_ns
@@ -227,7 +276,13 @@ class Restores:
         slack_ns = world.slack_ns + SECOND // 10
         if any(self._was_at(found, at - e, slack_ns, exact=False) for e in world.jumping.errors):
             return True
-        return any(one.life != other.life or store.has_lost for one, other in around)
+        # A clock was set forward unseen: the times that it skipped give the state at the jump.
+        return any(
+            other.error_ns - one.error_ns > TOLERANCE_NS
+            and (one.life != other.life or store.has_lost)
+            and one.revision <= found.revision <= other.revision
+            for one, other in around
+        )
 
 
 def _spans(path: str, time_ns: int) -> bool:

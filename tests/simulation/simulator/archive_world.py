@@ -77,12 +77,16 @@ class ArchivingProcess(Process):
 
 
 class Written(NamedTuple):
-    """An object: when and by whom it was written, its last revision, and if its label is right."""
+    """An object: when and by whom it was written, its last revision, and its label's error."""
 
     time_ns: int
     revision: int
     life: tuple[int, int]
-    is_right: bool
+    error_ns: int
+
+    @property
+    def is_right(self) -> bool:
+        return abs(self.error_ns) <= TOLERANCE_NS
 
 
 class WatchedStore(MemoryStore):
@@ -108,8 +112,7 @@ class WatchedStore(MemoryStore):
     def write(self, path: str, pieces: Iterable[bytes]) -> int:
         size = super().write(path, pieces)
         name, now_ns = Name.parse(path), self._world.now_ns
-        is_right = abs(name.until - now_ns) <= TOLERANCE_NS
-        self.written[path] = Written(now_ns, name.last, self.life, is_right)
+        self.written[path] = Written(now_ns, name.last, self.life, name.until - now_ns)
         return size
 
     def delete(self, paths: Sequence[str]) -> Sequence[str]:
@@ -131,7 +134,9 @@ class ArchiveWorld(worlds.World):
 
     replay = "make sim SEED={} FLAGS=--archive"
 
-    def __init__(self, seed: int, *, calm: bool = False, old_format: bool = False) -> None:
+    def __init__(
+        self, seed: int, *, calm: bool = False, old_format: bool = False, right_clocks: bool = False
+    ) -> None:
         rng = self._troubles = self.rng_of(seed, "archive")
         drawn = draw_plan(self.rng_of(seed, "plan"))
         old_format = old_format or drawn.rollout
@@ -149,6 +154,8 @@ class ArchiveWorld(worlds.World):
             watchers=0,
             readers=0,
         )
+        if right_clocks:
+            plan = replace(plan, wrong_clock=Plan().wrong_clock)
         super().__init__(seed, Plan(seconds=4.0, quiet_seconds=6.0, watchers=0) if calm else plan)
         self.old_format = old_format
         self.model, self.store = Model(self), WatchedStore(self)
@@ -162,6 +169,8 @@ class ArchiveWorld(worlds.World):
         self.unanswered = 0.0 if calm else rng.choice((0.0, 0.1))
         self.keys = rng.choice(((), (KEY,)))
         self.jumping = JumpingClocks(self, rng, 0 if calm else rng.choice((0, 1, 1, 2, 4)))
+        if right_clocks:
+            self.jumping.jumps.clear()
         self.violations: list[str] = []
         self.foreign: dict[str, bytes] = {}
         if not calm:
@@ -263,16 +272,18 @@ def other_cluster() -> dict[str, bytes]:
 
 
 @contextmanager
-def archive_world(seed: int, *, old_format: bool = False) -> Iterator[ArchiveWorld]:
+def archive_world(
+    seed: int, *, old_format: bool = False, right_clocks: bool = False
+) -> Iterator[ArchiveWorld]:
     """The world of a seed; one in four stays in format 1 anyway."""
     old_format = old_format or seed % 4 == 3
     with archiving(old_format=old_format):
-        yield ArchiveWorld(seed, old_format=old_format)
+        yield ArchiveWorld(seed, old_format=old_format, right_clocks=right_clocks)
 
 
-def run_archive(seed: int, *, old_format: bool = False) -> ArchiveWorld:
+def run_archive(seed: int, *, old_format: bool = False, right_clocks: bool = False) -> ArchiveWorld:
     """Run a seed. Raises `SeedFailed`."""
-    with archive_world(seed, old_format=old_format) as world:
+    with archive_world(seed, old_format=old_format, right_clocks=right_clocks) as world:
         run_world(world)
     return world
 
