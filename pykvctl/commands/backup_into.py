@@ -15,9 +15,9 @@ from pykvctl.errors import CommandError, RequestError
 from pykvctl.output.differences import Difference, differences, show_differences
 from pykvctl.session import Session
 from pykvctl.tasks.guarded_writer import GuardedWriter
-from pykvd.backup.moments import Moment
+from pykvd.backup.operations import reading
+from pykvd.backup.restore_point import Moment
 from pykvd.backup.selection import Selection
-from pykvd.backup.verbs import reading
 from pykvd.common.gotext.quoting import quote
 from pykvd.common.methods import RANGE
 from pykvd.pb import rpc_pb2 as rpc

@@ -91,7 +91,7 @@ def restore(
             raise BadArgumentsError("a --prefix or --match is empty; --match '*' selects all keys")
         # The server's parts take a while to import.
         from pykvctl.commands.backup_into import WriteBack  # noqa: PLC0415
-        from pykvd.backup.moments import Moment  # noqa: PLC0415
+        from pykvd.backup.restore_point import Moment  # noqa: PLC0415
         from pykvd.backup.selection import Selection  # noqa: PLC0415
 
         prefixes = [*map(os.fsencode, prefix)]

@@ -10,8 +10,7 @@
 Errors are ArchiveError, and RestoreError for a target that cannot be made.
 """
 
-from pykvd.backup.moments import Restored
-from pykvd.backup.verbs import (
+from pykvd.backup.operations import (
     Verified,
     list,  # noqa: A004 - the verb
     prune,
@@ -19,6 +18,7 @@ from pykvd.backup.verbs import (
     restore,
     verify,
 )
+from pykvd.backup.restore_point import Restored
 from pykvd.offline.restore import RestoreError, Target
 from pykvd.store.archive import BUMP_REVISION, ArchiveError, StoreError
 from pykvd.store.archive.history import Stretch

@@ -40,7 +40,7 @@ PURE = (
     "common/fairqueue",
     "raft",
     "store/apply",
-    "store/archive/labels",
+    "store/archive/timestamps",
     "store/lessor",
     "store/membership",
     "store/announcement",

@@ -10,11 +10,11 @@ from copy import copy
 from pykvd.store.archive import FORMAT, ArchiveError, RefusedError
 from pykvd.store.archive.format_1 import HistoryOfFormat1
 from pykvd.store.archive.history import Archived, Lineage, Plan, RestorableHistory, Stretch
-from pykvd.store.archive.labels import periods_of
 from pykvd.store.archive.lineages import replaces
 from pykvd.store.archive.names import History, Name, show_time
+from pykvd.store.archive.restore_windows import stretches_of
 from pykvd.store.archive.stores import UNREADABLE
-from pykvd.store.archive.stretches import stretches_of
+from pykvd.store.archive.timestamps import periods_of
 
 
 class Catalog:

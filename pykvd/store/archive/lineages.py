@@ -8,7 +8,7 @@ restore asks which history is meant.
 
 from pykvd.store.archive import format_1
 from pykvd.store.archive.history import RestorableHistory
-from pykvd.store.archive.labels import trusted
+from pykvd.store.archive.timestamps import trusted
 
 #: Histories without a proven link may overlap by this much: members' clocks differ, and a leader
 #: that was replaced may archive for a moment longer.

@@ -16,9 +16,9 @@ import shutil
 from itertools import pairwise
 from typing import TYPE_CHECKING
 
-from pykvd.backup.moments import INEXACT, Moment, Restored, rebuild_moment
+from pykvd.backup.operations import survey
 from pykvd.backup.rebuilding import read_log
-from pykvd.backup.verbs import survey
+from pykvd.backup.restore_point import INEXACT, Moment, Restored, rebuild_moment
 from pykvd.store.archive import ArchiveError
 from pykvd.store.archive.catalog import Catalog
 from pykvd.store.archive.names import Name, ObjectKind

@@ -5,7 +5,7 @@ from random import Random
 
 import pytest
 
-from pykvd.backup.locating import Locator
+from pykvd.backup.time_lookup import Locator
 from pykvd.config.backup import Keep
 from pykvd.store.archive import ArchiveError
 from pykvd.store.archive.catalog import Catalog, nearest

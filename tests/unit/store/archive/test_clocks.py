@@ -12,8 +12,8 @@ from typing import NamedTuple
 import pytest
 
 import pykvd.backup
-from pykvd.backup.moments import Moment, rebuild_moment
 from pykvd.backup.rebuilding import read_log
+from pykvd.backup.restore_point import Moment, rebuild_moment
 from pykvd.cluster.archiver import archive_state
 from pykvd.cluster.archiver.archive_formats import Format1, Tip
 from pykvd.cluster.archiver.archive_writer import Writer

@@ -5,8 +5,8 @@ from pathlib import Path
 
 import pytest
 
-from pykvd.backup.moments import Moment, rebuild_moment
 from pykvd.backup.rebuilding import read_log
+from pykvd.backup.restore_point import Moment, rebuild_moment
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.pb.auth_pb2 import Role
 from pykvd.store.archive import ArchiveError

@@ -5,9 +5,9 @@ from unittest import mock
 
 import pytest
 
-from pykvd.backup.moments import Moment
+from pykvd.backup.operations import survey
 from pykvd.backup.rebuilding import read_log
-from pykvd.backup.verbs import survey
+from pykvd.backup.restore_point import Moment
 from pykvd.cluster.archiver import archive_state
 from pykvd.cluster.archiver.archive_writer import Writer
 from pykvd.pb import rpc_pb2 as rpc

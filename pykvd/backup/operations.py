@@ -10,8 +10,8 @@ from datetime import datetime
 from pathlib import Path
 from typing import Any
 
-from pykvd.backup.moments import INEXACT, Moment, Restored, no_progress, rebuild_moment
 from pykvd.backup.rebuilding import Progress, read_through, rebuild
+from pykvd.backup.restore_point import INEXACT, Moment, Restored, no_progress, rebuild_moment
 from pykvd.backup.selection import Selection, selected
 from pykvd.client.requests import span
 from pykvd.config.backup import Keep

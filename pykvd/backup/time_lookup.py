@@ -13,9 +13,9 @@ from pykvd.store.archive import ArchiveError
 from pykvd.store.archive.catalog import Catalog, refusal
 from pykvd.store.archive.changes import Step
 from pykvd.store.archive.history import Lineage, Plan, RestorableHistory
-from pykvd.store.archive.labels import periods_of, trusted
 from pykvd.store.archive.names import Name, ObjectKind, show_time
 from pykvd.store.archive.objects import Archive
+from pykvd.store.archive.timestamps import periods_of, trusted
 from pykvd.store.mvcc.errors import UncertainTimeError
 from pykvd.store.mvcc.timeline import TOLERANCE_NS, Timeline
 

@@ -3,7 +3,7 @@
 from pathlib import Path
 from random import Random
 
-from pykvd.backup.moments import Moment, rebuild_moment
+from pykvd.backup.restore_point import Moment, rebuild_moment
 from pykvd.offline.snapshot_range import snapshot_range
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.store.archive.objects import Archive

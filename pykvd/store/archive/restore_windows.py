@@ -4,8 +4,8 @@ from collections.abc import Iterator
 from itertools import groupby, pairwise
 
 from pykvd.store.archive.history import Lineage, RestorableHistory, Stretch
-from pykvd.store.archive.labels import Period
 from pykvd.store.archive.names import Name
+from pykvd.store.archive.timestamps import Period
 
 
 def stretches_of(histories: Lineage, periods: dict[Name, Period]) -> Iterator[Stretch]:

@@ -5,7 +5,6 @@ from datetime import datetime
 from functools import partial
 from pathlib import Path
 
-from pykvd.backup.locating import Locator
 from pykvd.backup.rebuilding import (
     Progress,
     Rebuilt,
@@ -14,6 +13,7 @@ from pykvd.backup.rebuilding import (
     rebuild,
     timeline_of,
 )
+from pykvd.backup.time_lookup import Locator
 from pykvd.store.archive import ArchiveError, RefusedError
 from pykvd.store.archive.catalog import Catalog, nearest
 from pykvd.store.archive.history import Plan
