@@ -8,6 +8,9 @@
 
 `place` is a directory or an object store URL; `key_file` is what `--backup-key-file` was given.
 Errors are ArchiveError, and RestoreError for a target that cannot be made.
+
+Start reading at `operations`. A restore goes through `restore_point`, `time_lookup` and
+`rebuilding`; `selection` and `write_back` return chosen keys to a running cluster.
 """
 
 from pykvd.backup.operations import (

@@ -1,1 +1,6 @@
-"""The leader's continuous backup; `pykvd.store.archive` has the formats and the storage."""
+"""The leader's continuous backup; `pykvd.store.archive` has the formats and the storage.
+
+Start reading at `archiver` (when to write), `archive_writer` (what) and `archive_formats`. Changes
+come from the member (`source`) through `change_feed` (keys) and `change_journal` (the rest).
+`archive_tip` finds the archive's end, `archive_check` reads it back, `archive_state` reports.
+"""

@@ -1,9 +1,9 @@
 """The archive of a cluster: its objects, their names and their format.
 
-`names`, `history`, `format_1`, `lineages` and `catalog` find out from a listing what can be
-restored, and `stretches` describes it; `labels` says which times can be trusted, `retention` what
-may be removed. `container` and `changes` are the formats of objects; `stores` and `object_store`
-read and write them. This package does not use a server:
+Start reading at `names`, `history`, `lineages` and `catalog`: what a listing can restore. Then
+`timestamps` (at which times), `restore_windows` (how that is shown), `replay` and `retention`;
+`format_1` has the old format's exceptions. `container` and `changes` are the formats of objects;
+`objects` keeps them in `stores` or an `object_store`. This package does not use a server:
 `pykvd.cluster.archiver.archiver` fills an archive, `pykvd.backup` lists and restores.
 """
 
