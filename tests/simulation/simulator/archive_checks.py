@@ -30,7 +30,7 @@ from tests.simulation.simulator.clocks import right_time
 from tests.simulation.simulator.raft_checks import Violation
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
+    from collections.abc import Iterator, Sequence
 
     from pykvd.store.archive.history import Lineage, RestorableHistory, Stretch
     from tests.simulation.simulator.archive_world import ArchiveWorld
@@ -233,9 +233,30 @@ class Restores:
             edges = {edge for each in covered for edge in (each.start, each.stop)}
             edges |= {name.until for name, _ in history.objects}
             for since, until in pairwise(sorted(edges)):
-                if any(since in each for each in covered):
-                    at = self._rng.randrange(since, until)
+                at = self._rng.randrange(since, until)
+                if not any(at in each for each in covered):
+                    continue
+                if any(at in each for each in self._undatable(history)):
+                    self._world.count("covered time that its writer could not date")
+                else:
                     self._must_restore(catalog, at, exact=history.id.format > 1)
+
+    def _undatable(self, history: RestorableHistory) -> Iterator[range]:
+        """The times around marks that right clocks allow.
+
+        A commit, or the last write before a lost majority, is as old as by a slow clock; or a
+        writer of format 1 does not know when the tables changed.
+        """
+        late = TOLERANCE_NS - SECOND
+        slow = [e.revision for e in self._model.versions if 0 < e.proposed < e.applied - late]
+        names = [each.name for each in history.objects]
+        for position, name in enumerate(names):
+            is_old = self._store.written[str(name)].error_ns < -late
+            is_old |= any(name.first <= each <= name.last for each in slow)
+            if not name.since and (is_old or history.id.format == 1):
+                first = sum(each.span[1] < name.span[0] for each in names)
+                labels = [each.until for each in names[max(first - 1, 0) : position + 2]]
+                yield range(min(labels), max(labels) + 1)
 
     def _must_restore(self, catalog: Catalog, at: int, *, exact: bool) -> None:
         """Format 1 does not date users, roles and leases, so it may give only the keys."""
