@@ -24,6 +24,7 @@ backup = Group(
     extra={"restore": "pykvctl.commands.backup_restore:restore"},
 )
 
+HISTORY_HELP = "Only this cluster's timeline, where there are several (also --timeline)"
 _HEADS = ("FROM", "TO", "REVISIONS", "SIZE", "WHAT")
 
 
@@ -155,7 +156,7 @@ def verify(session: Session, args: list[str], key_file: str) -> None:
     "newest snapshot, so the newest state always stays.",
 )
 @flag("--keep", type=STRING, default="", help="As --backup-keep: 7d, or 2d,daily=14,weekly=8")
-@flag("history", "--timeline", "--history", type=STRING, default="", help="Only this --timeline")
+@flag("history", "--timeline", "--history", type=STRING, default="", help=HISTORY_HELP)
 @flag("--dry-run", type=BOOL, default=False, help="Only show what would be removed")
 def prune(session: Session, args: list[str], keep: str, history: str, dry_run: bool) -> None:
     """Remove old objects."""

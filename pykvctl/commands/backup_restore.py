@@ -6,7 +6,13 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 
-from pykvctl.commands.backup import archive_argument, describe, explained, progress_of_objects
+from pykvctl.commands.backup import (
+    HISTORY_HELP,
+    archive_argument,
+    describe,
+    explained,
+    progress_of_objects,
+)
 from pykvctl.errors import BadArgumentsError
 from pykvctl.options.command import command, flag
 from pykvctl.options.new_member import new_member
@@ -41,7 +47,7 @@ class _Repeated(ListType):
 @flag("--at", type=STRING, default="", help="A time; 10m or 2d ago, 2026-01-01T10:00")
 @flag("--revision", type=UINT, default=0, help="A revision")
 @flag("--latest", type=BOOL, default=False, help="The newest state there is")
-@flag("history", "--timeline", "--history", type=STRING, default="", help="Only this --timeline")
+@flag("history", "--timeline", "--history", type=STRING, default="", help=HISTORY_HELP)
 @flag("--key-file", type=STRING, default="", help="Keys that the archive is encrypted with")
 @flag("--into", type=STRING, default="", help="Endpoints of a running cluster to write to")
 @flag("--prefix", type=_Repeated(), default="", help="With --into: keys to bring back; repeatable")
