@@ -10,7 +10,7 @@
 Errors are ArchiveError, and RestoreError for a target that cannot be made.
 
 Start reading at `operations`. A restore goes through `restore_point`, `time_lookup` and
-`rebuilding`; `selection` and `write_back` return chosen keys to a running cluster.
+`rebuilding`; `selection` chooses the keys of a partial one.
 """
 
 from pykvd.backup.operations import (
