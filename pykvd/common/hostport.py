@@ -38,3 +38,14 @@ def split_host_port(
 def join_host_port(host: str, port: int) -> str:
     """The text that `split_host_port` reads."""
     return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
+
+
+def is_ip(host: str) -> bool:
+    """Whether a host is an IP address, and not a name."""
+    from ipaddress import ip_address  # noqa: PLC0415 - clients start without
+
+    try:
+        ip_address(host)
+    except ValueError:
+        return False
+    return True

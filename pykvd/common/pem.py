@@ -35,6 +35,15 @@ def read_file(path: str | Path) -> bytes:
     return _read(_rereadable(path))
 
 
+def stamp(path: str | Path | None) -> tuple[int, ...]:
+    """A value that changes when the file does; empty if there is none."""
+    try:
+        found = os.stat(path or "")
+    except (OSError, ValueError):
+        return ()
+    return found.st_dev, found.st_ino, found.st_size, found.st_mtime_ns, found.st_ctime_ns
+
+
 def load_ca(context: ssl.SSLContext, path: str | Path) -> None:
     """Trust the CAs in a file. Raises OSError if it cannot be read, and PemError."""
     data = _checked("ca", path)

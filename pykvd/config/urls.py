@@ -2,12 +2,11 @@
 
 from __future__ import annotations
 
-import ipaddress
 import re
 from dataclasses import dataclass
 from functools import total_ordering
 
-from pykvd.common.hostport import InvalidPortError, MissingPortError, split_host_port
+from pykvd.common.hostport import InvalidPortError, MissingPortError, is_ip, split_host_port
 from pykvd.config.values import quote
 
 _SCHEME = re.compile(r"([a-zA-Z][a-zA-Z0-9+.-]*):")
@@ -128,7 +127,7 @@ def parse_members(text: str) -> dict[str, tuple[URL, ...]]:
 def check_bindable(urls: tuple[URL, ...]) -> None:
     """Refuse host names in listening addresses: only IP addresses and `localhost` are allowed."""
     for url in urls:
-        if not url.is_unix and url.host != "localhost" and not _is_ip(url.host):
+        if not url.is_unix and url.host != "localhost" and not is_ip(url.host):
             raise ValueError(f"expected IP in URL for binding ({url})")
 
 
@@ -137,14 +136,6 @@ def check_reachable(urls: tuple[URL, ...]) -> None:
     for url in urls:
         if not url.is_unix and not url.host:
             raise ValueError(f"unexpected empty host ({url})")
-
-
-def _is_ip(host: str) -> bool:
-    try:
-        ipaddress.ip_address(host)
-    except ValueError:
-        return False
-    return True
 
 
 def _unparsable(text: str) -> str:

@@ -10,6 +10,7 @@ import asyncio
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
+from pykvd.cluster.maintenance.periodic import PeriodicTask
 from pykvd.common.errors import Failure, RpcError
 from pykvd.common.logs import get_logger
 from pykvd.common.logs.repeats import Repeats
@@ -36,17 +37,17 @@ def advertised(config: Config) -> tuple[str, ...]:
     return () if own == DEFAULT_PEER_URLS else tuple(sorted(map(str, own)))
 
 
-class Addresses:
+class Addresses(PeriodicTask):
     """Follows changed peer URLs; made before the member connects to the others."""
 
     def __init__(
         self, local: LocalMember, peers: Peers, reconfigurer: Reconfigurer, config: Config
     ) -> None:
+        super().__init__()
         self._local = local
         self._peers = peers
         self._reconfigurer = reconfigurer
         self._config = config
-        self._task: asyncio.Task[None] | None = None
         self._urls = advertised(config)
         if peers.network:
             peers.network.advertise(self._urls)
@@ -54,12 +55,7 @@ class Addresses:
     def record_own(self) -> None:
         """Start comparing this member's URLs with the recorded ones; call it after the start."""
         if self._urls and self._peers.network and set(self._urls) != set(self._recorded):
-            self._task = asyncio.get_running_loop().create_task(self._record())
-
-    def stop(self) -> None:
-        """Cancel the URL update."""
-        if self._task:
-            self._task.cancel()
+            self._spawn(self._record())
 
     @property
     def _recorded(self) -> tuple[str, ...]:

@@ -11,6 +11,7 @@ import ipaddress
 import socket
 from typing import TYPE_CHECKING
 
+from pykvd.common.hostport import is_ip
 from pykvd.common.logs import get_logger
 
 if TYPE_CHECKING:
@@ -85,15 +86,7 @@ def look_up(urls: Iterable[URL]) -> dict[str, frozenset[str]]:
 
 def _names(urls: Iterable[URL]) -> set[str]:
     hosts = {_host(url) for url in urls if not url.is_unix}
-    return {host for host in hosts - {"localhost"} if not _is_address(host)}
-
-
-def _is_address(host: str) -> bool:
-    try:
-        ipaddress.ip_address(host)
-    except ValueError:
-        return False
-    return True
+    return {host for host in hosts - {"localhost"} if not is_ip(host)}
 
 
 async def resolve(urls: Sequence[URL], patience: float = PATIENCE) -> dict[str, frozenset[str]]:

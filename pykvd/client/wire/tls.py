@@ -1,14 +1,12 @@
 """TLS: its settings, and an in-memory session for transports that own their socket."""
 
-from __future__ import annotations
-
 import ssl
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import NamedTuple
 
 from pykvd.client.wire.reasons import reason
-from pykvd.common.pem import ENCRYPTED, PemError, load_ca, load_key_pair
+from pykvd.common import pem
 
 ALPN = "h2"
 
@@ -21,7 +19,7 @@ def verifying_context(ca: str | Path | None = None) -> ssl.SSLContext:
     """
     if ca:
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-        load_ca(context, ca)
+        pem.load_ca(context, ca)
     else:
         context = ssl.create_default_context()
     context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
@@ -68,7 +66,7 @@ class TLS:
 
         While changed files are unusable, the previous context stays in use.
         """
-        stamp = tuple(_stamp(path) for path in (self.ca, self.cert, self.key))
+        stamp = tuple(map(pem.stamp, (self.ca, self.cert, self.key)))
         if not self._loaded or self._loaded[-1].stamp != stamp:
             try:
                 self._loaded[:] = [_Loaded(self._load(), stamp)]
@@ -81,30 +79,19 @@ class TLS:
         try:
             context = verifying_context(self.ca)
             if self.cert is not None and self.key is not None:
-                load_key_pair(context, self.cert, self.key, self.password)
+                pem.load_key_pair(context, self.cert, self.key, self.password)
         except OSError as error:
             roles = {str(self.key): "key", str(self.cert): "cert"}
             role = roles.get(str(error.filename), "ca")
             raise ValueError(f"tls: {role} {error.filename}: {error.strerror}") from None
-        except PemError as error:
+        except pem.PemError as error:
             encrypted = f"tls: key {self.key} is encrypted: give its passphrase as password"
-            raise ValueError(encrypted if error.fault == ENCRYPTED else str(error)) from None
+            raise ValueError(encrypted if error.fault == pem.ENCRYPTED else str(error)) from None
         if not self.verify:
             context.check_hostname = False
             context.verify_mode = ssl.CERT_NONE
         context.set_alpn_protocols([ALPN])
         return context
-
-
-def _stamp(path: str | Path | None) -> object:
-    """A value that changes when the file does; None if there is no file."""
-    if path is None:
-        return None
-    try:
-        found = Path(path).stat()
-    except OSError:
-        return None
-    return found.st_ino, found.st_size, found.st_mtime_ns
 
 
 class TlsSession:

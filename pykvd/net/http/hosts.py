@@ -9,6 +9,7 @@ from __future__ import annotations
 from ipaddress import ip_address
 from typing import TYPE_CHECKING
 
+from pykvd.common.hostport import is_ip
 from pykvd.net.http.message import Head, Response, text_response
 
 if TYPE_CHECKING:
@@ -57,7 +58,7 @@ class Hosts:
             return None
         if self._binds_all:
             return _misdirected(host, host)
-        if is_loopback(host) or _is_address(host):
+        if is_loopback(host) or is_ip(host):
             return None
         return _misdirected(host, f"{ANY},{host}")
 
@@ -84,11 +85,3 @@ def _misdirected(host: str, whitelist: str) -> Response:
         "rebinding, CVE-2018-5702).\n"
         f"Use TLS, or start the member with --host-whitelist {whitelist!r} to allow this name.\n",
     )
-
-
-def _is_address(host: str) -> bool:
-    try:
-        ip_address(host)
-    except ValueError:
-        return False
-    return True

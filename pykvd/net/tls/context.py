@@ -27,7 +27,8 @@ def server_context(settings: TlsSettings) -> ssl.SSLContext:
     _set_versions(context, settings)
     context.options |= ssl.OP_NO_TICKET | ssl.OP_NO_RENEGOTIATION
     context.num_tickets = 0
-    load_key_pair(context, settings.cert_file, settings.key_file)
+    with file_errors(settings.cert_file):
+        pem.load_key_pair(context, settings.cert_file, settings.key_file)
     if settings.verifies_clients:
         context.verify_mode = ssl.CERT_REQUIRED
         _trust(context, settings.trusted_ca_file, ssl.Purpose.CLIENT_AUTH)
@@ -43,7 +44,8 @@ def client_context(settings: TlsSettings) -> ssl.SSLContext:
     context.hostname_checks_common_name = False
     certificate, key = client_key_pair(settings)
     if certificate:
-        load_key_pair(context, certificate, key)
+        with file_errors(certificate):
+            pem.load_key_pair(context, certificate, key)
     if settings.self_signed:
         context.check_hostname = False
         context.verify_mode = ssl.CERT_NONE
@@ -58,12 +60,6 @@ def client_key_pair(settings: TlsSettings) -> tuple[str, str]:
     if settings.client_cert_file:
         return settings.client_cert_file, settings.client_key_file
     return settings.cert_file, settings.key_file
-
-
-def load_key_pair(context: ssl.SSLContext, certificate: str, key: str) -> None:
-    """Load a chain and its key. Raises TlsError."""
-    with file_errors(certificate):
-        pem.load_key_pair(context, certificate, key)
 
 
 def _trust(context: ssl.SSLContext, path: str, purpose: ssl.Purpose) -> None:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, Generic, TypeVar
 
@@ -15,7 +14,6 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
 
 T = TypeVar("T")
-Stamp = tuple[tuple[int, ...] | None, ...]
 
 _log = get_logger("tls")
 
@@ -35,13 +33,13 @@ class Reloaded(Generic[T]):
         self._load = load
         self._keep_last_good = keep_last_good
         self._complaint = ""
-        self._stamp = _stamp(paths)
+        self._stamp = list(map(pem.stamp, paths))
         self._value = load()
 
     def get(self) -> T:
         """Return the value for the present files. Raises TlsError."""
         # Taken before reading: if the files change in between, they are read again next time.
-        stamp = _stamp(self._paths)
+        stamp = list(map(pem.stamp, self._paths))
         if stamp == self._stamp:
             return self._value
         try:
@@ -61,21 +59,6 @@ class Reloaded(Generic[T]):
         if text != self._complaint:
             self._complaint = text
             _log.warn("changed TLS files cannot be used", files=self._paths, error=text)
-
-
-def _stamp(paths: tuple[str, ...]) -> Stamp:
-    return tuple(_stamp_of(path) for path in paths)
-
-
-def _stamp_of(path: str) -> tuple[int, ...] | None:
-    try:
-        status = os.stat(path)
-    except (OSError, ValueError):
-        return None
-    return (
-        *(status.st_dev, status.st_ino, status.st_size),
-        *(status.st_mtime_ns, status.st_ctime_ns),
-    )
 
 
 def read_bytes(path: str) -> bytes:
