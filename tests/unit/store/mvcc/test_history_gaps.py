@@ -41,9 +41,11 @@ def test_a_page_that_loses_its_last_record_fails_the_read(then: str) -> None:
         file = data_file(disk.backend.environment.path)
         content = file.read_bytes()
         pages = bookkeeping(content)["page head"][::16]
-        leaves = [
-            at for at in pages if content[at + 10] == LEAF and b"new value" in content[at:][:PAGE]
-        ]
+        # The unused part of any page may have bytes of an earlier one.
+        used = {
+            at: content[at + unpack_from("<H", content, at + 14)[0] : at + PAGE] for at in pages
+        }
+        leaves = [at for at in pages if content[at + 10] == LEAF and b"new value" in used[at]]
         assert len(leaves) > 20
         with file.open("r+b") as opened:
             for at in leaves:
