@@ -8,7 +8,7 @@ steps.
 Sorting is bounded too: rows are sorted in runs, and the runs merged while the answer is read.
 """
 
-from collections.abc import Callable, Generator, Iterable, Iterator
+from collections.abc import Callable, Generator, Iterator
 from heapq import merge
 from itertools import islice
 from typing import NamedTuple, Protocol, TypeVar
@@ -278,25 +278,26 @@ class RangeReader:
 
     def _ranks(self, page: Page) -> Generator[list[bytes], None, list[_Rank]]:
         """The sort values of a page's rows that pass the filters; equal ones stay in key order."""
-        rows = yield from self.rows(page)
-        if self._filtered:
-            rows = list(filter(self._passes, rows))
+        keys, entries = (yield from self._passing(page)) if self._filtered else page
         first = len(self._ranked[0])
-        positions = range(first, first + len(rows))
+        positions = range(first, first + len(keys))
         if self._descending:
-            positions = range(_POSITIONS - first, _POSITIONS - first - len(rows), -1)
-        self._ranked[0].extend([row.key for row in rows])
-        self._ranked[1].extend([row.entry for row in rows])
-        ranks: Iterable[int]
+            positions = range(_POSITIONS - first, _POSITIONS - first - len(keys), -1)
+        self._ranked[0].extend(keys)
+        self._ranked[1].extend(entries)
         match self._request.sort_target:
             case RangeRequest.VERSION:
-                ranks = (row.version for row in rows)
+                entries = yield from self._completed(entries)
+                ranks = [1 if isinstance(each, int) else each[2] for each in entries]
             case RangeRequest.CREATE:
-                ranks = (row.create for row in rows)
+                entries = yield from self._completed(entries)
+                ranks = [
+                    each >> MAIN_SHIFT if isinstance(each, int) else each[1] for each in entries
+                ]
             case RangeRequest.MOD:
-                ranks = (row.record_id >> MAIN_SHIFT for row in rows)
+                ranks = [each >> MAIN_SHIFT for each in ids_of(entries)]
             case _:
-                values = yield from self.convert([row.record_id for row in rows], value_of)
+                values = yield from self.convert(ids_of(entries), value_of)
                 self._largest = max([self._largest, *map(len, values)])
                 return list(zip(values, positions, strict=True))
         return [
@@ -315,19 +316,25 @@ class RangeReader:
 
     def rows(self, page: Page) -> Generator[list[bytes], None, list[Row]]:
         """The rows of a page; older versions may have to be read from the store."""
-        keys, entries = page
+        entries = yield from self._completed(page[1])
+        return [
+            Row(key, entry, entry, entry >> MAIN_SHIFT, 1)
+            if isinstance(entry, int)
+            else Row(key, entry, *entry)
+            for key, entry in zip(page[0], entries, strict=True)
+        ]
+
+    def _completed(self, entries: list[LiveEntry]) -> Generator[list[bytes], None, list[LiveEntry]]:
+        """Entries as `Index.live` had them; those of overwritten versions are read."""
         overwritten = [each for each in entries if isinstance(each, int) and not each & FRESH]
+        if not overwritten:
+            return entries
         versions = yield from self.convert(overwritten, _create_and_version)
-        read = iter(versions)
-        rows = []
-        for key, entry in zip(keys, entries, strict=True):
-            if not isinstance(entry, int):
-                rows.append(Row(key, entry, *entry))
-            elif entry & FRESH:
-                rows.append(Row(key, entry, entry, entry >> MAIN_SHIFT, 1))
-            else:
-                rows.append(Row(key, entry, entry, *next(read)))
-        return rows
+        read: dict[LiveEntry, LiveEntry] = {
+            each: (each, create, version)
+            for each, (create, version) in zip(overwritten, versions, strict=True)
+        }
+        return [read.get(each, each) for each in entries]
 
     def _read(self, wanted: Page) -> Generator[list[bytes], None, None]:
         """The records; fewer at a time if they are large."""
