@@ -113,6 +113,7 @@ COMPILED = [
     "pykvd/store/mvcc/reads.py",
     "pykvd/store/mvcc/record.py",
     "pykvd/store/mvcc/record_checksum.py",
+    "pykvd/store/mvcc/record_run.py",
     "pykvd/store/mvcc/store.py",
     "pykvd/store/mvcc/timeline.py",
     "pykvd/store/wal/log.py",

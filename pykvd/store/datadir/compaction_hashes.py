@@ -10,15 +10,14 @@ import asyncio
 from functools import partial
 from typing import NamedTuple
 
-import google_crc32c
 import lmdb
 
 from pykvd.common.logs import get_logger
 from pykvd.store.datadir.committer import Committer
 from pykvd.store.mvcc.environment import Environment
 from pykvd.store.mvcc.errors import CorruptStoreError
-from pykvd.store.mvcc.hash import SEED, record_key
-from pykvd.store.mvcc.record import MAIN_SHIFT, TOMBSTONE, body_of
+from pykvd.store.mvcc.hash import SEED
+from pykvd.store.mvcc.record import MAIN_SHIFT, TOMBSTONE
 from pykvd.store.mvcc.store import Store
 
 #: As many as etcd remembers.
@@ -46,7 +45,7 @@ class CompactionHashes:
     def __init__(self, store: Store, committer: Committer, *, batch: int, pause: float) -> None:
         self._store = store
         self._committer = committer
-        self._batch = batch
+        self._batch = abs(batch)  # the flag may be negative
         self._pause = pause
         self._hashes: dict[int, CompactionHash] = {}
 
@@ -75,7 +74,7 @@ class CompactionHashes:
         _log.info("storing new hash", hash=crc, revision=revision, compact_revision=previous)
 
     async def _hash(self, revision: int, previous: int) -> int:
-        skipped = await self._superseded(revision, previous)
+        skipped = await self._superseded(revision, previous) if previous >= 0 else set()
         await self._committer.flush()
         crc, first, last = SEED, 0, _end(revision) - 1
         while first <= last:
@@ -92,24 +91,20 @@ class CompactionHashes:
         index = self._store.index
         tombstones: set[int] = set()
         superseded: set[int] = set()
+        compacted, end = _end(previous), _end(revision)
         for position, key in enumerate(list(index.past), 1):
             # A compaction leaves one record of a key at most.
-            first, following = self._first_two(key)
-            if first < _end(previous):
+            ids = index.past[key]
+            if (first := ids[0]) < compacted:
                 if first & TOMBSTONE:
                     tombstones.add(first)
-                elif following < _end(revision):
+                elif ids[1] < end if len(ids) > 1 else index.mod_revision(key) <= revision:
                     superseded.add(first)
             if position % self._batch == 0:
                 await asyncio.sleep(self._pause)
         if superseded and await self._keeps_any(revision):
             return tombstones | superseded
         return tombstones
-
-    def _first_two(self, key: bytes) -> tuple[int, int]:
-        ids, live = self._store.index.past[key], self._store.index.find(key)
-        following = ids[1:2] or (live[:1] if live else [ids[0]])
-        return ids[0], following[0]
 
     async def _keeps_any(self, revision: int) -> bool:
         """Whether a key exists at a revision or is deleted by it: etcd's compactions keep both."""
@@ -132,14 +127,10 @@ def _extend(
 ) -> tuple[int, int, int]:
     """Hash a slice of the records from `first` to `last`.
 
-    Returns the hash, the next id, and the number of records if the slice is not the last.
+    Returns the hash, the next id, and the number of records.
     """
-    parts: list[bytes] = []
-    size = 0
-    for position, (record_id, framed) in enumerate(environment.scan(first, last)):
-        if position == batch or size >= SLICE_BYTES:
-            return google_crc32c.extend(crc, b"".join(parts)), record_id, position
-        size += len(framed)
-        if record_id not in skipped:
-            parts += (record_key(record_id), body_of(framed))
-    return google_crc32c.extend(crc, b"".join(parts)), last + 1, 0
+    run = environment.run(first, last, batch, SLICE_BYTES)
+    if not run.keys:
+        return crc, last + 1, 0
+    hashed = run.only([each not in skipped for each in run.ids()]) if skipped else run
+    return hashed.hashed(crc), int.from_bytes(run.keys[-1]) + 1, len(run.keys)

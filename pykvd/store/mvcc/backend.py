@@ -15,9 +15,9 @@ import queue
 import threading
 from bisect import bisect_left
 from collections import deque
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import AbstractAsyncContextManager
-from itertools import compress, islice
+from itertools import compress
 from pathlib import Path
 from typing import TypeVar
 
@@ -172,14 +172,14 @@ class Backend:
         self._pending.values += framed
         self.uncommitted_bytes += sum(map(len, framed))
 
-    def remove(self, record_ids: Iterable[int]) -> None:
+    def remove(self, record_ids: list[int]) -> None:
         """Delete records: recent ones at once, those in the file with the next commit."""
-        pending = self._pending
-        for record_id in record_ids:
+        pending, oldest = self._pending, self._oldest_recent()
+        pending.deleted += record_ids
+        for record_id in filter(oldest.__le__, record_ids):
+            self._recent.pop(record_id, None)
             if pending.records and record_id >= pending.records[0]:
                 pending.dropped.add(record_id)
-            self._recent.pop(record_id, None)
-            pending.deleted.append(record_id)
 
     def set(self, table: str, key: bytes, value: bytes | None) -> None:
         """Write (or, with None, delete) an entry of a small table with the next commit."""
@@ -230,12 +230,8 @@ class Backend:
         """
         oldest = self._oldest_recent()
         if first < oldest:
-            stored_ids, stored = [], []
-            for record_id, framed in islice(self.environment.scan(first, oldest - 1), limit):
-                stored_ids.append(record_id)
-                stored.append(framed)
-                if (size := size - len(framed)) < 0:
-                    break
+            run = self.environment.run(first, oldest - 1, limit, size)
+            stored_ids, stored = run.ids(), run.records()
             last = stored_ids[-1] if stored else oldest - 1
             if missing := self.written_ids.missing(first, last, stored_ids):
                 raise self.environment.contents.damaged(f"{record_name(missing)} is missing")

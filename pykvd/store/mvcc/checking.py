@@ -52,7 +52,7 @@ def check_file(file: Path, size: int | None = None, *, free_list: bool = True) -
     Only the first `size` bytes are the data, if something else follows them. A file that LMDB will
     only read needs no `free_list`. Raises StoreDamagedError, NewerFormatError, OSError.
     """
-    for _ in read_records(file, CHECKED_TOGETHER, size, free_list=free_list):
+    for _ in read_records(file, CHECKED_TOGETHER, size, free_list=free_list, opened=False):
         pass
 
 
@@ -63,11 +63,13 @@ def read_records(
     *,
     free_list: bool = True,
     wait: Callable[[int], int] | None = None,
+    opened: bool = True,
 ) -> Iterator[Records]:
     """As `check_file`, and yield the ids and bytes of all records, about `together` at a time.
 
     Records of formats 1 and 2 have one checksum for all: they count only if the end is reached.
-    With `wait` (see `Pages`) the file may still be growing to its `size`.
+    With `wait` (see `Pages`) the file may still be growing to its `size`; for `opened` see
+    `checked`.
     """
     if wait and size:
         wait(min(size, 2 * PAGE_BYTES_MAX))
@@ -80,7 +82,8 @@ def read_records(
         meta = check_tables(file, pages, trees)
         tree = trees[RECORD_TABLE]
         try:
-            yield from checked(file, pages.records(tree, together), meta, tree.entries)
+            batches = pages.records(tree, together)
+            yield from checked(file, batches, meta, tree.entries, opened=opened)
         except _RecordDiffersError as error:
             # The search needs the whole file.
             offset = -1 if wait else offset_of(file, error.stored)

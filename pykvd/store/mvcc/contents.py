@@ -7,8 +7,9 @@ have, the seal of all records, until a defragmentation writes them anew.
 
 from __future__ import annotations
 
-from bisect import bisect_left
-from itertools import islice, repeat
+from bisect import bisect_left, bisect_right
+from itertools import chain, compress, islice, repeat
+from operator import lt
 from typing import TYPE_CHECKING, NamedTuple
 
 import lmdb
@@ -24,6 +25,7 @@ from pykvd.store.mvcc.record_checksum import (
     with_checksums,
     without_checksums,
 )
+from pykvd.store.mvcc.record_run import RecordRun, run_of
 from pykvd.store.mvcc.seal import (
     NO_DIGEST,
     RECORDS_DIFFER,
@@ -137,24 +139,70 @@ class Contents:
         """Records with `first <= id <= last`, ascending."""
         try:
             with txn.cursor(self._kv) as cursor:
-                # From the record before: a changed id could lead the search past the first one.
-                found = cursor.set_range(first.to_bytes(ID_BYTES))
-                if not (cursor.prev() if found else cursor.last()):
-                    cursor.first()
-                elif int.from_bytes(cursor.key()) >= first:
-                    raise self.damaged(f"the records before {record_name(first)} are out of order")
-                previous = -1
-                for key, stored in cursor:
-                    record_id = int.from_bytes(key)
-                    if record_id <= previous:
-                        raise self.damaged(f"{record_name(record_id)} is out of order")
-                    previous, record = record_id, self._opened(record_id, key, stored)
-                    if record_id > last:
-                        return
-                    if record_id >= first:
-                        yield record_id, record
+                self._seek(cursor, first)
+                yield from self._each(cursor, first, last)
         except BAD_PAGES as error:
             raise self.damaged(error) from None
+
+    def runs(
+        self, txn: Transaction, first: int, last: int, limit: int, size: int
+    ) -> Iterator[RecordRun]:
+        """As `scan`, in runs of up to `limit` records, of which only the last may exceed `size`."""
+        try:
+            with txn.cursor(self._kv) as cursor:
+                self._seek(cursor, first)
+                pairs = iter(cursor)
+                ahead = next(pairs, None)
+                while ahead:
+                    count = 1 if int.from_bytes(ahead[0]) < first else limit
+                    keys, stored, taken = _take(chain([ahead], islice(pairs, count - 1)), size)
+                    run, reached = self._checked_run(keys, stored, taken, first, last)
+                    ahead = next(pairs, None) if reached <= last else None
+                    # Checked now, because the caller may continue with a new search.
+                    if ahead and (following := int.from_bytes(ahead[0])) <= reached:
+                        raise self.damaged(f"{record_name(following)} is out of order")
+                    if run.keys:
+                        yield run
+        except BAD_PAGES as error:
+            raise self.damaged(error) from None
+
+    def _checked_run(
+        self, keys: list[bytes], stored: list[bytes], size: int, first: int, last: int
+    ) -> tuple[RecordRun, int]:
+        """Those of these records from `first` to `last`, and the highest id of all."""
+        if (
+            int.from_bytes(keys[0]) >= max(first, self.checked_from)
+            and all(map(lt, keys, keys[1:]))
+            and are_intact(keys, stored, size)
+        ):
+            highest, end = keys[-1], bisect_right(keys, last, key=int.from_bytes)
+            del keys[end:], stored[end:]
+            return RecordRun(keys, stored, checksums=True), int.from_bytes(highest)
+        records = list(self._each(zip(keys, stored, strict=True), first, last))
+        return run_of(records), max(map(int.from_bytes, keys))
+
+    def _seek(self, cursor: lmdb.Cursor[bytes], first: int) -> None:
+        """Go to the record before `first`: a changed id could lead the search past that one."""
+        found = cursor.set_range(first.to_bytes(ID_BYTES))
+        if not (cursor.prev() if found else cursor.last()):
+            cursor.first()
+        elif int.from_bytes(cursor.key()) >= first:
+            raise self.damaged(f"the records before {record_name(first)} are out of order")
+
+    def _each(
+        self, pairs: Iterable[tuple[bytes, bytes]], first: int, last: int
+    ) -> Iterator[tuple[int, bytes]]:
+        """Check records one by one; yields those from `first` to `last`."""
+        previous = -1
+        for key, stored in pairs:
+            record_id = int.from_bytes(key)
+            if record_id <= previous:
+                raise self.damaged(f"{record_name(record_id)} is out of order")
+            previous, record = record_id, self._opened(record_id, key, stored)
+            if record_id > last:
+                return
+            if record_id >= first:
+                yield record_id, record
 
     def _opened(self, record_id: int, key: bytes, stored: bytes) -> bytes:
         if record_id < self.checked_from:
@@ -222,17 +270,12 @@ class Contents:
 
     def sum_slice(self, txn: Transaction, first: int, last: int, limit: int) -> tuple[Seal, int]:
         """Check up to `limit` records from `first` on; their seal, and the id to continue with."""
-        ids: list[int] = []
-        records: list[bytes] = []
-        size = 0
-        for record_id, record in self.scan(txn, first, last):
-            ids.append(record_id)
-            records.append(record)
-            size += len(record)
-            if size >= STEP_BYTES or len(ids) >= limit:
-                last = record_id
-                break
-        return Seal().changed(ids, records[: bisect_left(ids, self.checked_from)]), last + 1
+        run = next(self.runs(txn, first, last, limit, STEP_BYTES), None)
+        if run is None:
+            return Seal(), last + 1
+        ids = run.ids()
+        old = bisect_left(ids, self.checked_from)
+        return Seal().changed(ids, run.records()[:old] if old else []), ids[-1] + 1
 
     def check_tables(self, txn: Transaction) -> Iterator[None]:
         """Check all small tables; yields after each step."""
@@ -255,11 +298,11 @@ class Contents:
 
     def write(
         self, txn: Transaction, records: Records, deleted: Iterable[int], changes: Changes
-    ) -> list[tuple[int, Seal]]:
+    ) -> tuple[list[int], list[int]]:
         """Write records, removals, table entries, and the checksums of all that.
 
-        Returns the removed records, each with its part of the seal. If the transaction fails, the
-        caller must put `checked_from` back.
+        Returns the removed ids, ascending, and their parts of the seal. If the transaction fails,
+        the caller must put `checked_from` back.
         """
         entries = {key: value for key, value in changes.items() if key not in _OWN_KEYS}
         meta = self._meta(txn, SEAL_KEY, DIGEST_KEY, FORMAT_KEY)
@@ -276,9 +319,8 @@ class Contents:
         if checksums is None and int(meta.get(FORMAT_KEY) or 1) >= Level.V0_4:
             checksums = self._begin_checksums(txn)
         seal = self._append(txn, records, seal)
-        removed = list(self._remove(txn, deleted))
-        for _, part in removed:
-            seal = seal.without(part)
+        removed, parts = self._remove(txn, sorted(deleted))
+        seal = seal.without(Seal(len(removed), sum(parts)))
         encoded = seal.encode(meta.get(DIGEST_KEY) or NO_DIGEST)
         if encoded != meta.get(SEAL_KEY):
             entries[META_TABLE, SEAL_KEY] = encoded
@@ -286,7 +328,7 @@ class Contents:
             self._write_summed(txn, entries, checksums)
         elif entries:
             self._write_sealed(txn, entries)
-        return removed
+        return removed, parts
 
     def _begin_checksums(self, txn: Transaction) -> Checksums:
         for _ in self.check_tables(txn):
@@ -311,14 +353,17 @@ class Contents:
                 raise self.damaged(f"it has a record after {record_name(ids[0])}, which is new")
         return seal
 
-    def _remove(self, txn: Transaction, record_ids: Iterable[int]) -> Iterator[tuple[int, Seal]]:
-        for record_id in record_ids:
-            key = record_id.to_bytes(ID_BYTES)
-            if record_id >= self.checked_from:
-                if txn.delete(key, db=self._kv):
-                    yield record_id, Seal(1, record_id)
-            elif (stored := txn.pop(key, db=self._kv)) is not None:
-                yield record_id, Seal().changed([record_id], [stored])
+    def _remove(self, txn: Transaction, ids: list[int]) -> tuple[list[int], list[int]]:
+        keys = list(map(int.to_bytes, ids, repeat(ID_BYTES)))
+        old = bisect_left(ids, self.checked_from)
+        removed, parts = [], []
+        for record_id, key in zip(ids[:old], keys[:old], strict=True):
+            if (stored := txn.pop(key, db=self._kv)) is not None:
+                removed.append(record_id)
+                parts.append(Seal().changed([record_id], [stored]).total)
+        existed = map(txn.delete, keys[old:], repeat(b""), repeat(self._kv))
+        newer = list(compress(ids[old:], existed))
+        return removed + newer, parts + newer
 
     def _replace(
         self, txn: Transaction, entries: Changes
@@ -354,3 +399,15 @@ class Contents:
             txn.put(TABLE_SEAL_KEY, seal.encode(txn.get(APPLIED_KEY, db=meta) or b""), db=meta)
         else:
             txn.delete(TABLE_SEAL_KEY, db=meta)
+
+
+def _take(pairs: Iterable[tuple[bytes, bytes]], size: int) -> tuple[list[bytes], list[bytes], int]:
+    """Keys and values until those exceed `size` bytes, and their bytes."""
+    keys, values, taken = [], [], 0
+    for key, value in pairs:
+        keys.append(key)
+        values.append(value)
+        taken += len(value)
+        if taken > size:
+            break
+    return keys, values, taken

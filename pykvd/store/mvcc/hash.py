@@ -4,16 +4,23 @@ CRC-32C over `key` (the bucket name), then over every record in revision order: 
 key (`main`, `_`, `sub`, and `t` for a tombstone) and its serialized KeyValue.
 """
 
+from collections.abc import Iterator
+from itertools import islice
 from struct import Struct
 
 import google_crc32c
 
+from pykvd.common.steps import STEP
 from pykvd.store.mvcc.environment import Environment
 from pykvd.store.mvcc.reading import StoreFile
-from pykvd.store.mvcc.record import FLAGS, MAIN_SHIFT, SUB_SHIFT, TOMBSTONE, body_of, key_of
+from pykvd.store.mvcc.record import FLAGS, MAIN_SHIFT, SUB_SHIFT, TOMBSTONE, keys_of
+from pykvd.store.mvcc.record_run import RecordRun, run_of
+from pykvd.store.mvcc.seal import STEP_BYTES
 
 _KEY = Struct(">QcQ")
 _SUB_MASK = (1 << MAIN_SHIFT) - 1
+#: Records in a run of etcd's file, whatever their size.
+_UNSIZED_RECORDS = 32
 #: The hash of no records.
 SEED: int = google_crc32c.extend(0, b"key")
 
@@ -43,12 +50,22 @@ def hash_kv(environment: StoreFile, revision: int, compact_revision: int) -> int
         kept = _kept(environment, compact_revision, recreated=True)
     compacted = (compact_revision + 1 << MAIN_SHIFT) - 1
     crc = SEED
-    for record_id, framed in environment.scan(0, last):
-        if record_id <= compacted and record_id not in kept:
-            continue
-        crc = google_crc32c.extend(crc, record_key(record_id))
-        crc = google_crc32c.extend(crc, body_of(framed))
+    for run in _runs(environment, last):
+        if int.from_bytes(run.keys[0]) > compacted:
+            crc = run.hashed(crc)
+        else:
+            crc = run.only([each in kept or each > compacted for each in run.ids()]).hashed(crc)
     return crc
+
+
+def _runs(file: StoreFile, last: int) -> Iterator[RecordRun]:
+    """The records up to an id."""
+    if isinstance(file, Environment):
+        yield from file.runs(0, last, STEP, STEP_BYTES)
+        return
+    records = file.scan(0, last)
+    while some := list(islice(records, _UNSIZED_RECORDS)):
+        yield run_of(some)
 
 
 def _kept(environment: StoreFile, revision: int, *, recreated: bool) -> set[int]:
@@ -59,14 +76,14 @@ def _kept(environment: StoreFile, revision: int, *, recreated: bool) -> set[int]
     """
     newest: dict[bytes, int] = {}
     deleted: set[bytes] = set()
-    for record_id, framed in environment.scan(0, (revision + 1 << MAIN_SHIFT) - 1):
-        key = key_of(framed)
-        if record_id & TOMBSTONE:
-            newest.pop(key, None)
-            if record_id >> MAIN_SHIFT == revision and not recreated:
-                deleted.add(key)
-        else:
-            newest[key] = record_id
+    for run in _runs(environment, (revision + 1 << MAIN_SHIFT) - 1):
+        for record_id, key in zip(run.ids(), keys_of(run.records()), strict=True):
+            if record_id & TOMBSTONE:
+                newest.pop(key, None)
+                if record_id >> MAIN_SHIFT == revision and not recreated:
+                    deleted.add(key)
+            else:
+                newest[key] = record_id
     return {record_id for key, record_id in newest.items() if key not in deleted}
 
 

@@ -13,7 +13,7 @@ Invariant: a key is in `live`, in `past`, or in both, and the ids of `past[key]`
 than the id in `live[key]`.
 """
 
-from bisect import bisect_left, bisect_right
+from bisect import bisect_left
 from collections.abc import Iterable, Iterator, Sequence
 from itertools import filterfalse, islice
 from typing import Final, cast
@@ -193,11 +193,16 @@ class Index:
             return iter((key,) if key in self.past and key not in self.live else ())
         return _slice(self._deleted, key, end)
 
+    def replaced_by(self, key: bytes, record_id: int) -> int:
+        """The id of the key's version before the revision of one of its records, or 0."""
+        # A key that is deleted and put again in one transaction has no value before the put.
+        return 0 if record_id & FRESH else self._past_at(key, record_id >> MAIN_SHIFT << MAIN_SHIFT)
+
     def _past_at(self, key: bytes, bound: int) -> int:
         ids = self.past.get(key)
         if not ids:
             return 0
-        position = bisect_left(ids, bound)
+        position = len(ids) if ids[-1] < bound else bisect_left(ids, bound)
         if not position or ids[position - 1] & TOMBSTONE:
             return 0
         return ids[position - 1]
@@ -213,10 +218,10 @@ class Index:
         self, key: bytes, end: bytes, limit: int, *, reverse: bool = False
     ) -> tuple[list[bytes], Resume | None]:
         """Up to `limit` live keys of a range, and the remaining range, None at the end."""
-        if reverse or not end:
-            names = list(islice(self.keys(key, end, reverse=reverse), limit + 1))
+        if end:
+            names = _first(self._sorted, key, end, limit + 1, reverse=reverse)
         else:
-            names = self._sorted.between(key, None if end == FROM_KEY else end, limit + 1)
+            names = list(self.keys(key, end))
         return names, _rest(names, limit, key, end, reverse=reverse)
 
     def page_at(
@@ -225,16 +230,16 @@ class Index:
         """As `page`, for an old revision. Keys that did not exist then count against `limit`."""
         names, rest = [key], None
         if end:
-            live = islice(self.keys(key, end, reverse=reverse), limit + 1)
-            deleted = islice(_slice(self._deleted, key, end, reverse=reverse), limit + 1)
-            names = sorted([*live, *deleted], reverse=reverse)[: limit + 1]
+            names = _first(self._sorted, key, end, limit + 1, reverse=reverse)
+            if deleted := _first(self._deleted, key, end, limit + 1, reverse=reverse):
+                names = sorted(names + deleted, reverse=reverse)[: limit + 1]
             rest = _rest(names, limit, key, end, reverse=reverse)
         found: list[bytes] = []
         entries: list[LiveEntry] = []
-        get, bound = self.live.get, (revision + 1) << MAIN_SHIFT
+        bound = (revision + 1) << MAIN_SHIFT
         for name in names:
             # Inlines `entry_at` for keys that have not changed since.
-            entry = get(name, bound)
+            entry = self.live.get(name, bound)
             if (entry if isinstance(entry, int) else entry[0]) >= bound:
                 entry = self._past_at(name, bound)
             if entry:
@@ -266,11 +271,12 @@ class Index:
         bound = (revision + 1) << MAIN_SHIFT
         entry = self.live.get(key)
         current = entry if entry is None or isinstance(entry, int) else entry[0]
-        cut = bisect_right(ids, bound - 1)
-        if current is None or current >= bound:
-            newest = ids[cut - 1] if cut else 0
-            if not (newest & TOMBSTONE and newest >> MAIN_SHIFT < revision):
-                cut = max(0, cut - 1)
+        if current is not None and current < bound:
+            return self.past.pop(key)
+        cut = bisect_left(ids, bound)
+        newest = ids[cut - 1] if cut else 0
+        if not (newest & TOMBSTONE and newest >> MAIN_SHIFT < revision):
+            cut = max(0, cut - 1)
         dropped = ids[:cut]
         if cut < len(ids):
             self.past[key] = ids[cut:]
@@ -292,6 +298,12 @@ def _slice(keys: SortedKeys, key: bytes, end: bytes, *, reverse: bool = False) -
     if key >= end:
         return iter(())
     return cast(Iterator[bytes], keys.irange(key, end, (True, False), reverse=reverse))
+
+
+def _first(keys: SortedKeys, key: bytes, end: bytes, limit: int, *, reverse: bool) -> list[bytes]:
+    if reverse:
+        return list(islice(_slice(keys, key, end, reverse=True), limit))
+    return keys.between(key, None if end == FROM_KEY else end, limit)
 
 
 def _rest(

@@ -30,7 +30,7 @@ ID_BYTES: Final = 12
 
 _VALUE_TAG: Final = 0x2A
 #: A key and value below this size make a record whose size is in `SMALL_VARINTS`.
-_SHORT: Final = (1 << 14) - 32
+_SHORT: Final = (1 << 14) - 64
 
 
 def record_name(record_id: int) -> str:
@@ -50,7 +50,8 @@ def encode_key_value(
     mod_text = varint(mod)
     create_text = mod_text if create == mod else varint(create)
     key_size, size = len(key), len(value)
-    if size and not lease and key_size + size < _SHORT and version < _SHORT:
+    tail = b"0" + varint(lease) if lease else b""
+    if size and key_size + size < _SHORT and version < _SHORT:
         # Fast path for most puts: looking the varints up in the table saves four calls.
         head = b"\n%b%b\x10%b\x18%b %b*%b" % (
             SMALL_VARINTS[key_size],
@@ -60,7 +61,7 @@ def encode_key_value(
             SMALL_VARINTS[version],
             SMALL_VARINTS[size],
         )
-        return b"".join((KEY_VALUE, SMALL_VARINTS[len(head) + size], head, value))
+        return b"".join((KEY_VALUE, SMALL_VARINTS[len(head) + size + len(tail)], head, value, tail))
     head = b"\n%b%b\x10%b\x18%b %b" % (
         varint(key_size),
         key,
@@ -70,7 +71,6 @@ def encode_key_value(
     )
     if size:
         head += b"*" + varint(size)
-    tail = b"0" + varint(lease) if lease else b""
     return b"".join((KEY_VALUE, varint(len(head) + size + len(tail)), head, value, tail))
 
 
@@ -97,8 +97,9 @@ def encode_key(key: bytes, create: int, mod: int, version: int) -> bytes:
 
 def encode_tombstones(keys: Sequence[bytes]) -> list[bytes]:
     """The records of deletions: framed KeyValues with only the keys."""
-    heads = {size: _tombstone_head(size) for size in set(map(len, keys))}
-    return list(map(add, map(heads.__getitem__, map(len, keys)), keys))
+    sizes = list(map(len, keys))
+    heads = {size: _tombstone_head(size) for size in set(sizes)}
+    return list(map(add, map(heads.__getitem__, sizes), keys))
 
 
 def _tombstone_head(size: int) -> bytes:

@@ -6,6 +6,7 @@ call checks a whole batch.
 """
 
 from functools import reduce
+from operator import itemgetter
 from typing import Final
 
 from google_crc32c import extend
@@ -16,6 +17,7 @@ CHECKSUM_BYTES: Final = 4
 _TO_ZERO: Final = 0x9BE09BAB
 #: From this size on, a call for each record costs less than joining them.
 _UNJOINED_BYTES: Final = 4 << 10
+_WITHOUT_CHECKSUM: Final = itemgetter(slice(-CHECKSUM_BYTES))
 
 
 def with_checksums(keys: list[bytes], records: list[bytes]) -> list[bytes]:
@@ -49,4 +51,4 @@ def all_intact(joined: list[bytes]) -> bool:
 
 def without_checksums(stored: list[bytes]) -> list[bytes]:
     """The records themselves."""
-    return [each[:-CHECKSUM_BYTES] for each in stored]
+    return list(map(_WITHOUT_CHECKSUM, stored))

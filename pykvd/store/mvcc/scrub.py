@@ -2,13 +2,12 @@
 
 from __future__ import annotations
 
+from bisect import bisect_left, bisect_right
 from typing import TYPE_CHECKING
 
 from pykvd.store.mvcc.seal import RECORDS_DIFFER, Seal
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable
-
     from pykvd.store.mvcc.contents import Contents, Transaction
 
 #: The most records of a slice: about a millisecond of the store's thread.
@@ -42,8 +41,8 @@ class Scrub:
             raise self._contents.damaged(RECORDS_DIFFER)
         return True
 
-    def removed(self, records: Iterable[tuple[int, Seal]]) -> None:
-        """Note the records that a commit has removed, each with its part of the seal."""
-        for record_id, part in records:
-            if self._left and self._next <= record_id <= self._last:
-                self._left = self._left.without(part)
+    def removed(self, ids: list[int], parts: list[int]) -> None:
+        """Note the records that a commit has removed: ascending ids, and parts of the seal."""
+        if self._left:
+            ahead = parts[bisect_left(ids, self._next) : bisect_right(ids, self._last)]
+            self._left = self._left.without(Seal(len(ahead), sum(ahead)))

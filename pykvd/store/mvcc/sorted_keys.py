@@ -46,7 +46,8 @@ class SortedKeys(SortedList):  # type: ignore[misc]  # the library has no types
                 self.add(keys[start])
                 start += 1
                 continue
-            self._replace(position, sorted([*lists[position], *keys[start:end]]))
+            joined = [*lists[position], *keys[start:end]]
+            self._replace(position, joined if keys[start] > maxes[position] else sorted(joined))
             start = end
 
     def remove_all(self, keys: Sequence[bytes]) -> None:

@@ -28,6 +28,7 @@ from pykvd.store.mvcc.errors import CompactedError, FutureRevisionError
 from pykvd.store.mvcc.index import Index, ids_of
 from pykvd.store.mvcc.key_runs import KeyRuns
 from pykvd.store.mvcc.loading import Loaded
+from pykvd.store.mvcc.page_format import Records
 from pykvd.store.mvcc.ranges import RangeReader, Steps, has_filters
 from pykvd.store.mvcc.record import (
     LEASED,
@@ -74,14 +75,18 @@ class StoredEvents:
         self.span: tuple[bytes, bytes] | None = None
 
     def __iter__(self) -> Iterator[Event]:
-        # A quarter of a step is read at a time.
+        for ids, records in self.runs():
+            yield from map(Event, keys_of(records), ids, records)
+
+    def runs(self) -> Iterator[Records]:
+        """Their ids and records, a quarter of a step at a time."""
         (first, end), limit = self._ids, -(-self._step // 4)
         while True:
             ids, records = self._backend.slice_since(first, limit, limit * ITEM_BYTES)
             del ids[bisect_left(ids, end) :]
             if not ids:
                 return
-            yield from map(Event, keys_of(records), ids, records)
+            yield ids, records[: len(ids)]
             first = ids[-1] + 1
 
 
@@ -394,8 +399,9 @@ class Store:
         if self._sub <= self.step:
             self._events += map(Event, keys, ids, tombstones)
         elif keys:
-            self._extremes += min(keys), max(keys)
-        leased = filter(self.lease_of.__contains__, keys)
+            ascending = sorted(keys)  # they usually are, so this is faster than `min` and `max`
+            self._extremes += ascending[0], ascending[-1]
+        leased = filter(self.lease_of.__contains__, keys) if self.lease_of else ()
         return [(key, self.lease_of.pop(key)) for key in leased]
 
     def end(self) -> Events:
@@ -431,25 +437,29 @@ class Store:
         if revision is None:
             revision = self.compact_revision
         self.swept_revision = max(self.swept_revision, revision)
-        past, records = self.index.past, 0
+        past = self.index.past
+        removed: list[int] = []
         for position, key in enumerate(list(past), 1):
             # A sweep may stop at any yield, so each part is a complete compaction at an earlier
             # revision.
-            while len(ids := past.get(key, [])) > SWEPT_TOGETHER:
+            while (ids := past.get(key)) and len(ids) > SWEPT_TOGETHER:
                 earlier = ids[SWEPT_TOGETHER] >> MAIN_SHIFT
-                if earlier >= revision or not self._sweep_key(key, earlier):
+                if earlier >= revision or not (some := self.index.compact_key(key, earlier)):
                     break
+                removed += some
+                self._remove(removed)
                 yield
-            records += self._sweep_key(key, revision)
-            if position % batch == 0 or records >= SWEPT_TOGETHER:
-                records = 0
+            removed += self.index.compact_key(key, revision)
+            if position % batch == 0 or len(removed) >= SWEPT_TOGETHER:
+                self._remove(removed)
                 yield
+        self._remove(removed)
 
-    def _sweep_key(self, key: bytes, revision: int) -> int:
-        removed = self.index.compact_key(key, revision)
-        self.compacted_records += len(removed)
-        self.backend.remove(removed)
-        return len(removed)
+    def _remove(self, ids: list[int]) -> None:
+        """Remove records that have left the index; empties the list."""
+        self.compacted_records += len(ids)
+        self.backend.remove(ids)
+        ids.clear()
 
 
 def is_by_key_unfiltered(request: RangeRequest) -> bool:

@@ -127,6 +127,18 @@ def test_the_last_ten_are_remembered(compactions: int) -> None:
     on_disk(run)
 
 
+@pytest.mark.parametrize("batch", [1, -5, -(2**63), 2**63 - 1])
+def test_any_batch_limit_gives_the_same_hash(batch: int) -> None:
+    async def run(disk: Disk) -> None:
+        swept = Swept(disk)
+        swept.write([(b"a", True)] * 9)
+        hashes = CompactionHashes(swept.store, swept.committer, batch=batch, pause=0)
+        await hashes.take(8, -1)
+        assert hashes.get(8) == (8, -1, await swept.hash_kv(8))
+
+    on_disk(run)
+
+
 def on_disk(run: Callable[[Disk], Coroutine[object, object, None]]) -> None:
     """Run a coroutine on an empty store."""
     disk = Disk()

@@ -59,8 +59,8 @@ def reads_ahead(disk):
 @pytest.mark.parametrize(
     ("work", "owner", "name"),
     [
-        (compact, Environment, "scan"),
-        (lambda disk: disk.backend.hash_revision(9, -1), Environment, "scan"),
+        (compact, Environment, "run"),
+        (lambda disk: disk.backend.hash_revision(9, -1), Environment, "runs"),
         (lambda disk: disk.backend.hash(), Environment, "everything"),
     ],
 )
