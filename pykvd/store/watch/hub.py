@@ -28,9 +28,10 @@ from pykvd.common.clocks import perf_counter
 from pykvd.common.histogram import DISK_BOUNDS, Histogram
 from pykvd.common.steps import ITEM_BYTES, WATCH_SLICE_S, Budget, Work, fitting
 from pykvd.store.mvcc.errors import CorruptStoreError
-from pykvd.store.mvcc.record import MAIN_SHIFT
+from pykvd.store.mvcc.page_format import Records
+from pykvd.store.mvcc.record import MAIN_SHIFT, keys_of
 from pykvd.store.mvcc.store import Event, Events, Store, StoredEvents
-from pykvd.store.watch.responses import Responses, encode_event, responses
+from pykvd.store.watch.responses import Responses, encode_event, encode_events, responses
 from pykvd.store.watch.watcher import Group, Watcher, WatcherSet
 
 #: Records and bytes of history in a slice of catching up, and the rest of their last revision.
@@ -38,6 +39,8 @@ CATCH_UP_RECORDS = 1000
 CATCH_UP_BYTES = 6 << 20
 #: Watchers served by one slice (etcd's figure).
 CATCH_UP_WATCHERS = 512
+#: With more groups, a look-up for each event of history is faster than a pass for each group.
+SELECTING_GROUPS = 8
 #: Most steps in one loop iteration.
 ITERATION_STEPS: Final = 8
 
@@ -414,14 +417,14 @@ class Hub:
 
     def _send_history(self, ready: list[Watcher], first: int) -> Work[None]:
         budget = Budget(-(-self._store.step // 2))
-        events, last = yield from self._history(first, budget)
+        runs, last = yield from self._history(first, budget)
         lookup, served = WatcherSet(), [each for each in ready if first <= each.next <= last + 1]
         for watcher in served:
             lookup.add(watcher)
             if budget.spend(2):
                 yield
-        touched: dict[Group, None] = {}
-        yield from self._collect(lookup, events, touched, self._compacted, budget)
+        for run in runs:
+            yield from self._collect_run(lookup, run, budget)
         for group in lookup.groups.values():
             if group.pending:
                 started, count = perf_counter(), len(group.pending)
@@ -433,21 +436,46 @@ class Hub:
             for watcher in group.watchers:
                 self._advance(watcher, last)
 
-    def _history(self, first: int, budget: Budget) -> Work[tuple[Iterable[Event], int]]:
-        """Events from revision `first` on, whole revisions, and the last revision covered."""
+    def _collect_run(self, watchers: WatcherSet, run: Records, budget: Budget) -> Work[None]:
+        """As `_collect` for history; a few groups each select their events from all of them."""
+        ids, records = run
+        keys, groups = keys_of(records), list(watchers.groups.values())
+        if len(groups) > SELECTING_GROUPS:
+            events = map(Event, keys, ids, records)
+            yield from self._collect(watchers, events, {}, self._compacted, budget)
+            return
+        for prev_kv in {each.prev_kv for each in groups}:
+            chosen = {each: each.select(ids, keys) for each in groups if each.prev_kv == prev_kv}
+            wanted = sorted(set(chain.from_iterable(chosen.values())))
+            some = [ids[at] for at in wanted], [records[at] for at in wanted]
+            since = self._compacted if prev_kv else None
+            encoded = yield from encode_events(
+                some, [keys[at] for at in wanted], self._store, since, budget
+            )
+            by_position = dict(zip(wanted, encoded, strict=True))
+            for group, positions in chosen.items():
+                group.pending += [by_position[at] for at in positions]
+                group.revisions += [ids[at] >> MAIN_SHIFT for at in positions]
+        if budget.spend(len(ids) * (1 + len(groups) // 4), sum(map(len, records))):
+            yield
+
+    def _history(self, first: int, budget: Budget) -> Work[tuple[Iterable[Records], int]]:
+        """Records from revision `first` on, whole revisions, and the last revision covered."""
         store, newest = self._store, self._store.revision
-        events: list[Event] = []
-        size = 0
-        for event in StoredEvents(store.backend, first << MAIN_SHIFT, newest, store.step):
-            events.append(event)
-            size += len(event.framed)
-            if len(events) == CATCH_UP_RECORDS or size >= CATCH_UP_BYTES:
-                last = event.record_id >> MAIN_SHIFT
-                rest = StoredEvents(store.backend, event.record_id + 1, last, store.step)
-                return chain(events, rest), last
-            if budget.spend(1, len(event.framed)):
+        runs: list[Records] = []
+        left, room = CATCH_UP_RECORDS, CATCH_UP_BYTES
+        stored = StoredEvents(store.backend, first << MAIN_SHIFT, newest, store.step)
+        for ids, records in stored.runs():
+            runs.append((ids[:left], records[:left]))
+            size = sum(map(len, records))
+            left, room = left - len(ids), room - size
+            if left <= 0 or room <= 0:
+                taken = runs[-1][0][-1]
+                rest = StoredEvents(store.backend, taken + 1, taken >> MAIN_SHIFT, store.step)
+                return chain(runs, rest.runs()), taken >> MAIN_SHIFT
+            if budget.spend(len(ids), size):
                 yield
-        return events, newest
+        return runs, newest
 
     def _advance(self, watcher: Watcher, last: int) -> None:
         """Record that a lagging watcher has received the history up to a revision."""

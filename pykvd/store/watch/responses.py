@@ -1,12 +1,15 @@
 """Encodes events and WatchResponses; large ones are built in steps."""
 
-from bisect import bisect_right
+from bisect import bisect_left, bisect_right
 from collections.abc import Callable
+from itertools import compress, count
+from operator import add
 from typing import Final
 
 from pykvd.common.protowire import EVENT_PREV_KV, WATCH_EVENTS, WATCH_FRAGMENT, WATCH_ID, varint
-from pykvd.common.steps import Budget, Work, joined
-from pykvd.store.mvcc.record import FRESH, MAIN_SHIFT, TOMBSTONE, encode_delete_event
+from pykvd.common.steps import ITEM_BYTES, Budget, Work, joined
+from pykvd.store.mvcc.page_format import Records
+from pykvd.store.mvcc.record import MAIN_SHIFT, TOMBSTONE, encode_delete_event
 from pykvd.store.mvcc.store import Event, Store
 
 #: The gRPC prefix of a message: not compressed, and its length.
@@ -22,12 +25,43 @@ def encode_event(event: Event, store: Store, previous_from: int | None) -> bytes
     """
     main = event.record_id >> MAIN_SHIFT
     body = encode_delete_event(event.key, main) if event.record_id & TOMBSTONE else event.framed
-    # A key that is deleted and put again in one transaction has no value before the put.
-    if previous_from is not None and main > previous_from and not event.record_id & FRESH:
-        previous = store.index.id_at(event.key, main - 1)
+    if previous_from is not None and main > previous_from:
+        previous = store.index.replaced_by(event.key, event.record_id)
         if previous:
             body += EVENT_PREV_KV + store.backend.get(previous)[1:]
     return WATCH_EVENTS + varint(len(body)) + body
+
+
+def encode_events(
+    run: Records, keys: list[bytes], store: Store, previous_from: int | None, budget: Budget
+) -> Work[list[bytes]]:
+    """As `encode_event` for many records with their keys; earlier values are read together."""
+    ids, records = run
+    bodies = [
+        encode_delete_event(key, each >> MAIN_SHIFT) if each & TOMBSTONE else framed
+        for each, key, framed in zip(ids, keys, records, strict=True)
+    ]
+    if previous_from is None:
+        return _as_events(bodies)
+    start = bisect_left(ids, (previous_from + 1) << MAIN_SHIFT)
+    replaced = [store.index.replaced_by(keys[at], ids[at]) for at in range(start, len(ids))]
+    positions, wanted = list(compress(count(start), replaced)), list(filter(None, replaced))
+    events: list[bytes] = []
+    while wanted:
+        some = store.backend.get_some(wanted, budget.step * ITEM_BYTES // 2)
+        for at, framed in zip(positions, some, strict=False):
+            bodies[at] += EVENT_PREV_KV + framed[1:]
+        events += _as_events(bodies[len(events) : positions[len(some) - 1] + 1])
+        del positions[: len(some)], wanted[: len(some)]
+        if budget.spend(len(some), 2 * sum(map(len, some))):
+            yield
+    return events + _as_events(bodies[len(events) :])
+
+
+def _as_events(bodies: list[bytes]) -> list[bytes]:
+    sizes = list(map(len, bodies))
+    heads = {size: WATCH_EVENTS + varint(size) for size in set(sizes)}
+    return list(map(add, map(heads.__getitem__, sizes), bodies))
 
 
 def response_head(header: bytes, watch_id: int, size: int) -> bytes:

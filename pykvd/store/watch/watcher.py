@@ -103,6 +103,13 @@ class Group:
         """Whether the filters accept an event of this kind."""
         return not (self.no_delete if record_id & TOMBSTONE else self.no_put)
 
+    def select(self, ids: list[int], keys: list[bytes]) -> list[int]:
+        """The positions of the events that are in its range and pass its filters."""
+        first, end = self.key, self.end or self.key + b"\0"
+        endless = self.end == FROM_KEY
+        found = [at for at, key in enumerate(keys) if first <= key and (endless or key < end)]
+        return [at for at in found if self.wants(ids[at])] if self.filters else found
+
 
 class WatcherSet:
     """Watchers by selector."""

@@ -7,7 +7,7 @@ import pytest
 
 from pykvd.pb.kv_pb2 import Event
 from pykvd.store.apply.header import HeaderEncoder
-from pykvd.store.watch.hub import CATCH_UP_RECORDS, CATCH_UP_WATCHERS, Hub
+from pykvd.store.watch.hub import CATCH_UP_RECORDS, CATCH_UP_WATCHERS, SELECTING_GROUPS, Hub
 from pykvd.store.watch.watcher import Selector, Watcher
 from tests.unit.store.mvcc.disk import Disk
 from tests.unit.store.watch.sessions import RecordingSession
@@ -365,3 +365,22 @@ def test_no_history_is_read_after_the_stop(server: Server, session: RecordingSes
     server.hub.wake()
     server.turn()
     assert revisions(session) == []
+
+
+@pytest.mark.parametrize("groups", [SELECTING_GROUPS, SELECTING_GROUPS + 1])
+def test_history_equals_live_events_for_few_groups_and_many(server: Server, groups: int) -> None:
+    selectors = [(b"%d" % n, b"a", n == 2, n == 3, n % 2 == 0) for n in range(groups)]
+    live, late = ([RecordingSession() for _ in selectors] for _ in range(2))
+    for session, selector in zip(live, selectors, strict=True):
+        server.watch(session, 0, selector)
+    for number in range(10):
+        server.put(*(b"%d" % each for each in range(10)), size=number)
+        server.delete(b"%d" % number)
+        server.hub.flush()
+    for session, selector in zip(late, selectors, strict=True):
+        server.watch(session, 1, selector)
+    while server.scheduled:
+        server.turn()
+    events = [[each for sent in one.responses for each in sent.events] for one in live + late]
+    assert all(events)
+    assert events[:groups] == events[groups:]
