@@ -14,7 +14,7 @@ from math import ceil, inf
 from sortedcontainers import SortedList
 
 from pykvd.common.histogram import Histogram, exponential
-from pykvd.common.steps import STEP
+from pykvd.common.steps import STEP, in_order, portions
 
 #: etcd's bound on a TTL, in seconds.
 MAX_TTL = 9_000_000_000
@@ -68,6 +68,15 @@ class Lease:
     def recorded(self) -> bool:
         """Whether the log has a remaining time, or will have one."""
         return bool(self.remaining or self.recording)
+
+    def portions(self, step: int) -> Iterator[list[bytes]]:
+        """Its keys in order, in parts that each take a step; they must not change meanwhile."""
+        if self.ordered is None:
+            yield from in_order(self.keys, step)
+            return
+        keys = iter(self.ordered)
+        while some := list(islice(keys, step)):
+            yield from portions(some, step)
 
 
 class Lessor:

@@ -14,7 +14,7 @@ from functools import partial
 from pykvd.common.errors import Failure
 from pykvd.common.levels import Level
 from pykvd.common.protowire import LEASE_ID_FIELD, LEASE_TTL_FIELD, varint
-from pykvd.common.steps import Budget, Work, finish, in_order, joined
+from pykvd.common.steps import Budget, Work, finish, joined
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.pb.pykvd_pb2 import LevelRequest
 from pykvd.store.apply import txn
@@ -397,12 +397,12 @@ class Applier:
 
     def _revoke(self, lease_id: int) -> Work[bytes]:
         """Delete a lease's keys in order. They stay attached until the lease itself is removed."""
-        store, keys = self.store, self.lessor.leases[lease_id].keys
-        if keys:
+        store, lease = self.store, self.lessor.leases[lease_id]
+        if lease.keys:
             budget = Budget(store.step)
             store.begin()
-            self._expected = len(keys)
-            for some in in_order(keys, store.step):
+            self._expected = len(lease.keys)
+            for some in lease.portions(store.step):
                 if store.accounts is not None:
                     yield from store.accounts.prepare(some, budget)
                 store.delete(*some)

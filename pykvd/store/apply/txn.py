@@ -174,8 +174,13 @@ def run_in_steps(store: Store, planned: Plan, writer: Writer, budget: Budget) ->
     """As `run`, for any transaction; returns the response in pieces."""
     nested = iter(planned.nested)
     pieces = [TXN_SUCCEEDED if planned.succeeded else b""]
+    put = put_response(store.revision + 1)
     for op in planned.ops:
-        if isinstance(op, TxnOp):
+        if isinstance(op, PutOp) and not (op.prev_kv or op.ignore_value):
+            writer.put(op)
+            pieces.append(put)
+            size = len(op.key) + len(op.value)
+        elif isinstance(op, TxnOp):
             body = yield from run_in_steps(store, next(nested), writer, budget)
             pieces += _framed(RESPONSE_TXN, _EMPTY_HEADER, body)
             size = 0

@@ -3,7 +3,9 @@
 import sys
 from math import inf
 
-from pykvd.store.lessor import MAX_TTL, Lessor
+import pytest
+
+from pykvd.store.lessor import MAX_TTL, SORTED_FROM, Lessor
 
 
 def leader() -> Lessor:
@@ -103,3 +105,16 @@ def test_revoked_leases_leave_nothing_behind() -> None:
     assert sys.getallocatedblocks() - before < 1_000
     lessor.grant(2, 3, 0.0)
     assert lessor.expired(10.0, 10) == [2, 1]
+
+
+@pytest.mark.parametrize("count", [300, 2 * SORTED_FROM])
+def test_a_lease_gives_its_keys_in_order_a_step_at_a_time(count: int) -> None:
+    lessor, keys = leader(), [b"%d" % number for number in range(count)]
+    lease = lessor.grant(1, 10, 0.0)
+    for key in keys * 2:
+        lessor.attach(1, key)
+    for key in keys[::2]:
+        lessor.detach(1, key)
+    found = list(lease.portions(100))
+    assert [key for some in found for key in some] == sorted(keys[1::2])
+    assert max(map(len, found)) == 100
