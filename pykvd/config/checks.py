@@ -229,6 +229,11 @@ def _corruption(config: AllOptions) -> None:
         raise ConfigError("--compact-hash-check-time must be >0 (set to 0s)")
 
 
+def _required_auth(config: AllOptions) -> None:
+    if config.require_auth and not config.client_cert_auth:
+        raise ConfigError("--require-auth needs --client-cert-auth, or nobody could enable auth")
+
+
 def _tracing(config: AllOptions) -> None:
     if not config.enable_distributed_tracing:
         return
@@ -314,6 +319,7 @@ _RULES: tuple[Callable[[AllOptions], None], ...] = (
     _compaction,
     _backups,
     _corruption,
+    _required_auth,
     _tracing,
     _gates,
     _tls,

@@ -101,6 +101,9 @@ class PeerSecurityOptions(Options):
 class AuthOptions(Options):
     """Users' passwords and tokens."""
 
+    require_auth: Bool = option(
+        False, BOOL, "While auth is off, serve the v3 API only to the client certificate of root."
+    )
     auth_token: str = option(
         "simple",
         TEXT,
