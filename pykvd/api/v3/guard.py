@@ -66,7 +66,11 @@ class Guard:
         reads: LocalReads,
         timings: RequestTimings,
         access: Access,
+        *,
+        requires_auth: bool = False,
     ) -> None:
+        #: Whether only root is served while auth is off.
+        self.requires_auth = requires_auth
         self._local = local
         self._applier = applier
         self._reads = reads
@@ -96,6 +100,8 @@ class Guard:
 
         def guarded(call: Call, payload: bytes) -> bytes | None:
             started = perf_counter()
+            if self.requires_auth and not auth.enabled:
+                _check_root(call)
             if local.is_learner:
                 _check_learner(path, payload)
             if backend.altered or alarms:
@@ -132,6 +138,8 @@ class Guard:
 
     def _guard_stream(self, path: str, handler: StreamHandler) -> StreamHandler:
         def guarded(stream: Stream) -> StreamReceiver:
+            if self.requires_auth and not self._applier.auth.enabled:
+                _check_root(stream)
             if self._local.is_learner and path not in LEARNER_STREAMS:
                 raise Failure.LEARNER.error()
             self._check_intact(path, True)
@@ -180,6 +188,16 @@ class Guard:
 
 def _wants_leader(call: Call | Stream) -> bool:
     return call.metadata.get(REQUIRE_LEADER) == "true"
+
+
+def _check_root(call: Call | Stream) -> None:
+    # Unavailable, so that applications keep their state and try again.
+    if call.common_name != "root":
+        raise RpcError(
+            Code.UNAVAILABLE,
+            "pykvd: only root is served until the cluster is restored, or `pykvctl auth init` "
+            "enables auth (--require-auth)",
+        )
 
 
 def _check_learner(path: str, payload: bytes) -> None:

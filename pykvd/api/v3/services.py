@@ -112,7 +112,7 @@ def make_services(node: Node, config: Config, scratch: Path, quota: SpaceQuota) 
     add_concurrency_services(unary, streams)
     if config.discovery_only:
         unary, streams = {}, {}
-    guard = Guard(local, applier, reads, timings, access)
+    guard = Guard(local, applier, reads, timings, access, requires_auth=config.require_auth)
     _add_health(node, unary, streams)
     # Outside the guard: reflection needs neither a leader nor permissions.
     reflection = _reflection((*unary, *streams))

@@ -147,9 +147,13 @@ class Link:
 
     # Read cache
 
+    @property
+    def _checks_callers(self) -> bool:
+        """Whether every read must go to the main process, which checks permissions."""
+        return self._applier.auth.enabled or self._services.guard.requires_auth
+
     def _copy(self, _number: int, _extra: int, key: bytes) -> None:
-        # With auth on, every read goes to the main process, which checks permissions.
-        if not self._applier.auth.enabled:
+        if not self._checks_callers:
             with suppress(CorruptStoreError):  # no read of the cache is allowed after that
                 self._send_copy(key, self._copied.add(key, self._applier.store.get(key)))
 
@@ -184,7 +188,7 @@ class Link:
     def _allow(self, number: int, reads: int) -> None:
         """After the read barrier: let the worker read its cache, unless that is invalid."""
         store = self._applier.store
-        if self._applier.auth.enabled or self._index is not store.index or self._local.corruption:
+        if self._checks_callers or self._index is not store.index or self._local.corruption:
             self._deny(number)
             return
         store.ranges += reads
