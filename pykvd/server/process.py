@@ -20,10 +20,11 @@ from pykvd.common.oserrors import opening
 from pykvd.common.systemd import STOPPING, notify, notify_ready
 from pykvd.common.version import API_VERSION, VERSION, build
 from pykvd.config import Config, ConfigError
-from pykvd.server.bootstrap import BootstrapError, FullClusterError
+from pykvd.server.bootstrap import BootstrapError, FullClusterError, directory_of
 from pykvd.server.descriptors import raise_limit
 from pykvd.server.member import Server
-from pykvd.server.running import RemovedError
+from pykvd.server.running import RemovedError, RemovedWhileConnectedError
+from pykvd.store.datadir.directory import record_leaving
 from pykvd.store.wal import WalError
 
 Beside = Callable[[Server], Coroutine[None, None, None]]
@@ -103,6 +104,8 @@ async def _serve(config: Config, beside: Beside | None, on_failure: Callable[[st
         notify(STOPPING)
     except Exception as error:
         on_failure(_describe(error))
+        if isinstance(error, RemovedWhileConnectedError):
+            _stay_out(config)
         if isinstance(error, RemovedError):
             _log.warn(GONE, error=str(error))
             return 0
@@ -115,6 +118,14 @@ async def _serve(config: Config, beside: Beside | None, on_failure: Callable[[st
         companion.cancel()
         await server.stop()
     return 0
+
+
+def _stay_out(config: Config) -> None:
+    """Keep a removed member from joining again when its machine boots."""
+    try:
+        record_leaving(directory_of(config).member)
+    except OSError as error:
+        _log.warn("with --join this member joins again at its next start", error=opening(error))
 
 
 async def _live(server: Server) -> None:

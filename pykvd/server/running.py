@@ -72,6 +72,10 @@ class RemovedError(Exception):
     """The member was removed from its cluster while it ran."""
 
 
+class RemovedWhileConnectedError(RemovedError):
+    """It had a leader then, or applied the change itself: it was not removed for being dead."""
+
+
 class RunningMember:
     """The parts of a member from one start to the next stop.
 
@@ -202,7 +206,7 @@ class RunningMember:
                     storage,
                     make_network=self._make_network if has_peers else None,
                     on_failure=self._on_failure,
-                    on_removed=lambda: self._on_failure(RemovedError(REMOVED)),
+                    on_removed=self._report_removal,
                     tokens=tokens,
                 )
         except BaseException as error:
@@ -317,6 +321,10 @@ class RunningMember:
             await listener.drain(1.0)
         finally:
             await listener.close()
+
+    def _report_removal(self) -> None:
+        is_connected = self.node and (self.node.local.leader or self.node.local.removed)
+        self._on_failure((RemovedWhileConnectedError if is_connected else RemovedError)(REMOVED))
 
     def _make_network(self, handler: PeerEvents) -> PeerNetwork:
         from pykvd.cluster.peer import PeerLimits, PeerNetwork  # noqa: PLC0415

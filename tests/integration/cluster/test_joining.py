@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from pykvd import Config
+from pykvd import Client, Config
 from pykvd.client.errors import NotSupportedForLearner
 from pykvd.config.urls import URL
 from pykvd.embedded.background import BackgroundServer
@@ -104,6 +104,21 @@ def test_a_member_at_a_wrong_address_is_not_added(forming: Cluster) -> None:
     wait_until(lambda: reason in two.log_text(), "the reason to be told")
     assert sorted(by_name(forming)) == ["n1"]
     put(one, b"key", b"value")
+
+
+def test_a_running_member_that_is_removed_stays_out(forming: Cluster) -> None:
+    one, two, _ = forming
+    one.flags = (*one.flags, "--strict-reconfig-check=false")
+    one.start()
+    two.start()
+    wait_voters(forming, ["n1", "n2"])
+    with Client(one.endpoint, timeout=60) as client:
+        client.cluster.remove(by_name(forming)["n2"].ID)
+    assert two.wait_exit() == 0
+    assert (two.data / "member" / "left").exists()
+    two.spawn()
+    wait_until(lambda: "has left its cluster and stays out" in two.log_text(), "it to stay out")
+    assert sorted(by_name(forming)) == ["n1"]
 
 
 @pytest.mark.long
