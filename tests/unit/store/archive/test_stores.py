@@ -233,3 +233,22 @@ def test_a_private_ca(bucket: Bucket, tmp_path: Path, monkeypatch: pytest.Monkey
     monkeypatch.setenv("AWS_CA_BUNDLE", str(pair.key))
     with pytest.raises(ArchiveError, match="has no certificate"):
         open_store(URL)
+
+
+@pytest.mark.parametrize("below", ["", "pykvd"])
+def test_nothing_is_written_to_a_bare_mount_point(tmp_path, monkeypatch, below):
+    share, fstab, mounts = tmp_path / "the share", tmp_path / "fstab", tmp_path / "mounts"
+    share.mkdir()
+    line = f"server:/backups {tmp_path}/the\\040share/ nfs nofail 0 0\n"
+    fstab.write_text(f"#old {tmp_path} nfs\n\n/dev/a / ext4\n/dev/b none swap\n{line}")
+    mounts.write_text("proc /proc proc rw 0 0\n")
+    monkeypatch.setattr("pykvd.store.archive.stores.FSTAB", fstab)
+    monkeypatch.setattr("pykvd.store.archive.stores.MOUNTS", mounts)
+    store = DirectoryStore(share / below)
+    for call in (lambda: store.write("a/b", [b"x"]), lambda: list(store.list())):
+        with pytest.raises(StoreError, match="the share is not mounted"):
+            call()
+    assert not list(share.iterdir())
+    assert DirectoryStore(tmp_path / "the share 2").write("a/b", [b"x"]) == 1
+    mounts.write_text(line)
+    assert store.write("a/b", [b"x"]) == 1
