@@ -49,6 +49,7 @@ ROOT = Group(
         "import": f"{_PACKAGE}.transfer:import_",
         "tree": f"{_PACKAGE}.tree:tree",
         "init": f"{_PACKAGE}.init:init",
+        "hosts": f"{_PACKAGE}.hosts:hosts",
         "doctor": f"{_PACKAGE}.doctor:doctor",
         "top": f"{_PACKAGE}.top:top",
         "quota": f"{_PACKAGE}.quota:quota",

@@ -41,6 +41,7 @@ DIRECTORY = "pykvd-cluster"
 @flag("--renew", type=BOOL, default=False, help="Renew the certificates of all hosts and users")
 @flag("--rotate-ca", type=BOOL, default=False, help="Trust a new CA, too, and sign with it")
 @flag("--drop-old-ca", type=BOOL, default=False, help="Trust only the new CA, after --renew")
+@flag("--refresh", type=BOOL, default=False, help="Copy shared.conf to the folders of the hosts")
 def init(
     session: Session,
     args: list[str],
@@ -54,13 +55,14 @@ def init(
     renew: bool,
     rotate_ca: bool,
     drop_old_ca: bool,
+    refresh: bool,
 ) -> None:
     """Do one of the jobs, and print the next steps."""
-    jobs = [add, user_cert is not None, renew, rotate_ca, drop_old_ca]
+    jobs = [add, user_cert is not None, renew, rotate_ca, drop_old_ca, refresh]
     is_new = not any(jobs)
     if sum(jobs) > 1:
         raise BadArgumentsError(
-            "give only one of --add, --user-cert, --renew, --rotate-ca and --drop-old-ca"
+            "give only one of --add, --user-cert, --renew, --rotate-ca, --drop-old-ca and --refresh"
         )
     if (is_new or add) != bool(args):
         raise BadArgumentsError(
@@ -69,7 +71,7 @@ def init(
             else "init needs the names or addresses of the hosts"
         )
     if backup_to is not None and not is_new:
-        raise BadArgumentsError("--backup-to is for a new cluster: later, edit pykvd.conf")
+        raise BadArgumentsError("--backup-to is for a new cluster: later, edit shared.conf")
     if (ca_cert, ca_key) != (None, None) and not (ca_cert and ca_key and (is_new or rotate_ca)):
         raise BadArgumentsError("give both --ca-cert and --ca-key, to a new cluster or --rotate-ca")
     if not 1 <= days <= MAX_DAYS:
@@ -90,6 +92,9 @@ def init(
             text = _added(folder, hosts)
         elif user_cert is not None:
             text = _certify(folder, user_cert)
+        elif refresh:
+            folder.refresh()
+            text = "The folders of the hosts have the settings of shared.conf."
         elif renew:
             text = _changed(folder, f"Renewed {len(folder.renew())} certificates.")
         elif rotate_ca:
@@ -98,12 +103,11 @@ def init(
         else:
             folder.end_rotation()
             text = _changed(folder, "Each ca.crt now has only the new CA.")
-            text += "\nThen restart the members in turn, to end connections of the old CA."
         session.streams.line(text)
         if hosts and (size := len(folder.hosts)) % 2 == 0:
             session.warn(f"{size} members tolerate no more failures than {size - 1}")
     if is_new and not backup_to:
-        session.warn("no backups are made until ETCD_BACKUP_TO is set in each host's pykvd.conf")
+        session.warn("no backups are made until ETCD_BACKUP_TO is set in shared.conf")
 
 
 @contextmanager
@@ -127,8 +131,9 @@ def _authority(session: Session, certificate: str | None, key: str | None) -> "A
     return Authority.new()
 
 
-def _deploy(folder: "ClusterFolder", *hosts: str) -> str:
-    return shlex.join(["sh", str(folder.path / "deploy.sh"), *hosts])
+def _command(folder: "ClusterFolder", *words: str) -> str:
+    place = [] if folder.path == Path(DIRECTORY) else ["--dir", str(folder.path)]
+    return shlex.join(["pykvctl", *words, *place])
 
 
 def _created(folder: "ClusterFolder") -> str:
@@ -136,10 +141,10 @@ def _created(folder: "ClusterFolder") -> str:
 Wrote a folder for each host in {folder.path / "hosts"}, and yours in {folder.admin}.
 Keep them secret, and keep a copy: yours has the CA and the key of the backups.
 
-Next, with pykvd installed in /opt/pykvd on each host, start the members. This takes ssh and sudo;
-without ssh, copy each folder to its host and run its install.sh as root.
-  {_deploy(folder)}
-Create root and enable auth:
+Next, look at {folder.shared}, install pykvd, and start the members. This takes ssh and sudo:
+  {_command(folder, "hosts", "install", "WHEEL_OR_CHECKOUT")}
+  {_command(folder, "hosts", "apply")}
+Create root and enable auth; until then no application is served:
   . {shlex.quote(str(folder.admin / "env"))}
   pykvctl auth init
 Give each application a user and a prefix, and check the cluster:
@@ -151,9 +156,10 @@ def _added(folder: "ClusterFolder", hosts: list[str]) -> str:
     return f"""\
 Wrote a folder for each new host in {folder.path / "hosts"}.
 
-Next, with pykvd installed in /opt/pykvd there, start them. They join the cluster by themselves:
-  {_deploy(folder, *hosts)}
-Add to the endpoints of clients, and in {folder.admin / "env"}:
+Next, install the cluster's release there, and start them. They join by themselves:
+  {_command(folder, "hosts", "install", "WHEEL_OR_CHECKOUT", *hosts)}
+  {_command(folder, "hosts", "apply")}
+Add to the endpoints of clients:
   {",".join(url(host, 2379) for host in hosts)}"""
 
 
@@ -163,7 +169,7 @@ def _certify(folder: "ClusterFolder", name: str) -> str:
         raise CommandError(f"{known} exists: --renew renews it")
     return f"""\
 Wrote {folder.add_user(name)}. Its file env has the variables for clients.
-While auth is off its holder may do everything. With auth on, give the user its roles:
+With auth on, give the user its roles:
   pykvctl user add {name} --no-password
   pykvctl user grant-role {name} ROLE"""
 
@@ -171,11 +177,11 @@ While auth is off its holder may do everything. With auth on, give the user its 
 def _changed(folder: "ClusterFolder", what: str, then: str = "") -> str:
     if not then and folder.is_rotating:
         then = "--drop-old-ca"
-    again = ["pykvctl", "init", then]
-    if folder.path != Path(DIRECTORY):
-        again += ["--dir", str(folder.path)]
+    again = f"""
+Restart the applications: many read their files only once. Only when all have the new ones:
+  {_command(folder, "init", then)}"""
     return f"""\
 {what} The files before that are in {folder.path / "replaced"}.
 
 Next, give each user its folder in {folder.path / "users"}, and the members theirs:
-  {_deploy(folder)}""" + (f"\nOnly when all have them:\n  {shlex.join(again)}" if then else "")
+  {_command(folder, "hosts", "apply")}{again if then else ""}"""

@@ -53,6 +53,10 @@ CATALOG: dict[str, CatalogEntry] = {
     "lock": CatalogEntry(LEASES, "pykvctl lock nightly -- ./backup.sh"),
     "elect": CatalogEntry(LEASES, "pykvctl elect scheduler $(hostname)"),
     "init": CatalogEntry(CLUSTER, "pykvctl init n1.example.com n2.example.com n3.example.com"),
+    "hosts install": CatalogEntry(CLUSTER, "pykvctl hosts install ./pykvd --compile"),
+    "hosts apply": CatalogEntry(CLUSTER, "pykvctl hosts apply --dry-run"),
+    "hosts restore": CatalogEntry(CLUSTER, "pykvctl hosts restore --latest"),
+    "hosts remove": CatalogEntry(CLUSTER, "pykvctl hosts remove n4.example.com"),
     "member list": CatalogEntry(CLUSTER, "pykvctl member list -w table"),
     "member add": CatalogEntry(
         CLUSTER, "pykvctl member add n4 --peer-urls=http://10.0.0.4:2380 --learner"

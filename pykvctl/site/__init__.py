@@ -1,5 +1,7 @@
-"""The files that `pykvctl init` writes for a cluster.
+"""The folder that `pykvctl init` writes for a cluster, and what `pykvctl hosts` does with it.
 
-`folder` has their layout and what changes it, `authority` the CA, `hosts` the settings of a member;
-`files/` is copied as it is. Nothing here opens a connection.
+Without a connection: `folder` has the layout and what changes it, `authority` the CA, `hosts` the
+first settings, `settings` reads and compares them, and `release` reads a wheel or a checkout.
+`remote` runs the scripts of `files/` over ssh, and `health` asks the members. `rollout` and
+`restoring` decide the order of these steps, and when to stop.
 """

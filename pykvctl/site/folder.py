@@ -1,15 +1,19 @@
 """The folder of a cluster, which is all that `pykvctl init` knows of it.
 
+    shared.conf   the settings of all hosts
     deploy.sh     installs each host's folder over ssh
     admin/        the CA, root's certificate and password, env
     hosts/HOST/   certificate, backup key, pykvd.conf, the unit, install.sh
     users/USER/   certificate, env
+    removed/HOST/ the folder of a host that was removed
     replaced/N/   the files that a renewal or a step of a rotation has replaced
+    replaced/0.4/ the hosts' settings, if 0.4.0 wrote the folder
 
 Errors are CommandError, and OSError with the name of the file.
 """
 
 import os
+import re
 import secrets
 import shlex
 import shutil
@@ -21,8 +25,10 @@ from itertools import count
 from pathlib import Path
 
 from pykvctl.errors import CommandError
+from pykvctl.site import settings
 from pykvctl.site.authority import Authority, read_certificates
-from pykvctl.site.hosts import MEMBER, settings, shared_part, url
+from pykvctl.site.hosts import MEMBER, REQUIRE_AUTH, own_settings, url
+from pykvctl.site.settings import Settings
 from pykvd.common import durable
 from pykvd.net.tls.issuing import certificate_pem
 
@@ -30,6 +36,7 @@ from pykvd.net.tls.issuing import certificate_pem
 _MODES = {".crt": 0o644, ".service": 0o644, ".sh": 0o755}
 #: Members' certificates also serve clients on the same machine.
 _LOCAL = ("localhost", "127.0.0.1", "::1")
+_SETTINGS = ("pykvd.conf", *settings.FILES)
 
 
 class ClusterFolder:
@@ -39,6 +46,10 @@ class ClusterFolder:
         """New certificates last for `days`."""
         self.path = path
         self.admin = path / "admin"
+        self.shared = path / "shared.conf"
+        #: Exists while a restore is unfinished.
+        self.restoring = path / "restoring"
+        self._old = path / "replaced" / "0.4"
         self._ask = ask
         self._days = days
 
@@ -59,7 +70,7 @@ class ClusterFolder:
 
     def create(self, hosts: Sequence[str], shared: str, authority: Authority) -> None:
         """Write the files of a new cluster, all or none. `shared` are the settings of all hosts."""
-        made = [self.admin, self.path / "hosts", self.path / "deploy.sh"]
+        made = [self.admin, self.path / "hosts", self.path / "deploy.sh", self.shared]
         for each in (*made, self.path / "users"):
             if os.path.lexists(each):
                 raise CommandError(
@@ -76,27 +87,112 @@ class ClusterFolder:
         _write_folder(self.admin, admin | self._issue(self.admin))
         try:
             for host in hosts:
-                self._write_host(host, settings(host, hosts, shared, bootstraps=True))
-            _write(self.path / "deploy.sh", _packaged("deploy.sh"))
+                self._write_host(host, own_settings(host, len(hosts)))
+            _write(self.shared, shared.encode())
+            self.refresh()
+            _write(self.path / "deploy.sh", packaged("deploy.sh"))
         except BaseException:
             for each in made:
                 shutil.rmtree(each, ignore_errors=True)
+                each.unlink(missing_ok=True)
             raise
 
     def add_hosts(self, new: Sequence[str]) -> None:
-        """Write the folders of further hosts, with the settings of the first one."""
+        """Write the folders of further hosts."""
         known = self.hosts
         for host in new:
             if host in known:
                 raise CommandError(f"{self.path / 'hosts' / host} exists: --renew renews it")
-        if not known:
-            raise CommandError(f"{self.path / 'hosts'} has no host to take the settings from")
-        model = self.path / "hosts" / known[0] / "pykvd.conf"
-        shared = shared_part(os.fsdecode(model.read_bytes()))
-        if not shared:
-            raise CommandError(f"{model} no longer says which settings are the same on all members")
+        self.refresh()
         for host in new:
-            self._write_host(host, settings(host, [*known, *new], shared, bootstraps=False))
+            self._write_host(host, own_settings(host))
+        self._change_endpoints(known, self.hosts)
+        self.refresh()
+
+    def remove_host(self, host: str) -> None:
+        """Move a host's folder to `removed`, and take it out of the other files."""
+        if host in (known := self.hosts):
+            self._change_endpoints(known, [each for each in known if each != host])
+            kept = self.path / "removed" / host
+            shutil.rmtree(kept, ignore_errors=True)
+            durable.make_directory(kept.parent.absolute(), 0o700)
+            durable.rename(self.home(host), kept)
+        self.refresh()
+
+    def _change_endpoints(self, old: Sequence[str], new: Sequence[str]) -> None:
+        """In each env that lists just the old hosts."""
+        for file in filter(Path.exists, (each / "env" for each in self._holders())):
+            text = _read(file)
+            found = re.search("ETCDCTL_ENDPOINTS=(.*)", text)
+            if found and set(found[1].strip("'").split(",")) == {url(each, 2379) for each in old}:
+                urls = shlex.quote(",".join(url(each, 2379) for each in new))
+                _write(file, os.fsencode(text.replace(found[1], urls)))
+
+    def home(self, host: str) -> Path:
+        """The folder of a present or a removed host."""
+        return self.path / ("hosts" if host in self.hosts else "removed") / host
+
+    def missed_restore(self, host: str) -> Path:
+        """A file that exists while a host has data from before a restore."""
+        return self.home(host) / "missed-restore"
+
+    def files(self, host: str) -> dict[str, bytes]:
+        """What goes to a host, by name."""
+        home = self.home(host)
+        return {x: (home / x).read_bytes() for x in (*_SETTINGS, "ca.crt", "tls.crt", "tls.key")}
+
+    def settings(self, host: str) -> Settings:
+        """What a host should run with."""
+        return settings.of_files(self.files(host), self.home(host))
+
+    def old_settings(self, host: str) -> Settings:
+        """What 0.4.0 gave a host; for other hosts, the present settings."""
+        found = {each.name: each.read_bytes() for each in (self._old / host).glob("*")}
+        return settings.of_files(self.files(host) | found, self._old / host)
+
+    def hold_level(self, *, is_held: bool) -> None:
+        """Set or remove ETCD_HOLD_LEVEL in shared.conf."""
+        text = re.sub(r"(?m)^ETCD_HOLD_LEVEL=.*\n?", "", _read(self.shared)).removesuffix("\n")
+        _write(self.shared, os.fsencode(f"{text}\n" + "ETCD_HOLD_LEVEL=true\n" * is_held))
+        self.refresh()
+
+    def refresh(self) -> None:
+        """Copy shared.conf, the list of hosts and the backup key into each host's folder."""
+        if not self.shared.exists():
+            self._convert()
+        shared = _read(self.shared)
+        settings.parse(shared, self.shared)
+        shared = f"ETCD_JOIN={','.join(url(each, 2380) for each in self.hosts)}\n{shared}"
+        homes, key = self._folders("hosts"), (self.admin / "backup.key").read_bytes()
+        for file in (each / "pykvd.conf" for each in homes):
+            if (text := settings.with_shared(_read(file), shared, file)) != _read(file):
+                _write(file, os.fsencode(text))
+        keys = (each / "backup.key" for each in homes)
+        self._replace({each: key for each in keys if each.read_bytes() != key})
+
+    def _convert(self) -> None:
+        """Give a folder of 0.4.0 its shared.conf; last, so that this can be repeated."""
+        homes = self._folders("hosts")
+        if not homes or any(settings.has_copy(_read(each / "pykvd.conf")) for each in homes):
+            raise CommandError(f"{self.shared} is missing; each host's pykvd.conf has a copy")
+        for home in homes:
+            if not (self._old / home.name).exists():
+                settings.parse(_read(home / "pykvd.conf"), home / "pykvd.conf")
+                kept = {name: (home / name).read_bytes() for name in _SETTINGS}
+                # So that a key which only the hosts have counts as their edit.
+                _write_folder(self._old / home.name, kept | self._copies("backup.key"))
+        shared, own = settings.split_old(
+            {x: _read(self._old / x / "pykvd.conf") for x in self.hosts}
+        )
+        new = {self.path / "deploy.sh": packaged("deploy.sh")}
+        for home in homes:
+            unit = (home / "pykvd.service").read_bytes()
+            new[home / "pykvd.service"] = unit.replace(b"RestrictSUIDSGID=yes\n", b"")
+            new[home / "pykvd.conf"] = os.fsencode(own[home.name])
+            new[home / "install.sh"] = packaged("install.sh")
+        if (self.admin / "root.password").exists():
+            shared += f"\n{REQUIRE_AUTH}"
+        self._replace(new | {self.shared: os.fsencode(shared)})
 
     def add_user(self, name: str) -> Path:
         """The folder of a user; written unless it exists."""
@@ -158,7 +254,7 @@ class ClusterFolder:
     def _write_host(self, host: str, configuration: str) -> None:
         folder = self.path / "hosts" / host
         own = {"pykvd.conf": os.fsencode(configuration)} | self._issue(folder)
-        fixed = {name: _packaged(name) for name in ("pykvd.service", "install.sh")}
+        fixed = {name: packaged(name) for name in ("pykvd.service", "install.sh")}
         _write_folder(folder, own | fixed | self._copies("ca.crt", "backup.key"))
 
     def _replace(self, new: Mapping[Path, bytes]) -> None:
@@ -185,8 +281,13 @@ def _environment(folder: Path, hosts: Sequence[str]) -> bytes:
     return os.fsencode("".join(lines))
 
 
-def _packaged(name: str) -> bytes:
+def packaged(name: str) -> bytes:
+    """A file of `files/`."""
     return (files("pykvctl.site") / "files" / name).read_bytes()
+
+
+def _read(path: Path) -> str:
+    return os.fsdecode(path.read_bytes())
 
 
 def _write(path: Path, data: bytes) -> None:

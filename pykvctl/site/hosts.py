@@ -18,7 +18,14 @@ _USER = re.compile(r"\w[\w.@-]{0,63}", re.ASCII)
 # Nothing that systemd or a shell would read as more than text.
 _PLACE = re.compile(r"(/|(s3|gs|az)://)[\w.+=@/-]+", re.ASCII)
 
+REQUIRE_AUTH = """\
+# Applications wait until the cluster is restored, or `pykvctl auth init` has run.
+ETCD_REQUIRE_AUTH=true
+"""
 _SHARED = f"""\
+# The settings of all hosts. After a change: pykvctl hosts apply
+# Each variable is a flag of `pykvd --help`: ETCD_CERT_FILE is --cert-file.
+
 ETCD_DATA_DIR=/var/lib/pykvd/default.etcd
 
 # Only holders of a certificate get in. For clients its Common Name is the user.
@@ -31,7 +38,7 @@ ETCD_PEER_KEY_FILE=/etc/pykvd/tls.key
 ETCD_PEER_TRUSTED_CA_FILE=/etc/pykvd/ca.crt
 ETCD_PEER_CLIENT_CERT_AUTH=true
 ETCD_PEER_CERT_ALLOWED_CN={MEMBER}
-
+{REQUIRE_AUTH}
 # Milliseconds. Raise both for distant sites or slow disks.
 ETCD_HEARTBEAT_INTERVAL=100
 ETCD_ELECTION_TIMEOUT=1000
@@ -42,7 +49,6 @@ ETCD_AUTO_COMPACTION_RETENTION=1h
 # An object store, whose credentials also go here, or a directory that all members share.
 ETCD_BACKUP_KEY_FILE=/etc/pykvd/backup.key
 """
-_SHARED_MARK = "# The same on all members.\n"
 
 
 def parse_hosts(words: Sequence[str]) -> list[str]:
@@ -85,7 +91,7 @@ def url(host: str, port: int, scheme: str = "https") -> str:
 
 
 def shared_settings(backup_to: str) -> str:
-    """The part of pykvd.conf that all members have. Raises BadArgumentsError."""
+    """The first shared.conf. Raises BadArgumentsError."""
     if not backup_to:
         return f"{_SHARED}#ETCD_BACKUP_TO=s3://bucket/path\n"
     if not _PLACE.fullmatch(backup_to):
@@ -96,22 +102,14 @@ def shared_settings(backup_to: str) -> str:
     return f"{_SHARED}ETCD_BACKUP_TO={backup_to}\n"
 
 
-def shared_part(text: str) -> str:
-    """What all members have of one member's pykvd.conf; empty if that cannot be told."""
-    return text.partition(_SHARED_MARK)[2]
-
-
-def settings(host: str, hosts: Sequence[str], shared: str, *, bootstraps: bool) -> str:
-    """The pykvd.conf of one of `hosts`. Unless it `bootstraps` it only joins a running cluster."""
+def own_settings(host: str, expected: int = 0) -> str:
+    """A host's own lines. It bootstraps a cluster of `expected` members, or else only joins."""
     # A name may stand for 127.0.1.1 on its own machine, so members listen on all addresses.
     # Those on loopback share a machine, and each keeps to its own.
     is_loopback = re.fullmatch(r"127[\d.]+|::1", host)
     listen, local = (host, host) if is_loopback else ("0.0.0.0", "127.0.0.1")  # noqa: S104
-    expect = f"ETCD_BOOTSTRAP_EXPECT={len(hosts)}\n" if bootstraps else ""
+    expect = f"ETCD_BOOTSTRAP_EXPECT={expected}\n" if expected else ""
     return f"""\
-# /etc/pykvd/pykvd.conf of {host}. After a change: systemctl restart pykvd
-# Each variable is a flag of `pykvd --help`: ETCD_CERT_FILE is --cert-file.
-
 ETCD_NAME={host}
 ETCD_ADVERTISE_CLIENT_URLS={url(host, 2379)}
 ETCD_INITIAL_ADVERTISE_PEER_URLS={url(host, 2380)}
@@ -119,8 +117,4 @@ ETCD_LISTEN_CLIENT_URLS={url(listen, 2379)}
 ETCD_LISTEN_PEER_URLS={url(listen, 2380)}
 # Metrics and probes, without TLS or login.
 ETCD_LISTEN_METRICS_URLS={url(local, 2381, "http")}
-
-# Members find each other, in any order, also after one has lost its disk.
-ETCD_JOIN={",".join(url(each, 2380) for each in hosts)}
-{expect}
-{_SHARED_MARK}{shared}"""
+{expect}"""

@@ -1,13 +1,23 @@
 #!/bin/sh
 # Copies each host's folder there and runs its install.sh: sh deploy.sh [HOST...]
-# It needs ssh and sudo on the hosts, and stops at the first that fails. It can be repeated.
+# That starts new hosts and replaces certificates; `pykvctl hosts apply` also changes settings.
 set -eu
 cd "$(dirname "$0")/hosts"
+fail() { echo "deploy.sh: $*" >&2; exit 1; }
 [ $# -gt 0 ] || set -- *
+[ ! -e ../restoring ] || fail "a restore is unfinished: repeat pykvctl hosts restore"
 
 for host; do
-  [ -d "$host" ] || { echo "deploy.sh: there is no folder $PWD/$host" >&2; exit 1; }
-  echo "== $host"
-  tar -C "$host" -cf - . | ssh "$host" 'mkdir -p -m 700 .pykvd-install && tar -C .pykvd-install -xf -'
-  ssh -t "$host" 'sudo sh .pykvd-install/install.sh; ended=$?; rm -rf .pykvd-install; exit $ended'
+  [ -d "$host" ] || fail "there is no folder $PWD/$host"
+  sed '1,/^ETCD_JOIN=/d; /^# END of the copy/,$d' "$host/pykvd.conf" | cmp -s - ../shared.conf &&
+    cmp -s "$host/backup.key" ../admin/backup.key || pykvctl init --refresh --dir ..
 done
+
+failed=
+for host; do
+  echo "== $host"
+  tar -C "$host" -cf - . | ssh "$host" 'mkdir -p -m 700 .pykvd-install && tar -C .pykvd-install -xf -' &&
+    ssh -t "$host" 'sudo sh .pykvd-install/install.sh; ended=$?; rm -rf .pykvd-install; exit $ended' ||
+    failed="$failed $host"
+done
+[ -z "$failed" ] || fail "failed on$failed"

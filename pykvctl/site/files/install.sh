@@ -1,13 +1,16 @@
 #!/bin/sh
 # Installs this folder on its host and starts the member: sudo sh install.sh
 # Run again, it replaces only the certificates, which the member reads without a restart.
+# `pykvctl hosts` gives a mode, which starts nothing: only `check`; `keep` or `replace` the settings.
 set -eu
+umask 022
+mode=${1:-start}
+set --
 cd "$(dirname "$0")"
 fail() { echo "install.sh: $*" >&2; exit 1; }
 
 [ "$(id -u)" = 0 ] || fail "run it as root"
-[ -x /opt/pykvd/bin/pykvd ] || fail "install pykvd first; in a checkout of it:
-  sudo python3 -m venv /opt/pykvd && sudo /opt/pykvd/bin/pip install '.[backup]'"
+[ "$mode" != start ] || [ -x /opt/pykvd/bin/pykvd ] || fail "install pykvd first: pykvctl hosts install"
 
 # A certificate is recognised by its last full lines, which are its signature.
 if [ -e /etc/pykvd/ca.crt ]; then
@@ -15,6 +18,7 @@ if [ -e /etc/pykvd/ca.crt ]; then
     fail "/etc/pykvd/ca.crt has no CA of this folder: it is another cluster's, or a step of a
 rotation was left out. Nothing was changed; to install all the same, remove that file."
 fi
+[ "$mode" != check ] || exit 0
 
 # The same ID on all hosts, if it is free, so that they can share a backup directory.
 if ! getent passwd pykvd >/dev/null; then
@@ -24,29 +28,58 @@ fi
 
 # By renaming, so that a running member never reads half a file.
 put() { install -D -g "$3" -m "$4" "$1" "$2/.$1" && mv "$2/.$1" "$2/$1"; }
-put_once() {
-  if [ ! -e "$2/$1" ]; then put "$@"
-  elif ! cmp -s "$1" "$2/$1"; then echo "Kept $2/$1, which differs from the one in this folder."
+put_settings() {
+  if cmp -s "$1" "$2/$1"; then return; fi
+  if [ -e "$2/$1" ]; then
+    [ "$mode" = replace ] || { echo "Kept $2/$1, which differs from the one in this folder."; kept=1; return; }
+    install -D --backup=numbered -m 600 "$2/$1" "/etc/pykvd/replaced/$1"
   fi
+  put "$@"
 }
+needs_restart() { [ "$(systemctl show --property SubState --value pykvd)" = dead ] || touch /run/pykvd-needs-restart; }
+
+# Connections of a CA that is dropped last until a restart.
+if [ -e /etc/pykvd/ca.crt ] && grep -qvxFf ca.crt /etc/pykvd/ca.crt; then needs_restart; fi
 put ca.crt /etc/pykvd root 644
 put tls.key /etc/pykvd pykvd 640
 put tls.crt /etc/pykvd root 644
-put_once backup.key /etc/pykvd pykvd 640
-put_once pykvd.conf /etc/pykvd root 600
-put_once pykvd.service /etc/systemd/system root 644
+kept=
+put_settings backup.key /etc/pykvd pykvd 640
+put_settings pykvd.service /etc/systemd/system root 644
+put_settings pykvd.conf /etc/pykvd root 600
+# These copies tell an edit on this host from a change of the folder.
+[ -n "$kept" ] || for file in backup.key pykvd.service pykvd.conf; do put $file /etc/pykvd/installed root 600; done
 
-backups=$(sed -n 's|^ETCD_BACKUP_TO=/|/|p' /etc/pykvd/pykvd.conf | tail -n 1)
+setting() { sed -n "s/^ *ETCD_$1 *= *//p" /etc/pykvd/pykvd.conf | tail -n 1 | tr -d "\"'\r"; }
+drop_ins=/etc/systemd/system/pykvd.service.d
+backups=$(setting BACKUP_TO | sed -n 's|^file://||; /^\//p')
+
+# The unit names neither the share nor its mount: a member must start without them.
+printf '# Written by install.sh.\n[Service]\n' | tee removed.conf >backups.conf
 if [ -n "$backups" ]; then
-  [ -d "$backups" ] || install -d -o pykvd -g pykvd -m 2770 "$backups"
-  runuser -u pykvd -- test -w "$backups" || fail "the user pykvd cannot write to $backups"
-  printf '[Unit]\nRequiresMountsFor=%s\n[Service]\nReadWritePaths=%s\n' "$backups" "$backups" >backups.conf
-  put backups.conf /etc/systemd/system/pykvd.service.d root 644
+  echo ProtectSystem=full >>backups.conf
+  case $backups in /usr/* | /etc/*) echo "ReadWritePaths=-$backups" >>backups.conf ;; esac
+  share=$backups
+  until [ "$share" = / ] || findmnt --fstab --mountpoint "$share" >/dev/null 2>&1; do share=$(dirname "$share"); done
+  if ! timeout 10 mountpoint -q "$share"; then
+    echo "Warning: no backups are made here until $share is mounted." >&2
+  elif ! timeout 10 sh -c '[ -d "$0" ] || install -d -o pykvd -g pykvd -m 2770 "$0"
+      runuser -u pykvd -- test -w "$0"' "$backups"; then
+    echo "Warning: no backups are made here until the user pykvd can write to $backups." >&2
+  fi
+  cmp -s backups.conf $drop_ins/backups.conf || needs_restart
 fi
+put backups.conf $drop_ins root 644
+
+# With this file a member that was removed while it was down stays out. Any other deletes it.
+[ -n "$(setting REMOVE_DEAD_AFTER)$(setting LEAVE_ON_STOP)" ] ||
+  echo "ExecStartPre=-/bin/sh -c 'touch \"\$\$ETCD_DATA_DIR/member/left\" 2>/dev/null'" >>removed.conf
+put removed.conf $drop_ins root 644
 
 systemctl daemon-reload
+[ "$(setting CLIENT_CERT_AUTH)" = true ] ||
+  echo "Warning: by /etc/pykvd/pykvd.conf this member lets clients in without a certificate." >&2
+[ "$mode" = start ] || exit 0
 # Without waiting: a new member is ready only when the others have started.
 systemctl enable --now --no-block pykvd
-grep -qx ETCD_CLIENT_CERT_AUTH=true /etc/pykvd/pykvd.conf ||
-  echo "Warning: by /etc/pykvd/pykvd.conf this member lets clients in without a certificate." >&2
 echo "Installed. The member's log: journalctl -u pykvd"

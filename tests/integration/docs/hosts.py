@@ -25,6 +25,7 @@ _AS_USER = (
 )
 _PATH = "/opt/stand-ins:/usr/sbin:/usr/bin:/sbin:/bin"
 _LOGIN = f"env -i HOME=/home/ada PATH={_PATH}"
+_NO_OPTIONS = 'while [ "${1#-}" != "$1" ]; do shift; done\n'
 _ETC = {
     "passwd": f"root:x:0:0::/root:/bin/sh\nada:x:{USER}:{USER}::/home/ada:/bin/sh\n",
     "group": f"root:x:0:\nada:x:{USER}:\n",
@@ -105,20 +106,31 @@ class Hosts:
         for file, text in etc.items():
             (root / "etc" / file).parent.mkdir(parents=True, exist_ok=True)
             (root / "etc" / file).write_text(text)
-        for folder in ("home/ada", "var/lib", "run", "tmp", "mnt/backups", "opt/pykvd/bin"):
+        for folder in (
+            "home/ada",
+            "var/lib",
+            "var/tmp",
+            "run",
+            "tmp",
+            "mnt/backups",
+            "opt/pykvd/bin",
+        ):
             (root / folder).mkdir(parents=True)
         os.chown(root / "home/ada", USER, USER)
         (root / "tmp").chmod(0o1777)
         for program in ("pykvd", "pykvctl"):
             (root / "opt/pykvd/bin" / program).symlink_to(Path(sys.executable).with_name(program))
+        _script(root / "opt/pykvd/bin/python", f'exec {sys.executable} "$@"')
         stand_ins = root / "opt/stand-ins"
         stand_ins.mkdir()
         systemctl = Path(__file__).with_name("systemctl.py")
         _script(stand_ins / "systemctl", f'exec {sys.executable} -IS {systemctl} "$@"')
-        _script(stand_ins / "sudo", 'exec setpriv --reuid 0 --regid 0 --clear-groups "$@"')
+        _script(
+            stand_ins / "sudo", f'{_NO_OPTIONS}exec setpriv --reuid 0 --regid 0 --clear-groups "$@"'
+        )
         if name == "laptop":
             _script(stand_ins / "pykvctl", _PATIENT)
-        ssh = f'[ "$1" != -t ] || shift\nhost=$1\nshift\nexec {self._doors}/"$host" "$@"'
+        ssh = f'{_NO_OPTIONS}host=$1\nshift\nexec {self._doors}/"$host" "$@"'
         _script(stand_ins / "ssh", ssh)
 
     def _boot(self, root: Path, name: str) -> str:
@@ -130,7 +142,7 @@ class Hosts:
             for each in needed
             if any(not parent.stat().st_mode & 0o001 for parent in each.parents)
         }
-        own = {"etc", "home", "var/lib", "run", "tmp", "mnt", "opt", *closed}
+        own = {"etc", "home", "var/lib", "var/tmp", "run", "tmp", "mnt", "opt", *closed}
         binds = [(self.backups, root / "mnt/backups")]
         binds += [(each, root / each.relative_to("/")) for each in needed]
         lines = [f"hostname {name}", "mount -n -o remount,ro,bind /"]

@@ -46,6 +46,11 @@ def samples(page: Path) -> list[Sample]:
     return found
 
 
+def sample(page: str, part: str) -> str:
+    """The first block of a page in `docs/` that contains `part`."""
+    return next(each.text for each in samples(ROOT / "docs" / page) if part in each.text)
+
+
 def program(page: Path) -> str:
     """The page's program, each line at its place in the page; empty when there is none."""
     lines: list[str] = []

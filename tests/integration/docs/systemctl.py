@@ -13,7 +13,7 @@ UNITS = Path("/etc/systemd/system")
 PID, NOTICES, LOG = Path("/run/pykvd.pid"), Path("/run/pykvd.notices"), Path("/run/pykvd.log")
 #: ProtectSystem=strict, for the one place that a member is told to write to outside its own.
 PROTECT = """
-case "$0" in /mnt/backups*) ;; *) mount -o remount,ro,bind /mnt/backups ;; esac && exec "$@"
+[ "$0" != strict ] || mount -o remount,ro,bind /mnt/backups && exec "$@"
 """
 
 
@@ -37,7 +37,7 @@ def start(*, wait: bool) -> None:
         NOTICES.chmod(0o666)
         process = subprocess.Popen(
             [
-                *("unshare", "--mount", "sh", "-c", PROTECT, unit.get("ReadWritePaths", "")),
+                *("unshare", "--mount", "sh", "-c", PROTECT, unit["ProtectSystem"]),
                 *("setpriv", "--reuid", user, "--regid", group, "--clear-groups"),
                 *("--inh-caps=-all", "--no-new-privs", unit["ExecStart"]),
             ],
@@ -58,7 +58,8 @@ def start(*, wait: bool) -> None:
 
 
 def stop() -> None:
-    os.kill(int(PID.read_text()), signal.SIGTERM)
+    if is_running():
+        os.kill(int(PID.read_text()), signal.SIGTERM)
     while is_running():
         time.sleep(0.05)
 
@@ -69,7 +70,9 @@ def main(words: str) -> None:
     if words in ("enable --now --no-block pykvd", "start --no-block pykvd"):
         if not is_running():
             start(wait=False)
-    elif words == "stop pykvd":
+    elif words == "show --property SubState --value pykvd":
+        print("running" if is_running() else "dead")
+    elif words in ("stop pykvd", "disable --now pykvd"):
         stop()
     elif words == "restart pykvd":
         stop()

@@ -21,8 +21,18 @@ from tests.integration.docs.samples import samples
 NAMES = ("n1.example.com", "n2.example.com", "n3.example.com")
 NEW = "n4.example.com"
 
-START, APPLICATION, CHECK, BACKUPS = (each.text for each in samples(ROOT / "docs/production.md"))
-USERS, ADD, RENEW, *_REST = (each.text for each in samples(ROOT / "docs/certificates.md"))
+
+def without_install(script: str) -> str:
+    """These hosts have pykvd and no package index; tests/hosts runs that command too."""
+    return re.sub("pykvctl hosts install .*\n", "", script)
+
+
+def scripts(page: str) -> list[str]:
+    return [without_install(each.text) for each in samples(ROOT / "docs" / page)]
+
+
+START, APPLICATION, CHECK, BACKUPS = scripts("production.md")
+USERS, ADD, RENEW, *_REST = scripts("certificates.md")
 ROTATION, (CERTIFY, BOTH_WAYS, MOVE_CLIENTS, HTTPS_ONLY, ENABLE) = _REST[:3], _REST[3:]
 
 pytestmark = [pytest.mark.interop, pytest.mark.timeout(600)]

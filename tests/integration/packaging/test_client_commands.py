@@ -54,6 +54,10 @@ lease keep-alive --once {lease}
 lease revoke {lease}
 lock l -- {python} -c pass
 init 127.0.0.1
+hosts apply 127.0.0.2 ! is not a host
+hosts install . ! neither a wheel
+hosts restore --latest ! name an archive
+hosts remove 127.0.0.1 ! the only host
 endpoint health
 endpoint status -w table
 endpoint hashkv

@@ -63,7 +63,7 @@ def existing(name: str, key=None, **options) -> tuple[str, ...]:
 
 
 def test_secrets_are_private_and_the_key_of_the_ca_goes_to_no_host() -> None:
-    assert "sh pykvd-cluster/deploy.sh\n" in init(*HOSTS)
+    assert "pykvctl hosts apply\n" in init(*HOSTS)
     init("--user-cert", "alice")
     init("--renew")
     public = {".crt", ".service", ".sh"}
@@ -83,7 +83,7 @@ def test_certificates_pass_a_strict_verifier_for_names_and_addresses() -> None:
         policy.build_server_verifier(name).verify(own, [])
         policy.build_client_verifier().verify(own, [])
     assert settings("fd00::3")["ETCD_JOIN"] == (
-        "https://n1.example.com:2380,https://10.0.0.2:2380,https://[fd00::3]:2380"
+        "https://10.0.0.2:2380,https://[fd00::3]:2380,https://n1.example.com:2380"
     )
     (root,) = certificates("admin/tls.crt")
     assert root.subject.rfc4514_string() == "CN=root"
@@ -130,18 +130,19 @@ def test_nothing_is_overwritten() -> None:
 
 def test_an_added_host_has_the_settings_of_the_others_and_never_bootstraps() -> None:
     assert "no backups" not in init("a", "b", "c", "--backup-to=s3://bucket/path")
-    with (HOME / "hosts/a/pykvd.conf").open("a") as file:
+    with (HOME / "shared.conf").open("a") as file:
         file.write("ETCD_BACKUP_KEEP=2d\n")
     before = tree()
     assert "4 members tolerate no more failures than 3" in init("--add", "d")
-    assert before.items() <= tree().items()
+    assert {Path(name).name for name, _ in before.items() - tree().items()} == {"env", "pykvd.conf"}
+    assert "https://d:2379" in (HOME / "admin/env").read_text()
+    assert settings("d")["ETCD_BACKUP_KEEP"] == "2d"
     old, new = settings("a"), settings("d")
     assert old.keys() - new.keys() == {"ETCD_BOOTSTRAP_EXPECT"}
     assert {name for name in new if new[name] != old[name]} == {
         "ETCD_NAME",
         "ETCD_ADVERTISE_CLIENT_URLS",
         "ETCD_INITIAL_ADVERTISE_PEER_URLS",
-        "ETCD_JOIN",
     }
 
 

@@ -1,0 +1,203 @@
+"""hosts: installs, changes, restores and removes the hosts of a folder of `init`, over ssh."""
+
+import fcntl
+import os
+import time
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, contextmanager
+from datetime import UTC, datetime
+from functools import partial
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+from pykvctl.commands.init import DIRECTORY, cluster_folder
+from pykvctl.errors import BadArgumentsError, CommandError
+from pykvctl.options.command import Group, flag
+from pykvctl.session import Session
+from pykvctl.site.hosts import parse_hosts
+from pykvctl.site.release import read_release
+from pykvctl.tasks.timeline import parse_time
+from pykvctl.terminal.prompt import read_line, read_password
+from pykvd.common.flags.values import BOOL, DURATION, STRING, UINT
+from pykvd.common.gotext.durations import SECOND
+
+if TYPE_CHECKING:
+    from pykvctl.site.rollout import Rollout
+
+hosts = Group("hosts", short_help="Changes the hosts of a cluster that init has set up")
+
+_OVERWRITE = flag("--overwrite", type=BOOL, default=False, help="Replace edits made on the hosts")
+
+
+def _common_flags(function: Callable[..., Any]) -> Callable[..., Any]:
+    folder = flag("--dir", "directory", type=STRING, default=DIRECTORY, help="The cluster's folder")
+    wait = flag("--wait", type=DURATION, default=300 * SECOND, help="Time for a member to recover")
+    return folder(wait(function))
+
+
+@hosts.command(
+    "apply",
+    usage="apply [options] [<host>...]",
+    short_help="Takes the folder's settings and certificates to the hosts",
+    help="Checks the settings, shows what differs, and starts the members that are down. Those\n"
+    "that need a restart get it one at a time, the leader last, while a majority stays healthy.",
+)
+@flag("--dry-run", type=BOOL, default=False, help="Only check, and show the settings that differ")
+@flag("--renew", type=BOOL, default=False, help="First renew the certificates of hosts and users")
+@flag("--raise-level", type=BOOL, default=False, help="Finish an upgrade; no rollback after it")
+@_OVERWRITE
+@_common_flags
+def apply(
+    session: Session, args: list[str], dry_run: bool, renew: bool, raise_level: bool, **common: Any
+) -> None:
+    """Make the hosts equal to the folder."""
+    if dry_run and (renew or raise_level):
+        raise BadArgumentsError("--dry-run goes with neither --renew nor --raise-level")
+    with _rollout(session, **common) as rollout:
+        folder, chosen = rollout.folder, _chosen(rollout, args)
+        if renew:
+            rollout.say(f"Renewed {len(folder.renew())} certificates: give each user its folder.")
+        if raise_level:
+            folder.hold_level(is_held=False)
+        rollout.apply(chosen, dry_run=dry_run)
+    session.streams.line("The settings are valid." if dry_run else "The members are healthy.")
+
+
+@hosts.command(
+    "install",
+    usage="install [options] <wheel or checkout> [<host>...]",
+    short_help="Installs a release on the hosts: the first, a newer or an older one",
+    help="Restarts the members on it as `hosts apply` does, and holds the feature level until\n"
+    "`hosts apply --raise-level`. On a new host it starts no member.",
+)
+@flag("--compile", "is_compiled", type=BOOL, default=False, help="Compile a checkout on each host")
+@_OVERWRITE
+@_common_flags
+def install(session: Session, args: list[str], is_compiled: bool, **common: Any) -> None:
+    """Install, upgrade or roll back."""
+    if not args:
+        raise BadArgumentsError("hosts install needs a wheel or a checkout of pykvd")
+    with _rollout(session, **common) as rollout:
+        release = read_release(Path(args[0]), is_compiled=is_compiled)
+        rollout.install(_chosen(rollout, args[1:]), release)
+        if any("ETCD_HOLD_LEVEL" in rollout.folder.settings(host) for host in rollout.states):
+            rollout.say("You can roll back until you run `pykvctl hosts apply --raise-level`.")
+    if not rollout.states:
+        session.streams.line("Next, `pykvctl hosts apply` starts the members, or `hosts restore`.")
+
+
+@hosts.command(
+    "restore",
+    usage="restore [options] [<archive>]",
+    short_help="Replaces the cluster's data with a backup, on old or new hosts",
+    help="Reads the backup and asks. Then it stops all members, sets their data aside, restores\n"
+    "on one host and lets the others join. The archive is by default that of ETCD_BACKUP_TO.",
+)
+@flag("--latest", type=BOOL, default=False, help="The newest state in the archive")
+@flag("--at", type=STRING, default="", help="A time; 10m or 2d ago, 2026-01-01T10:00")
+@flag("--revision", type=UINT, default=0, help="A revision")
+@flag("--history", type=STRING, default="", help="Which history, where there are several")
+@flag("--later-auth", type=BOOL, default=False, help="Accept later users, roles and leases")
+@flag("--snapshot", type=STRING, default="", help="A snapshot file on this machine instead")
+@flag("--yes", type=BOOL, default=False, help="Do not ask")
+@_OVERWRITE
+@_common_flags
+def restore(
+    session: Session,
+    args: list[str],
+    latest: bool,
+    at: str,
+    revision: int,
+    history: str,
+    later_auth: bool,
+    snapshot: str,
+    yes: bool,
+    **common: Any,
+) -> None:
+    """Restore the whole cluster."""
+    from pykvctl.site import restoring  # noqa: PLC0415  # slow to import
+
+    if latest + bool(at) + bool(revision) + bool(snapshot) != 1:
+        raise BadArgumentsError("give one of --latest, --at, --revision and --snapshot")
+    if len(args) > 1 or (snapshot and (args or history or later_auth)):
+        raise BadArgumentsError("hosts restore takes one archive with its flags, or --snapshot")
+    if snapshot and not os.path.isfile(snapshot):
+        raise BadArgumentsError(f"{snapshot} is not a file")
+    moment = "--latest" if latest else f"--revision={revision}"
+    if at:  # in this machine's time zone
+        seconds, rest = divmod(parse_time(at, time.time_ns()), SECOND)
+        moment = f"--at={datetime.fromtimestamp(seconds, UTC):%FT%T}.{rest // 1000:06}Z"
+
+    def confirm(question: str) -> None:
+        if not yes:
+            session.streams.write(f"{question} Type yes: ".encode())
+            if read_line(session.streams).strip() != "yes":
+                raise CommandError("nothing was restored")
+
+    with _rollout(session, **common, restores=True) as rollout:
+        settings = rollout.folder.settings(rollout.folder.hosts[0])
+        archive = args[0] if args else settings.get("ETCD_BACKUP_TO", "")
+        if not (archive or snapshot):
+            raise BadArgumentsError("ETCD_BACKUP_TO is not set: name an archive")
+        name = os.path.abspath(snapshot) if snapshot else f"{archive} {history} {at or moment}"
+        words = [archive, moment, f"--history={history}", *["--later-auth"] * later_auth]
+        restoring.restore(rollout, restoring.Backup(name, snapshot, words), confirm)
+        rollout.say("The cluster is restored. Check it with `pykvctl doctor`.")
+
+
+@hosts.command(
+    "remove",
+    usage="remove [options] <host>",
+    short_help="Removes a host from the cluster and from its folder",
+    help="Also disables the host's service, and sets its data aside.",
+)
+@_common_flags
+def remove(session: Session, args: list[str], **common: Any) -> None:
+    """Remove a host, which may be dead."""
+    if len(args) != 1:
+        raise BadArgumentsError("hosts remove needs one host")
+    (host,) = parse_hosts(args)
+    with _rollout(session, **common) as rollout:
+        if not rollout.folder.home(host).exists():
+            raise BadArgumentsError(f"{host} is not a host of {rollout.folder.path}")
+        rollout.remove(host)
+        rollout.say(f"Take {host} out of the endpoints of clients.")
+
+
+def _chosen(rollout: "Rollout", words: list[str]) -> list[str]:
+    named = parse_hosts(words)
+    if unknown := set(named) - set(rollout.folder.hosts):
+        raise BadArgumentsError(f"{min(unknown)} is not a host of {rollout.folder.path}")
+    return named or rollout.folder.hosts
+
+
+@contextmanager
+def _rollout(
+    session: Session, directory: str, wait: int, overwrite: bool = False, restores: bool = False
+) -> Iterator["Rollout"]:
+    """Lock and refresh the folder; fails after the block if a host was left out."""
+    from pykvctl.site.health import Members  # noqa: PLC0415  # slow to import
+    from pykvctl.site.remote import Remote  # noqa: PLC0415
+    from pykvctl.site.rollout import Rollout  # noqa: PLC0415
+
+    with cluster_folder(session, Path(directory)) as folder, ExitStack() as stack:
+        if not folder.hosts:
+            raise CommandError(f"{directory} is not a folder that init has written: see --dir")
+        lock = os.open(directory, os.O_RDONLY)
+        stack.callback(os.close, lock)
+        try:
+            fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        except BlockingIOError:
+            raise CommandError(f"another command is using {directory}") from None
+        if folder.restoring.exists() and not restores:
+            raise CommandError(
+                f"a restore is unfinished: repeat it, or delete {folder.restoring} to give it up"
+            )
+        folder.refresh()
+        remote = Remote(partial(read_password, session.streams), session.warn)
+        members = Members(folder, session.router, session.flags.proxy)
+        rollout = Rollout(folder, remote, members, session.streams.line, wait / SECOND, overwrite)
+        yield rollout
+    if rollout.skipped:
+        then = "run `pykvctl hosts apply`" if restores else "repeat the command"
+        raise CommandError(f"skipped {', '.join(rollout.skipped)}: once that is mended, {then}")

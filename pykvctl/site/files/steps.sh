@@ -1,0 +1,163 @@
+#!/bin/sh
+# What `pykvctl hosts` does on a host, as root: sh steps.sh STEP [ARGUMENT...]
+# Each step can be repeated. Most have the host's folder beside them, and its variables in `env`.
+set -eu
+umask 022
+fail() { echo "$*" >&2; exit 1; }
+releases=/opt/pykvd-releases
+unit=/etc/systemd/system/pykvd.service
+if [ -e env ]; then
+  . ./env
+  data=${ETCD_DATA_DIR:-}
+  case $data in /*) ;; *) fail "ETCD_DATA_DIR must be an absolute path" ;; esac
+fi
+
+inspect() {
+  show() { echo "$1 $(base64 -w 0)"; }
+  systemctl show --property SubState --value pykvd | show service
+  [ ! -x /opt/pykvd/bin/pykvd ] || basename "$(readlink -f /opt/pykvd)" | show release
+  [ ! -e /run/pykvd-needs-restart ] || echo needs-restart
+  [ ! -e $unit ] || show pykvd.service <$unit
+  for file in /etc/pykvd/pykvd.conf /etc/pykvd/backup.key /etc/pykvd/installed/*; do
+    [ ! -e "$file" ] || show "${file#/etc/pykvd/}" <"$file"
+  done
+}
+
+log() { journalctl --unit pykvd --lines 8 --output cat --no-pager; }
+
+# check RELEASE: an empty name stands for the present release.
+check() {
+  sh install.sh check
+  home=${1:+$releases/$1}
+  "${home:-/opt/pykvd}/bin/python" -I -c '
+import logging, os, sys
+from pykvd.config import Config, ConfigError
+logging.disable()
+try:
+    Config.from_args([])
+except ConfigError as error:
+    sys.exit(str(error))
+for name, path in os.environ.items():
+    if name.startswith("ETCD_") and name.endswith("_FILE") and path.startswith("/"):
+        if not (os.path.exists(path) or os.path.exists(path.removeprefix("/etc/pykvd/"))):
+            sys.exit(f"{name}: there is no {path}")'
+}
+
+certify() {
+  cmp -s tls.crt /etc/pykvd/tls.crt && cmp -s ca.crt /etc/pykvd/ca.crt || echo new
+  sh install.sh keep >/dev/null
+}
+
+configure() { sh install.sh replace; }
+
+# restart RELEASE
+restart() {
+  touch /run/pykvd-needs-restart
+  configure
+  systemctl stop pykvd
+  [ -z "$1" ] || switch "$1"
+  rm /run/pykvd-needs-restart
+  systemctl enable --now --no-block pykvd
+}
+
+stop() { [ ! -e $unit ] || systemctl disable --now pykvd; }
+
+# build RELEASE TARGET COMPILE: prints the highest feature level, the version and the build.
+build() {
+  home=$releases/$1
+  if [ ! -e "$home/complete" ]; then
+    "$(readlink -e /opt/pykvd/bin/python || echo python3)" -m venv --clear "$home" >&2
+    pins=$(find . -maxdepth 2 -name constraints.txt)
+    PYKVD_COMPILE=$3 nice "$home/bin/pip" install --quiet ${pins:+--constraint "$pins"} "./$2[backup]" >&2
+    sync -f "$home"
+    touch "$home/complete"
+  fi
+  # Before 0.3.0 there was one level.
+  level=$("$home/bin/python" -Ic 'from pykvd.common.levels import HIGHEST; print(+HIGHEST)' || echo 1)
+  version=$("$home/bin/pykvd" --version)
+  echo "$level" $(echo "$version" | sed -n 's/^pykvd Version: //p; s/^Build: \(.*\)/(\1)/p')
+}
+
+# switch RELEASE
+switch() {
+  [ -L /opt/pykvd ] || [ ! -e /opt/pykvd ] || mv -T --backup=numbered /opt/pykvd $releases/by-hand
+  ln -sfT "$releases/$1" /opt/pykvd
+}
+
+# set_aside LABEL: a member that has such a directory only joins, and never bootstraps.
+set_aside() {
+  stop
+  move_log "${ETCD_WAL_DIR:-}" "${ETCD_WAL_DIR:-}/set-aside-$1"
+  [ -e "$data/member" ] || return 0
+  mv -T --backup=numbered "$data/member" "$data/member.set-aside-$1"
+  sync -f "$data"
+  echo "$data/member.set-aside-$1"
+}
+
+# move_log FROM TO: only for a log in a directory of its own.
+move_log() {
+  [ -n "${ETCD_WAL_DIR:-}" ] || return 0
+  for segment in "$1"/*.wal; do
+    [ ! -e "$segment" ] || { own_directory "$2"; mv "$segment" "$2"; sync -f "$2"; }
+  done
+}
+
+own_directory() { install -d -o pykvd -g pykvd -m 700 "$@"; }
+
+# retire LABEL
+retire() {
+  sh install.sh check
+  set_aside "$1"
+  rm -f /etc/pykvd/tls.key
+}
+
+# prepare LABEL COMMAND...: the data of a new cluster with this member alone.
+prepare() {
+  label=$1 urls=$ETCD_INITIAL_ADVERTISE_PEER_URLS
+  shift
+  sh install.sh keep >/dev/null
+  own_directory /var/lib/pykvd "$data" "$data/restore-$label"
+  find "$data/restore-$label" -mindepth 1 -delete
+  "$@" --data-dir "$data/restore-$label/new" --name "$ETCD_NAME" --initial-cluster-token "$label" \
+    --initial-advertise-peer-urls "$urls" \
+    --initial-cluster "$ETCD_NAME=$(echo "$urls" | sed "s/,/,$ETCD_NAME=/g")" >output
+  chown -R pykvd:pykvd "$data/restore-$label"
+}
+
+# prepare_archive LABEL ARGUMENT...: as the member's user, because a share may shut root out.
+prepare_archive() {
+  label=$1
+  shift
+  prepare "$label" env -C / runuser -u pykvd -- /opt/pykvd/bin/pykvctl backup restore "$@" \
+    --key-file "${ETCD_BACKUP_KEY_FILE:-}"
+  sed -n 's/^Restored \(.*\), to .*/the backup has \1/p' output
+}
+
+# prepare_snapshot LABEL BUMP
+prepare_snapshot() {
+  /opt/pykvd/bin/pykvctl snapshot status snapshot >status
+  prepare "$1" /opt/pykvd/bin/pykvctl snapshot restore snapshot --bump-revision "$2" --mark-compacted
+  IFS=', ' read -r _ revision keys _ <status
+  echo "the snapshot has $keys keys at revision $revision"
+}
+
+# is_prepared LABEL: prints a line until the restored data are in use.
+is_prepared() { [ ! -d "$data/restore-$1" ] || echo yes; }
+
+# use_prepared LABEL
+use_prepared() {
+  new=$data/restore-$1/new/member
+  if [ -d "$new" ]; then
+    move_log "$new/wal" "${ETCD_WAL_DIR:-}"
+    mv -T "$new" "$data/member"
+  fi
+  [ -d "$data/member" ] || fail "the restored data are gone: delete the folder's file restoring, and begin anew"
+  discard "$1"
+  sync -f "$data"
+}
+
+# discard LABEL
+discard() { rm -rf "$data/restore-$1"; }
+
+echo "== pykvd"
+"$@"

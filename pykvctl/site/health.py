@@ -1,0 +1,109 @@
+"""Asks the members of a folder's hosts, with root's certificate, whatever the environment says."""
+
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing, contextmanager
+from typing import NamedTuple
+from urllib.parse import urlsplit
+
+from pykvctl.connection.client import Client
+from pykvctl.connection.endpoints import parse_endpoints
+from pykvctl.connection.metrics import read_metrics
+from pykvctl.errors import CommandError, RequestError
+from pykvctl.options.global_flags import from_flags
+from pykvctl.site.folder import ClusterFolder
+from pykvctl.site.hosts import url
+from pykvd.client.wire.proxy import Router
+from pykvd.common import methods
+from pykvd.pb import rpc_pb2 as rpc
+
+#: Seconds in which a healthy member answers.
+TIMEOUT_S = 5.0
+
+
+class Health(NamedTuple):
+    """The cluster at one moment; members go by their hosts."""
+
+    healthy: frozenset[str]
+    """The voters that answer a linearizable read. Alarms do not count: a restart may end them."""
+    faults: dict[str, str]
+    """Why the other hosts are not healthy."""
+    ids: dict[str, int] = {}  # noqa: RUF012 - never changed
+    voters: int = 0
+    leader: str = ""
+    revision: int = 0
+
+    def can_spare(self, host: str) -> bool:
+        """Whether a majority stays while a member restarts. One or two voters never have that."""
+        if len(self.healthy) == self.voters in {1, 2}:
+            return True
+        return 2 * len(self.healthy - {host}) > self.voters
+
+
+class Members:
+    """The members on the hosts of a folder. Calls to one member raise RequestError."""
+
+    def __init__(self, folder: ClusterFolder, router: Router, proxy: str) -> None:
+        self._folder = folder
+        self._router = router
+        files = {"cacert": "ca.crt", "cert": "tls.crt", "key": "tls.key"}
+        paths = {flag: str(folder.admin / name) for flag, name in files.items()}
+        self._flags = from_flags(paths | {"proxy": proxy})
+
+    def health(self) -> Health:
+        """Ask all members. Of several clusters, that with the most healthy members counts."""
+        answers, faults = {}, {}
+        with ThreadPoolExecutor() as pool:
+            asked = {host: pool.submit(self._ask, host) for host in self._folder.hosts}
+        for host, future in asked.items():
+            try:
+                answers[host] = future.result()
+            except RequestError as error:
+                faults[host] = error.details
+        if not answers:
+            return Health(frozenset(), faults)
+        clusters = [status.header.cluster_id for status, _ in answers.values()]
+        largest = max(clusters, key=clusters.count)
+        ours = {
+            host: each for host, each in answers.items() if each[0].header.cluster_id == largest
+        }
+        faults |= dict.fromkeys(answers.keys() - ours.keys(), "it is in another cluster")
+        status, members = next(iter(ours.values()))
+        ids = {urlsplit(at).hostname or at: each.ID for each in members for at in each.peerURLs}
+        own = {each.header.member_id: host for host, (each, _) in ours.items()}
+        ids |= {host: number for number, host in own.items()}
+        voters, leader = sum(not each.isLearner for each in members), own.get(status.leader, "")
+        return Health(frozenset(own.values()), faults, ids, voters, leader, status.header.revision)
+
+    def _ask(self, host: str) -> tuple[rpc.StatusResponse, list[rpc.Member]]:
+        with self._client(host) as client:
+            request = rpc.MemberListRequest(linearizable=True)
+            members = client.ask_once(methods.MEMBER_LIST, request, TIMEOUT_S).members
+            return client.ask_once(methods.STATUS, rpc.StatusRequest(), TIMEOUT_S), list(members)
+
+    def level(self, host: str) -> int:
+        """The cluster's feature level. Raises CommandError."""
+        with self._client(host) as client:
+            metrics = read_metrics(client.endpoints[0], self._flags, TIMEOUT_S)
+        if not metrics:
+            raise CommandError(f"{host} does not show the feature level at /metrics")
+        return int(metrics.get("pykvd_feature_level", 1))
+
+    def has_auth(self, host: str) -> bool:
+        """Whether auth is on."""
+        with self._client(host) as client:
+            return client.ask_once(methods.AUTH_STATUS, rpc.AuthStatusRequest(), TIMEOUT_S).enabled
+
+    def remove(self, host: str, member: int) -> None:
+        """Have the member on `host` remove another."""
+        with self._client(host) as client:
+            client.ask_once(methods.MEMBER_REMOVE, rpc.MemberRemoveRequest(ID=member), TIMEOUT_S)
+
+    @contextmanager
+    def _client(self, host: str) -> Iterator[Client]:
+        def ignore(*_: object) -> None:
+            """Callers report failures."""
+
+        endpoints = parse_endpoints([url(host, 2379)])
+        with closing(Client(endpoints, self._flags, self._router, None, ignore, ignore)) as client:
+            yield client

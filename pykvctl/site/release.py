@@ -1,0 +1,40 @@
+"""Reads the wheel or the checkout that is to be installed on the hosts."""
+
+import hashlib
+from pathlib import Path
+from typing import NamedTuple
+
+from pykvctl.errors import BadArgumentsError
+
+#: Only these leave a checkout, which may also hold the cluster's folder with its CA.
+_SOURCES = (
+    *("pyproject.toml", "setup.py", "constraints.txt", "README.md", "LICENSE"),
+    *("packaging/*.py", "pykvd/**/*", "pykvctl/**/*"),
+)
+
+
+class Release(NamedTuple):
+    """What pip installs: `target` is a path among `files`. Equal content has an equal `name`."""
+
+    name: str
+    target: str
+    files: dict[str, Path]
+    is_compiled: bool
+
+
+def read_release(source: Path, *, is_compiled: bool) -> Release:
+    """Raises BadArgumentsError, OSError."""
+    if source.match("pykvd-*.whl"):
+        if is_compiled:
+            raise BadArgumentsError("--compile needs a checkout: a wheel is installed as it is")
+        target, files = source.name, {source.name: source}
+    elif (source / "pyproject.toml").is_file() and (source / "pykvd").is_dir():
+        found = (each for pattern in _SOURCES for each in source.glob(pattern) if each.is_file())
+        wanted = sorted(each for each in found if each.suffix not in {".pyc", ".so"})
+        target, files = "source", {f"source/{each.relative_to(source)}": each for each in wanted}
+    else:
+        raise BadArgumentsError(f"{source} is neither a wheel nor a checkout of pykvd")
+    digest = hashlib.sha256(bytes([is_compiled]))
+    for name, path in files.items():
+        digest.update(name.encode() + hashlib.sha256(path.read_bytes()).digest())
+    return Release(digest.hexdigest()[:12], target, files, is_compiled)

@@ -1,0 +1,132 @@
+"""Runs the steps of `files/steps.sh` on a host, as root, by ssh and sudo."""
+
+import os
+import shlex
+import subprocess
+import tarfile
+import tempfile
+from base64 import b64decode
+from collections.abc import Callable, Mapping
+from contextlib import suppress
+from io import BytesIO
+from pathlib import Path
+from typing import IO, NamedTuple
+
+from pykvctl.errors import CommandError
+from pykvctl.site import settings
+from pykvctl.site.folder import packaged
+from pykvctl.site.settings import Settings
+
+Files = Mapping[str, bytes | Path]
+
+_SSH = ("ssh", "-T", "-oConnectTimeout=10", "-oServerAliveInterval=10")
+_SSH_FAILED = 255
+#: If the connection breaks, a step that has all its files still runs to its end.
+_UNPACK = (
+    'work=$(mktemp -d -p /var/tmp) && cd "$work" || exit; trap "" HUP PIPE; '
+    'tar -xmof - && flock -o /run/pykvd-steps.lock sh steps.sh "$@"; '
+    'status=$?; rm -rf "$work"; exit $status'
+)
+#: Precedes the output of a step, because login scripts may print too.
+_MARK = "== pykvd\n"
+
+
+class HostError(CommandError):
+    """A host cannot be reached, or a step has failed there."""
+
+
+class HostState(NamedTuple):
+    """What a host has."""
+
+    service: str
+    """The unit's SubState: running, start, auto-restart, dead and others."""
+    release: str
+    """The name of the directory that /opt/pykvd leads to; empty without pykvd."""
+    present: Settings
+    installed: Settings
+    """What the folder gave it last; 0.4.0 did not record that."""
+    needs_restart: bool
+
+
+class Remote:
+    """The hosts. `ask` prompts for sudo's password; `warn` gets each warning of a step once."""
+
+    def __init__(self, ask: Callable[[str], str], warn: Callable[[str], None]) -> None:
+        self._ask = ask
+        self._warn = warn
+        self._warned: set[tuple[str, str]] = set()
+        #: The line that sudo reads on each host; empty if it asks for none.
+        self._passwords: dict[str, bytes] = {}
+
+    def inspect(self, host: str) -> HostState:
+        """Raises CommandError."""
+        pairs = (line.partition(" ") for line in self.run(host, {}, "inspect").splitlines())
+        found = {name: b64decode(value) for name, _, value in pairs}
+        installed = {Path(name).name: found[name] for name in found if "/" in name}
+        return HostState(
+            found["service"].decode().strip(),
+            found.get("release", b"").decode().strip(),
+            settings.of_files(found, f"{host}:/etc/pykvd") if "pykvd.conf" in found else {},
+            settings.of_files(installed, f"{host}:/etc/pykvd/installed"),
+            "needs-restart" in found,
+        )
+
+    def run(self, host: str, files: Files, *step: str) -> str:
+        """Run a step in a directory with `files`; returns its output. Raises HostError."""
+        if host not in self._passwords:
+            self._passwords[host] = self._find_password(host)
+        # The script last, so that it does not run after half of the files.
+        scripts = {name: packaged(name) for name in ("install.sh", "steps.sh")}
+        words = ["sh", "-c", _UNPACK, "-", *step]
+        status, output, errors = _sudo(host, self._passwords[host], words, {**files, **scripts})
+        if status:
+            raise HostError(f"{host}: {errors or f'the step {step[0]} has failed'}")
+        for line in errors.splitlines():
+            if line.startswith("Warning: ") and (host, line) not in self._warned:
+                self._warned.add((host, line))
+                self._warn(f"{host}: {line.removeprefix('Warning: ')}")
+        return output.partition(_MARK)[2].strip()
+
+    def _find_password(self, host: str) -> bytes:
+        for known in sorted({b"", *self._passwords.values()}):
+            if _sudo(host, known, ["true"], {})[0] == 0:
+                return known
+        password = os.fsencode(self._ask(f"Password for sudo on {host}: ") + "\n")
+        status, _, errors = _sudo(host, password, ["true"], {})
+        if status:
+            raise HostError(f"{host}: {errors}")
+        return password
+
+
+def _sudo(host: str, password: bytes, words: list[str], files: Files) -> tuple[int, str, str]:
+    """Status, output and errors of a command. Raises HostError if ssh fails."""
+    options = ["-kS", "--prompt="] if password else ["-kn"]
+    command = [*_SSH, host, shlex.join(["sudo", *options, *words])]
+    with tempfile.TemporaryFile() as out, tempfile.TemporaryFile() as err:
+        with (
+            suppress(BrokenPipeError),  # its status says why
+            subprocess.Popen(command, stdin=subprocess.PIPE, stdout=out, stderr=err) as ssh,
+        ):
+            assert ssh.stdin
+            ssh.stdin.write(password)
+            if files:
+                _pack(files, ssh.stdin)
+        output, errors = _read(out), _read(err).strip()
+    if ssh.returncode == _SSH_FAILED:
+        raise HostError(f"{host}: {errors or 'the connection has ended'}")
+    return ssh.returncode, output, errors
+
+
+def _read(file: IO[bytes]) -> str:
+    file.seek(0)
+    return file.read().decode(errors="replace")
+
+
+def _pack(files: Files, pipe: IO[bytes]) -> None:
+    with tarfile.open(fileobj=pipe, mode="w|") as archive:
+        for name, content in files.items():
+            with content.open("rb") if isinstance(content, Path) else BytesIO(content) as file:
+                entry = tarfile.TarInfo(name)
+                entry.size = file.seek(0, os.SEEK_END)
+                file.seek(0)
+                archive.addfile(entry, file)

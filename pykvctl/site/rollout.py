@@ -1,0 +1,281 @@
+"""Takes certificates, settings and releases to the hosts, and removes a host.
+
+Each run compares the hosts with the folder, so repeating a run completes it. Errors are
+CommandError; a host that cannot be reached is left out, and noted in `skipped`.
+"""
+
+import os
+import shlex
+import time
+from collections.abc import Callable, Collection, Iterator, Sequence
+from contextlib import contextmanager
+from dataclasses import dataclass, field
+from difflib import get_close_matches
+
+from pykvctl.errors import CommandError, RequestError
+from pykvctl.site import settings
+from pykvctl.site.folder import ClusterFolder
+from pykvctl.site.health import Health, Members
+from pykvctl.site.release import Release
+from pykvctl.site.remote import Files, HostError, HostState, Remote
+from pykvctl.site.settings import WITHOUT_RESTART, differing
+from pykvd.config.catalog import FLAGS
+from pykvd.config.options import variable_of
+
+#: Seconds between two looks at the members.
+PAUSE_S = 1.0
+_VARIABLES = frozenset(map(variable_of, FLAGS))
+
+
+@dataclass
+class Rollout:
+    """One run of a command. A member gets `wait_s` to become healthy."""
+
+    folder: ClusterFolder
+    remote: Remote
+    members: Members
+    say: Callable[[str], None]
+    wait_s: float
+    overwrite: bool = False
+    """Whether edits on the hosts may be replaced."""
+    states: dict[str, HostState] = field(default_factory=dict)
+    """The hosts that take part."""
+    skipped: list[str] = field(default_factory=list)
+
+    def apply(self, hosts: Sequence[str], *, dry_run: bool = False) -> None:
+        """Give hosts what the folder has, and start or restart the members that need it."""
+        self.inspect(hosts)
+        self.check()
+        if dry_run:
+            self.refuse_edits()
+        else:
+            self._roll()
+
+    def install(self, hosts: Sequence[str], release: Release) -> None:
+        """Build a release beside the present one, then restart the members on it."""
+        self.inspect(hosts, needs_pykvd=False)
+        self.refuse_edits()
+        healthy = self.members.health().healthy
+        level = self.members.level(min(healthy)) if healthy else 0
+        for host in self.states:
+            self.say(f"{host}: installing")
+            words = release.name, release.target, str(int(release.is_compiled))
+            highest, version = self.remote.run(host, release.files, "build", *words).split(" ", 1)
+            if int(highest) < level:
+                raise CommandError(
+                    f"the cluster is at feature level {level}, and pykvd {version} knows only "
+                    f"{highest}: no member was changed"
+                )
+            self.say(f"{host}: has pykvd {version}")
+        # No start on a new host, because a restore may be next.
+        for host in [host for host, state in self.states.items() if not state.present]:
+            self.remote.run(host, {}, "switch", release.name)
+            del self.states[host]
+        if any(state.release != release.name for state in self.states.values()):
+            self.folder.hold_level(is_held=True)
+        self.check(release.name)
+        self._roll(release.name)
+
+    def remove(self, host: str) -> None:
+        """Take a host out of the cluster, of systemd and of the folder, in this order."""
+        if self.folder.hosts == [host]:
+            raise CommandError(f"{host} is the only host of the cluster")
+        self._remove_member(host)
+        with self._skipping(host):
+            self.step(host, "retire", time.strftime("%Y%m%d-%H%M%S"))
+            self.say(f"{host}: the service is disabled, and the data are set aside")
+        self.folder.remove_host(host)
+        self.inspect(self.folder.hosts)
+        for other in self.states:
+            if self._changes(other) <= WITHOUT_RESTART and not self._edits(other):
+                self.step(other, "configure")
+
+    def _remove_member(self, host: str) -> None:
+        for _ in self._attempts():
+            health = self.members.health()
+            others = health.healthy - {host}
+            if others and host not in health.ids:
+                break
+            if not others or 2 * len(others) <= health.voters - 1:
+                raise CommandError(f"no majority would be left without {host}{_faults(health)}")
+            try:
+                self.members.remove(min(others), health.ids[host])
+                break
+            except RequestError as error:  # as for some seconds after a restart
+                refusal = error
+        else:
+            raise CommandError(f"{host} was not removed: {refusal}")
+        self.say(f"{host}: is no longer a member")
+
+    def inspect(self, hosts: Sequence[str], *, needs_pykvd: bool = True) -> None:
+        """Find out what the hosts have."""
+        for host in hosts:
+            with self._skipping(host):
+                self.states[host] = self.remote.inspect(host)
+                if needs_pykvd and not self.states[host].release:
+                    raise HostError(f"{host}: it has no /opt/pykvd: see `pykvctl hosts install`")
+
+    def check(self, release: str = "") -> None:
+        """Have each host's release check the settings, and show what differs."""
+        for host, state in self.states.items():
+            wanted, changes = self.folder.settings(host), sorted(self._changes(host))
+            for name in changes:
+                _check_change(host, name, state.present, wanted)
+            self.step(host, "check", release)
+            if not state.present:
+                self.say(f"{host}: is a new host")
+            for name in changes if state.present else ():
+                self.say(f"{host}: {settings.describe(name, state.present, wanted)}")
+
+    def refuse_edits(self) -> None:
+        """Raise if an edit on a host would be lost."""
+        edits = [f"\n  {host}: {name}" for host in self.states for name in self._edits(host)]
+        if edits and not self.overwrite:
+            raise CommandError(
+                f"these were changed on the host:{''.join(edits)}\nMake the same change in "
+                f"{self.folder.shared} or the host's folder, or give --overwrite"
+            )
+
+    def _changes(self, host: str) -> set[str]:
+        return differing(self.states[host].present, self.folder.settings(host))
+
+    def _edited(self, host: str) -> set[str]:
+        state = self.states[host]
+        given = state.installed or self.folder.old_settings(host)
+        return differing(state.present, given) if state.present else set()
+
+    def _edits(self, host: str) -> list[str]:
+        return sorted(self._edited(host) & self._changes(host))
+
+    def _roll(self, release: str = "") -> None:
+        self._certify()
+        self.refuse_edits()
+        health = self.members.health()
+        self._refuse_lockout(health)
+        for host in self.states:
+            self._follow_restore(host, health)
+        due = {host for host in self.states if self._is_due(host, release)}
+        for host in sorted(self.states.keys() - due):
+            self.step(host, "configure")
+            self.say(f"{host}: is up to date")
+        # Together: they take nothing from the majority, and may need each other to start.
+        for host in sorted(host for host in due if self.states[host].service != "running"):
+            self.start(host, release)
+            due.remove(host)
+        while True:
+            # Also for members of an earlier run, so that a bad change spreads no further.
+            health = self.wait_healthy(self.states.keys() - due)
+            if not due:
+                return
+            host = min(due, key=lambda each: (each in health.healthy, each == health.leader, each))
+            if not health.can_spare(host):
+                raise CommandError(
+                    f"no majority would be left while {host} restarts. Repair or remove these "
+                    f"members, and repeat the command{_faults(health)}"
+                )
+            self.start(host, release)
+            due.remove(host)
+
+    def _certify(self) -> None:
+        """First, because members may be unhealthy until they have new certificates."""
+        for host in [host for host, state in self.states.items() if state.present]:
+            with self._skipping(host):
+                if self.step(host, "certify"):
+                    self.say(f"{host}: has new certificates")
+                needs_restart = self.remote.inspect(host).needs_restart
+                self.states[host] = self.states[host]._replace(needs_restart=needs_restart)
+
+    def _refuse_lockout(self, health: Health) -> None:
+        name = "ETCD_REQUIRE_AUTH"
+        for host in health.healthy & self.states.keys():
+            turns_on = (
+                name in self._changes(host) and self.folder.settings(host).get(name) == "true"
+            )
+            if turns_on and not self.members.has_auth(host):
+                raise CommandError(
+                    f"{name} would lock the applications out: run `pykvctl auth init`, or delete "
+                    f"that line of {self.folder.shared}"
+                )
+
+    def _follow_restore(self, host: str, health: Health) -> None:
+        """Set aside the data of a host that was down during a restore."""
+        if health.healthy and (note := self.folder.missed_restore(host)).exists():
+            if host not in health.healthy:
+                self.set_aside(host, note.read_text())
+            note.unlink()
+
+    def _is_due(self, host: str, release: str) -> bool:
+        state = self.states[host]
+        return (
+            state.needs_restart
+            or state.service not in {"running", "start"}
+            or release not in {"", state.release}
+            # The member may not have been restarted since an edit.
+            or bool((self._changes(host) | self._edited(host)) - WITHOUT_RESTART)
+        )
+
+    def set_aside(self, host: str, label: str) -> None:
+        """Stop a member, and rename its data."""
+        if kept := self.step(host, "set_aside", label):
+            self.say(f"{host}: the old data are in {kept}")
+        self.states[host] = self.states[host]._replace(service="dead")
+
+    def start(self, host: str, release: str = "") -> None:
+        """Start or restart a member with the folder's settings."""
+        self.say(f"{host}: {'re' * (self.states[host].service == 'running')}starting")
+        self.step(host, "restart", release)
+
+    def wait_healthy(self, hosts: Collection[str]) -> Health:
+        """Wait for members; the error has the log of one that fails."""
+        for _ in self._attempts():
+            health = self.members.health()
+            if not (waiting := set(hosts) - health.healthy):
+                return health
+            host = min(waiting)
+            if self.remote.inspect(host).service in {"auto-restart", "failed"}:
+                break
+        raise CommandError(
+            f"{host} is not healthy, so no further member was restarted{_faults(health)}\n"
+            f"The end of its log:\n{self.remote.run(host, {}, 'log')}"
+        )
+
+    def step(self, host: str, *words: str, extra: Files | None = None) -> str:
+        """Run a step with the host's files, and its variables in `env`."""
+        pairs = self.folder.settings(host).items()
+        lines = (f"export {k}={shlex.quote(v)}\n" for k, v in pairs if k not in settings.FILES)
+        files = {**self.folder.files(host), "env": os.fsencode("".join(lines)), **(extra or {})}
+        return self.remote.run(host, files, *words)
+
+    def _attempts(self) -> Iterator[None]:
+        deadline = time.monotonic() + self.wait_s
+        yield
+        while time.monotonic() < deadline:
+            time.sleep(PAUSE_S)
+            yield
+
+    @contextmanager
+    def _skipping(self, host: str) -> Iterator[None]:
+        try:
+            yield
+        except CommandError as error:
+            self.say(f"Skipping {error}")
+            self.skipped.append(host)
+            self.states.pop(host, None)
+
+
+def _check_change(host: str, name: str, old: settings.Settings, new: settings.Settings) -> None:
+    """Refuse what a member would accept, with harm or without effect."""
+    if name in new and name.startswith("ETCD_") and name not in _VARIABLES:
+        similar = "".join(f": did you mean {x}?" for x in get_close_matches(name, _VARIABLES, 1))
+        raise CommandError(f"{name} is no setting that this release of pykvctl knows{similar}")
+    if name in new and name == "ETCD_FORCE_NEW_CLUSTER":
+        raise CommandError(f"{name} would expel the other members at every start")
+    if old and name in {"ETCD_DATA_DIR", "ETCD_WAL_DIR"}:
+        raise CommandError(
+            f"{host} would lose its data with another {name}: first stop the member, move the "
+            "data, and make this change in its /etc/pykvd/pykvd.conf too"
+        )
+
+
+def _faults(health: Health) -> str:
+    return "".join(f"\n  {host}: {why}" for host, why in sorted(health.faults.items()))

@@ -1,0 +1,100 @@
+"""Reads, writes and compares pykvd.conf. Errors are CommandError.
+
+A host's file begins with a generated copy of shared.conf. Its own lines follow, and override it.
+"""
+
+import hashlib
+import os
+import re
+from collections.abc import Mapping
+
+from pykvctl.errors import CommandError
+
+Settings = Mapping[str, str]
+"""Variables by name; when hosts are compared, also the content of `FILES`."""
+
+#: The other files that a member reads only at its start.
+FILES = ("pykvd.service", "backup.key")
+#: A running member knows its peers, so these can wait for its next start.
+WITHOUT_RESTART = frozenset({"ETCD_JOIN", "ETCD_BOOTSTRAP_EXPECT"})
+
+_BEGIN = "# BEGIN of a copy of shared.conf: edit that file.\n"
+_END = "# END of the copy ({}). This host's own lines follow, and override it.\n"
+_COPY = re.compile(r"# BEGIN of a copy.*?\n(.*?)# END of the copy \((\w+)\).*?\n", re.DOTALL)
+# The part of systemd's syntax that needs no unescaping.
+_LINE = re.compile(
+    r"""([A-Za-z_]\w*)\s*=\s*+(?:'([^']*)'|"([^"\\]*)"|((?!["'])[^\\]*))""", re.ASCII
+)
+_OLD_LINES = re.compile(
+    r"(?m)^(ETCD_JOIN=(https://[^,\s]+:2380,?)+|# (/etc/pykvd/pykvd.conf of|Members find) .*)\n"
+)
+
+
+def parse(text: str, source: object) -> dict[str, str]:
+    """The variables of a file; the last line for a name counts. `source` is for errors."""
+    values = {}
+    for number, line in enumerate(map(str.strip, text.split("\n")), 1):
+        if found := _LINE.fullmatch(line):
+            values[found[1]] = found[2] or found[3] or found[4] or ""
+        elif line and line[0] not in "#;":
+            raise CommandError(f"{source}, line {number}: expected NAME=VALUE or NAME='VALUE'")
+    return values
+
+
+def of_files(files: Mapping[str, bytes], source: object) -> Settings:
+    """All that a member is started with, from its files by name."""
+    variables = parse(os.fsdecode(files.get("pykvd.conf", b"")), f"{source}/pykvd.conf")
+    return variables | {name: os.fsdecode(files[name]) for name in FILES if name in files}
+
+
+def differing(one: Settings, other: Settings) -> set[str]:
+    """The names whose values differ."""
+    return {name for name, _ in one.items() ^ other.items()}
+
+
+def describe(name: str, old: Settings, new: Settings) -> str:
+    """A difference, without values that may be secret."""
+    if not name.startswith("ETCD_") or re.search("PASSWORD|USER|TOKEN$|DISCOVERY", name):
+        return f"{name} differs"
+    return f"{name}: {old.get(name, '(not set)')} -> {new.get(name, '(not set)')}"
+
+
+def with_shared(text: str, shared: str, source: object) -> str:
+    """A host's file with a new copy of the shared lines; refuses to drop an edit of the copy."""
+    found = _COPY.search(text)
+    if found and found[2] != _checksum(found[1]):
+        raise CommandError(
+            f"{source} was edited between BEGIN and END: make that change in shared.conf or "
+            "below END, and delete the lines from BEGIN to END"
+        )
+    shared = shared.removesuffix("\n") + "\n"
+    return _BEGIN + shared + _END.format(_checksum(shared)) + _COPY.sub("", text)
+
+
+def has_copy(text: str) -> bool:
+    """Whether a host's file has the shared lines, unlike one of 0.4.0."""
+    return bool(_COPY.search(text))
+
+
+def _checksum(text: str) -> str:
+    return hashlib.sha256(os.fsencode(text)).hexdigest()[:8]
+
+
+def split_old(texts: Mapping[str, str]) -> tuple[str, dict[str, str]]:
+    """What the files of 0.4.0 have in common, and the rest of each, by host."""
+    values = [parse(text, f"pykvd.conf of {host}") for host, text in texts.items()]
+    uneven = {name for each in values for name in differing(each, values[0])}
+    parts = {
+        host: _OLD_LINES.sub("", text).partition("# The same on all members.\n")
+        for host, text in texts.items()
+    }
+    # A line that overrides one of a host's own must stay behind it.
+    uneven |= {name for head, _, _ in parts.values() for name in parse(head, "")}
+    lines = next(iter(parts.values()))[2].splitlines()
+    shared = [line for line in lines if uneven.isdisjoint(parse(line, ""))]
+    taken = parse("\n".join(shared), "").keys()
+    own = {}
+    for host, (head, _, tail) in parts.items():
+        rest = (x for x in tail.splitlines() if x not in shared and taken.isdisjoint(parse(x, "")))
+        own[host] = "\n".join([head.rstrip(), *rest, ""])
+    return "\n".join([*shared, ""]), own

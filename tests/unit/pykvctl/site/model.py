@@ -1,0 +1,132 @@
+"""Hosts and members in memory, for the order of steps. tests/hosts has the real ones."""
+
+from dataclasses import dataclass, field
+from pathlib import Path
+
+from pykvctl.site import settings
+from pykvctl.site.authority import Authority
+from pykvctl.site.folder import ClusterFolder
+from pykvctl.site.health import Health
+from pykvctl.site.hosts import shared_settings
+from pykvctl.site.remote import HostError, HostState
+from pykvctl.site.rollout import Rollout
+
+
+class Killed(BaseException):
+    """The command ends here."""
+
+
+@dataclass
+class Host:
+    service: str = "dead"
+    release: str = "first"
+    present: dict = field(default_factory=dict)
+    installed: dict = field(default_factory=dict)
+    running_with: dict = field(default_factory=dict)
+    needs_restart: bool = False
+    certificate: bytes = b""
+    data: str = ""
+    prepared: str = ""
+    is_reachable: bool = True
+
+
+class Model:
+    """Both the `Remote` and the `Members` of a running cluster, whose first host leads."""
+
+    def __init__(self, path: Path, names: str = "abc") -> None:
+        self.folder = ClusterFolder(path, input, 1)
+        self.folder.create(names, shared_settings(""), Authority.new())
+        self.hosts = {name: Host(data="old") for name in names}
+        self.voters, self.leader, self.is_auth_on = set(names), names[0], True
+        self.steps_left, self.steps, self.said, self.fewest_healthy = -1, [], [], 0
+        self.apply()
+        self.steps, self.fewest_healthy = [], len(names)
+
+    def rollout(self, **options) -> Rollout:
+        self.folder.refresh()
+        return Rollout(self.folder, self, self, self.said.append, 0, **options)
+
+    def apply(self, line: str = "", **options) -> Rollout:
+        with self.folder.shared.open("a") as shared:
+            shared.write(line and f"{line}\n")
+        rollout = self.rollout(**options)
+        rollout.apply(self.folder.hosts)
+        return rollout
+
+    def did(self, step: str) -> str:
+        return "".join(host for host, each in self.steps if each == step)
+
+    def lose(self, name: str) -> None:
+        self.hosts[name].is_reachable, self.hosts[name].service = False, "dead"
+
+    def _may_be_killed(self) -> None:
+        self.fewest_healthy = min(self.fewest_healthy, len(self.health().healthy))
+        self.steps_left -= 1
+        if self.steps_left == -1:
+            raise Killed
+
+    def _reach(self, name: str) -> Host:
+        if not self.hosts[name].is_reachable:
+            raise HostError(f"{name}: no route to host")
+        return self.hosts[name]
+
+    def inspect(self, name: str) -> HostState:
+        return HostState(*(getattr(self._reach(name), each) for each in HostState._fields))
+
+    def run(self, name: str, files, step: str, word: str = "", *_: str) -> str:
+        host = self._reach(name)
+        self.steps.append((name, step))
+        if step in {"certify", "configure", "restart"}:
+            host.certificate = files["tls.crt"]
+        if step in {"configure", "restart"}:
+            host.installed = settings.of_files(files, name)
+            host.present = dict(host.installed)
+        match step:
+            case "check" | "log":
+                return ""
+            case "build":
+                return f"{2 if word == 'ancient' else 3} {word}"
+            case "is_prepared":
+                return "yes" * (host.prepared == word)
+            case "restart":
+                self._restart(host, word)
+            case "switch":
+                host.release = word
+            case "stop":
+                host.service = "dead"
+            case "set_aside" | "retire":
+                host.service, host.data = "dead", ""
+            case "prepare_archive":
+                host.prepared = word
+            case "use_prepared":
+                host.data, host.prepared = host.data or host.prepared, ""
+        self._may_be_killed()
+        return ""
+
+    def _restart(self, host: Host, release: str) -> None:
+        host.needs_restart = True
+        self._may_be_killed()
+        host.service = "dead"
+        self._may_be_killed()
+        running = (each.data for each in self.hosts.values() if each.service == "running")
+        host.data = host.data or next(running, "empty")
+        host.release, host.running_with = release or host.release, dict(host.present)
+        host.service = "auto-restart" if host.present.get("CRASH") else "running"
+        host.needs_restart = False
+
+    def health(self) -> Health:
+        up = {name for name in self.voters if self.hosts[name].service == "running"}
+        healthy = frozenset(x for x in up if not self.hosts[x].running_with.get("HANG"))
+        faults = dict.fromkeys(self.voters - healthy, "no answer")
+        ids = {name: ord(name) for name in self.voters}
+        return Health(healthy, faults, ids, len(ids), self.leader)
+
+    def level(self, _: str) -> int:
+        return 3
+
+    def has_auth(self, _: str) -> bool:
+        return self.is_auth_on
+
+    def remove(self, _: str, member: int) -> None:
+        self.voters.remove(chr(member))
+        self._may_be_killed()

@@ -1,0 +1,211 @@
+"""`pykvctl hosts`: the order of its steps, where it stops, and repeating it after a kill."""
+
+from itertools import count
+
+import pytest
+
+from pykvctl.errors import CommandError
+from pykvctl.site.release import Release
+from pykvctl.site.restoring import Backup, restore
+from tests.harness.server import memory_directory
+from tests.unit.pykvctl.site.model import Host, Killed, Model
+
+KEEP = "ETCD_BACKUP_KEEP"
+
+
+@pytest.fixture
+def home():
+    with memory_directory() as path:
+        yield path
+
+
+@pytest.fixture
+def three(home) -> Model:
+    return Model(home)
+
+
+def install(model: Model, name: str = "second") -> None:
+    model.rollout().install(model.folder.hosts, Release(name, "", {}, False))
+
+
+def restore_latest(model: Model, confirm=str) -> None:
+    restore(model.rollout(), Backup("latest", "", ["--latest"]), confirm)
+
+
+def killed_at_each_step(home, command):
+    for number in count():
+        model = Model(home / str(number))
+        model.steps_left = number
+        try:
+            command(model)
+        except Killed:
+            yield model
+        else:
+            assert number > 3
+            return
+
+
+def test_only_members_with_changes_restart_and_the_leader_last(three):
+    three.apply("# a comment")
+    three.folder.renew()
+    three.apply()
+    assert three.did("restart") == ""
+    three.apply(f"{KEEP}=2d\nAWS_SECRET_ACCESS_KEY=sesame")
+    assert three.did("restart") == "bca"
+    assert {f"a: {KEEP}: (not set) -> 2d", "a: AWS_SECRET_ACCESS_KEY differs"} <= set(three.said)
+    with (three.folder.home("c") / "pykvd.conf").open("a") as own:
+        own.write(f"{KEEP}=3d\n")
+    three.apply()
+    assert three.did("restart") == "bcac"
+
+
+def test_a_dry_run_only_checks(three):
+    three.folder.hold_level(is_held=True)
+    three.rollout().apply("abc", dry_run=True)
+    assert {step for _, step in three.steps} == {"check"}
+
+
+@pytest.mark.parametrize(
+    ("line", "text"),
+    [
+        ("ETCD_BACKUP_KEPP=2d", f"did you mean {KEEP}"),
+        ("export A=b", r"shared.conf, line \d+: expected NAME=VALUE"),
+        ("ETCD_FORCE_NEW_CLUSTER=true", "would expel"),
+        ("ETCD_DATA_DIR=/srv", "would lose its data"),
+    ],
+)
+def test_a_bad_setting_changes_no_host(three, line, text):
+    with pytest.raises(CommandError, match=text):
+        three.apply(line)
+    assert three.steps == []
+
+
+@pytest.mark.parametrize("fault", ["CRASH", "HANG"])
+def test_a_harmful_setting_reaches_one_member_however_often_it_is_applied(home, fault):
+    five = Model(home, "abcde")
+    for _ in range(2):
+        with pytest.raises(CommandError, match="b is not healthy"):
+            five.apply(f"{fault}=1")
+    assert [name for name, host in five.hosts.items() if fault in host.present] == ["b"]
+    five.apply(f"{fault}=")
+    assert (five.fewest_healthy, len(five.health().healthy)) == (4, 5)
+
+
+def test_beside_a_dead_host_two_get_certificates_but_no_restart(three):
+    three.lose("b")
+    three.folder.renew()
+    with pytest.raises(CommandError, match=r"(?s)no majority would be left.*b: no answer"):
+        three.apply(f"{KEEP}=2d")
+    assert three.did("restart") == ""
+    for name in "ac":
+        assert three.hosts[name].certificate == three.folder.files(name)["tls.crt"]
+
+
+def test_beside_a_dead_host_four_restart(home):
+    five = Model(home, "abcde")
+    five.lose("b")
+    assert five.apply(f"{KEEP}=2d").skipped == ["b"]
+    assert five.did("restart") == "cdea"
+
+
+def test_an_edit_on_a_host_is_replaced_only_on_request(three):
+    three.hosts["b"].present[KEEP] = "9d"
+    for command in (Model.apply, install, restore_latest):
+        with pytest.raises(CommandError, match=f"b: {KEEP}"):
+            command(three)
+    three.rollout().remove("c")
+    assert three.hosts["b"].present[KEEP] == "9d"
+    three.apply(overwrite=True)
+    assert KEEP not in three.hosts["b"].present
+
+
+def test_an_edit_that_the_folder_adopts_takes_effect(three):
+    three.hosts["b"].present[KEEP] = "9d"
+    three.apply(f"{KEEP}=9d")
+    assert three.hosts["b"].running_with[KEEP] == "9d"
+
+
+def test_applications_of_a_cluster_without_auth_are_not_locked_out(three):
+    three.is_auth_on = False
+    three.apply("ETCD_REQUIRE_AUTH=false")
+    with pytest.raises(CommandError, match="lock the applications out"):
+        three.apply("ETCD_REQUIRE_AUTH=true")
+
+
+def test_a_change_is_completed_after_a_kill(home):
+    for model in killed_at_each_step(home, lambda model: model.apply(f"{KEEP}=2d")):
+        model.apply()
+        assert {host.running_with.get(KEEP) for host in model.hosts.values()} == {"2d"}
+        assert model.fewest_healthy == 2
+
+
+def test_an_upgrade_is_completed_after_a_kill_and_holds_the_level(home):
+    for model in killed_at_each_step(home, install):
+        install(model)
+        for host in model.hosts.values():
+            assert (host.release, host.running_with["ETCD_HOLD_LEVEL"]) == ("second", "true")
+        assert model.fewest_healthy == 2
+
+
+def test_a_release_below_the_level_is_refused(three):
+    with pytest.raises(CommandError, match="knows only 2"):
+        install(three, "ancient")
+    assert three.steps == [("a", "build")]
+
+
+def test_new_hosts_start_only_from_the_backup(three):
+    three.hosts = {name: Host(release="") for name in "abc"}
+    install(three)
+    assert three.did("restart") == ""
+    restore_latest(three)
+    assert len({host.data for host in three.hosts.values()} - {"empty"}) == 1
+
+
+def test_a_restore_is_completed_after_a_kill_and_keeps_what_was_written_since(home):
+    for model in killed_at_each_step(home, restore_latest):
+        serving = [x for x in model.hosts.values() if x.service == "running" and x.data != "old"]
+        for host in serving:
+            host.data = "written since"
+        restore_latest(model)
+        (data,) = {host.data for host in model.hosts.values()}
+        assert data == "written since" if serving else data not in {"old", "empty", ""}
+        assert len(model.health().healthy) == 3
+        assert not model.folder.restoring.exists()
+
+
+def test_a_restore_asks_before_it_stops_a_member(three):
+    def refuse(_):
+        raise CommandError("no")
+
+    with pytest.raises(CommandError, match=r"^no$"):
+        restore_latest(three, refuse)
+    assert three.fewest_healthy == 3
+    assert not three.folder.restoring.exists()
+
+
+def test_a_restore_needs_most_hosts_and_the_rest_follow(three):
+    three.lose("a")
+    three.lose("b")
+    with pytest.raises(CommandError, match="needs most hosts"):
+        restore_latest(three)
+    three.hosts["b"].is_reachable = True
+    restore_latest(three)
+    three.hosts["a"].is_reachable = True
+    three.apply()
+    assert three.hosts["a"].data == three.hosts["b"].data != "old"
+
+
+def test_a_removal_is_completed_after_a_kill(home):
+    for model in killed_at_each_step(home, lambda model: model.rollout().remove("c")):
+        model.rollout().remove("c")
+        assert sorted(model.voters) == model.folder.hosts == ["a", "b"]
+        assert (model.hosts["c"].service, model.did("restart")) == ("dead", "")
+        assert model.hosts["b"].present["ETCD_JOIN"] == "https://a:2380,https://b:2380"
+
+
+def test_beside_a_dead_host_only_that_one_is_removed(three):
+    three.lose("c")
+    with pytest.raises(CommandError, match="no majority would be left without b"):
+        three.rollout().remove("b")
+    three.rollout().remove("c")
+    assert sorted(three.voters) == three.folder.hosts == ["a", "b"]
