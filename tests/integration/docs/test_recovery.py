@@ -5,7 +5,7 @@ import pytest
 from tests.harness.wait import wait_until
 from tests.integration.deploy.machines import PATIENCE
 from tests.integration.docs.hosts import Hosts
-from tests.integration.docs.samples import ROOT, samples
+from tests.integration.docs.samples import sample
 from tests.integration.docs.test_production import (
     APPLICATION,
     NAMES,
@@ -15,10 +15,12 @@ from tests.integration.docs.test_production import (
     hosts,  # noqa: F401
     is_archived,
     wait_for,
+    without_install,
 )
 
-FORCE, STOP, RESTORE, RESTART = (each.text for each in samples(ROOT / "docs/recovery.md"))
-(REPLACE,) = (each.text for each in samples(ROOT / "docs/operating.md"))
+FORCE, RESTORE = sample("recovery.md", "force-new-cluster"), sample("recovery.md", "--latest")
+REPLACE = without_install(sample("operating.md", "hosts install"))
+RESTART = "sudo systemctl start --no-block pykvd"
 LOSE = "sudo systemctl stop pykvd\nsudo rm -r /var/lib/pykvd/default.etcd"
 THREE_VOTERS = "pykvctl member list | grep -c 'started.*false$' | grep -x 3"
 GREETING = "pykvctl get /shop/greeting --print-value-only"
@@ -57,12 +59,7 @@ def test_the_cluster_is_restored(cluster: Hosts) -> None:
     with client(cluster, NAMES[0], folder(cluster, "users/shop")) as shop:
         revision = shop.get("/shop/greeting").mod_revision
     wait_until(lambda: is_archived(cluster, revision), "the archive", PATIENCE, pause=1)
-    for name in NAMES:
-        cluster.run(STOP, name)
-    for name in NAMES:
-        cluster.run(RESTORE.replace(f"host={NAMES[0]}", f"host={name}"), name)
-    for name in NAMES:
-        cluster.run(RESTART, name)
+    cluster.run(f"echo yes | {RESTORE}")
     wait_for(cluster, THREE_VOTERS)
     wait_for(cluster, f"(. pykvd-cluster/users/shop/env && {GREETING})", "hello")
     assert "Authentication Status: true" in cluster.run("pykvctl auth status")
