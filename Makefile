@@ -34,7 +34,7 @@ COMPILED_LONG := $(if $(filter compiled,$(BUILD)),$(COMPILED_PYTEST))
 LONG := -p tests.harness.long -n 3 --dist worksteal --hypothesis-profile=long --timeout 1800
 
 .PHONY: help run cluster test integration interop long lint format check protos twins conformance bench crash sim sim-many fuzz soak audit \
-	lowest dist compiled docs clean
+	hosts lowest dist compiled docs clean
 
 help:
 	@echo "make run          one node on $(CLIENT_URL), data in ./$(DATA_DIR)"
@@ -44,6 +44,7 @@ help:
 	@echo "make interop      of those, the ones with etcd, its clients, a browser or an object store"
 	@echo "make long         the long tests, with new random runs of the models and simulations;"
 	@echo "                  PART=3/12 runs a part, and a stopped run goes on where it was"
+	@echo "make hosts        the manual on containers with systemd, sshd and sudo, and the image (needs root)"
 	@echo "make lint         ruff and mypy"
 	@echo "make check        lint, test and integration: what a change must pass"
 	@echo "make format       let ruff format the code"
@@ -98,6 +99,10 @@ interop: $(VENV)/.dev
 long: $(VENV)/.dev $(if $(COMPILED_LONG),build/compiled)
 	PYKVD_TEST_SEED=$(LONG_SEED) $(or $(COMPILED_LONG),$(BIN)/python -m pytest) $(LONG) --part=$(PART) \
 	  $(LONG_SEED:%=--hypothesis-seed=%) $(TESTS) $(FLAGS)
+
+hosts: $(VENV)/.dev
+	PATH="$(abspath $(BIN)):$$PATH" bash tests/hosts/run.sh manual $(FLAGS)
+	PATH="$(abspath $(BIN)):$$PATH" bash tests/hosts/run.sh image
 
 lint: $(VENV)/.dev
 	$(BIN)/ruff check .
@@ -173,7 +178,7 @@ docs: $(VENV)/.docs
 	NO_MKDOCS_2_WARNING=1 $(BIN)/mkdocs build --strict
 
 clean:
-	rm -rf $(VENV) build dist site *.egg-info .mypy_cache .ruff_cache .pytest_cache .hypothesis .fuzz .coverage
+	rm -rf $(VENV) build dist site *.egg-info .mypy_cache .ruff_cache .pytest_cache .hypothesis .fuzz .hosts .coverage
 	find . -name __pycache__ -type d -prune -exec rm -rf {} +
 
 # The stamps say which packages an environment holds; they are newer than what asked for them.

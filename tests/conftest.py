@@ -15,6 +15,9 @@ if TYPE_CHECKING:
 
 pytest_plugins = ["tests.harness.isolation", "tests.harness.leaks", "tests.harness.skips"]
 
+# `make hosts` names this folder, after it has made the namespaces that its tests need.
+collect_ignore = ["hosts"]
+
 _UNIT = Path(__file__).parent / "unit"
 
 # A busy machine makes an example slow, not wrong; pytest's timeout ends what does not end.

@@ -68,6 +68,17 @@ jobs:
       - run: .ci/programs
       - run: make long PART=${{ matrix.part }}/4 BUILD=${{ matrix.build }}
 
+  hosts:
+    if: *nightly
+    runs-on: ubuntu-24.04
+    timeout-minutes: 90
+    container: *debian
+    steps:
+      - *checkout
+      - *trust
+      - run: apt-get update && apt-get install --yes debootstrap systemd-container buildah iproute2
+      - run: make hosts
+
   wheels:
     if: github.ref_type == 'tag'
     needs: check

@@ -15,11 +15,11 @@ RELEASES = {"0.1.0": "511c4d4", "0.2.0": "9d2c7df", "0.3.0": "94881fca", "0.4.0"
 HIGHEST_LEVELS = {"0.1.0": 1, "0.2.0": 1, "0.3.0": 2, "0.4.0": 3}
 
 
-def released(version: str, directory: Path) -> Kind:
+def released(version: str, directory: Path, paths=("pykvd", "pykvctl")) -> Kind:
     """Unpack a release into `directory`; skips the test where git does not have it."""
     commit = RELEASES[version]
     try:
-        command = ["git", "-C", str(REPOSITORY), "archive", commit, "pykvd", "pykvctl"]
+        command = ["git", "-C", str(REPOSITORY), "archive", commit, *paths]
         archive = subprocess.run(command, capture_output=True, check=True).stdout
     except (OSError, subprocess.CalledProcessError):
         pytest.skip(f"needs git and commit {commit} ({version}): `git fetch --unshallow`")

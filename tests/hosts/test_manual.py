@@ -1,0 +1,220 @@
+"""The manual's procedures as they are written, under real systemd, sshd and sudo: `make hosts`."""
+
+import os
+import re
+import shutil
+from collections.abc import Iterator
+
+import pytest
+
+from tests.harness.releases import released
+from tests.hosts.application import writing
+from tests.hosts.containers import FSTAB, N1, N2, N3, N4, Site, call, new_site
+from tests.integration.docs.samples import ROOT, sample
+
+THREE = (N1, N2, N3)
+START, APPLICATION = sample("production.md", "auth init"), sample("production.md", "auth app")
+APPLY, INSTALL = "pykvctl hosts apply", sample("upgrading.md", "hosts install")
+RENEW, RESTORE = sample("certificates.md", "--renew"), sample("recovery.md", "--latest")
+GREETING = ". pykvd-cluster/users/shop/env; pykvctl get /shop/greeting"
+METRICS, LOG = "curl -s http://127.0.0.1:2381/metrics", "sudo journalctl -u pykvd -o cat -b"
+SHARED = "pykvd-cluster/shared.conf"
+
+pytestmark = pytest.mark.timeout(3600)
+
+
+@pytest.fixture
+def site() -> Iterator[Site]:
+    if "PYKVD_TEST_GROUPS" not in os.environ:
+        pytest.skip("needs the namespaces of `make hosts`")
+    with new_site() as site:
+        site.add("laptop", *THREE)
+        others = shutil.ignore_patterns(".*", "__pycache__", "build", "dist", "tests", "*.egg-info")
+        shutil.copytree(ROOT, site.path("laptop") / "pykvd", ignore=others)
+        site.run("sudo chown -R op pykvd; python3 -m venv venv; venv/bin/pip install -q ./pykvd")
+        yield site
+
+
+def leader(site: Site) -> str:
+    return re.search(r"//(\S+):2379.* true, false", site.run("pykvctl endpoint status"))[1]
+
+
+def restarted(output: str) -> list[str]:
+    return re.findall(r"(\S+): (?:re)?starting", output)
+
+
+def metric(site: Site, name: str, hosts=THREE) -> str:
+    """The line that all members have."""
+    (line,) = {site.run(f"{METRICS} | grep '^{name}[ {{]'", host) for host in hosts}
+    return line
+
+
+def wait_archived(site: Site) -> None:
+    revision = re.search(r'"revision":(\d+)', site.run("pykvctl put mark x -w json"))[1]
+    site.wait_for("sudo venv/bin/pykvctl backup list /mnt/backups/pykvd", f"{revision}\t")
+
+
+def test_settings_and_hosts_change(site: Site) -> None:
+    site.run(START + APPLICATION)
+    assert not restarted(site.run(INSTALL + APPLY))
+    with writing(site):
+        last = leader(site)
+        assert restarted(site.run(sample("operating.md", "shared.conf")))[2:] == [last]
+        quota = metric(site, "etcd_server_quota_backend_bytes")
+        assert float(quota.split()[1]) == 4e9
+
+        for line, text, count in (
+            ("ETCD_ELECTION_TIMEOUT=soon", "invalid value", 0),
+            ("ETCD_CLIENT_CRL_FILE=/etc/pykvd/crl", "there is no /etc/pykvd/crl", 0),
+            ("ETCD_LOG_OUTPUTS=/missing/log", "open /missing/log", 1),
+        ):
+            refusal = site.run(f"echo {line} >>{SHARED}; {APPLY}", status=1)
+            assert (text in refusal, len(restarted(refusal))) == (True, count)
+            site.run(f"sed -i '$d' {SHARED}")
+        assert len(restarted(site.run(APPLY))) == 1
+
+        site.run("echo ETCD_BACKUP_KEEP=2d | sudo tee -a /etc/pykvd/pykvd.conf", N2)
+        assert "Kept /etc/pykvd/pykvd.conf" in site.run("sh pykvd-cluster/deploy.sh")
+        assert f"{N2}: ETCD_BACKUP_KEEP\n" in site.run(APPLY, status=1)
+        site.interrupt(f"echo ETCD_BACKUP_KEEP=2d >>{SHARED}; {APPLY}", f"{N2}: restarting")
+        site.run(APPLY)
+
+        site.power_off(N3)
+        assert site.run(RENEW, status=1).count("has new certificates") == 2
+        refusal = site.run(f"echo ETCD_BACKUP_KEEP=3d >>{SHARED}; {APPLY}", status=1)
+        assert ("no majority" in refusal, restarted(refusal)) == (True, [])
+        assert site.run(f"sh pykvd-cluster/deploy.sh {N3} {N1}", status=1).count("Installed") == 1
+        site.add(N3, N4)
+        site.run(sample("operating.md", "hosts install"))
+        assert metric(site, "etcd_server_quota_backend_bytes") == quota
+
+        add, remove = sample("certificates.md", "--add"), sample("operating.md", "hosts remove")
+        assert restarted(site.run(add)) == [N4]
+        site.interrupt(remove, "no longer a member")
+        site.run(remove * 2)
+        assert site.run("systemctl is-enabled pykvd", N4, status=1) == "disabled\n"
+        site.run(add)
+        site.power_off(N4)
+        assert f"skipped {N4}" in site.run(remove, status=1)
+        site.boot(N4)
+        site.wait_for(f"{LOG} -n 9", "stays out", N4)
+        site.run(remove)
+        assert N4 not in site.run("pykvctl member list; cat pykvd-cluster/*/env")
+
+    for host in THREE:
+        site.run(
+            "echo op:sesame | sudo chpasswd; sudo sed -i s/NOPASSWD:// /etc/sudoers.d/op", host
+        )
+    assert "incorrect password" in site.run(f"echo wrong | {APPLY} {N1}", status=1)
+    for step, count in (("--rotate-ca", 0), ("--renew", 0), ("--drop-old-ca", 3)):
+        with writing(site):
+            output = site.run(f"echo sesame | ({sample('certificates.md', step)})")
+        assert (len(restarted(output)), output.count("Password for sudo")) == (count, 1)
+    for host in THREE:
+        site.path(host, "etc/sudoers.d/op").write_text("op ALL=(ALL) NOPASSWD: ALL\n")
+
+
+def test_backups_and_restores(site: Site) -> None:
+    for number, host in enumerate(THREE):
+        site.run(f"sudo groupadd -g 700 kv; sudo useradd -rU -u {800 + number} -G kv pykvd", host)
+    site.run("sudo install -d -g 700 -m 2770 /mnt/backups/pykvd")
+    site.run(START + APPLICATION)
+    wait_archived(site)
+    site.run("sudo systemctl restart pykvd", leader(site))
+    wait_archived(site)  # by another user ID
+    doctor, others = sample("production.md", "doctor").split("\n", 1)
+    site.wait_for(doctor, "3 of 3 members are up")
+    site.run(others + sample("production.md", "backup verify") + sample("certificates.md", "alice"))
+
+    with writing(site):
+        site.power_off(*THREE)
+        for host in THREE:
+            site.path(host, "etc/fstab").write_text("/dev/null /mnt/backups nothing nofail 0 0\n")
+            site.path(host, "mnt/backups").chmod(0o777)
+        site.boot(*THREE)
+        site.wait_for(GREETING, "hello")
+        site.wait_for(doctor, "/mnt/backups is not mounted")
+        assert "until /mnt/backups is mounted" in site.run(APPLY)
+        for host in THREE:
+            assert not site.run("ls -A /mnt/backups", host)
+            site.path(host, "etc/fstab").write_text(FSTAB)
+            site.run("sudo systemctl daemon-reload; sudo systemctl start mnt-backups.mount", host)
+    wait_archived(site)
+
+    site.run(f"ETCDCTL_ENDPOINTS=https://{N1}:2379 pykvctl snapshot save backup.db")
+    assert "nothing was restored" in site.run(f"echo no | {RESTORE}", status=1)
+    site.run(f"pykvctl hosts restore --yes --snapshot {SHARED}", status=1)
+    assert site.run("sudo ls /var/lib/pykvd/default.etcd", N1) == "member\n"
+    moment = site.run("TZ=XXX-9 date +%FT%T.%6N").strip()
+    with writing(site):
+        site.interrupt(f"echo yes | {RESTORE}", f"{N2}: the old data")
+        assert "unfinished" in site.run(APPLY, status=1)
+        site.interrupt(RESTORE, f"{N3}: starting")
+        assert N1 not in restarted(site.run(RESTORE))
+    site.run("pykvctl put /shop/greeting oops")
+    assert "hello" in site.run(f"TZ=XXX-9 pykvctl hosts restore --yes --at {moment}; {GREETING}")
+
+    site.run("pykvctl put /shop/greeting oops")
+    site.power_off(N1)
+    from_file = f"echo yes | {sample('recovery.md', '--snapshot')}"
+    assert f"skipped {N1}" in site.run(from_file, status=1)
+    site.boot(N1)
+    assert restarted(site.run(APPLY)) == [N1]
+    assert "hello" in site.run(f"ETCDCTL_ENDPOINTS=https://{N1}:2379 pykvctl get /shop/greeting")
+
+
+def test_all_hosts_are_lost(site: Site) -> None:
+    site.run(START.replace(APPLY, f"echo ETCD_WAL_DIR=/var/lib/pykvd/log >>{SHARED}; {APPLY}"))
+    site.run(APPLICATION)
+    wait_archived(site)
+    site.add(*THREE)
+    site.run(f"{INSTALL}echo yes | {RESTORE}")
+    assert "hello" in site.run(GREETING)
+    site.run(f"ETCDCTL_ENDPOINTS=https://{N1}:2379 pykvctl snapshot save backup.db")
+
+    for host in THREE:
+        site.run("sudo systemctl stop pykvd; sudo rm -r /var/lib/pykvd /etc/pykvd", host)
+    site.run("sh pykvd-cluster/deploy.sh")
+    site.wait_for(GREETING, "only root is served")
+    assert "hello" in site.run(f"echo yes | {sample('recovery.md', '--snapshot')}{GREETING}")
+
+    with writing(site):
+        for host in (N2, N3):
+            site.run("sudo systemctl stop pykvd; sudo rm -r /var/lib/pykvd", host)
+        site.run(sample("recovery.md", "force-new-cluster"), N1)
+        site.run(APPLY)
+
+
+def test_a_cluster_of_0_4_0_is_upgraded_and_rolled_back(site: Site) -> None:
+    for version in ("0.3.0", "0.4.0"):
+        released(version, site.path("laptop") / f"pykvd-{version}", paths=["."])
+    site.run("sudo chown -R op .; pip wheel -q --no-deps ./pykvd-0.4.0")
+    for host in THREE:
+        call("cp", *site.path("laptop").glob("pykvd-0.4.0-*.whl"), site.path(host))
+        site.run("sudo python3 -m venv /opt/pykvd; sudo /opt/pykvd/bin/pip install -q *.whl", host)
+    site.run(f"PYTHONPATH=pykvd-0.4.0 {START.splitlines()[0]}; sh pykvd-cluster/deploy.sh")
+    site.run(f"test ! -e {SHARED}; pykvctl auth init; {APPLICATION}")
+    site.run("pykvctl init --renew; sh pykvd-cluster/deploy.sh")
+    site.run("echo ETCD_BACKUP_KEEP=2d | sudo tee -a /etc/pykvd/pykvd.conf", N2)
+
+    with writing(site):
+        site.run(sample("upgrading.md", "snapshot save"))
+        assert f"host:\n  {N2}: ETCD_BACKUP_KEEP\nMake" in site.run(INSTALL, status=1)
+        site.interrupt(f"echo ETCD_BACKUP_KEEP=2d >>{SHARED}; {INSTALL}", f"{N2}: restarting")
+        site.run(INSTALL)
+        assert "0.4.0" not in metric(site, "pykvd_build_info")
+        assert float(metric(site, "pykvd_feature_level_held").split()[1]) == 1
+        site.run("! systemctl cat pykvd | grep -e RequiresMountsFor -e RestrictSUIDSGID", N1)
+        assert "knows only 2" in site.run("pykvctl hosts install pykvd-0.3.0", status=1)
+        site.run(sample("upgrading.md", "0.4.0"))
+        assert "0.4.0" in metric(site, "pykvd_build_info")
+        site.run(INSTALL + sample("upgrading.md", "--raise-level"))
+        assert float(metric(site, "pykvd_feature_level_held").split()[1]) == 0
+
+
+def test_a_single_host_goes_from_a_wheel_to_the_compiled_build(site: Site) -> None:
+    site.run(f"pykvctl init {N1}; pip wheel -q --no-deps ./pykvd")
+    site.run(f"pykvctl hosts install pykvd-*.whl; {APPLY}")
+    site.run("pykvctl put greeting hello; pykvctl hosts install ./pykvd --compile")
+    assert "compiled" in metric(site, "pykvd_build_info", [N1])
+    assert "hello" in site.run("pykvctl get greeting")
