@@ -3,7 +3,7 @@
 import fcntl
 import os
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from datetime import UTC, datetime
 from functools import partial
@@ -27,12 +27,8 @@ if TYPE_CHECKING:
 hosts = Group("hosts", short_help="Changes the hosts of a cluster that init has set up")
 
 _OVERWRITE = flag("--overwrite", type=BOOL, default=False, help="Replace edits made on the hosts")
-
-
-def _common_flags(function: Callable[..., Any]) -> Callable[..., Any]:
-    folder = flag("--dir", "directory", type=STRING, default=DIRECTORY, help="The cluster's folder")
-    wait = flag("--wait", type=DURATION, default=300 * SECOND, help="Time for a member to recover")
-    return folder(wait(function))
+_DIR = flag("--dir", "directory", type=STRING, default=DIRECTORY, help="The cluster's folder")
+_WAIT = flag("--wait", type=DURATION, default=300 * SECOND, help="Time for a member to recover")
 
 
 @hosts.command(
@@ -46,7 +42,8 @@ def _common_flags(function: Callable[..., Any]) -> Callable[..., Any]:
 @flag("--renew", type=BOOL, default=False, help="First renew the certificates of hosts and users")
 @flag("--raise-level", type=BOOL, default=False, help="Finish an upgrade; no rollback after it")
 @_OVERWRITE
-@_common_flags
+@_DIR
+@_WAIT
 def apply(
     session: Session, args: list[str], dry_run: bool, renew: bool, raise_level: bool, **common: Any
 ) -> None:
@@ -72,7 +69,8 @@ def apply(
 )
 @flag("--compile", "is_compiled", type=BOOL, default=False, help="Compile a checkout on each host")
 @_OVERWRITE
-@_common_flags
+@_DIR
+@_WAIT
 def install(session: Session, args: list[str], is_compiled: bool, **common: Any) -> None:
     """Install, upgrade or roll back."""
     if not args:
@@ -101,7 +99,8 @@ def install(session: Session, args: list[str], is_compiled: bool, **common: Any)
 @flag("--snapshot", type=STRING, default="", help="A snapshot file on this machine instead")
 @flag("--yes", type=BOOL, default=False, help="Do not ask")
 @_OVERWRITE
-@_common_flags
+@_DIR
+@_WAIT
 def restore(
     session: Session,
     args: list[str],
@@ -151,7 +150,8 @@ def restore(
     short_help="Removes a host from the cluster and from its folder",
     help="Also disables the host's service, and sets its data aside.",
 )
-@_common_flags
+@_DIR
+@_WAIT
 def remove(session: Session, args: list[str], **common: Any) -> None:
     """Remove a host, which may be dead."""
     if len(args) != 1:

@@ -70,6 +70,7 @@ class Members:
         faults |= dict.fromkeys(answers.keys() - ours.keys(), "it is in another cluster")
         status, members = next(iter(ours.values()))
         ids = {urlsplit(at).hostname or at: each.ID for each in members for at in each.peerURLs}
+        ids |= {each.name: each.ID for each in members}
         own = {each.header.member_id: host for host, (each, _) in ours.items()}
         ids |= {host: number for number, host in own.items()}
         voters, leader = sum(not each.isLearner for each in members), own.get(status.leader, "")

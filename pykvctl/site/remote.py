@@ -1,6 +1,7 @@
 """Runs the steps of `files/steps.sh` on a host, as root, by ssh and sudo."""
 
 import os
+import re
 import shlex
 import subprocess
 import tarfile
@@ -80,6 +81,7 @@ class Remote:
         words = ["sh", "-c", _UNPACK, "-", *step]
         status, output, errors = _sudo(host, self._passwords[host], words, {**files, **scripts})
         if status:
+            errors = re.sub(r'(?m)^(Error: |{"level":"info".*\n)', "", errors)
             raise HostError(f"{host}: {errors or f'the step {step[0]} has failed'}")
         for line in errors.splitlines():
             if line.startswith("Warning: ") and (host, line) not in self._warned:

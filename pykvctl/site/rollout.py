@@ -170,8 +170,8 @@ class Rollout:
             host = min(due, key=lambda each: (each in health.healthy, each == health.leader, each))
             if not health.can_spare(host):
                 raise CommandError(
-                    f"no majority would be left while {host} restarts. Repair or remove these "
-                    f"members, and repeat the command{_faults(health)}"
+                    f"no majority would be left while {host} restarts. Repair, stop or remove "
+                    f"these members, and repeat the command{_faults(health)}"
                 )
             self.start(host, release)
             due.remove(host)

@@ -70,10 +70,15 @@ class Site:
                     *("sh", "-ec", f'{enter}exec "$@"', "-", "systemd-nspawn", "--boot", "--quiet"),
                     *("--directory", self._roots[name], "--machine", name.partition(".")[0]),
                     *("--register=no", "--keep-unit", "--network-bridge=br0", "--resolv-conf=off"),
-                    *("--link-journal=no", "--console=passive", f"--bind={self.share}:/srv/share"),
+                    *(
+                        "--link-journal=no",
+                        "--console=read-only",
+                        f"--bind={self.share}:/srv/share",
+                    ),
                 ],
                 env=os.environ | {"SYSTEMD_NSPAWN_UNIFIED_HIERARCHY": "1"},
                 stdin=subprocess.DEVNULL,
+                stdout=subprocess.DEVNULL,
             )
         wait_until(lambda: all(map(self._has_sshd, names)), f"sshd on {names}", PATIENCE, 0.5)
 

@@ -31,7 +31,11 @@ put() { install -D -g "$3" -m "$4" "$1" "$2/.$1" && mv "$2/.$1" "$2/$1"; }
 put_settings() {
   if cmp -s "$1" "$2/$1"; then return; fi
   if [ -e "$2/$1" ]; then
-    [ "$mode" = replace ] || { echo "Kept $2/$1, which differs from the one in this folder."; kept=1; return; }
+    if [ "$mode" != replace ]; then
+      echo "Kept $2/$1, which differs from the one in this folder: see pykvctl hosts apply --dry-run"
+      kept=1
+      return
+    fi
     install -D --backup=numbered -m 600 "$2/$1" "/etc/pykvd/replaced/$1"
   fi
   put "$@"

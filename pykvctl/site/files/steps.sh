@@ -23,7 +23,7 @@ inspect() {
   done
 }
 
-log() { journalctl --unit pykvd --lines 8 --output cat --no-pager; }
+log() { journalctl --unit pykvd --lines 100 --output cat | grep -v '"level":"info"' | tail -n 6; }
 
 # check RELEASE: an empty name stands for the present release.
 check() {

@@ -7,23 +7,19 @@ import pytest
 import pykvd
 from pykvd.client import TLS, Client, errors
 from pykvd.config import ConfigError
-from tests.harness import free_port
+from tests.harness import PYKVD, free_port, running
 from tests.harness.certificates import CertificateAuthority
 
 
-def test_applications_are_served_only_while_auth_is_on(tmp_path: Path) -> None:
+@pytest.mark.parametrize("workers", [0, 1])
+def test_applications_are_served_only_while_auth_is_on(tmp_path: Path, workers: int) -> None:
     ca = CertificateAuthority(tmp_path)
     own, url = ca.issue("member"), f"https://127.0.0.1:{free_port()}"
-    config = pykvd.Config(
-        require_auth=True,
-        client_cert_auth=True,
-        trusted_ca_file=ca.file,
-        cert_file=own.cert,
-        key_file=own.key,
-        listen_client_urls=url,
-        advertise_client_urls=url,
-        listen_peer_urls="",
-    )
+    flags = [
+        *("--require-auth", "--client-cert-auth", f"--trusted-ca-file={ca.file}"),
+        *(f"--cert-file={own.cert}", f"--key-file={own.key}", f"--workers={workers}"),
+        *(f"--listen-client-urls={url}", f"--advertise-client-urls={url}", "--bcrypt-cost=4"),
+    ]
 
     def client(name: str) -> Client:
         pair = ca.issue(name)
@@ -39,9 +35,10 @@ def test_applications_are_served_only_while_auth_is_on(tmp_path: Path) -> None:
             with pytest.raises(errors.Unavailable, match="pykvctl auth init"):
                 call()
 
-    server = pykvd.serve(config, data_dir=tmp_path / "data")
-    with server, client("root") as root, client("shop") as shop:
+    with running(PYKVD, flags), client("root") as root, client("shop") as shop:
         root.put("/shop/a", "1")
+        # Twice, so that a worker would have it in its cache.
+        assert root.get_text("/shop/a") == root.get_text("/shop/a") == "1"
         assert_refused()
         for name in ("root", "shop"):
             root.auth.add_user(name, "secret")
