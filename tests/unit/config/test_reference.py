@@ -66,6 +66,7 @@ def test_our_own_flags() -> None:
         "min-members",
         "on-damage",
         "remove-dead-after",
+        "require-auth",
         "snapshot-format",
         "stabilization-time",
         "workers",
