@@ -127,12 +127,9 @@ conformance: $(VENV)/.dev
 	PYKVD_CONFORMANCE_N=$(N) $(BIN)/python -m pytest tests/conformance/test_differential.py
 
 bench: $(VENV)/.dev $(findstring build/compiled,$(SERVERS))
-	$(BIN)/python -m benchmarks.run --servers $(SERVERS) $(FLAGS)
-	$(BIN)/python -m benchmarks.command_line
-	$(BIN)/python -m benchmarks.embedded
-	$(BIN)/python -m benchmarks.neighbours --servers $(SERVERS)
-	$(BIN)/python -m benchmarks.idle --servers $(SERVERS)
-	$(BIN)/python -m benchmarks.floor --servers $(SERVERS)
+	$(BIN)/python -m benchmarks embedded
+	for each in load bulk many-keys outages command-line neighbours idle slow-links; do \
+		$(BIN)/python -m benchmarks $$each --servers $(SERVERS) $(FLAGS) || exit; done
 
 crash: $(VENV)/.dev
 	$(BIN)/python -m tests.integration.crash --rounds $(ROUNDS)

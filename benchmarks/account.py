@@ -1,19 +1,21 @@
-"""`python -m benchmarks.account`: the CPU time of a call in pure Python, part by part.
+"""The CPU time of a call in pure Python, part by part.
 
 The kernel gives the time of each thread. That of the event loop's thread is divided by samples of
 its stack (`benchmarks/sampled.py`), so the parts add up to the whole. Each includes the system
 calls that it makes. In a cluster the times of the members are added.
 """
 
-import argparse
-import sys
 import time
 from collections import Counter
 from collections.abc import Sequence
 from pathlib import Path
 
+import click
+
+from benchmarks.command import Measurement, amount
 from benchmarks.generator import Duration, Generator
 from benchmarks.measuring import measure_on, started_for
+from benchmarks.report import CPU, Readings
 from benchmarks.servers import Server
 from benchmarks.workloads import BY_NAME
 
@@ -82,7 +84,7 @@ class Account:
         """Note the CPU seconds by kind of thread; returns their sum."""
         seconds: Counter[str] = Counter()
         for member in self._members:
-            lines = (member.directory / "threads").read_text().splitlines()
+            lines = (member.home / "threads").read_text().splitlines()
             names = {int(line.split()[0]): line.split()[1] for line in lines}
             for thread, used in member.thread_seconds().items():
                 is_own = Path(f"/proc/{member.pid}/task/{thread}").exists()
@@ -104,31 +106,21 @@ class Account:
         return shares
 
     def _stacks(self, begin: float, end: float) -> list[list[str]]:
-        texts = [(member.directory / "samples").read_text() for member in self._members]
+        texts = [(member.home / "samples").read_text() for member in self._members]
         samples = [line.split() for text in texts for line in text.splitlines()]
         return [each[1:] for each in samples if each[1:] and begin <= float(each[0]) < end]
 
 
-def main(arguments: Sequence[str]) -> None:
-    """Print the table."""
-    parser = argparse.ArgumentParser(prog="python -m benchmarks.account", description=__doc__)
-    parser.add_argument("workload", nargs="?", default="put-100", choices=BY_NAME, metavar="ROW")
-    parser.add_argument("--seconds", type=float, default=10.0)
-    parser.add_argument("--workers", type=int, default=0, help="of the server")
-    parser.add_argument("--functions", action="store_true", help="instead of parts")
-    options = parser.parse_args(arguments)
-    workload, flags = BY_NAME[options.workload], [f"--workers={options.workers}"]
-    with Generator(2) as generator, started_for(workload, "sampled", flags) as servers:
-        account = Account([servers.server(port) for port in servers.ports()])
-        duration = Duration(1.0, options.seconds)
-        figures = measure_on(servers, generator, workload, duration, account.read)
-        shares = account.shares(by_function=options.functions)
-    assert figures.cpu_us is not None
-    print(f"{workload.row.about}: {figures.value:,.5g} {workload.row.unit}\n")
-    print("| part | us | % |\n| --- | ---: | ---: |")
-    for part, share in (*shares.items(), ("all", sum(shares.values()))):
-        print(f"| {part} | {share * figures.cpu_us:.1f} | {share * 100:.0f} |")
-
-
-if __name__ == "__main__":
-    main(sys.argv[1:])
+@click.command("account", Measurement, help=__doc__, columns=["sampled"])
+@click.argument("row", default="put-100", type=click.Choice(list(BY_NAME)), metavar="[WORKLOAD]")
+@amount("--seconds", 10.0, "Measured in each round.")
+@amount("--workers", 0, "Of the server.", zero=True)
+@click.option("--functions", is_flag=True, help="Show functions instead of parts.")
+def command(name: str, row: str, seconds: float, workers: int, functions: bool) -> Readings:
+    workload, flags = BY_NAME[row], [f"--workers={workers}"]
+    with Generator(2) as generator, started_for([workload], name, flags) as cluster:
+        account = Account(cluster.servers)
+        whole = measure_on(cluster, generator, workload, Duration(1.0, seconds), account.read)[CPU]
+        for part, share in account.shares(by_function=functions).items():
+            yield part, {CPU: share * whole}
+    yield "all", {CPU: whole}

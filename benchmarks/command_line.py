@@ -1,48 +1,31 @@
-"""What a call of pykvctl takes from start to exit, in multiples of an empty interpreter.
+"""A call of pykvctl or etcdctl, from start to exit."""
 
-    python -m benchmarks.command_line
-
-The commands run in turn, so that a change of load hits all alike; the figures are medians.
-"""
-
-import os
-import shutil
-import statistics
 import subprocess
-import sys
-import time
+from functools import partial
 from pathlib import Path
+from statistics import median
+from timeit import repeat
 
-import pykvd
+import click
 
-ROUNDS = 21
-
-
-def main() -> None:
-    """Print a line for each command."""
-    program = str(Path(sys.executable).with_name("pykvctl"))
-    commands = {
-        "empty interpreter": [sys.executable, "-c", ""],
-        "protobuf and our messages": [sys.executable, "-c", "import pykvd.pb.rpc_pb2"],
-        "pykvctl put": [program, "put", "k", "v"],
-        "pykvctl get": [program, "get", "k"],
-        "pykvctl del": [program, "del", "k"],
-    }
-    if etcdctl := shutil.which("etcdctl"):
-        commands["etcdctl get"] = [etcdctl, "get", "k"]
-    times: dict[str, list[float]] = {name: [] for name in commands}
-    with pykvd.serve() as server:
-        environ = os.environ | {"ETCDCTL_ENDPOINTS": server.endpoint, "PYTHONDONTWRITEBYTECODE": ""}
-        for _ in range(ROUNDS):
-            for name, words in commands.items():
-                started = time.perf_counter()
-                subprocess.run(words, env=environ, stdout=subprocess.DEVNULL, check=True)
-                times[name].append(time.perf_counter() - started)
-    empty = statistics.median(times["empty interpreter"])
-    for name, seconds in times.items():
-        median = statistics.median(seconds)
-        print(f"{name:26} {median * 1000:5.0f} ms {median / empty:5.1f} x")
+from benchmarks.command import Measurement, amount
+from benchmarks.report import Readings
+from benchmarks.servers import kind_of, lone_server, python_of
 
 
-if __name__ == "__main__":
-    main()
+@click.command("command-line", Measurement, help=__doc__, side_by_side=True)
+@amount("--calls", 7, "Of each command in a round.")
+def command(name: str, calls: int) -> Readings:
+    rows = {}
+    if name == "etcd":
+        program = [str(Path(kind_of(name).command[0]).with_name("etcdctl"))]
+    else:
+        program = [*python_of(name), "-m", "pykvctl"]
+        rows["Python alone"] = [*python_of(name), "-c", ""]
+        rows["Python with our messages"] = [*python_of(name), "-c", "import pykvd.pb.rpc_pb2"]
+    with lone_server(name) as server:
+        for call in ("put k v", "get k", "del k"):
+            rows[f"`{call}`"] = [*program, f"--endpoints={server.endpoint}", *call.split()]
+        for row, words in rows.items():
+            times = repeat(partial(subprocess.check_output, words), repeat=calls, number=1)
+            yield row, {"start to exit, ms": median(times) * 1e3}

@@ -1,8 +1,6 @@
 """`pykvd.open` beside a plain server, `pykvd.serve`, sqlite3 and diskcache.
 
-    python -m benchmarks.embedded
-
-Figures are medians of rounds in which the candidates take turns. All stores sync each write.
+All stores sync each write.
 """
 
 import multiprocessing
@@ -11,7 +9,6 @@ import subprocess
 import sys
 import threading
 import time
-from collections import defaultdict
 from collections.abc import Callable, Iterator
 from concurrent.futures import ProcessPoolExecutor
 from contextlib import ExitStack, closing, contextmanager
@@ -19,16 +16,18 @@ from statistics import median
 from tempfile import TemporaryDirectory
 from typing import NamedTuple
 
+import click
 import diskcache
 
 import pykvd
+from benchmarks.command import Measurement
+from benchmarks.report import Readings
 from pykvd.common.dialling import accepts_connections
 
-ROUNDS = 7
-SECONDS = 0.7
+SECONDS = 0.5
 CONTENDERS = 4
 SPAWN = multiprocessing.get_context("spawn")
-Figures = Iterator[tuple[str, str, float]]
+Figures = Iterator[tuple[str, float]]
 
 
 class Store(NamedTuple):
@@ -99,17 +98,16 @@ def contend(name: str, path: str, together: threading.Barrier) -> list[float]:
         return durations(store.locked_put)
 
 
-def calls(root: str) -> Figures:
-    with SPAWN.Manager() as manager, ProcessPoolExecutor(CONTENDERS, SPAWN) as pool:
-        for name, opening in STORES.items():
-            with opening(f"{root}/{name}") as store:
-                yield "durable put", name, median(durations(store.put))
-                yield "get", name, median(durations(store.get))
-                arguments = name, f"{root}/{name}", manager.Barrier(CONTENDERS)
-                runs = [pool.submit(contend, *arguments) for _ in range(CONTENDERS)]
-                turns = [each for run in runs for each in run.result()]
-            yield "contended lock and put: a turn", name, SECONDS / len(turns)
-            yield "contended lock and put: longest wait", name, max(turns)
+def calls(name: str, path: str) -> Figures:
+    with STORES[name](path) as store:
+        yield "durable put", median(durations(store.put))
+        yield "get", median(durations(store.get))
+        with SPAWN.Manager() as manager, ProcessPoolExecutor(CONTENDERS, SPAWN) as pool:
+            together = manager.Barrier(CONTENDERS)
+            runs = [pool.submit(contend, name, path, together) for _ in range(CONTENDERS)]
+            turns = [each for run in runs for each in run.result()]
+    yield f"{CONTENDERS} processes lock, put and unlock: one turn", SECONDS / len(turns)
+    yield f"the same for {SECONDS} s: longest wait", max(turns)
 
 
 def starts(root: str) -> Figures:
@@ -132,11 +130,11 @@ def starts(root: str) -> Figures:
         first_call(pykvd.open(f"{root}/open"))
 
     with ExitStack() as stack:
-        yield "start and first call", "open", durations(open_, 0)[0]
-        yield "start and first call", "plain server", durations(start, 0)[0]
-        yield "a later client's first call", "open", median(durations(open_))
+        yield "start and first call", durations(open_, 0)[0]
+        yield "start and first call, with the command `pykvd` instead", durations(start, 0)[0]
+        yield "a later client's first call", median(durations(open_))
         plain = median(durations(lambda: first_call(pykvd.Client(url))))
-        yield "a later client's first call", "plain server", plain
+        yield "a later client's first call, with `Client` instead", plain
 
 
 def median_put(endpoint: str) -> float:
@@ -167,24 +165,19 @@ def busy_threads(root: str) -> Figures:
         pykvd.open(f"{root}/open") as db,
         pykvd.serve(data_dir=f"{root}/serve") as server,
     ):
-        for name, endpoint in (("open", db.endpoints[0]), ("serve", server.endpoint)):
+        for how, endpoint in (("", db.endpoints[0]), (", with `serve` instead", server.endpoint)):
             for threads in (0, 4):
                 with spinning(threads):
                     seconds = pool.submit(median_put, endpoint).result()
-                yield f"put beside {threads} busy threads", name, seconds
+                yield f"another process's put beside {threads} busy threads{how}", seconds
     db.wait_stopped()
 
 
-def main() -> None:
-    """Print a row for each figure, in milliseconds."""
-    rows: dict[str, dict[str, list[float]]] = defaultdict(lambda: defaultdict(list))
-    for _ in range(ROUNDS):
-        with TemporaryDirectory() as root:
-            for row, name, seconds in (*starts(root), *calls(root), *busy_threads(root)):
-                rows[row][name].append(seconds * 1000)
-    for row, found in rows.items():
-        print(f"{row}:", ", ".join(f"{name} {median(ms):.3g} ms" for name, ms in found.items()))
-
-
-if __name__ == "__main__":
-    main()
+@click.command("embedded", Measurement, help=__doc__, columns=list(STORES))
+def command(name: str) -> Readings:
+    with TemporaryDirectory() as root:
+        own = list(starts(root)) if name == "open" else []
+        for row, seconds in calls(name, f"{root}/{name}"):
+            yield row, {"time, ms": seconds * 1e3}
+        for row, seconds in [*own, *busy_threads(root)] if own else ():
+            yield row, {"time with pykvd, ms": seconds * 1e3}

@@ -1,17 +1,15 @@
-"""`python -m benchmarks.entry`: what one Put and one linearizable Get cost each of three members.
+"""What a lone Put or Get costs each of three members.
 
 The calls go to the leader one at a time, with pauses, so that each has an entry or a round of its
 own. Except for the CPU time the figures are counts, which other work on the machine hardly changes.
+The server `counted` is pykvd with a count of bytecodes.
 """
 
-import argparse
 import asyncio
 import json
 import re
 import signal
 import subprocess
-import sys
-import tempfile
 import time
 from collections import Counter
 from collections.abc import Callable, Sequence
@@ -19,11 +17,14 @@ from functools import partial
 from pathlib import Path
 from urllib.request import urlopen
 
-from benchmarks.cluster import fresh_cluster
+import click
+
+from benchmarks.command import Measurement, amount
 from benchmarks.connection import call, connect
 from benchmarks.headers import Method
 from benchmarks.messages import framed
-from benchmarks.servers import Server, server_names
+from benchmarks.report import CPU, Readings
+from benchmarks.servers import Server, fresh_cluster
 from pykvd.pb import rpc_pb2 as rpc
 
 _REQUESTS = {
@@ -57,12 +58,11 @@ def _statuses(server: Server) -> str:
 
 
 def _gauges(server: Server) -> dict[str, float]:
-    woken = re.findall(r"^voluntary_ctxt_switches:\s+(\d+)", _statuses(server), re.MULTILINE)
-    return {"CPU us": server.cpu_seconds() * 1e6, "wake-ups": sum(map(int, woken))}
+    return {CPU: server.cpu_seconds() * 1e6, "wake-ups": server.wake_ups()}
 
 
 def _messages(server: Server) -> dict[str, float]:
-    with urlopen(f"http://127.0.0.1:{server.port}/metrics") as page:
+    with urlopen(f"{server.url}/metrics") as page:
         sent = _SENT.findall(page.read().decode())
     return {"messages sent": sum(map(float, sent))} if sent else {}
 
@@ -105,7 +105,7 @@ def _bytecodes(servers: Sequence[Server], load: Load, *, details: int) -> Totals
     totals: Totals = []
     for each in servers:
         each.signal(signal.SIGUSR2)
-        file = each.directory / "bytecodes"
+        file = each.home / "bytecodes"
         while not file.exists():
             each.check()
             time.sleep(0.01)
@@ -115,38 +115,21 @@ def _bytecodes(servers: Sequence[Server], load: Load, *, details: int) -> Totals
     return totals
 
 
-def main(arguments: Sequence[str]) -> None:
-    """Print the figures for a call: the leader's, then the followers'."""
-    parser = argparse.ArgumentParser(prog="python -m benchmarks.entry", description=__doc__)
-    parser.add_argument(
-        "--servers",
-        type=server_names,
-        default="counted,etcd",
-        help="`counted` is pykvd with a count of bytecodes",
-    )
-    parser.add_argument("--calls", type=int, default=200)
-    parser.add_argument("--pause", type=float, default=0.005, help="seconds after each call")
-    parser.add_argument("--details", type=int, default=0, help="functions to list with bytecodes")
-    options = parser.parse_args(arguments)
-    for name in options.servers:
-        with fresh_cluster(name, Path(tempfile.gettempdir()), _FLAGS) as cluster:
-            cluster.start()
-            servers = [cluster.server(port) for port in cluster.ports()]
-            meters: list[Callable[[Sequence[Server], Load], Totals]] = [
-                partial(_growth, _messages),
-                partial(_growth, _gauges),
-                _system_calls,
-            ]
+@click.command("entry", Measurement, help=__doc__, needs="strace")
+@amount("--calls", 200, "For each count.")
+@amount("--pause", 0.005, "Seconds after each call.", zero=True)
+@amount("--details", 0, "Functions to list with their bytecodes.", zero=True)
+def command(name: str, calls: int, pause: float, details: int) -> Readings:
+    with fresh_cluster(name, flags=_FLAGS) as cluster:
+        cluster.start()
+        servers = cluster.leader_first()
+        for request in _REQUESTS:
+            load = partial(_send, servers[0].client_port, request, calls, pause)
+            found = [_growth(read, servers, load) for read in (_messages, _gauges)]
+            found.append(_system_calls(servers, load))
             if name == "counted":
-                meters.append(partial(_bytecodes, details=options.details))
-            for request in _REQUESTS:
-                load = partial(_send, servers[0].port, request, options.calls, options.pause)
-                print(f"{name}, {request}: leader, followers")
-                for totals in (meter(servers, load) for meter in meters):
-                    for what in dict.fromkeys(what for each in totals for what in each):
-                        cells = (f"{each.get(what, 0) / options.calls:9.1f}" for each in totals)
-                        print(*cells, "", what, flush=True)
-
-
-if __name__ == "__main__":
-    main(sys.argv[1:])
+                found.append(_bytecodes(servers, load, details=details))
+            for totals in found:
+                for role, own in zip(("leader", "follower 1", "follower 2"), totals, strict=True):
+                    for what, total in own.items():
+                        yield what, {f"{request}, {role}": total / calls}

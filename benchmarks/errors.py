@@ -1,7 +1,9 @@
 """What can go wrong while measuring; every one of these spoils the figure it happened in."""
 
+import click
 
-class BenchmarkError(Exception):
+
+class BenchmarkError(click.ClickException):
     """A measurement cannot be trusted, or a server under test did not do what it must."""
 
 

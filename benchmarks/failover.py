@@ -3,76 +3,65 @@
 import asyncio
 import signal
 import time
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
 from itertools import cycle, pairwise
-from pathlib import Path
 
+import click
 import uvloop
 
 from benchmarks.closed_loop import close_all
-from benchmarks.cluster import Cluster, fresh_cluster
+from benchmarks.command import Measurement, only
 from benchmarks.connection import Connection, call, connect
 from benchmarks.errors import BenchmarkError, CallError
 from benchmarks.headers import Method
 from benchmarks.messages import framed
-from benchmarks.workload import Figures, Row
+from benchmarks.report import Readings
+from benchmarks.servers import fresh_cluster
 from benchmarks.workloads.put import VALUE
 from pykvd.pb import rpc_pb2
 
-_REPEATS = 3
 _STEADY_SECONDS = 0.5  # of Puts before the kill
 _ATTEMPT_SECONDS = 0.1  # then the next member is asked: the resolution of the figure
 _PAUSE_SECONDS = 0.005  # before that, so that refusals are not a busy loop
 _DEADLINE_SECONDS = 30.0
 _INTERVAL_SECONDS = 0.01  # between the starts of two Puts: the resolution of an outage
-_OUTAGE_SECONDS = 3.0  # of such Puts after the event
+_AFTER_SECONDS = 1.0  # an answer so long after the event ends the Puts
 
 _PUT = Method("/etcdserverpb.KV/Put", "127.0.0.1")
 _REQUEST = framed(rpc_pb2.PutRequest(key=b"failover", value=VALUE))
 
-FAILOVER = Row("cluster-failover", "kill -9 of the leader to the next Put, 1 caller", "s", False)
-KILLED = Row("outage-killed", "pause of writes, leader killed", "s", False)
-FROZEN = Row("outage-frozen", "pause of writes, leader frozen", "s", False)
-STOPPED = Row("outage-stopped", "pause of writes, leader stopped in order", "s", False)
-RESTARTED = Row("outage-restarted", "start of all three members to the first Put", "s", False)
-
-ROWS = (FAILOVER, KILLED, FROZEN, STOPPED, RESTARTED)
-_SIGNALS = {KILLED: signal.SIGKILL, FROZEN: signal.SIGSTOP, STOPPED: signal.SIGTERM}
-
-
-def measure(name: str, data_root: Path, rows: Sequence[Row]) -> Iterator[tuple[Row, Figures]]:
-    """Cause the event of each row several times in a fresh cluster; the figures of each time."""
-    with fresh_cluster(name, data_root) as cluster:
-        cluster.start()
-        for row in rows:
-            for _ in range(_REPEATS):
-                seconds = _restart_all(cluster) if row is RESTARTED else _end_leader(cluster, row)
-                yield row, Figures(seconds)
+ROWS = {
+    "killed": "leader killed",
+    "frozen": "leader frozen",
+    "stopped": "leader stopped in order",
+    "restarted": "all three restarted",
+    "failover": "leader killed, for a lone caller that was connected to it",
+}
+_SIGNALS = {"killed": signal.SIGKILL, "frozen": signal.SIGSTOP, "stopped": signal.SIGTERM}
 
 
-def _restart_all(cluster: Cluster) -> float:
-    ports = cluster.ports()
-
+@click.command("outages", Measurement, help=__doc__)
+@only(ROWS)
+def command(name: str, rows: list[str]) -> Readings:
     def restart() -> None:
-        cluster.kill()
-        for port in ports:
-            cluster.server(port).launch()
+        for server in cluster:
+            server.kill()
+        for server in cluster:
+            server.spawn()
 
-    return uvloop.run(_time_to_next_put(ports, restart))
-
-
-def _end_leader(cluster: Cluster, row: Row) -> float:
-    ports = cluster.ports()
-    leader = cluster.server(ports[0])
-    if row is FAILOVER:
-        seconds = uvloop.run(_time_to_next_put(ports, leader.kill))
-    else:
-        seconds = uvloop.run(_longest_pause(ports[1], partial(leader.signal, _SIGNALS[row])))
-    leader.kill()
-    leader.start()
-    return seconds
+    with fresh_cluster(name) as cluster:
+        for row in rows:
+            cluster.start()
+            servers = cluster.leader_first()
+            leader, ports = servers[0], [each.client_port for each in servers]
+            if row in _SIGNALS:
+                pause = _longest_pause(ports[1], partial(leader.signal, _SIGNALS[row]))
+            else:
+                pause = _time_to_next_put(ports, restart if row == "restarted" else leader.kill)
+            yield ROWS[row], {"pause of writes, s": uvloop.run(pause)}
+            leader.kill()
 
 
 async def _longest_pause(port: int, event: Callable[[], None]) -> float:
@@ -87,16 +76,18 @@ async def _longest_pause(port: int, event: Callable[[], None]) -> float:
 
     asyncio.get_running_loop().call_later(_STEADY_SECONDS, event)
     puts = []
-    while time.monotonic() < times[0] + _STEADY_SECONDS + _OUTAGE_SECONDS:
+    while times[-1] < times[0] + _STEADY_SECONDS + _AFTER_SECONDS:
+        if time.monotonic() > times[-1] + _DEADLINE_SECONDS:
+            raise BenchmarkError(f"no Put was acknowledged in {_DEADLINE_SECONDS:g} s")
         puts.append(asyncio.create_task(put()))
         await asyncio.sleep(_INTERVAL_SECONDS)
     for each in puts:
         each.cancel()
     connection.close()
-    return max(after - before for before, after in pairwise([*times, time.monotonic()]))
+    return max(after - before for before, after in pairwise(times))
 
 
-async def _time_to_next_put(ports: list[int], kill: Callable[[], None]) -> float:
+async def _time_to_next_put(ports: list[int], kill: Callable[[], object]) -> float:
     """Put for a while, kill, and return the seconds until the next Put is acknowledged."""
     client = _RetryingClient(ports)
     try:

@@ -4,17 +4,18 @@ import asyncio
 import gc
 import multiprocessing
 import time
-from collections.abc import Callable, Iterable
+from collections.abc import Awaitable, Callable, Sequence
 from concurrent.futures import Future, ProcessPoolExecutor
 from dataclasses import dataclass
+from importlib import import_module
 from typing import Self
 
 import uvloop
 
 from benchmarks.closed_loop import Outcome, Share
 from benchmarks.errors import BenchmarkError
-from benchmarks.workload import Figures, Workload
-from benchmarks.workloads import BY_NAME
+from benchmarks.report import CPU, RATE
+from benchmarks.workload import Workload
 from pykvd.net.tls.self_signed import KeyPair
 
 _PATIENCE_SECONDS = 60.0
@@ -49,14 +50,12 @@ class Generator:
     def measure(
         self,
         workload: Workload,
-        port: int,
+        ports: Sequence[int],
         duration: Duration,
-        followers: Iterable[int] = (),
-        *,
+        cpu_seconds: Callable[[], float],
         certificate: KeyPair | None = None,
-        cpu_seconds: Callable[[], float] | None = None,
-    ) -> Figures:
-        """Run `workload` on the server at `port`, or on the cluster that it leads.
+    ) -> dict[str, float]:
+        """Run `workload` on the members at `ports`, of which the first leads.
 
         `cpu_seconds` gives the servers' CPU time; it is called when the measured time begins and
         when it ends. Raises BenchmarkError for any failed call.
@@ -68,18 +67,26 @@ class Generator:
         shares = [
             self._pool.submit(
                 _run_share,
-                workload.row.name,
-                Share(port, index, processes, begin_ns, end_ns, tuple(followers), certificate),
+                workload.run,
+                Share(ports[0], index, processes, begin_ns, end_ns, tuple(ports[1:]), certificate),
             )
             for index in range(processes)
         ]
         try:
-            cores = _cores(cpu_seconds, begin, duration) if cpu_seconds else None
+            cores = _cores(cpu_seconds, begin, duration)
         finally:
             outcome = _merge(shares, duration)
         if not outcome.latencies.count:
             raise BenchmarkError("nothing was answered in the measured time")
-        return workload.figures(outcome, duration.measured_seconds, cores)
+        rate = outcome.latencies.count / duration.measured_seconds
+        return {
+            RATE: rate,
+            CPU: cores / rate * 1e6,
+            "mean latency, ms": outcome.latencies.mean / 1e6,
+            "median latency, ms": outcome.latencies.percentile(50) / 1e6,
+            "p99 latency, ms": outcome.latencies.percentile(99) / 1e6,
+            "cores of the load generator": outcome.busy,
+        }
 
 
 def _cores(cpu_seconds: Callable[[], float], begin: float, duration: Duration) -> float:
@@ -105,16 +112,17 @@ def _merge(shares: list[Future[Outcome]], duration: Duration) -> Outcome:
 
 
 def _occupy() -> None:
-    """Makes a generator process import this module, and leaves the next call to another one."""
+    """Makes a generator process import the workloads, and leaves the next call to another."""
+    import_module("benchmarks.workloads")
     time.sleep(0.3)
 
 
-def _run_share(name: str, share: Share) -> Outcome:
+def _run_share(load: Callable[[Share], Awaitable[Outcome]], share: Share) -> Outcome:
     """Runs in a generator process."""
 
     async def run() -> Outcome:
         cpu_begin, begin = time.process_time(), time.monotonic()
-        outcome = await BY_NAME[name].run(share)
+        outcome = await load(share)
         outcome.busy = (time.process_time() - cpu_begin) / (time.monotonic() - begin)
         await asyncio.sleep(0)  # lets the closed connections say goodbye
         return outcome

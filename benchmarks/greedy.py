@@ -33,17 +33,17 @@ _OPTIONS = [("grpc.max_receive_message_length", -1), ("grpc.enable_http_proxy", 
 class Link:
     """A connection of its own to one member. Replies stay serialized.
 
-    With `tls` it goes to that port with that certificate instead; `port` is then for preparations.
+    With `tls` it goes to that port with that certificate and CA; `port` is then for preparations.
     """
 
-    def __init__(self, port: int, tls: tuple[int, KeyPair] | None = None) -> None:
+    def __init__(self, port: int, tls: tuple[int, KeyPair, Path] | None = None) -> None:
         self.port = port
         #: Failed calls of the load.
         self.errors = 0
         options = [*_OPTIONS, ("grpc.use_local_subchannel_pool", 1)]
         if tls:
             own, key = Path(tls[1].certificate).read_bytes(), Path(tls[1].key).read_bytes()
-            credentials = grpc.ssl_channel_credentials(own, key, own)
+            credentials = grpc.ssl_channel_credentials(tls[2].read_bytes(), key, own)
             self.channel = grpc.aio.secure_channel(f"127.0.0.1:{tls[0]}", credentials, options)
         else:
             self.channel = grpc.aio.insecure_channel(f"127.0.0.1:{port}", options)

@@ -1,25 +1,25 @@
 """The longest time for which each kind of request holds the event loop.
 
-    python -m benchmarks.longest_step [--keys 100000 300000] [--large 200] [--only TEXT]
-
 A member runs in this process, and a client in another one calls it over the network. A callback
 that reschedules itself measures the CPU time of the loop's thread between two iterations, so other
 work on the machine hardly matters. The member is measured until it has committed what it changed.
 """
 
-import argparse
 import asyncio
 import gc
 import multiprocessing
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from concurrent.futures import ProcessPoolExecutor
 from typing import Any, NamedTuple
 
+import click
 import grpc
 import uvloop
 from google.protobuf.message import Message
 
+from benchmarks.command import Measurement, amount, only
+from benchmarks.report import Readings
 from pykvd.cluster.node.node import Node
 from pykvd.common.interpreter import GC_THRESHOLDS
 from pykvd.pb import pykvd_pb2 as pb
@@ -30,12 +30,9 @@ from pykvd.store.mvcc.operations import PutOp
 
 KV, LEASE, MAINTENANCE = "/etcdserverpb.KV/", "/etcdserverpb.Lease/", "/etcdserverpb.Maintenance/"
 WATCH = "/etcdserverpb.Watch/Watch"
-SMALL_BYTES, LARGE_BYTES = 300, 900_000
 #: The keys that are read and deleted, and the lease of as many others.
 ALL: dict[str, Any] = {"key": b"a/", "range_end": b"a0"}
 HELD = 7
-#: The revision before the keys of ALL are written a second time.
-OLD = 2
 
 
 class Case(NamedTuple):
@@ -162,7 +159,7 @@ async def fill(node: Node, count: int, size: int) -> None:
     await node.committer.flush()
 
 
-async def measure(count: int, size: int, wanted: Callable[[str], bool]) -> dict[str, float]:
+async def measure(count: int, size: int, rows: list[str]) -> dict[str, float]:
     """The longest step of each case, in seconds."""
     loop, found = asyncio.get_running_loop(), {}
     spawn = multiprocessing.get_context("spawn")
@@ -174,7 +171,7 @@ async def measure(count: int, size: int, wanted: Callable[[str], bool]) -> dict[
             await loop.run_in_executor(client, int)
             address = f"{server.host}:{server.port}"
             for case in cases(count, node.store.revision):
-                if not wanted(case.name):
+                if case.name not in rows:
                     continue
                 if isinstance(case.request, rpc.CompactionRequest):
                     case.request.revision = node.store.revision
@@ -196,26 +193,12 @@ async def measure(count: int, size: int, wanted: Callable[[str], bool]) -> dict[
     return found
 
 
-def main() -> None:
-    """Print the table, as Markdown."""
-    parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
-    parser.add_argument("--keys", type=int, nargs="*", default=[100_000, 300_000])
-    parser.add_argument("--large", type=int, nargs="*", default=[200], help="keys of 900 kB")
-    parser.add_argument("--only", nargs="*", default=[""], help="cases whose name contains one")
-    options = parser.parse_args()
+@click.command("longest-step", Measurement, help=__doc__, columns=["pykvd"])
+@only([case.name for case in cases(1, 1)])
+@amount("--keys", 100_000, "That the requests work on.")
+@amount("--value-bytes", 300, "Also try 200 keys of 900000.")
+def command(_name: str, rows: list[str], keys: int, value_bytes: int) -> Readings:
     gc.set_threshold(*GC_THRESHOLDS)
     gc.freeze()
-    sizes = [(each, SMALL_BYTES) for each in options.keys]
-    sizes += [(each, LARGE_BYTES) for each in options.large]
-    columns = [
-        uvloop.run(measure(count, size, lambda name: any(each in name for each in options.only)))
-        for count, size in sizes
-    ]
-    print("| request | " + " | ".join(f"{count} of {size} B" for count, size in sizes) + " |")
-    print("| --- |" + " ---: |" * len(sizes))
-    for name in columns[0]:
-        print(f"| {name} | " + " | ".join(f"{each[name] * 1e3:.0f}" for each in columns) + " |")
-
-
-if __name__ == "__main__":
-    main()
+    for row, seconds in uvloop.run(measure(keys, value_bytes, rows)).items():
+        yield row, {"longest step, ms": seconds * 1e3}

@@ -2,7 +2,8 @@
 
 import os
 import platform
-import sys
+import subprocess
+import sysconfig
 import tempfile
 import time
 from collections.abc import Iterable
@@ -10,34 +11,40 @@ from datetime import UTC, datetime
 from pathlib import Path
 from statistics import median
 
-from benchmarks.servers import version
+from benchmarks.report import number
+from benchmarks.servers import kind_of
 
 
-def describe(servers: Iterable[str], data_root: Path) -> list[str]:
-    """Lines about the CPU, system, disk, versions and date."""
-    return [
-        f"- CPU: {_cpu_model()}, {os.cpu_count()} cores",
-        f"- kernel: {platform.system()} {platform.release()}",
-        f"- disk: write + fdatasync of 256 B in {sync_seconds(data_root) * 1e3:.2f} ms (median)",
-        f"- python: {platform.python_implementation()} {sys.version.split()[0]}",
-        *(f"- {version(name)}" for name in servers),
-        f"- date: {datetime.now(UTC):%Y-%m-%d %H:%M} UTC",
-    ]
+def version(name: str) -> str:
+    """A server's release and build. Raises BenchmarkError if there is no such server."""
+    if name in ("empty", "sampled", "counted"):
+        return name
+    told = subprocess.check_output([*kind_of(name).command, "--version"], text=True)
+    return told.splitlines()[0].replace(" Version:", "") + " compiled" * ("Build: compiled" in told)
+
+
+def describe(servers: Iterable[str]) -> str:
+    """A list of the versions, the machine and the date."""
+    optimized = "--enable-optimizations" in sysconfig.get_config_var("CONFIG_ARGS")
+    python = f"CPython {platform.python_version()} {'with' if optimized else 'without'}"
+    return (
+        f"- {', '.join([*map(version, servers), python])} profile-guided optimization\n"
+        f"- {_cpu_model()}, {os.cpu_count()} cores, Linux {platform.release().split('-')[0]}\n"
+        f"- a write and fdatasync of 256 B take {number(sync_seconds() * 1e3)} ms\n"
+        f"- {datetime.now(UTC):%Y-%m-%d}"
+    )
 
 
 def _cpu_model() -> str:
-    try:
-        lines = Path("/proc/cpuinfo").read_text().splitlines()
-    except OSError:
-        return platform.processor() or platform.machine()
+    lines = Path("/proc/cpuinfo").read_text().splitlines()
     names = [line.split(":", 1)[1].strip() for line in lines if line.startswith("model name")]
     return names[0] if names else platform.machine()
 
 
-def sync_seconds(directory: Path) -> float:
+def sync_seconds() -> float:
     """The median time of a small write and its sync."""
     times = []
-    with tempfile.TemporaryFile(dir=directory, buffering=0) as file:
+    with tempfile.TemporaryFile(buffering=0) as file:
         for _ in range(50):
             begin = time.perf_counter()
             file.write(bytes(256))

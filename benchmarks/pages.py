@@ -1,28 +1,23 @@
-"""`python -m benchmarks.pages`: single requests as Kubernetes makes them, on pykvd and etcd.
+"""Single requests as Kubernetes makes them.
 
-One caller (grpcio), 50 000 keys of 700 B in a hundred namespaces. Both servers run; they are asked
-in turn, so that whatever else the machine does meets both. Each cell has the median time of a
-request and the CPU time that the server spent on it, in ms; the ratios are etcd's divided by
-pykvd's: above 1 pykvd is quicker.
+One caller (grpcio), 50 000 keys of 700 B in a hundred namespaces.
 """
 
-import argparse
-import re
-import tempfile
-import time
-from collections.abc import Callable, Iterator, Sequence
-from contextlib import ExitStack
-from dataclasses import dataclass, field
+from collections.abc import Callable
+from dataclasses import dataclass
 from itertools import count
-from pathlib import Path
 from statistics import median
+from timeit import timeit
 
+import click
 import grpc
 
+from benchmarks.command import Measurement, only
 from benchmarks.errors import BenchmarkError
-from benchmarks.machine import describe
-from benchmarks.servers import Server, fresh_server, server_names
+from benchmarks.report import CPU, Readings
+from benchmarks.servers import lone_server
 from pykvd.pb import rpc_pb2
+from tests.harness import Client
 
 NAMESPACES, PODS, VALUE_BYTES = 100, 500, 700
 ALL = b"/registry/pods/", b"/registry/pods0"
@@ -42,13 +37,9 @@ def key_of(number: int) -> bytes:
 
 
 class Subject:
-    """A running server with the keys, and one connection to it."""
+    """Puts the keys through a connection, and makes the requests."""
 
-    def __init__(self, server: Server) -> None:
-        self.server = server
-        channel = grpc.insecure_channel(
-            f"127.0.0.1:{server.port}", options=[("grpc.max_receive_message_length", -1)]
-        )
+    def __init__(self, channel: grpc.Channel) -> None:
         # Answers stay bytes: what reading them costs is the client's affair.
         self._range: Send = channel.unary_unary("/etcdserverpb.KV/Range")  # type: ignore[assignment]
         self._txn: Send = channel.unary_unary("/etcdserverpb.KV/Txn")  # type: ignore[assignment]
@@ -145,71 +136,15 @@ READINGS = (
 UPDATE = "guarded update"
 
 
-@dataclass(slots=True)
-class Samples:
-    """Of one row and server: the time of each request, and the CPU time of each round."""
-
-    seconds: list[float] = field(default_factory=list)
-    busy: list[float] = field(default_factory=list)
-
-    def measure(self, server: Server, ask: Callable[[], object]) -> None:
-        """One round."""
-        before, begin, calls = server.cpu_seconds(), time.perf_counter(), 0
-        while calls < CALLS or time.perf_counter() < begin + SECONDS:
-            started = time.perf_counter()
-            ask()
-            self.seconds.append(time.perf_counter() - started)
-            calls += 1
-        self.busy.append((server.cpu_seconds() - before) / calls)
-
-
-def measure(subjects: Sequence[Subject], rounds: int, only: str) -> Iterator[list[Samples]]:
-    """Each row's samples, a server each."""
-    asks: list[list[Callable[[], object]]] = [
-        [reading.prepare(subject) for subject in subjects]
-        for reading in READINGS
-        if re.search(only, reading.name)
-    ]
-    if re.search(only, UPDATE):
-        asks.append([subject.update for subject in subjects])
-    for row in asks:
-        samples = [Samples() for _ in subjects]
-        for _ in range(rounds):
-            for subject, ask, found in zip(subjects, row, samples, strict=True):
-                found.measure(subject.server, ask)
-        yield samples
-
-
-def main(arguments: Sequence[str] | None = None) -> None:
-    """Run all and print the table."""
-    parser = argparse.ArgumentParser(prog="python -m benchmarks.pages", description=__doc__)
-    parser.add_argument("--rounds", type=int, default=5)
-    parser.add_argument("--only", default="", metavar="PATTERN", help="rows matching this regex")
-    parser.add_argument(
-        "--servers", type=server_names, default="pykvd,etcd", help="each is compared with the last"
-    )
-    parser.add_argument("--data-root", type=Path, default=Path(tempfile.gettempdir()))
-    options = parser.parse_args(arguments)
-    names = options.servers
-    print(*describe(names, options.data_root), "", sep="\n")
-    head = ["request", *(f"{name}: ms, busy" for name in names)]
-    head += [f"{name}: ratios" for name in names[:-1]]
-    print(f"| {' | '.join(head)} |\n" + "| --- " * len(head) + "|")
-    rows = [one.name for one in READINGS] + [UPDATE]
-    rows = [name for name in rows if re.search(options.only, name)]
-    with ExitStack() as stack:
-        subjects = []
-        for name in names:
-            server = stack.enter_context(fresh_server(name, options.data_root))
-            server.start()
-            subjects.append(Subject(server))
-        for row, samples in zip(rows, measure(subjects, options.rounds, options.only), strict=True):
-            figures = [(median(one.seconds) * 1e3, median(one.busy) * 1e3) for one in samples]
-            cells = [f"{wall:.3g}, {busy:.3g}" for wall, busy in figures]
-            *others, (last_wall, last_busy) = figures
-            cells += [f"{last_wall / wall:.2f}, {last_busy / busy:.2f}" for wall, busy in others]
-            print(f"| {row} | " + " | ".join(cells) + " |", flush=True)
-
-
-if __name__ == "__main__":
-    main()
+@click.command("pages", Measurement, help=__doc__, side_by_side=True)
+@only([*(each.name for each in READINGS), UPDATE])
+def command(name: str, rows: list[str]) -> Readings:
+    with lone_server(name) as server, Client(server.endpoint) as client:
+        subject = Subject(client.channel)
+        asks = {each.name: each.prepare(subject) for each in READINGS if each.name in rows}
+        for row in rows:
+            before, times = server.cpu_seconds(), list[float]()
+            while len(times) < CALLS or sum(times) < SECONDS:
+                times.append(timeit(asks.get(row, subject.update), number=1))
+            cpu = (server.cpu_seconds() - before) / len(times)
+            yield row, {"median latency, ms": median(times) * 1e3, CPU: cpu * 1e6}

@@ -88,4 +88,5 @@ async def serve(port: int) -> None:
 if __name__ == "__main__":
     import sys
 
-    uvloop.run(serve(int(sys.argv[1])))
+    (url,) = (each for each in sys.argv if each.startswith("--listen-client-urls="))
+    uvloop.run(serve(int(url.rpartition(":")[2])))

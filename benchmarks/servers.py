@@ -1,332 +1,190 @@
-"""The programs under test: started on free ports with an empty data directory, and ended again."""
+"""The tests' members and clusters, with their data on a disk, and with what /proc says of them."""
 
-import asyncio
 import os
-import random
-import shutil
-import signal
-import socket
-import subprocess
 import sys
-import tempfile
 import time
-from argparse import ArgumentTypeError
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
-from dataclasses import dataclass, field
-from itertools import count
+from dataclasses import replace
 from pathlib import Path
+from tempfile import TemporaryDirectory
 
-from benchmarks.closed_loop import close_all
-from benchmarks.connection import Connection, call, connect
-from benchmarks.errors import BenchmarkError, CallError
-from benchmarks.headers import Method
-from benchmarks.messages import framed
-from pykvd.net.tls.self_signed import self_signed
+from benchmarks.errors import BenchmarkError
+from pykvd.net.tls.self_signed import KeyPair
 from pykvd.pb import rpc_pb2
+from tests.harness import PYKVD, Failure, Kind, free_port, newest_etcd, wait_until
+from tests.harness.certificates import CertificateAuthority
+from tests.harness.methods import RANGE
+from tests.integration.cluster import cluster as harness
 
-_READY_SECONDS = 120.0
-_STOP_SECONDS = 30.0
-_RETRY_SECONDS = 0.005
-_QUOTA_BYTES = 8 << 30  # no workload shall meet the quota
-_LOG_TAIL = 2000
-# Below the ports that Linux gives to outgoing connections.
-_PORTS = count(random.randrange(20_000, 30_000))
-REPOSITORY = Path(__file__).parents[1]  # where `-m benchmarks.responder` is found
-
-
-def free_port() -> int:
-    """A free port that no outgoing connection is given while its owner is down."""
-    for port in _PORTS:
-        with socket.socket() as listener, suppress(OSError):
-            listener.bind(("127.0.0.1", port))
-            return port
-    raise AssertionError("counting never ends")
-
-
-@dataclass(frozen=True, slots=True)
-class Member:
-    """Where one member of a cluster listens and keeps its data and its log."""
-
-    name: str
-    directory: Path
-    port: int = field(default_factory=free_port)
-    peer_port: int = field(default_factory=free_port)
-    tls_port: int = field(default_factory=free_port)
-    peer_scheme: str = "http"
-    #: The port of a relay through which the other members reach `peer_port`, if there is one.
-    relay_port: int = 0
-
-    @property
-    def url(self) -> str:
-        """Where it serves clients."""
-        return f"http://127.0.0.1:{self.port}"
-
-    @property
-    def tls_url(self) -> str:
-        """Where it serves clients over TLS, if it does."""
-        return f"https://127.0.0.1:{self.tls_port}"
-
-    @property
-    def peer_url(self) -> str:
-        """Where the other members reach it."""
-        return f"{self.peer_scheme}://127.0.0.1:{self.relay_port or self.peer_port}"
-
-
-# Makes the command line of one of the members of a cluster.
-Command = Callable[[Member, Sequence[Member]], list[str]]
-
-
-def _etcd_flags(member: Member, cluster: Sequence[Member]) -> list[str]:
-    everyone = ",".join(f"{one.name}={one.peer_url}" for one in cluster)
-    alone = len(cluster) == 1
-    return [
-        *(_tls_flags(member) if alone else []),
-        f"--name={member.name}",
-        f"--data-dir={member.directory / 'data'}",
-        f"--listen-client-urls={member.url}{',' + member.tls_url if alone else ''}",
-        f"--advertise-client-urls={member.url}",
-        f"--listen-peer-urls={member.peer_scheme}://127.0.0.1:{member.peer_port}",
-        f"--initial-advertise-peer-urls={member.peer_url}",
-        f"--initial-cluster={everyone}",
-        f"--quota-backend-bytes={_QUOTA_BYTES}",
-        "--log-level=error",
-    ]
-
-
-def _tls_flags(member: Member) -> list[str]:
-    """A certificate for P-256, the same kind for all servers; it is not verified."""
-    pair = self_signed(member.directory / "tls", ["127.0.0.1"], years=1)
-    return [f"--cert-file={pair.certificate}", f"--key-file={pair.key}"]
-
-
-def _pykvd(member: Member, cluster: Sequence[Member]) -> list[str]:
-    return [sys.executable, "-m", "pykvd", *_etcd_flags(member, cluster)]
-
-
-def _sampled(member: Member, cluster: Sequence[Member]) -> list[str]:
-    return [sys.executable, "-m", "benchmarks.sampled", *_etcd_flags(member, cluster)]
-
-
-def _counted(member: Member, cluster: Sequence[Member]) -> list[str]:
-    return [sys.executable, "-m", "benchmarks.counted", *_etcd_flags(member, cluster)]
-
-
-def _etcd(member: Member, cluster: Sequence[Member]) -> list[str]:
-    return ["etcd", "--logger=zap", *_etcd_flags(member, cluster)]
-
-
-def _empty(member: Member, cluster: Sequence[Member]) -> list[str]:  # noqa: ARG001
-    return [sys.executable, "-m", "benchmarks.responder", str(member.port)]
-
-
-COMMANDS: dict[str, Command] = {
-    "pykvd": _pykvd,
-    "etcd": _etcd,
-    "empty": _empty,
-    "sampled": _sampled,
-    "counted": _counted,
+REPOSITORY = Path(__file__).parents[1]
+_FLAGS = (f"--quota-backend-bytes={8 << 30}", "--log-level=error", "--bcrypt-cost=4")
+_READY_SECONDS = 600.0
+_MODULES = {
+    "pykvd": "pykvd",
+    "empty": "benchmarks.responder",
+    "sampled": "benchmarks.sampled",
+    "counted": "benchmarks.counted",
 }
 
 
-def server_name(text: str) -> str:
-    """Check the name of a server on a command line."""
-    if text not in COMMANDS and not Path(text, "pykvd", "__main__.py").is_file():
-        known = ", ".join(COMMANDS)
-        raise ArgumentTypeError(f"{text} is neither one of {known} nor a directory with pykvd")
-    return text
+def python_of(name: str) -> tuple[str, ...]:
+    """The command of an interpreter that imports this checkout, or the directory `name`."""
+    root = REPOSITORY if name in _MODULES else Path(name).resolve()
+    if not (root / "pykvd" / "__main__.py").is_file():
+        raise BenchmarkError(f"{name} is not etcd, {', '.join(_MODULES)} or a directory with pykvd")
+    return "env", f"PYTHONPATH={root}", sys.executable, "-P"
 
 
-def server_names(text: str) -> list[str]:
-    """Check names with commas in between."""
-    return [server_name(name) for name in text.split(",")]
+def kind_of(name: str) -> Kind:
+    """How to start a server. It is never forked, which would falsify its start and its memory."""
+    if name != "etcd":
+        return Kind(name, (*python_of(name), "-m", _MODULES.get(name, "pykvd")), (), PYKVD.ready)
+    version, kind = newest_etcd()
+    if not version:
+        raise BenchmarkError("there is no etcd on the PATH or in PYKVD_TEST_ETCD")
+    return kind
 
 
-@dataclass(frozen=True, slots=True)
-class Memory:
-    """Resident bytes of a server: all, and without the pages of files that it maps."""
+class Server(harness.Member):
+    """A member that is ready when it answers a Range."""
 
-    total: int
-    anonymous: int
-
-
-class Server:
-    """One program under test with its directory; `start` may follow `stop` or `kill`.
-
-    Alone, or as one of the members of `cluster`. `name` is one of `COMMANDS`, or the path of a
-    directory with another pykvd: a checkout, or an installed wheel. `flags` override the defaults.
-    `launcher` comes before the command, and must become the program.
-    """
-
-    def __init__(
-        self,
-        name: str,
-        member: Member,
-        cluster: Sequence[Member] = (),
-        flags: Sequence[str] = (),
-        launcher: Sequence[str] = (),
-    ) -> None:
-        self.name = name
-        self._checkout = REPOSITORY if name in COMMANDS else Path(name)
-        self.port = member.port
-        self.tls_port = member.tls_port
-        self.directory = member.directory
-        self.certificate = None
-        command = COMMANDS.get(name, _pykvd)(member, cluster or [member])
-        self._command = [*launcher, *command, *flags]
-        self._log = member.directory / "log"
-        self._process: subprocess.Popen[bytes] | None = None
-
-    def ports(self) -> list[int]:
-        """The one client port."""
-        return [self.port]
-
-    def server(self, _port: int) -> "Server":
-        """As `Cluster.server`."""
-        return self
-
-    def start(self) -> float:
-        """Start the program; returns the seconds until it answered its first Range.
-
-        Raises BenchmarkError when it exits or does not answer in two minutes.
-        """
-        begin = time.monotonic()
-        self.launch()
-        self.wait()
-        return time.monotonic() - begin
-
-    def launch(self) -> None:
-        """Start the program and do not wait for it."""
-        with self._log.open("ab") as log:
-            self._process = subprocess.Popen(
-                self._command, stdout=log, stderr=log, cwd=self._checkout
-            )
-
-    def wait(self) -> None:
-        """Wait for the answer to a linearizable Range; raises BenchmarkError like `start`."""
-        asyncio.run(self._first_range(time.monotonic() + _READY_SECONDS))
-
-    def stop(self) -> None:
-        """End the program with SIGTERM, or SIGKILL when it does not obey."""
-        if self._process is None:
-            return
-        self._process.send_signal(signal.SIGTERM)
-        try:
-            self._process.wait(_STOP_SECONDS)
-        except subprocess.TimeoutExpired:
-            self.kill()
-        self._process = None
-
-    def kill(self) -> None:
-        """End the program with SIGKILL."""
-        if self._process is not None:
-            self._process.kill()
-            self._process.wait()
-            self._process = None
-
-    def signal(self, number: int) -> None:
-        """Send the program a signal."""
-        assert self._process is not None
-        self._process.send_signal(number)
-
-    def check(self) -> None:
-        """Raise BenchmarkError, with the end of its log, when the program has exited."""
-        if self._process is None or self._process.poll() is not None:
-            tail = self._log.read_bytes()[-_LOG_TAIL:].decode(errors="replace")
-            code = self._process.returncode if self._process else "never started"
-            raise BenchmarkError(f"{self.name} is gone ({code}):\n{tail}")
-
-    def memory(self) -> Memory:
-        """Resident memory of the process and its children, from /proc."""
-        assert self._process is not None
-        total = anonymous = 0
-        for pid in _family(self._process.pid):
-            fields = dict(
-                line.split(":", 1) for line in Path(f"/proc/{pid}/status").read_text().splitlines()
-            )
-            total += _kilobytes(fields["VmRSS"])
-            anonymous += _kilobytes(fields["RssAnon"])
-        return Memory(total, anonymous)
+    tls_port = 0
+    #: Where the other members reach it, if that is not its peer port.
+    relay_port = 0
 
     @property
-    def pid(self) -> int:
-        """The id of the running process."""
-        assert self._process is not None
-        return self._process.pid
+    def peer_url(self) -> str:
+        """The URL that it advertises to the other members."""
+        scheme = "https" if self.tls_port else "http"
+        return f"{scheme}://127.0.0.1:{self.relay_port or self.peer_port}"
+
+    def wait_ready(self, revision: int = 0) -> None:
+        """Wait for a linearizable Range, or for a serializable one that has `revision`."""
+        request = rpc_pb2.RangeRequest(key=b"any", serializable=bool(revision))
+
+        def answers() -> bool:
+            self.check()
+            reply = self.ask(RANGE, request)
+            return not isinstance(reply, Failure) and reply.header.revision >= revision
+
+        wait_until(answers, f"{self.kind.name} to answer", _READY_SECONDS, pause=0.01)
+
+    def check(self) -> None:
+        """Raise BenchmarkError, with the end of its log, when it has exited."""
+        if not self.running:
+            raise BenchmarkError(f"{self.kind.name} is gone:\n{self.log_tail()}")
+
+    def signal(self, number: int) -> None:
+        """Send it a signal."""
+        os.kill(self.pid, number)
+
+    def counter(self, name: str, files: str = "status") -> int:
+        """The sum of a field of the process's files in /proc."""
+        lines = (line for _, text in _read(self.pid, files) for line in text.splitlines())
+        return sum(int(line.split()[1]) for line in lines if line.startswith(f"{name}:"))
+
+    def megabytes(self, *, mapped_files: bool = False) -> float:
+        """Its resident memory."""
+        return self.counter("VmRSS" if mapped_files else "RssAnon") * 1024 / 1e6
+
+    def wake_ups(self) -> int:
+        """The voluntary context switches of its threads."""
+        return self.counter("voluntary_ctxt_switches", "task/*/status")
 
     def thread_seconds(self) -> dict[int, float]:
-        """CPU time of each thread of the process and its children, by its id, from /proc."""
-        tasks = [each for pid in _family(self.pid) for each in Path(f"/proc/{pid}/task").iterdir()]
-        seconds = {}
-        for task in tasks:
-            with suppress(FileNotFoundError, ProcessLookupError):  # it has just ended
-                seconds[int(task.name)] = int((task / "schedstat").read_text().split()[0]) / 1e9
-        return seconds
+        """CPU time of each thread, also of its workers, by id."""
+        found = (each for pid in self._family() for each in _read(pid, "task/*/schedstat"))
+        return {int(file.parent.name): int(text.split()[0]) / 1e9 for file, text in found}
 
     def cpu_seconds(self) -> float:
-        """CPU time of the process and its children since their start."""
-        return sum(self.thread_seconds().values())
+        """Its CPU time and that of its workers, with the threads that have ended."""
+        # The id that clock_getcpuclockid(3) gives; Python lacks that call.
+        return sum(time.clock_gettime(~pid << 3 | 2) for pid in self._family())
 
-    async def _first_range(self, deadline: float) -> None:
-        method = Method("/etcdserverpb.KV/Range", f"127.0.0.1:{self.port}")
-        message = framed(rpc_pb2.RangeRequest(key=b"any"))
-        error: Exception | None = None
-        while time.monotonic() < deadline:
-            self.check()
-            connections: list[Connection] = []
-            try:
-                async with asyncio.timeout(deadline - time.monotonic()):
-                    connections.append(await connect(self.port))
-                    await call(connections[0], method, message)
-                return
-            except (OSError, CallError) as failure:
-                error = failure
-                await asyncio.sleep(_RETRY_SECONDS)
-            finally:
-                close_all(connections)
-        raise BenchmarkError(f"{self.name} did not answer in time: {error}")
+    def _family(self) -> list[int]:
+        children = " ".join(text for _, text in _read(self.pid, "task/*/children"))
+        return [self.pid, *map(int, children.split())]
+
+
+def _read(pid: int, pattern: str) -> Iterator[tuple[Path, str]]:
+    for file in Path(f"/proc/{pid}").glob(pattern):
+        with suppress(FileNotFoundError, ProcessLookupError):  # the thread has just ended
+            yield file, file.read_text()
+
+
+class Cluster(harness.Cluster):
+    """Made by `fresh_cluster`."""
+
+    def __init__(
+        self, kind: Kind, home: Path, size: int, flags: Sequence[str], secure: bool, relayed: bool
+    ) -> None:
+        self.kind, self._secure, self._relayed = kind, secure, relayed
+        self.servers: list[Server] = []
+        self.relays: dict[int, int] = {}
+        self.authority = CertificateAuthority(home)
+        pair = self.authority.issue("benchmark")
+        self.certificate = KeyPair(str(pair.cert), str(pair.key))
+        tls = [f"cert-file={pair.cert}", f"key-file={pair.key}", "client-cert-auth"]
+        tls.append(f"trusted-ca-file={self.authority.file}")
+        tls = [f"--{side}{flag}" for side in ("", "peer-") for flag in tls if secure]
+        super().__init__(home, harness.NAMES[:size], [*_FLAGS, *tls, *flags])
+
+    def make_member(self, name: str) -> Server:
+        """Add a member to `servers`."""
+        server = Server(name, self.home / name, self.flags)
+        server.kind = self.kind
+        if self._secure:
+            server.tls_port = port = free_port()
+            server.flags += (f"--listen-client-urls={server.url},https://127.0.0.1:{port}",)
+        if self._relayed:
+            server.flags += (f"--listen-peer-urls={server.peer_url}",)
+            server.relay_port = free_port()
+            self.relays[server.relay_port] = server.peer_port
+        self.servers.append(server)
+        return server
+
+    def leader_first(self) -> list[Server]:
+        """The members, once they agree on a leader. Raises BenchmarkError if one has exited."""
+        for server in self.servers:
+            server.check()
+        leader = self.leader() if len(self.servers) > 1 else None
+        return sorted(self.servers, key=lambda server: server is not leader)
+
+    def cpu_seconds(self) -> float:
+        """CPU time of all members."""
+        return sum(server.cpu_seconds() for server in self.servers)
 
 
 @contextmanager
-def fresh_server(name: str, data_root: Path, flags: Sequence[str] = ()) -> Iterator[Server]:
-    """A server that is not started yet; afterwards it is ended and its data is removed."""
-    directory = Path(tempfile.mkdtemp(prefix="benchmark-", dir=data_root.resolve()))
-    server = Server(name, Member("benchmark", directory), flags=flags)
-    try:
-        yield server
-    finally:
-        server.stop()
-        shutil.rmtree(directory, ignore_errors=True)
+def fresh_cluster(
+    name: str,
+    size: int = 3,
+    flags: Sequence[str] = (),
+    *,
+    secure: bool = False,
+    relayed: bool = False,
+    launcher: Sequence[str] = (),
+) -> Iterator[Cluster]:
+    """A cluster that is not started yet; afterwards it is killed and its data is removed.
+
+    With `secure` peers use mutual TLS, and so do clients at the TLS ports. With `relayed` peers
+    reach each other only while `relays` are relayed. `launcher` must become the server's process.
+    """
+    kind = kind_of(name)
+    kind = replace(kind, command=(*launcher, *kind.command))
+    with TemporaryDirectory(prefix="benchmark-") as home:
+        cluster = Cluster(kind, Path(home), size, flags, secure, relayed)
+        try:
+            yield cluster
+        finally:
+            for server in cluster:
+                server.kill()
 
 
-def version(name: str) -> str:
-    """The version of a program, or the reason why there is none."""
-    commands: dict[str, Sequence[str]] = {
-        "etcd": ["etcd", "--version"],
-        "pykvd": [sys.executable, "-m", "pykvd", "--version"],
-    }
-    if name not in commands:
-        return name
-    try:
-        done = subprocess.run(
-            commands[name], check=False, capture_output=True, text=True, timeout=20
-        )
-    except OSError as error:
-        return str(error)
-    lines = (done.stdout or done.stderr).strip().splitlines()
-    return lines[0] if lines else f"exit status {done.returncode}"
-
-
-def _family(pid: int) -> list[int]:
-    family = [pid]
-    for task in os.listdir(f"/proc/{pid}/task"):
-        children = Path(f"/proc/{pid}/task/{task}/children").read_text().split()
-        for child in children:
-            family += _family(int(child))
-    return family
-
-
-def _kilobytes(field: str) -> int:
-    number, unit = field.split()
-    assert unit == "kB"
-    return int(number) * 1024
+@contextmanager
+def lone_server(name: str) -> Iterator[Server]:
+    """The running member of a fresh cluster of one."""
+    with fresh_cluster(name, 1) as cluster:
+        cluster.start()
+        yield cluster.servers[0]

@@ -6,7 +6,7 @@ from benchmarks.closed_loop import CallSource, ClosedLoop, Outcome, Share, close
 from benchmarks.connection import Connection, call, connect
 from benchmarks.headers import Method
 from benchmarks.messages import Template, framed
-from benchmarks.workload import Workload, throughput_row
+from benchmarks.workload import Workload
 from benchmarks.workloads.put import KEY_FORMAT, VALUE
 from pykvd.pb import auth_pb2, rpc_pb2
 
@@ -76,7 +76,8 @@ async def put_with_token(share: Share) -> Outcome:
 
 AUTH_WORKLOADS = (
     Workload(
-        throughput_row("auth-put-100", "Put 256 B with auth on, ten grants, 100 callers"),
+        "auth-put-100",
+        "Put 256 B with auth on, ten grants, 100 callers",
         put_with_token,
         prepare=enable_auth,
     ),

@@ -12,7 +12,7 @@ from benchmarks.closed_loop import (
     close_all,
 )
 from benchmarks.connection import Connection, connect
-from benchmarks.workload import Workload, latency_row, throughput_row
+from benchmarks.workload import Workload
 from benchmarks.workloads.dataset import VALUE_SIZE
 from benchmarks.workloads.put import put_calls
 from benchmarks.workloads.ranges import linearizable_calls, serializable_calls
@@ -51,50 +51,46 @@ async def put_by_turns(share: Share) -> Outcome:
 
 THREE_MEMBER_WORKLOADS = (
     Workload(
-        latency_row(
-            "cluster-put-leader-1",
-            "3 members: Put 256 B through the leader, 1 caller",
-            target=1.2,
-        ),
+        "cluster-put-leader-1",
+        "3 members: Put 256 B through the leader, 1 caller",
         ClosedLoop(1, 1, put_calls),
         single_process=True,
     ),
     Workload(
-        throughput_row("cluster-put-leader-100", "the same, 100 callers, 10 connections"),
+        "cluster-put-leader-100",
+        "the same, 100 callers, 10 connections",
         ClosedLoop(100, 10, put_calls),
     ),
     Workload(
-        throughput_row("cluster-put-leader-1000", "the same, 1000 callers, 100 connections"),
+        "cluster-put-leader-1000",
+        "the same, 1000 callers, 100 connections",
         ClosedLoop(1000, 100, put_calls),
     ),
     Workload(
-        latency_row(
-            "cluster-put-all-1",
-            "3 members: Put 256 B through each in turn, 1 caller",
-            target=1.0,
-        ),
+        "cluster-put-all-1",
+        "3 members: Put 256 B through each in turn, 1 caller",
         put_by_turns,
         single_process=True,
     ),
     Workload(
-        throughput_row("cluster-put-all-100", "Put through all, 100 callers, 10 connections"),
+        "cluster-put-all-100",
+        "Put through all, 100 callers, 10 connections",
         ClosedLoop(100, 10, put_calls, all_members=True),
     ),
     Workload(
-        throughput_row("cluster-put-all-1000", "Put through all, 1000 callers, 100 connections"),
+        "cluster-put-all-1000",
+        "Put through all, 1000 callers, 100 connections",
         ClosedLoop(1000, 100, put_calls, all_members=True),
     ),
     Workload(
-        throughput_row(
-            "cluster-range-linearizable-100", "Range through all, linearizable, 100 callers"
-        ),
+        "cluster-range-linearizable-100",
+        "Range through all, linearizable, 100 callers",
         ClosedLoop(100, 10, linearizable_calls, min_reply_bytes=VALUE_SIZE, all_members=True),
         needs_keys=True,
     ),
     Workload(
-        throughput_row(
-            "cluster-range-serializable-100", "Range through all, serializable, 100 callers"
-        ),
+        "cluster-range-serializable-100",
+        "Range through all, serializable, 100 callers",
         ClosedLoop(100, 10, serializable_calls, min_reply_bytes=VALUE_SIZE, all_members=True),
         needs_keys=True,
     ),

@@ -7,7 +7,7 @@ from typing import cast
 
 from benchmarks.closed_loop import Outcome, Recorder, Share
 from benchmarks.errors import CallError
-from benchmarks.workload import Workload, throughput_row
+from benchmarks.workload import Workload
 from benchmarks.workloads.put import KEY_FORMAT, VALUE
 
 _CALLERS = 100
@@ -76,8 +76,5 @@ async def put_json(share: Share) -> Outcome:
 
 
 GATEWAY_WORKLOADS = (
-    Workload(
-        throughput_row("gateway-put-100", "Put 256 B as JSON over HTTP/1.1, 100 connections"),
-        put_json,
-    ),
+    Workload("gateway-put-100", "Put 256 B as JSON over HTTP/1.1, 100 connections", put_json),
 )

@@ -1,7 +1,6 @@
 """The loads of etcd's `benchmark` tool: `put`, `range` and `stm --isolation=s`.
 
-Connections send PINGs as Go's client does. The targets are for the compiled build; pure Python must
-be ahead of etcd.
+Connections send PINGs as Go's client does.
 """
 
 from dataclasses import replace
@@ -11,7 +10,7 @@ from benchmarks.closed_loop import Caller, CallSource, ClosedLoop, Outcome, Shar
 from benchmarks.connection import call, connect
 from benchmarks.headers import Method
 from benchmarks.messages import framed
-from benchmarks.workload import Row, Workload, cpu_row
+from benchmarks.workload import Workload
 from benchmarks.workloads.auth import enable_auth, log_in
 from benchmarks.workloads.put import KEY_FORMAT, VALUE, put_calls
 from pykvd.pb import rpc_pb2
@@ -106,10 +105,6 @@ async def _put_read_key(port: int) -> None:
         close_all([connection])
 
 
-def _stm_row(name: str, about: str, cpu_target: float) -> Row:
-    return replace(cpu_row(name, about, cpu_target, target=1.6), unit="txns/s")
-
-
 _STM = ClosedLoop(100, 10, _StmKeys, pings=True, all_members=True, caller=_Stm)
 
 
@@ -120,36 +115,38 @@ async def _secure_stm(share: Share) -> Outcome:
 
 GO_WORKLOADS = (
     Workload(
-        cpu_row("go-put-100", "as Go's client: Put 256 B, 100 callers", 5),
+        "go-put-100",
+        "as Go's client: Put 256 B, 100 callers",
         ClosedLoop(100, 10, put_calls, pings=True),
     ),
+    Workload("go-put-1000", "the same, 1000 callers", ClosedLoop(1000, 100, put_calls, pings=True)),
+    Workload("go-stm-100", "STM: read 3 keys, write 1, 100 callers", _STM),
     Workload(
-        cpu_row("go-put-1000", "the same, 1000 callers", 6),
-        ClosedLoop(1000, 100, put_calls, pings=True),
-    ),
-    Workload(_stm_row("go-stm-100", "STM: read 3 keys, write 1, 100 callers", 3), _STM),
-    Workload(
-        cpu_row("go-put-10k", "Put 10 kB, 100 callers", 3.5, target=2),
+        "go-put-10k",
+        "Put 10 kB, 100 callers",
         ClosedLoop(100, 10, partial(put_calls, value=bytes(10_000)), pings=True),
     ),
 )
 
 GO_CLUSTER_WORKLOADS = (
     Workload(
-        cpu_row("go-cluster-put-1000", "3 members, as Go's client: Put 256 B, 1000 callers", 4.5),
+        "go-cluster-put-1000",
+        "3 members, as Go's client: Put 256 B, 1000 callers",
         ClosedLoop(1000, 100, put_calls, pings=True, all_members=True),
     ),
     Workload(
-        cpu_row("go-cluster-range-1000", "Range, linearizable, 1000 callers", 4, target=2),
+        "go-cluster-range-1000",
+        "Range, linearizable, 1000 callers",
         ClosedLoop(1000, 100, _range_calls, len(VALUE), pings=True, all_members=True),
         prepare=_put_read_key,
     ),
-    Workload(_stm_row("go-cluster-stm-100", "STM: read 3 keys, write 1, 100 callers", 2.5), _STM),
+    Workload("go-cluster-stm-100", "STM: read 3 keys, write 1, 100 callers", _STM),
 )
 
 GO_SECURE_WORKLOADS = (
     Workload(
-        _stm_row("go-secure-stm-100", "the same STM with mutual TLS and auth", 2.5),
+        "go-secure-stm-100",
+        "the same STM with mutual TLS and auth",
         _secure_stm,
         tls=True,
         prepare=enable_auth,

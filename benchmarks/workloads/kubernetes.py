@@ -8,7 +8,7 @@ paced row has a small cluster's rate, at which requests are rarely batched.
 import asyncio
 import time
 from collections import deque
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from random import Random
 
 from benchmarks.closed_loop import Outcome, Recorder, Share, close_all
@@ -16,7 +16,7 @@ from benchmarks.connection import Connection, PingBudget, connect
 from benchmarks.errors import BenchmarkError, CallError
 from benchmarks.headers import Method
 from benchmarks.messages import framed, split
-from benchmarks.workload import Workload, cpu_row
+from benchmarks.workload import Workload
 from pykvd.common.keyrange import prefix_end
 from pykvd.pb import rpc_pb2
 
@@ -31,7 +31,6 @@ _VALUES = [bytes(round(200 * 50 ** (step / 31))) for step in range(32)]
 _PROGRESS_BYTES = 64
 _PROGRESS = framed(rpc_pb2.WatchRequest(progress_request=rpc_pb2.WatchProgressRequest()))
 _PACED_RATE = 500
-_CPU_TARGET = 2.5
 _CONNECT_SECONDS = 3.0
 
 
@@ -220,17 +219,15 @@ class _Load:
 
 KUBERNETES_WORKLOADS = (
     Workload(
-        cpu_row("kubernetes", "3 members, mutual TLS: an API server's requests", _CPU_TARGET),
+        "kubernetes",
+        "3 members, mutual TLS: an API server's requests",
         _Load(),
         tls=True,
         connect_seconds=_CONNECT_SECONDS,
     ),
     Workload(
-        replace(
-            cpu_row("kubernetes-paced", f"the same at {_PACED_RATE} a second", _CPU_TARGET),
-            unit="ms p50",
-            higher_is_better=False,
-        ),
+        "kubernetes-paced",
+        f"3 members, mutual TLS: {_PACED_RATE} requests of an API server a second",
         _Load(_PACED_RATE),
         tls=True,
         connect_seconds=_CONNECT_SECONDS,

@@ -14,7 +14,7 @@ from benchmarks.connection import Connection, call
 from benchmarks.errors import BenchmarkError, CallError
 from benchmarks.headers import Method
 from benchmarks.messages import framed, split
-from benchmarks.workload import Workload, throughput_row
+from benchmarks.workload import Workload
 from pykvd.pb import rpc_pb2
 
 _CONNECTIONS = 10
@@ -93,11 +93,9 @@ async def keep_alive(share: Share) -> Outcome:
 
 LEASE_WORKLOADS = (
     Workload(
-        throughput_row("lease-grant-100", "LeaseGrant, 100 callers, 10 connections"),
+        "lease-grant-100",
+        "LeaseGrant, 100 callers, 10 connections",
         ClosedLoop(100, 10, grant_calls),
     ),
-    Workload(
-        throughput_row("lease-keepalive-100", "LeaseKeepAlive, 100 streams, 10 connections"),
-        keep_alive,
-    ),
+    Workload("lease-keepalive-100", "LeaseKeepAlive, 100 streams, 10 connections", keep_alive),
 )

@@ -1,7 +1,7 @@
 """Four linearizable reads for each write, on the same connections."""
 
 from benchmarks.closed_loop import CallSource, ClosedLoop, Share
-from benchmarks.workload import Workload, throughput_row
+from benchmarks.workload import Workload
 from benchmarks.workloads.put import put_calls
 from benchmarks.workloads.ranges import linearizable_calls
 
@@ -17,7 +17,8 @@ def mixed_calls(share: Share) -> CallSource:
 
 MIXED_WORKLOADS = (
     Workload(
-        throughput_row("mixed-80-20-100", "80 % linearizable Range, 20 % Put, 100 callers"),
+        "mixed-80-20-100",
+        "80 % linearizable Range, 20 % Put, 100 callers",
         ClosedLoop(100, 10, mixed_calls),
         needs_keys=True,
     ),

@@ -1,9 +1,13 @@
 """Put of 256 bytes to random keys, by 1, 100 and 1000 callers, and with deadlines."""
 
-from benchmarks.closed_loop import CallSource, ClosedLoop, Share
+import asyncio
+import time
+
+from benchmarks.closed_loop import CallSource, ClosedLoop, Outcome, Share, close_all, connect_many
+from benchmarks.connection import call
 from benchmarks.headers import Method
 from benchmarks.messages import Template
-from benchmarks.workload import Workload, latency_row, throughput_row
+from benchmarks.workload import Workload
 from pykvd.pb import rpc_pb2
 
 KEY_FORMAT = b"put/%016d"
@@ -25,24 +29,37 @@ def put_calls_with_deadline(share: Share) -> CallSource:
     return put_calls(share, deadline=True)
 
 
+async def at_random_times(rate: int, share: Share) -> Outcome:
+    """Puts that do not wait for each other."""
+    outcome, next_call, random = Outcome(), put_calls(share), share.random
+    connections = await connect_many(share.port, 1)
+
+    async def put() -> None:
+        sent = time.monotonic_ns()
+        await call(connections[0], *next_call())
+        if share.begin_ns <= (now := time.monotonic_ns()) < share.end_ns:
+            outcome.latencies.record(now - sent)
+
+    puts, due = [], time.monotonic()
+    try:
+        while (due := due + random.expovariate(rate)) < share.end_ns / 1e9:
+            await asyncio.sleep(due - time.monotonic())
+            puts.append(asyncio.create_task(put()))
+        await asyncio.gather(*puts)
+    finally:
+        close_all(connections)
+    return outcome
+
+
 PUT_WORKLOADS = (
+    Workload("put-1", "Put 256 B, 1 caller", ClosedLoop(1, 1, put_calls), single_process=True),
+    Workload("put-100", "Put 256 B, 100 callers, 10 connections", ClosedLoop(100, 10, put_calls)),
     Workload(
-        latency_row("put-1", "Put 256 B, 1 caller"),
-        ClosedLoop(1, 1, put_calls),
-        single_process=True,
+        "put-1000", "Put 256 B, 1000 callers, 100 connections", ClosedLoop(1000, 100, put_calls)
     ),
     Workload(
-        throughput_row("put-100", "Put 256 B, 100 callers, 10 connections", target=2),
-        ClosedLoop(100, 10, put_calls),
-    ),
-    Workload(
-        throughput_row("put-1000", "Put 256 B, 1000 callers, 100 connections"),
-        ClosedLoop(1000, 100, put_calls),
-    ),
-    Workload(
-        throughput_row(
-            "put-deadline-100", "Put 256 B with a new deadline each, 100 callers", target=1.7
-        ),
+        "put-deadline-100",
+        "Put 256 B with a new deadline each, 100 callers",
         ClosedLoop(100, 10, put_calls_with_deadline),
     ),
 )

@@ -4,7 +4,7 @@ from benchmarks.closed_loop import CallSource, ClosedLoop, Outcome, Share, close
 from benchmarks.connection import call, connect
 from benchmarks.headers import Method
 from benchmarks.messages import Template, framed
-from benchmarks.workload import Workload, latency_row, throughput_row
+from benchmarks.workload import Workload
 from benchmarks.workloads.dataset import END_KEY, FIRST_KEY, KEY_COUNT, KEY_FORMAT, VALUE_SIZE
 from pykvd.pb import rpc_pb2
 
@@ -83,57 +83,62 @@ def count_calls(share: Share) -> CallSource:
 
 RANGE_WORKLOADS = (
     Workload(
-        latency_row("range-linearizable-1", "Range of one 300 B key, linearizable, 1 caller"),
+        "range-linearizable-1",
+        "Range of one 300 B key, linearizable, 1 caller",
         ClosedLoop(1, 1, linearizable_calls, min_reply_bytes=VALUE_SIZE),
         single_process=True,
         needs_keys=True,
     ),
     Workload(
-        throughput_row("range-linearizable-100", "the same, 100 callers, 10 connections"),
+        "range-linearizable-100",
+        "the same, 100 callers, 10 connections",
         ClosedLoop(100, 10, linearizable_calls, min_reply_bytes=VALUE_SIZE),
         needs_keys=True,
     ),
     Workload(
-        latency_row("range-serializable-1", "Range of one 300 B key, serializable, 1 caller"),
+        "range-serializable-1",
+        "Range of one 300 B key, serializable, 1 caller",
         ClosedLoop(1, 1, serializable_calls, min_reply_bytes=VALUE_SIZE),
         single_process=True,
         needs_keys=True,
     ),
     Workload(
-        throughput_row("range-serializable-100", "the same, 100 callers, 10 connections"),
+        "range-serializable-100",
+        "the same, 100 callers, 10 connections",
         ClosedLoop(100, 10, serializable_calls, min_reply_bytes=VALUE_SIZE),
         needs_keys=True,
     ),
     Workload(
-        throughput_row("page-500", "Range of 500 of 100 000 keys, 1 caller"),
+        "page-500",
+        "Range of 500 of 100 000 keys, 1 caller",
         ClosedLoop(1, 1, page_calls, min_reply_bytes=_PAGE * VALUE_SIZE),
         single_process=True,
         needs_keys=True,
     ),
     Workload(
-        throughput_row("page-500-old", "the same at a revision after which 100 keys were put"),
+        "page-500-old",
+        "the same at a revision after which 100 keys were put",
         old_pages,
         single_process=True,
         needs_keys=True,
     ),
     Workload(
-        throughput_row("keys-only-100000", "Range of 100 000 keys without values, 1 caller"),
+        "keys-only-100000",
+        "Range of 100 000 keys without values, 1 caller",
         ClosedLoop(1, 1, keys_only_calls, min_reply_bytes=KEY_COUNT * len(FIRST_KEY)),
         single_process=True,
         needs_keys=True,
     ),
     Workload(
-        throughput_row(
-            "range-10000", "Range of 10 000 keys of 300 B, 1 caller", target=3, p99_target=None
-        ),
+        "range-10000",
+        "Range of 10 000 keys of 300 B, 1 caller",
         ClosedLoop(1, 1, ten_thousand_keys_calls, min_reply_bytes=_LIMIT * VALUE_SIZE),
         single_process=True,
         needs_keys=True,
     ),
     Workload(
-        throughput_row(
-            "count-100000", "count_only over 100 000 keys, 1 caller", target=100, p99_target=None
-        ),
+        "count-100000",
+        "count_only over 100 000 keys, 1 caller",
         ClosedLoop(1, 1, count_calls),
         single_process=True,
         needs_keys=True,

@@ -4,7 +4,7 @@ import asyncio
 import contextlib
 
 from benchmarks.closed_loop import ClosedLoop, Outcome, Share
-from benchmarks.workload import Workload, throughput_row
+from benchmarks.workload import Workload
 from benchmarks.workloads.put import put_calls
 
 _INTERVAL_S = 1.0
@@ -34,8 +34,5 @@ async def _scrape_forever(port: int) -> None:
 
 
 SCRAPED_WORKLOADS = (
-    Workload(
-        throughput_row("put-100-scraped", "Put 256 B, 100 callers, metrics read every second"),
-        put_scraped,
-    ),
+    Workload("put-100-scraped", "Put 256 B, 100 callers, metrics read every second", put_scraped),
 )

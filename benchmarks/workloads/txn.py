@@ -3,13 +3,12 @@
 from benchmarks.closed_loop import Caller, CallSource, ClosedLoop, Share
 from benchmarks.headers import Method
 from benchmarks.messages import Template, framed, split
-from benchmarks.workload import Workload, throughput_row
+from benchmarks.workload import Workload
 from benchmarks.workloads.put import VALUE
 from pykvd.pb import rpc_pb2
 
 _KEY_FORMAT = b"txn/%016d"
 _KEY_COUNT = 100_000
-_TARGET = 1.8
 
 
 def _method(share: Share) -> Method:
@@ -90,27 +89,22 @@ class Updater(Caller):
 
 TXN_WORKLOADS = (
     Workload(
-        throughput_row("txn-100", "Txn: compare a version, put 256 B, 100 callers"),
-        ClosedLoop(100, 10, txn_calls),
+        "txn-100", "Txn: compare a version, put 256 B, 100 callers", ClosedLoop(100, 10, txn_calls)
     ),
+    Workload("txn-put-100", "Txn: put 256 B, 100 callers", ClosedLoop(100, 10, txn_put_calls)),
     Workload(
-        throughput_row("txn-put-100", "Txn: put 256 B, 100 callers", target=_TARGET),
-        ClosedLoop(100, 10, txn_put_calls),
-    ),
-    Workload(
-        throughput_row("txn-put-1000", "the same, 1000 callers, 100 connections", target=_TARGET),
+        "txn-put-1000",
+        "the same, 1000 callers, 100 connections",
         ClosedLoop(1000, 100, txn_put_calls),
     ),
     Workload(
-        throughput_row(
-            "update-100",
-            "Txn: put 256 B if mod_revision is as last seen, else get, 100 callers",
-            target=_TARGET,
-        ),
+        "update-100",
+        "Txn: put 256 B if mod_revision is as last seen, else get, 100 callers",
         ClosedLoop(100, 10, Updates, caller=Updater),
     ),
     Workload(
-        throughput_row("update-1000", "the same, 1000 callers, 100 connections", target=_TARGET),
+        "update-1000",
+        "the same, 1000 callers, 100 connections",
         ClosedLoop(1000, 100, Updates, caller=Updater),
     ),
 )

@@ -24,7 +24,7 @@ from benchmarks.errors import BenchmarkError, CallError
 from benchmarks.headers import Method
 from benchmarks.histogram import Histogram
 from benchmarks.messages import Template, framed, split
-from benchmarks.workload import Workload, throughput_row
+from benchmarks.workload import Workload
 from pykvd.pb import rpc_pb2
 
 _WATCHERS = 1000
@@ -232,25 +232,6 @@ async def many_keys(share: Share) -> Outcome:
 
 
 WATCH_WORKLOADS = (
-    Workload(
-        throughput_row(
-            "watch-1-key",
-            "1 writer, 1000 watchers of one key",
-            unit="events/s",
-            target=2,
-            p99_target=None,
-        ),
-        one_key,
-        single_process=True,
-    ),
-    Workload(
-        throughput_row(
-            "watch-1000-keys",
-            "100 writers, 1000 keys with one watcher each",
-            unit="events/s",
-            target=2,
-            p99_target=None,
-        ),
-        many_keys,
-    ),
+    Workload("watch-1-key", "1 writer, 1000 watchers of one key", one_key, single_process=True),
+    Workload("watch-1000-keys", "100 writers, 1000 keys with one watcher each", many_keys),
 )

@@ -1,11 +1,12 @@
 """The benchmark of single requests makes the changes that its rows name."""
 
 from benchmarks import pages
-from benchmarks.servers import fresh_server
+from benchmarks.servers import lone_server
 from pykvd.pb.rpc_pb2 import RangeRequest, RangeResponse
+from tests.harness import Client
 
 
-def test_guarded_updates_change_their_keys(monkeypatch, tmp_path):
+def test_guarded_updates_change_their_keys(monkeypatch):
     monkeypatch.setattr(pages, "NAMESPACES", 1)
 
     def versions(*, old):
@@ -13,9 +14,8 @@ def test_guarded_updates_change_their_keys(monkeypatch, tmp_path):
         answer = RangeResponse.FromString(subject.reading(request, old=old)())
         return sum(kv.version for kv in answer.kvs)
 
-    with fresh_server("pykvd", tmp_path) as server:
-        server.start()
-        subject = pages.Subject(server)
+    with lone_server("pykvd") as server, Client(server.endpoint) as client:
+        subject = pages.Subject(client.channel)
         assert versions(old=False) == versions(old=True) + pages.CHANGED
         for _ in range(3):
             subject.update()

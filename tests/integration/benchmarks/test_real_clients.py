@@ -5,6 +5,7 @@ import pytest
 from benchmarks import account
 from benchmarks.generator import Duration, Generator
 from benchmarks.measuring import measure_on, started_for
+from benchmarks.report import CPU, RATE
 from benchmarks.workloads import BY_NAME
 
 pytestmark = pytest.mark.long
@@ -13,16 +14,15 @@ pytestmark = pytest.mark.long
 @pytest.mark.parametrize("name", ["go-stm-100", "kubernetes", "go-secure-stm-100"])
 def test_a_workload_is_answered_and_costs_cpu_time(name: str) -> None:
     workload = BY_NAME[name]
-    with Generator(2) as generator, started_for(workload, "pykvd") as servers:
+    with Generator(2) as generator, started_for([workload], "pykvd") as servers:
         figures = measure_on(servers, generator, workload, Duration(2, 3))
-    assert figures.value > 0
-    assert figures.cpu_us > 0
+    assert figures[RATE] > 0
+    assert figures[CPU] > 0
 
 
-def test_the_parts_of_a_put_add_up(capsys: pytest.CaptureFixture[str]) -> None:
-    account.main(["--seconds", "3"])
-    rows = [line.split("|")[1:-1] for line in capsys.readouterr().out.splitlines()[4:]]
-    times = {part.strip(): float(time) for part, time, _ in rows}
+def test_the_parts_of_a_put_add_up() -> None:
+    rows = account.command.callback("sampled", "put-100", seconds=3, workers=0, functions=False)
+    times = {part: figures[CPU] for part, figures in rows}
     whole = times.pop("all")
-    assert sum(times.values()) == pytest.approx(whole, abs=0.05 * len(rows))
+    assert sum(times.values()) == pytest.approx(whole)
     assert times["thread of the log: write and sync"] > 0

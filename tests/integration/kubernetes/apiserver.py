@@ -34,8 +34,9 @@ class ApiServer:
         self._stack = stack
         self._context = ssl.create_default_context(cafile=ca.file)
         self._context.verify_flags &= ~ssl.VERIFY_X509_STRICT
-        self._port, self._token = free_port(), secrets.token_hex(16)
-        (home / "tokens.csv").write_text(f"{self._token},admin,1,system:masters\n")
+        self._port, token = free_port(), secrets.token_hex(16)
+        (home / "tokens.csv").write_text(f"{token},admin,1,system:masters\n")
+        self.headers = {"Authorization": f"Bearer {token}", "Content-Type": "application/json"}
         self.kubeconfig = home / "kubeconfig"
         server = {
             "server": f"https://127.0.0.1:{self._port}",
@@ -43,7 +44,7 @@ class ApiServer:
         }
         config = {
             "clusters": [{"name": "only", "cluster": server}],
-            "users": [{"name": "only", "user": {"token": self._token}}],
+            "users": [{"name": "only", "user": {"token": token}}],
             "contexts": [{"name": "only", "context": {"cluster": "only", "user": "only"}}],
             "current-context": "only",
         }
@@ -71,11 +72,13 @@ class ApiServer:
         stack.callback(self.process.wait)
         stack.callback(self.process.kill)
 
-    def open(self, method: str, path: str, body: object = None) -> HTTPResponse:
+    def connect(self) -> HTTPSConnection:
         link = HTTPSConnection("127.0.0.1", self._port, context=self._context, timeout=120)
-        self._stack.enter_context(closing(link))
-        headers = {"Authorization": f"Bearer {self._token}", "Content-Type": "application/json"}
-        link.request(method, path, body and json.dumps(body), headers)
+        return self._stack.enter_context(closing(link))
+
+    def open(self, method: str, path: str, body: object = None) -> HTTPResponse:
+        link = self.connect()
+        link.request(method, path, body and json.dumps(body), self.headers)
         return self._stack.enter_context(link.getresponse())
 
     def call(self, method: str, path: str, body: object = None, expect: int = 200) -> Any:

@@ -1,77 +1,53 @@
 import pytest
 
-from benchmarks.report import Results, met, table
-from benchmarks.workload import Figures, Row, cpu_row, latency_row, throughput_row
-
-PUT = throughput_row("put", "Put")
-SINGLE = latency_row("put-1", "Put, 1 caller")
-MEMORY = Row("memory", "resident", "MB", False, 1.0)
+from benchmarks.report import CPU, RATE, behind_etcd, markdown, medians, number
 
 
 @pytest.mark.parametrize(
-    ("row", "pykvd", "etcd", "expected"),
+    ("value", "text"),
+    [(40_510, "41,000"), (1.749, "1.7"), (1, "1.0"), (9.96, "10"), (0.00503, "0.0050"), (0, "0")],
+)
+def test_numbers_have_two_digits(value, text):
+    assert number(value) == text
+
+
+def test_medians_are_taken_figure_by_figure():
+    rounds = [{"etcd": {"put": {RATE: a, CPU: b}}} for a, b in ((100, 20), (900, 10), (200, 90))]
+    assert medians(rounds) == {RATE: {"put": {"etcd": 200}}, CPU: {"put": {"etcd": 20}}}
+
+
+def test_one_failed_round_leaves_no_figure():
+    rows = {"put": {RATE: 1000}}
+    rounds = [{"pykvd": rows, "etcd": rows}, {"pykvd": {}, "etcd": rows}]
+    assert medians(rounds) == {RATE: {"put": {"etcd": 1000}}}
+
+
+@pytest.mark.parametrize(
+    ("title", "etcd", "behind"),
     [
-        (PUT, Figures(1500, 1, 10), Figures(1000, 1, 10), True),
-        (PUT, Figures(1499, 1, 10), Figures(1000, 1, 10), False),
-        (PUT, Figures(3000, 1, 11), Figures(1000, 1, 10), False),
-        (SINGLE, Figures(1.1, 1.1, 9), Figures(1.0, 1.0, 1), True),
-        (SINGLE, Figures(1.2, 1.2, 1), Figures(1.0, 1.0, 1), False),
-        (cpu_row("go", "", 3), Figures(2, cpu_us=30), Figures(1, cpu_us=90), True),
-        (cpu_row("go", "", 3), Figures(2, cpu_us=31), Figures(1, cpu_us=90), False),
-        (MEMORY, Figures(100), Figures(100), True),
-        (MEMORY, Figures(101), Figures(100), False),
-        (Row("other", "", "MB", False), Figures(1), Figures(2), None),
+        (RATE, 1500, ["pure"]),
+        (RATE, 3000, ["pure", "compiled"]),
+        (RATE, 1240, []),
+        (CPU, 1500, ["compiled"]),
+        (CPU, 3000, []),
     ],
 )
-def test_targets(row: Row, pykvd: Figures, etcd: Figures, expected: bool | None) -> None:
-    assert met(row, pykvd, etcd) is expected
+def test_every_build_is_compared_with_etcd(title, etcd, behind):
+    assert behind_etcd(title, {"pure": 1200, "compiled": 2000, "etcd": etcd}) == behind
 
 
-def test_medians_are_taken_figure_by_figure() -> None:
-    results = Results()
-    for value, p50, p99 in ((100, 1, 30), (300, 3, 10), (200, 2, 20)):
-        results.add("put", "etcd", Figures(value, p50, p99))
-
-    assert results.median("put", "etcd") == Figures(200, 2, 20)
-    assert results.median("put", "pykvd") is None
-
-
-def test_one_failed_round_leaves_no_figure() -> None:
-    results = Results()
-    results.add("put", "pykvd", Figures(1000, 1, 10))
-    results.add_error("put", "pykvd", "grpc-status 14")
-    results.add("put", "etcd", Figures(1000, 1, 10))
-
-    assert results.median("put", "pykvd") is None
-    line = table([PUT], ["pykvd", "etcd"], results).splitlines()[-1]
-    assert cells(line)[4] == "failed"
-    assert cells(line)[-1] == "-"
-
-
-def test_table_shows_ratio_and_verdict() -> None:
-    results = Results()
-    results.add("put", "pykvd", Figures(24_000, 4, 9, cpu_us=30))
-    results.add("put", "etcd", Figures(12_000, 8, 18, cpu_us=90))
-    results.add("memory", "pykvd", Figures(150))
-    results.add("memory", "etcd", Figures(100))
-    put, memory = table([PUT, MEMORY], ["pykvd", "etcd"], results).splitlines()[2:]
-
-    assert cells(put)[4:] == [
-        *("24,000", "30", "4 / 9", "12,000", "90", "8 / 18"),
-        *("2.00", "3.00", "0.50", ">= 1.5, p99 <= 1", "yes"),
+def test_a_table_has_one_quantity_and_marks_where_etcd_is_ahead():
+    found = {
+        "etcd": {"put": {RATE: 12_345}, "get": {RATE: 50}, "": {"memory, MB": 100}},
+        "pykvd": {"put": {RATE: 24_000}, "": {"memory, MB": 150}},
+    }
+    assert markdown(medians([found]), ["pykvd", "etcd"]).splitlines() == [
+        "| calls a second | pykvd | etcd |",
+        "| --- | ---: | ---: |",
+        "| put | 24,000 | 12,000 |",
+        "| get | - | 50 |",
+        "",
+        "|  | pykvd | etcd |",
+        "| --- | ---: | ---: |",
+        "| memory, MB | 150 | **100** |",
     ]
-    assert cells(memory)[4:] == ["150", "-", "-", "100", "-", "-", "1.50", "-", "-", "<= 1", "NO"]
-
-
-def cells(line: str) -> list[str]:
-    return [cell.strip() for cell in line.strip("|").split("|")]
-
-
-def test_every_build_is_compared_with_etcd() -> None:
-    results = Results()
-    rates = {"pykvd": 1200, "build/compiled": 2000, "etcd": 1000}
-    for server, rate in rates.items():
-        results.add("put", server, Figures(rate, 1, 10))
-    line = table([PUT], list(rates), results).splitlines()[-1]
-    cells = [cell.strip() for cell in line.split("|")[1:-1]]
-    assert (cells[-10::5], cells[-6::5]) == (["1.20", "2.00"], ["NO", "yes"])

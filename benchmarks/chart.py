@@ -1,20 +1,12 @@
-"""Draw docs/images/speed.svg from the summary table of docs/performance.md."""
+"""The bar chart of the manual's page on performance, as SVG."""
 
-import re
 from html import escape
-from pathlib import Path
 
-DOCS = Path(__file__).resolve().parent.parent / "docs"
+from benchmarks import report
+
 #: Pixels: the labels' width, the bars' width, the height of a row and of the legend.
 LEFT, WIDTH, ROW, TOP = 300, 380, 30, 44
 BUILDS = {"pure": "#8fb3d9", "compiled": "#1f5c99"}
-
-
-def summary() -> list[tuple[str, list[float]]]:
-    """Each row's label, and the CPU ratios of its third column."""
-    section = (DOCS / "performance.md").read_text().split("\n## ")[0]
-    rows = re.findall(r"(?m)^\| ([^|]+) \|[^|]+\| ([\d.]+) / ([\d.]+) \|", section.replace("*", ""))
-    return [(label, [float(pure), float(compiled)]) for label, pure, compiled in rows]
 
 
 def chart(rows: list[tuple[str, list[float]]]) -> str:
@@ -39,12 +31,10 @@ def chart(rows: list[tuple[str, list[float]]]) -> str:
             shapes.append(
                 f'<rect x="{LEFT}" y="{top}" width="{size}" height="11" fill="{colour}"/>'
             )
-            shapes.append(f'<text x="{LEFT + size + 4}" y="{top + 10}">{ratio}</text>')
+            shapes.append(
+                f'<text x="{LEFT + size + 4}" y="{top + 10}">{report.number(ratio)}</text>'
+            )
     x = LEFT + round(scale)
     shapes.append(f'<path d="M{x} {TOP - 6}V{height}" stroke="black" stroke-dasharray="3"/>')
     shapes.append(f'<text x="{x}" y="{TOP - 10}" text-anchor="middle">etcd</text>')
     return "\n".join([*shapes, "</g></svg>\n"])
-
-
-if __name__ == "__main__":
-    (DOCS / "images" / "speed.svg").write_text(chart(summary()))

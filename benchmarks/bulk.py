@@ -1,0 +1,81 @@
+"""Work on many keys: one member's CPU time for each job.
+
+The keys have values of 200 B, and are written twice in random order, 128 in a transaction.
+"""
+
+import time
+from collections.abc import Callable, Iterator
+from random import Random
+from typing import Any
+
+import click
+
+from benchmarks.command import Measurement, amount
+from benchmarks.errors import BenchmarkError
+from benchmarks.report import Readings
+from benchmarks.servers import lone_server
+from pykvd.pb import rpc_pb2 as rpc
+from tests.harness import Client, methods
+
+_ALL: dict[str, Any] = {"key": b"/app/", "range_end": b"/app0"}
+_TXN_KEYS = 128
+#: A job's cost includes the commit that follows it.
+_COMMIT_SECONDS = 0.3
+
+
+def _jobs(client: Client, count: int) -> Iterator[tuple[str, Callable[[], object]]]:
+    """Each job needs the store that those before it leave."""
+    keys = [b"/app/%08d" % n for n in Random(1).sample(range(10**8), count)]
+    batches = [keys[at : at + _TXN_KEYS] for at in range(0, count, _TXN_KEYS)]
+    value, large = b"v" * 200, keys[::1000]
+
+    def call(method: methods.Method[Any, Any], **fields: Any) -> Any:
+        return client.call(method, method.request(**fields))
+
+    def for_all(operation: str, *, guarded: bool = False, **fields: Any) -> None:
+        for batch in batches:
+            compare = [{"key": key, "result": "GREATER", "version": 0} for key in batch if guarded]
+            success = [{operation: {"key": key, **fields}} for key in batch]
+            if not call(methods.TXN, compare=compare, success=success).succeeded:
+                raise BenchmarkError("a guarded transaction changed nothing")
+
+    def watch(*, prev_kv: bool) -> None:
+        create = rpc.WatchCreateRequest(**_ALL, start_revision=1, prev_kv=prev_kv)
+        request, left = rpc.WatchRequest(create_request=create).SerializeToString(), 2 * count
+        open_stream: Any = client.channel.stream_stream("/etcdserverpb.Watch/Watch")
+        stream = open_stream(iter([request]), timeout=600)
+        while left:
+            left -= len(rpc.WatchResponse.FromString(next(stream)).events)
+        stream.cancel()
+
+    newest = {"limit": 1, "sort_order": "DESCEND", "sort_target": "CREATE"}
+    yield "put", lambda: for_all("request_put", value=value)
+    yield "compare and put", lambda: for_all("request_put", guarded=True, value=value)
+    yield "get", lambda: for_all("request_range")
+    yield "list", lambda: call(methods.RANGE, **_ALL)
+    yield "list at an old revision", lambda: call(methods.RANGE, **_ALL, revision=len(batches) + 1)
+    yield "find the newest key", lambda: call(methods.RANGE, **_ALL, **newest)
+    yield "watch the history", lambda: watch(prev_kv=False)
+    yield "watch the history with `prev_kv`", lambda: watch(prev_kv=True)
+    yield "HashKV", lambda: call(methods.HASH_KV)
+    yield "snapshot", lambda: sum(len(part.blob) for part in client.snapshot())
+    yield "compact", lambda: call(methods.COMPACT, revision=2 * len(batches) + 1, physical=True)
+    yield "defragment", lambda: call(methods.DEFRAGMENT)
+    yield "delete the prefix", lambda: call(methods.DELETE, **_ALL)
+    lease = call(methods.GRANT, TTL=3600).ID
+    yield "put again with a lease", lambda: for_all("request_put", value=value, lease=lease)
+    yield "revoke the lease", lambda: call(methods.REVOKE, ID=lease)
+    what = f"{len(large)} values of 1 MB"
+    yield f"put {what}", lambda: [call(methods.PUT, key=key, value=b"x" * 10**6) for key in large]
+    yield f"get {what}", lambda: [call(methods.RANGE, key=key).count for key in large]
+
+
+@click.command("bulk", Measurement, help=__doc__)
+@amount("--keys", 100_000, "In the store.")
+def command(name: str, keys: int) -> Readings:
+    with lone_server(name) as server, Client(server.endpoint) as client:
+        for row, job in _jobs(client, keys):
+            before = server.cpu_seconds()
+            job()
+            time.sleep(_COMMIT_SECONDS)
+            yield row, {"CPU time, ms": (server.cpu_seconds() - before) * 1e3}

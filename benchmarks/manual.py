@@ -1,0 +1,159 @@
+"""Measure what the manual shows, and write its figures.
+
+Run it on an idle machine. Each round is saved, and a second call continues where the first ended.
+In the pages, all between `<!-- figures: NAME -->` and `<!-- end -->` is replaced.
+"""
+
+import json
+import re
+import shlex
+import shutil
+import sys
+import time
+from pathlib import Path
+from typing import Any, NamedTuple, cast
+
+import click
+
+from benchmarks.chart import chart
+from benchmarks.command import Measurement, require
+from benchmarks.errors import BenchmarkError
+from benchmarks.machine import describe, version
+from benchmarks.report import CPU, RATE, Round, Tables, behind_etcd, markdown, medians, number
+from benchmarks.servers import REPOSITORY
+
+PAGES = ("README.md", "docs/performance.md", "docs/reference/benchmarks.md", "docs/sizing.md")
+_MARKED = re.compile(r"(<!-- figures: (\S+) -->).*?(<!-- end -->)", re.DOTALL)
+_BUILDS = ("pure", "compiled")
+_KEYS = 500_000
+
+
+class Part(NamedTuple):
+    """A subcommand's arguments, those that a trial adds, and a pattern for the titles shown."""
+
+    arguments: str
+    trial: str = ""
+    titles: str = ""
+
+
+PARTS = {
+    "etcd-tool": Part("--only 'put|stm|cluster-(put-1|put|get)'", "--scale 0.02"),
+    "outages": Part("--only 'killed|frozen|stopped|restarted'", "--only killed"),
+    "neighbours": Part("--only 'lists|delete'", "--only lists", "worst (Put|Get)"),
+    "embedded": Part(""),
+    "load": Part(
+        "--seconds 1 --only 'put-1|gateway-put-100|kubernetes-paced'",
+        titles="median|p99",
+    ),
+    "bulk": Part("--keys 50000", "--keys 1000"),
+    "many-keys": Part(f"--keys {_KEYS} --value-bytes 64", "--keys 1000"),
+    "many-clients": Part("--connections 2000 --watches 20000", "--connections 50 --watches 500"),
+    "large-values": Part("--gigabytes 0.2 --idle 0", "--gigabytes 0.002", "time|longest"),
+    "idle": Part("--keys 10000 --seconds 6", "--keys 100 --seconds 1", "CPU|memory with"),
+    "command-line": Part("--calls 3", "--calls 1"),
+}
+
+
+def _where_etcd_is_ahead(parts: dict[str, Tables], root: Path) -> str:
+    """A list item for each table with such rows, linked to the section that shows it."""
+    lines = []
+    for page in ("performance.md", "reference/benchmarks.md"):
+        for section in (root / "docs" / page).read_text().split("\n## ")[1:]:
+            heading, marked = section.partition("\n")[0], _MARKED.search(section)
+            link = f"[{heading}]({page}#{heading.lower().replace(' ', '-')})"
+            for title, rows in parts.get(marked[2] if marked else "", {}).items():
+                found = [
+                    f"{row} ({behind[0]} only)" if len(behind) == 1 else row
+                    for row, cells in rows.items()
+                    if (behind := behind_etcd(title, cells))
+                ]
+                if found:
+                    lines.append(f"- {link}{title and f' ({title})'}: {'; '.join(found)}.")
+    return "\n".join(lines)
+
+
+def _single_figures(parts: dict[str, Tables]) -> dict[str, float]:
+    """What the README and the page on sizing quote."""
+    puts = parts["etcd-tool"][RATE]["Put, 100 callers"]
+    pauses = parts["outages"]["pause of writes, s"]["leader killed"]
+    keys, clients = parts["many-keys"][""], parts["many-clients"][""]
+    return {
+        **{f"puts-{build}": puts[build] / puts["etcd"] for build in _BUILDS},
+        **{f"pause-{name}": seconds for name, seconds in pauses.items()},
+        "keys": _KEYS,
+        "keys-memory": keys["memory after the fill, MB"]["pure"],
+        "keys-start": keys["start, s"]["pure"],
+        "connection-memory": clients["memory of a new connection, kB"]["pure"],
+        "watch-memory": clients["memory of a new watch, kB"]["pure"],
+    }
+
+
+def write(machine: str, rounds: dict[str, list[Round]], root: Path) -> None:
+    """Replace the figures in the pages below `root`, and draw the chart."""
+    parts, blocks = {}, {"machine": machine}
+    for name, part in PARTS.items():
+        found = medians(rounds[name])
+        parts[name] = {title: found[title] for title in found if re.match(part.titles, title)}
+        call = f"python -m benchmarks {name} {part.arguments}".strip()
+        tables = markdown(parts[name], list(rounds[name][0]))
+        blocks[name] = f"{tables}\n\nMedians of {len(rounds[name])} rounds of `{call}`."
+    blocks["etcd-ahead"] = _where_etcd_is_ahead(parts, root)
+    texts = {name: f"\n\n{block}\n\n" for name, block in blocks.items()}
+    texts |= {name: number(value) for name, value in _single_figures(parts).items()}
+    for page in map(root.joinpath, PAGES):
+        page.write_text(_MARKED.sub(lambda m: m[1] + texts[m[2]] + m[3], page.read_text()))
+    costs = parts["etcd-tool"][CPU].items()
+    ratios = [(row, [cells["etcd"] / cells[build] for build in _BUILDS]) for row, cells in costs]
+    (root / "docs/images/speed.svg").write_text(chart(ratios))
+
+
+def _resume(file: Path, servers: list[str]) -> Any:
+    """The results so far. Raises BenchmarkError if they would mix releases or interpreters."""
+    versions = [*map(version, servers), sys.version]
+    if versions[1] != f"{versions[0]} compiled":
+        raise BenchmarkError(f"{servers[1]} has {versions[1]}, not {versions[0]} compiled")
+    if not file.exists():
+        return {"versions": versions, "machine": describe(servers), "rounds": {}}
+    saved = json.loads(file.read_text())
+    if saved["versions"] != versions:
+        raise BenchmarkError(f"{file} is of {', '.join(saved['versions'])}: remove it first")
+    return saved
+
+
+@click.command("manual", help=__doc__)
+@click.option("--compiled", default="build/compiled", help="The directory of the compiled build.")
+@click.option("--results", default="build/figures", type=Path, help="The directory of the rounds.")
+@click.option("--rounds", default=3, type=click.IntRange(3), help="Of each part.")
+@click.option("--again", multiple=True, type=click.Choice(list(PARTS)), help="Repeat this part.")
+@click.option("--trial", is_flag=True, help="One tiny round, and copies of the pages in RESULTS.")
+def command(compiled: str, results: Path, rounds: int, again: tuple[str, ...], trial: bool) -> None:
+    group = cast(click.Group, click.get_current_context().find_root().command)
+    servers = {"pykvd": "pure", compiled: "compiled", "etcd": "etcd"}
+    file = results / ("trial.json" if trial else "rounds.json")
+    saved, failures = _resume(file, ["pykvd", compiled, "etcd"]), []
+    saved["rounds"] |= {name: [] for name in again}
+    results.mkdir(parents=True, exist_ok=True)
+    for name, part in PARTS.items():
+        measurement, done = cast(Measurement, group.commands[name]), saved["rounds"].get(name, [])
+        words = shlex.split(f"{part.arguments} {part.trial if trial else ''}")
+        params, names = measurement.make_context(name, words).params, measurement.columns or servers
+        for turn in range(len(done), 1 if trial else rounds):
+            require(measurement.needs)
+            begin = time.monotonic()
+            found, failed = measurement.round(turn, list(names), params)
+            click.echo("\n".join(failed) or f"  {time.monotonic() - begin:.0f} s", err=True)
+            if failed:
+                failures.append(name)
+                continue
+            done.append({servers.get(column, column): rows for column, rows in found.items()})
+            saved["rounds"][name] = done
+            file.with_suffix(".new").write_text(json.dumps(saved, indent=1))
+            file.with_suffix(".new").replace(file)
+    if failures:
+        raise BenchmarkError(f"no page was written; call again to complete {', '.join(failures)}")
+    root = results if trial else REPOSITORY
+    if trial:
+        shutil.copytree(REPOSITORY / "docs", root / "docs", dirs_exist_ok=True)
+        shutil.copy(REPOSITORY / "README.md", root)
+    write(saved["machine"], saved["rounds"], root)
+    click.echo(f"Wrote the chart and {', '.join(PAGES)} in {root}")

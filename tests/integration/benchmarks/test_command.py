@@ -1,0 +1,118 @@
+"""The command: its rounds, its errors, and what it writes into the manual."""
+
+import re
+import shutil
+
+import pytest
+from click.testing import CliRunner
+
+from benchmarks import manual
+from benchmarks.__main__ import main
+from benchmarks.command import Measurement
+from benchmarks.errors import BenchmarkError
+from benchmarks.report import CPU, RATE
+from benchmarks.servers import REPOSITORY
+
+
+def run(*words):
+    # The runner restores the variable, which the command removes.
+    return CliRunner().invoke(
+        main, words, env={"PYTHONDONTWRITEBYTECODE": None}, catch_exceptions=False
+    )
+
+
+@pytest.mark.parametrize(
+    ("words", "message"),
+    [
+        ("load --servers zookeeper", "zookeeper is not etcd"),
+        ("load --only nothing", "matches none of"),
+        ("load --only (", "unterminated"),
+        ("bulk --keys 0", "not in the range"),
+        ("manual --rounds 2", "not in the range"),
+    ],
+)
+def test_bad_arguments_are_refused(words, message):
+    result = run(*words.split())
+    assert result.exit_code
+    assert message in result.output
+
+
+@pytest.mark.parametrize(("side_by_side", "order"), [(False, "bbccaa"), (True, "bcabca")])
+def test_servers_take_turns_and_a_failure_ends_only_one(side_by_side, order):
+    turns = []
+
+    def measure(name):
+        for row in "xy":
+            turns.append(name)
+            if name + row == "by":
+                raise BenchmarkError("gone")
+            yield row, {RATE: 1}
+
+    command = Measurement(name="m", callback=measure, side_by_side=side_by_side)
+    found, failures = command.round(1, "abc", {})
+    assert "".join(turns) == order
+    assert {name: "".join(rows) for name, rows in found.items()} == {"a": "xy", "b": "x", "c": "xy"}
+    assert failures == ["m failed on b: gone"]
+
+
+def test_bulk_jobs_cost_cpu_time():
+    result = run("bulk", "--servers=pykvd", "--rounds=1", "--keys=300")
+    costs = re.findall(r"\| ([\d.,]+) \|", result.stdout)
+    assert (result.exit_code, len(costs)) == (0, 17), result.output
+    assert "0" not in costs
+
+
+def test_the_manual_is_written_once_all_rounds_are_there(monkeypatch, tmp_path):
+    measured, failing = [], {("bulk", 1)}
+    quoted = ["memory after the fill, MB", "start, s"]
+    quoted += ["memory of a new connection, kB", "memory of a new watch, kB"]
+    rows = {
+        "etcd-tool": {"Put, 100 callers": [RATE, CPU]},
+        "outages": {"leader killed": ["pause of writes, s"]},
+    }
+
+    def known_round(self, number, names, params):
+        measured.append(self.name)
+        own = rows.get(self.name, {"": quoted}).items()
+        found = {
+            name: {row: dict.fromkeys(titles, value) for row, titles in own}
+            for name, value in zip(names, (3, 1, 2), strict=True)
+        }
+        return found, ["gone"] * ((self.name, number) in failing)
+
+    def call(*words):
+        measured.clear()
+        return run("manual", f"--results={tmp_path}", *words)
+
+    versions = {"pykvd": "1", "build/compiled": "1 compiled", "etcd": "3"}
+    monkeypatch.setattr(Measurement, "round", known_round)
+    monkeypatch.setattr(manual, "version", versions.get)
+    monkeypatch.setattr(manual, "describe", str)
+    monkeypatch.setattr(manual, "require", str)
+    monkeypatch.setattr(manual, "REPOSITORY", tmp_path)
+    shutil.copytree(REPOSITORY / "docs", tmp_path / "docs")
+    shutil.copy(REPOSITORY / "README.md", tmp_path)
+    page = tmp_path / "docs/performance.md"
+    marks = (
+        f"<!-- figures: {n} -->stale<!-- end -->" for n in ("outages", "etcd-ahead", "puts-pure")
+    )
+    old = f"{page.read_text()}\n## A pause\n{' kept '.join(marks)}"
+    page.write_text(old)
+
+    assert "call again to complete bulk" in call().output
+    assert page.read_text() == old
+    failing.clear()
+    assert (call().exit_code, measured) == (0, ["bulk"])
+    new = page.read_text()
+    table, ahead, ratio = new.partition("## A pause")[2].split(" kept ")
+    assert "| leader killed | 3.0 | 1.0 | **2.0** |" in table
+    assert "(performance.md#a-pause) (pause of writes, s): leader killed (pure only)." in ahead
+    assert ratio == "<!-- figures: puts-pure -->1.5<!-- end -->"
+    assert ">0.67<" in (tmp_path / "docs/images/speed.svg").read_text()
+
+    assert (call("--again=idle").exit_code, measured) == (0, ["idle"] * 3)
+    assert page.read_text() == new
+    versions["etcd"] = "4"
+    assert "remove it first" in call().output
+    versions["build/compiled"] = "1"
+    assert "not 1 compiled" in call().output
