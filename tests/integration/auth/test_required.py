@@ -29,7 +29,7 @@ def test_applications_are_served_only_while_auth_is_on(tmp_path: Path, workers: 
         for call in (
             lambda: shop.put("/shop/a", "lost"),
             lambda: shop.get("/shop/a", timeout=2),
-            lambda: list(shop.maintenance.snapshot()),
+            lambda: list(shop.maintenance.snapshot(timeout=2)),
             lambda: shop.auth.add_role("mine"),
         ):
             with pytest.raises(errors.Unavailable, match="pykvctl auth init"):
