@@ -94,7 +94,9 @@ def install(session: Session, args: list[str], is_compiled: bool, **common: Any)
 @flag("--latest", type=BOOL, default=False, help="The newest state in the archive")
 @flag("--at", type=STRING, default="", help="A time; 10m or 2d ago, 2026-01-01T10:00")
 @flag("--revision", type=UINT, default=0, help="A revision")
-@flag("--history", type=STRING, default="", help="Which history, where there are several")
+@flag(
+    "history", "--timeline", "--history", type=STRING, default="", help="One of several timelines"
+)
 @flag("--later-auth", type=BOOL, default=False, help="Accept later users, roles and leases")
 @flag("--snapshot", type=STRING, default="", help="A snapshot file on this machine instead")
 @flag("--yes", type=BOOL, default=False, help="Do not ask")
