@@ -26,7 +26,7 @@ from pykvd.store.archive.history import RestorableHistory, Stretch
 from pykvd.store.archive.names import History, Name
 from pykvd.store.archive.objects import Archive, BadObjectError
 from pykvd.store.archive.retention import to_remove
-from pykvd.store.mvcc.environment import Environment
+from pykvd.store.mvcc.backend.environment import Environment
 from pykvd.store.mvcc.tables import META_TABLE
 
 

@@ -18,8 +18,8 @@ from pykvd.store.archive.history import Plan
 from pykvd.store.archive.names import Name, ObjectKind
 from pykvd.store.archive.objects import Archive, BadObjectError
 from pykvd.store.archive.replay import Entries, Replay
-from pykvd.store.mvcc.digest import Digest
-from pykvd.store.mvcc.environment import Environment
+from pykvd.store.mvcc.backend.environment import Environment
+from pykvd.store.mvcc.integrity.running_crc import Digest
 from pykvd.store.mvcc.record import LEASED, MAIN_SHIFT, key_of, parse
 from pykvd.store.mvcc.tables import (
     ALARM,

@@ -8,7 +8,7 @@ from pathlib import Path
 
 from pykvd.pb.kv_pb2 import KeyValue
 from pykvd.store.archive import ArchiveError
-from pykvd.store.mvcc.checking import read_records
+from pykvd.store.mvcc.integrity.verify import read_records
 from pykvd.store.mvcc.record import TOMBSTONE, keys_of, parse
 
 

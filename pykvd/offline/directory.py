@@ -10,7 +10,7 @@ import lmdb
 
 from pykvd.common.oserrors import opening
 from pykvd.offline.snapshot_file import RestoreError, opened
-from pykvd.store.mvcc.environment import latest
+from pykvd.store.mvcc.backend.environment import latest
 from pykvd.store.wal import DataDirLock, DataDirLocked
 from pykvd.store.wal.lock import LOCK_NAME
 

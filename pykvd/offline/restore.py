@@ -36,7 +36,7 @@ from pykvd.server.peer_urls import look_up, same_listeners
 from pykvd.store.datadir.directory import ASIDE, Directory, State
 from pykvd.store.datadir.storage import CLUSTER_KEY, Bootstrap, bootstrap_again
 from pykvd.store.membership import cluster_id
-from pykvd.store.mvcc.environment import Environment
+from pykvd.store.mvcc.backend.environment import Environment
 from pykvd.store.mvcc.tables import (
     ALARM,
     ALARM_TABLE,

@@ -24,13 +24,13 @@ from pykvd.offline.store_check import parse_strictly
 from pykvd.raft import ConfState
 from pykvd.store.datadir.storage import APPLIED, BOOTSTRAP_ENTRY, CONF_STATE_KEY
 from pykvd.store.etcdfiles.database import is_etcd
-from pykvd.store.mvcc.checking import NEVER, check_format
-from pykvd.store.mvcc.digest import Digest
-from pykvd.store.mvcc.environment import Environment
+from pykvd.store.mvcc.backend.environment import Environment
 from pykvd.store.mvcc.errors import StoreDamagedError
+from pykvd.store.mvcc.integrity.running_crc import Digest
+from pykvd.store.mvcc.integrity.salvage_reader import Remains, Remnant
+from pykvd.store.mvcc.integrity.store_checksum import NO_DIGEST
+from pykvd.store.mvcc.integrity.verify import NEVER, check_format
 from pykvd.store.mvcc.record import ID_BYTES, MAIN_SHIFT, TOMBSTONE, key_of, parse
-from pykvd.store.mvcc.remains import Remains, Remnant
-from pykvd.store.mvcc.seal import NO_DIGEST
 from pykvd.store.mvcc.tables import (
     APPLIED_KEY,
     AUTH_TABLE,

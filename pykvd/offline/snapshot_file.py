@@ -21,11 +21,11 @@ from pykvd.common.oserrors import reason
 from pykvd.common.version import STORAGE_VERSION
 from pykvd.store.etcdfiles.bolt.pages import BoltError
 from pykvd.store.etcdfiles.database import EtcdDatabase, is_etcd
-from pykvd.store.mvcc.checking import check_file
-from pykvd.store.mvcc.environment import Environment, data_file
+from pykvd.store.mvcc.backend.environment import Environment, data_file
+from pykvd.store.mvcc.backend.store_file import StoreFile
 from pykvd.store.mvcc.errors import StoreDamagedError
 from pykvd.store.mvcc.hash import hash_all, hash_kv
-from pykvd.store.mvcc.reading import StoreFile
+from pykvd.store.mvcc.integrity.verify import check_file
 from pykvd.store.mvcc.record import MAIN_SHIFT, TOMBSTONE, key_of
 from pykvd.store.mvcc.tables import APPLIED_KEY, COMPACT_KEY, META_TABLE, SNAPSHOT_KEY
 

@@ -25,10 +25,10 @@ from pykvd.store.auth.store import entry_key
 from pykvd.store.datadir.storage import APPLIED, CONF_STATE_KEY
 from pykvd.store.etcdfiles.database import is_etcd
 from pykvd.store.membership import Member
-from pykvd.store.mvcc.checking import check_file, offset_of
-from pykvd.store.mvcc.digest import Digest, Recount
+from pykvd.store.mvcc.backend.store_file import StoreFile
 from pykvd.store.mvcc.errors import StoreDamagedError
-from pykvd.store.mvcc.reading import StoreFile
+from pykvd.store.mvcc.integrity.running_crc import Digest, Recount
+from pykvd.store.mvcc.integrity.verify import check_file, offset_of
 from pykvd.store.mvcc.record import (
     FRESH,
     ID_BYTES,

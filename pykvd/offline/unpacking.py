@@ -25,8 +25,8 @@ from pykvd.offline.snapshot_file import DIGEST_BYTES, RestoreError
 from pykvd.store.etcdfiles.bolt.pages import BoltError
 from pykvd.store.etcdfiles.bolt.reader import is_bolt, open_map, read_meta
 from pykvd.store.etcdfiles.database import is_etcd
-from pykvd.store.mvcc.checking import check_file
 from pykvd.store.mvcc.errors import StoreDamagedError
+from pykvd.store.mvcc.integrity.verify import check_file
 
 Reader = IO[bytes] | BufferedIOBase
 

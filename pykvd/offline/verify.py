@@ -23,7 +23,7 @@ from pykvd.raft.errors import MessageDecodeError
 from pykvd.store.apply.commands import decode_batch_head, decode_commands
 from pykvd.store.datadir.storage import Identity
 from pykvd.store.membership import MemberChange
-from pykvd.store.mvcc.environment import leftovers
+from pykvd.store.mvcc.backend.environment import leftovers
 from pykvd.store.wal import EntryRecord, Replay, Wal, WalDamaged, WalError, WalNewer
 from pykvd.store.wal.filesystem import OsFileSystem
 from pykvd.store.wal.log import segment_paths

@@ -18,10 +18,10 @@ from pykvd.store.archive import ArchiveError
 from pykvd.store.archive.objects import Archive
 from pykvd.store.datadir.storage import Identity
 from pykvd.store.membership import Member
-from pykvd.store.mvcc.checking import check_file
-from pykvd.store.mvcc.environment import latest
+from pykvd.store.mvcc.backend.environment import latest
 from pykvd.store.mvcc.errors import StoreDamagedError
-from pykvd.store.mvcc.remains import Remains
+from pykvd.store.mvcc.integrity.salvage_reader import Remains
+from pykvd.store.mvcc.integrity.verify import check_file
 from pykvd.store.mvcc.tables import MEMBER_TABLE
 from pykvd.store.wal import Wal
 from pykvd.store.wal.log import SUFFIX, segment_paths

@@ -35,7 +35,7 @@ from pykvd.store.archive.changes import Changes, TableChange
 from pykvd.store.etcdfiles.bolt.pages import BoltError
 from pykvd.store.etcdfiles.conversion import fill_store, write_database
 from pykvd.store.etcdfiles.database import EtcdDatabase
-from pykvd.store.mvcc.checking import check_file
+from pykvd.store.mvcc.integrity.verify import check_file
 from pykvd.store.wal import Wal, WalError
 from pykvd.store.wal.record import FrameEncoder, SegmentHead
 from tests.harness.memory_filesystem import MemoryFileSystem

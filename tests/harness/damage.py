@@ -8,8 +8,8 @@ from contextlib import closing
 from struct import unpack_from
 from typing import TYPE_CHECKING
 
-from pykvd.store.mvcc.environment import Environment
-from pykvd.store.mvcc.record_checksum import with_checksums
+from pykvd.store.mvcc.backend.environment import Environment
+from pykvd.store.mvcc.integrity.record_checksum import with_checksums
 
 if TYPE_CHECKING:
     from pathlib import Path

@@ -9,8 +9,8 @@ from typing import TYPE_CHECKING, Protocol
 
 import pytest
 
-from pykvd.store.mvcc.backend import Backend
-from pykvd.store.mvcc.environment import Environment
+from pykvd.store.mvcc.backend.backend import Backend
+from pykvd.store.mvcc.backend.environment import Environment
 from tests.simulation.simulator.backend import simulated_backend
 from tests.simulation.simulator.loop import ProcessLoop, Scheduler
 from tests.unit.store.mvcc.disk import since

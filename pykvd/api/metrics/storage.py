@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from pykvd.store.apply.applier import Applier
     from pykvd.store.datadir.sweeper import Sweeper
     from pykvd.store.lessor import Lessor
-    from pykvd.store.mvcc.backend import Backend
+    from pykvd.store.mvcc.backend.backend import Backend
     from pykvd.store.mvcc.store import Store
     from pykvd.store.watch.hub import Hub
 

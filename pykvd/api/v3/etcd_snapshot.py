@@ -16,7 +16,7 @@ from typing import BinaryIO
 
 from pykvd.store.datadir.directory import SCRATCH_SUFFIX
 from pykvd.store.etcdfiles.conversion import write_database
-from pykvd.store.mvcc.backend import Backend
+from pykvd.store.mvcc.backend.backend import Backend
 
 _CHUNK = 1 << 20
 

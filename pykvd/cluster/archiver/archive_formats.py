@@ -17,8 +17,8 @@ from pykvd.store.archive.changes import TABLES, TableChange
 from pykvd.store.archive.format_1 import is_keyless
 from pykvd.store.archive.history import RestorableHistory
 from pykvd.store.archive.names import History, Name
-from pykvd.store.mvcc.environment import Environment
-from pykvd.store.mvcc.export import Export
+from pykvd.store.mvcc.backend.environment import Environment
+from pykvd.store.mvcc.backend.export import Export
 from pykvd.store.mvcc.timeline import RESOLUTION_NS
 
 #: Format 1: when a log would repeat more table changes, the writer begins anew with all tables.

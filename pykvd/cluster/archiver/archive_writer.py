@@ -27,8 +27,8 @@ from pykvd.store.archive.history import RestorableHistory
 from pykvd.store.archive.names import History, Name, ObjectKind
 from pykvd.store.archive.objects import Archive
 from pykvd.store.datadir.storage import APPLIED
-from pykvd.store.mvcc.digest import Digest
-from pykvd.store.mvcc.export import Export
+from pykvd.store.mvcc.backend.export import Export
+from pykvd.store.mvcc.integrity.running_crc import Digest
 from pykvd.store.mvcc.tables import APPLIED_KEY, COMPACT_KEY, DIGEST_KEY, META_TABLE
 from pykvd.store.mvcc.timeline import EMPTY, RESOLUTION_NS, TOLERANCE_NS
 

@@ -25,7 +25,7 @@ from pykvd.cluster.node.peers import Peers
 from pykvd.store.datadir.committer import Committer
 from pykvd.store.datadir.compaction_hashes import CompactionHashes
 from pykvd.store.datadir.sweeper import Sweeper
-from pykvd.store.mvcc.environment import Environment
+from pykvd.store.mvcc.backend.environment import Environment
 from pykvd.store.mvcc.errors import CorruptStoreError
 from pykvd.store.mvcc.record import ID_BYTES
 from pykvd.store.mvcc.store import Store

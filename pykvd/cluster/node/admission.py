@@ -4,7 +4,7 @@ from typing import Final
 
 from pykvd.common.errors import Failure
 from pykvd.store.auth.identity import Identity
-from pykvd.store.mvcc.backend import Backend
+from pykvd.store.mvcc.backend.backend import Backend
 
 #: Most bytes of changes that are only in the log yet; beyond it requests are refused.
 UNCOMMITTED_BYTES_MAX: Final = 256 << 20

@@ -12,7 +12,7 @@ from pykvd.raft import ConfChange, Entry, EntryKind, RawNode
 from pykvd.store.apply.commands import origin_of
 from pykvd.store.datadir.committer import Committer
 from pykvd.store.datadir.storage import CONF_STATE_KEY
-from pykvd.store.mvcc.backend import Backend
+from pykvd.store.mvcc.backend.backend import Backend
 from pykvd.store.mvcc.tables import META_TABLE
 
 

@@ -5,7 +5,7 @@ from typing import Protocol
 
 from pykvd.raft import Message
 from pykvd.store.announcement import Announcement
-from pykvd.store.mvcc.export import Export
+from pykvd.store.mvcc.backend.export import Export
 
 
 class Network(Protocol):

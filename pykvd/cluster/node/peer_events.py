@@ -15,7 +15,7 @@ from pykvd.cluster.node.snapshot_transfer import SnapshotTransfer
 from pykvd.raft import InvariantError, Link, Message
 from pykvd.raft.message import CAMPAIGN_TRANSFER, MessageKind
 from pykvd.store.announcement import Announcement
-from pykvd.store.mvcc.arriving import Arriving
+from pykvd.store.mvcc.incoming_snapshot import Arriving
 
 
 @dataclass(kw_only=True, slots=True)

@@ -13,8 +13,8 @@ from pykvd.common.logs import get_logger
 from pykvd.raft import Message, Snapshot
 from pykvd.store.datadir.committer import Committer
 from pykvd.store.datadir.storage import Storage, received_marks, state_of
-from pykvd.store.mvcc.arriving import Arriving
 from pykvd.store.mvcc.errors import CorruptStoreError
+from pykvd.store.mvcc.incoming_snapshot import Arriving
 from pykvd.store.mvcc.tables import META_TABLE
 
 #: Pause after a failed snapshot, in seconds; doubled after each further failure.

@@ -21,7 +21,7 @@ from pykvd.store.archive.changes import (
 from pykvd.store.archive.history import Archived, Plan, Read, RestorableHistory, Run, connected
 from pykvd.store.archive.names import Name, ObjectKind
 from pykvd.store.archive.replay import Entries, Part, Replay, entries_upto
-from pykvd.store.mvcc.environment import Environment
+from pykvd.store.mvcc.backend.environment import Environment
 from pykvd.store.mvcc.errors import UncertainTimeError
 from pykvd.store.mvcc.tables import (
     AUTH_TABLE,

@@ -6,7 +6,7 @@ from collections.abc import Callable, Sequence
 
 from pykvd.common.errors import Failure
 from pykvd.store.datadir.storage import APPLIED
-from pykvd.store.mvcc.backend import Backend
+from pykvd.store.mvcc.backend.backend import Backend
 from pykvd.store.mvcc.tables import APPLIED_KEY, META_TABLE
 
 #: Release the log after this many bytes of records at the latest. An entry is a batch of requests,

@@ -14,7 +14,7 @@ import lmdb
 
 from pykvd.common.logs import get_logger
 from pykvd.store.datadir.committer import Committer
-from pykvd.store.mvcc.environment import Environment
+from pykvd.store.mvcc.backend.environment import Environment
 from pykvd.store.mvcc.errors import CorruptStoreError
 from pykvd.store.mvcc.hash import SEED
 from pykvd.store.mvcc.record import MAIN_SHIFT, TOMBSTONE

@@ -19,8 +19,8 @@ from pykvd.raft import ConfState, HardState
 from pykvd.store.datadir.agreement import MismatchError, StoreFacts, check_together
 from pykvd.store.datadir.directory import Directory, State
 from pykvd.store.membership import Member
-from pykvd.store.mvcc.backend import Backend
-from pykvd.store.mvcc.environment import Environment, check_lmdb, latest
+from pykvd.store.mvcc.backend.backend import Backend
+from pykvd.store.mvcc.backend.environment import Environment, check_lmdb, latest
 from pykvd.store.mvcc.errors import StoreDamagedError
 from pykvd.store.mvcc.loading import Loaded
 from pykvd.store.mvcc.store import Store

@@ -18,7 +18,7 @@ from pykvd.store.datadir.storage import APPLIED, CONF_STATE_KEY
 from pykvd.store.etcdfiles.bolt.writer import PAGE_BYTES, BoltWriter
 from pykvd.store.etcdfiles.database import EtcdDatabase
 from pykvd.store.membership import Member
-from pykvd.store.mvcc.environment import Environment
+from pykvd.store.mvcc.backend.environment import Environment
 from pykvd.store.mvcc.hash import record_key
 from pykvd.store.mvcc.record import MAIN_SHIFT, body_of
 from pykvd.store.mvcc.tables import (

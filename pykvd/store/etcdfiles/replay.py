@@ -27,8 +27,8 @@ from pykvd.store.apply.applier import Applier
 from pykvd.store.apply.commands import Command
 from pykvd.store.apply.header import HeaderEncoder
 from pykvd.store.auth.identity import Identity
-from pykvd.store.mvcc.backend import Backend
-from pykvd.store.mvcc.environment import Environment
+from pykvd.store.mvcc.backend.backend import Backend
+from pykvd.store.mvcc.backend.environment import Environment
 from pykvd.store.mvcc.store import Store
 
 COMMANDS = {

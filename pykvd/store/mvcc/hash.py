@@ -11,11 +11,11 @@ from struct import Struct
 import google_crc32c
 
 from pykvd.common.steps import STEP
-from pykvd.store.mvcc.environment import Environment
-from pykvd.store.mvcc.reading import StoreFile
+from pykvd.store.mvcc.backend.environment import Environment
+from pykvd.store.mvcc.backend.store_file import StoreFile
+from pykvd.store.mvcc.integrity.store_checksum import STEP_BYTES
 from pykvd.store.mvcc.record import FLAGS, MAIN_SHIFT, SUB_SHIFT, TOMBSTONE, keys_of
 from pykvd.store.mvcc.record_run import RecordRun, run_of
-from pykvd.store.mvcc.seal import STEP_BYTES
 
 _KEY = Struct(">QcQ")
 _SUB_MASK = (1 << MAIN_SHIFT) - 1

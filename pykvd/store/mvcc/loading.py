@@ -5,11 +5,11 @@ from itertools import compress
 from pathlib import Path
 
 from pykvd.pb.rpc_pb2 import RangeResponse
-from pykvd.store.mvcc.checking import CHECKED_TOGETHER, read_records
+from pykvd.store.mvcc.backend.written_ids import WrittenIds
 from pykvd.store.mvcc.index import Index, LiveEntry, Slice
-from pykvd.store.mvcc.page_format import Records
+from pykvd.store.mvcc.integrity.page_format import Records
+from pykvd.store.mvcc.integrity.verify import CHECKED_TOGETHER, read_records
 from pykvd.store.mvcc.record import FRESH, LEASED, MAIN_SHIFT, TOMBSTONE, are_fresh, keys_of
-from pykvd.store.mvcc.written_ids import WrittenIds
 
 
 class Loaded:

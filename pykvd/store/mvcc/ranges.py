@@ -15,7 +15,7 @@ from typing import NamedTuple, Protocol, TypeVar
 
 from pykvd.common.keyrange import FROM_KEY
 from pykvd.pb.rpc_pb2 import RangeRequest
-from pykvd.store.mvcc.backend import Backend
+from pykvd.store.mvcc.backend.backend import Backend
 from pykvd.store.mvcc.errors import CompactedError
 from pykvd.store.mvcc.index import Index, LiveEntry, Page, Resume, ids_of
 from pykvd.store.mvcc.key_runs import KeyRuns

@@ -6,8 +6,8 @@ from typing import Final
 
 from google_crc32c import extend
 
+from pykvd.store.mvcc.integrity.record_checksum import CHECKSUM_BYTES, without_checksums
 from pykvd.store.mvcc.record import ID_BYTES, SUB_SHIFT, TOMBSTONE, body_of
-from pykvd.store.mvcc.record_checksum import CHECKSUM_BYTES, without_checksums
 
 #: A key of etcd's database as a Pascal string: length, main revision, `_`, sub-revision, `t`.
 _ETCD_KEY: Final = bytes(9) + b"_" + bytes(8) + b"t"

@@ -21,14 +21,14 @@ from typing import Protocol
 
 from pykvd.common.steps import ITEM_BYTES, STEP, Budget, Work
 from pykvd.pb.rpc_pb2 import RangeRequest
-from pykvd.store.mvcc.arriving import Arriving
-from pykvd.store.mvcc.backend import Backend
-from pykvd.store.mvcc.environment import data_file
+from pykvd.store.mvcc.backend.backend import Backend
+from pykvd.store.mvcc.backend.environment import data_file
 from pykvd.store.mvcc.errors import CompactedError, FutureRevisionError
+from pykvd.store.mvcc.incoming_snapshot import Arriving
 from pykvd.store.mvcc.index import Index, ids_of
+from pykvd.store.mvcc.integrity.page_format import Records
 from pykvd.store.mvcc.key_runs import KeyRuns
 from pykvd.store.mvcc.loading import Loaded
-from pykvd.store.mvcc.page_format import Records
 from pykvd.store.mvcc.ranges import RangeReader, Steps, has_filters
 from pykvd.store.mvcc.record import (
     LEASED,

@@ -28,7 +28,7 @@ from pykvd.common.clocks import perf_counter
 from pykvd.common.histogram import DISK_BOUNDS, Histogram
 from pykvd.common.steps import ITEM_BYTES, WATCH_SLICE_S, Budget, Work, fitting
 from pykvd.store.mvcc.errors import CorruptStoreError
-from pykvd.store.mvcc.page_format import Records
+from pykvd.store.mvcc.integrity.page_format import Records
 from pykvd.store.mvcc.record import MAIN_SHIFT, keys_of
 from pykvd.store.mvcc.store import Event, Events, Store, StoredEvents
 from pykvd.store.watch.responses import Responses, encode_event, encode_events, responses

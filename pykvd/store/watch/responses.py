@@ -8,7 +8,7 @@ from typing import Final
 
 from pykvd.common.protowire import EVENT_PREV_KV, WATCH_EVENTS, WATCH_FRAGMENT, WATCH_ID, varint
 from pykvd.common.steps import ITEM_BYTES, Budget, Work, joined
-from pykvd.store.mvcc.page_format import Records
+from pykvd.store.mvcc.integrity.page_format import Records
 from pykvd.store.mvcc.record import MAIN_SHIFT, TOMBSTONE, encode_delete_event
 from pykvd.store.mvcc.store import Event, Store
 

@@ -18,7 +18,7 @@ from pykvd.offline.restore import restore as restore_snapshot
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.server.bootstrap import new_cluster
 from pykvd.store.archive.objects import Archive
-from pykvd.store.mvcc.environment import TABLES
+from pykvd.store.mvcc.backend.environment import TABLES
 from tests.harness import wait_until
 from tests.integration.pykvctl.runner import run_cli
 

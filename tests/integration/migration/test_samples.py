@@ -8,7 +8,7 @@ import pytest
 from pykvd.store.etcdfiles.database import EtcdDatabase
 from pykvd.store.etcdfiles.log import read_tail
 from pykvd.store.etcdfiles.replay import replay
-from pykvd.store.mvcc.environment import Environment
+from pykvd.store.mvcc.backend.environment import Environment
 from pykvd.store.mvcc.hash import hash_kv
 from tests.harness import ETCD, PYKVD, Server, newest_etcd
 from tests.integration.migration.answers import ctl, hash_of, value

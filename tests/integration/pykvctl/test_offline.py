@@ -10,7 +10,7 @@ import pytest
 
 from pykvd.common.formats import STORE
 from pykvd.store.datadir.storage import APPLIED
-from pykvd.store.mvcc.environment import Environment, latest
+from pykvd.store.mvcc.backend.environment import Environment, latest
 from pykvd.store.mvcc.record import FRESH, MAIN_SHIFT, encode_key_value
 from pykvd.store.mvcc.tables import APPLIED_KEY
 from pykvd.store.wal.record import HEADER_BYTES, MAGIC, MAGIC_OFFSET

@@ -30,9 +30,9 @@ from pykvd.pb.rpc_pb2 import RangeRequest
 from pykvd.server.loop_transport import LoopTransport
 from pykvd.server.member import Server
 from pykvd.store.datadir.storage import CONF_STATE_KEY
-from pykvd.store.mvcc.checking import check_file
-from pykvd.store.mvcc.environment import Environment
-from pykvd.store.mvcc.page_format import pointers
+from pykvd.store.mvcc.backend.environment import Environment
+from pykvd.store.mvcc.integrity.page_format import pointers
+from pykvd.store.mvcc.integrity.verify import check_file
 from pykvd.store.mvcc.tables import APPLIED_KEY, SMALL_TABLES
 from tests.harness.damage import PAGE, damage, store_file
 from tests.harness.models import new_seed

@@ -7,7 +7,7 @@ from contextlib import asynccontextmanager
 from hashlib import sha256
 from pathlib import Path
 
-from pykvd.store.mvcc.environment import Environment
+from pykvd.store.mvcc.backend.environment import Environment
 from pykvd.store.mvcc.hash import hash_kv
 from pykvd.store.mvcc.record import MAIN_SHIFT, key_of
 from tests.harness import eventually, methods

@@ -11,7 +11,7 @@ from pykvd.cluster.maintenance import space
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.server.member import Server
 from pykvd.server.wiring import make_quota, make_space_keeper
-from pykvd.store.mvcc.backend import Backend
+from pykvd.store.mvcc.backend.backend import Backend
 from tests.harness import eventually, methods
 from tests.integration.store.serving import Client, config, connected, refused, serving
 

@@ -11,7 +11,7 @@ from pykvd.common.logs import open_log
 from pykvd.config import Config
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.server.member import Server
-from pykvd.store.mvcc.environment import Environment
+from pykvd.store.mvcc.backend.environment import Environment
 from pykvd.store.wal import DataDirLocked, WalDamaged
 from tests.harness import eventually, methods
 from tests.integration.store.serving import Client, config, connected, refused, serving

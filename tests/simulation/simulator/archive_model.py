@@ -9,7 +9,7 @@ from pykvd.offline.snapshot_range import snapshot_range
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.store.apply.commands import decode_batch_head
 from pykvd.store.auth.store import AuthStore
-from pykvd.store.mvcc.environment import Environment
+from pykvd.store.mvcc.backend.environment import Environment
 from pykvd.store.mvcc.tables import LEASE, LEASE_ID
 from tests.simulation.simulator.clocks import right_time
 from tests.simulation.simulator.command_check import following

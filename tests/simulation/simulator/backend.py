@@ -13,13 +13,13 @@ from typing import TYPE_CHECKING, Any
 
 import lmdb
 
-from pykvd.store.mvcc.backend import Backend
+from pykvd.store.mvcc.backend.backend import Backend
 
 if TYPE_CHECKING:
     import asyncio
     from collections.abc import Callable
 
-    from pykvd.store.mvcc.environment import Environment
+    from pykvd.store.mvcc.backend.environment import Environment
 
 HUNG_LOOK_SECONDS = 0.25
 """Between two looks whether a disk still hangs."""

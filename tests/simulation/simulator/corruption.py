@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, NamedTuple
 from pykvd.store.datadir.directory import Directory, State
 from pykvd.store.datadir.storage import StorageMismatchError
 from pykvd.store.mvcc.errors import StoreDamagedError
-from pykvd.store.mvcc.table_seal import CHECKSUMS_KEY, SEALED_TABLES
+from pykvd.store.mvcc.integrity.table_checksum import CHECKSUMS_KEY, SEALED_TABLES
 from pykvd.store.mvcc.tables import META_TABLE, RECORD_TABLE
 from pykvd.store.wal import WalDamaged, WalNotFound
 from tests.simulation.simulator.emptied import begin_with_nothing

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Protocol, cast
 
 from pykvd.common.histogram import Histogram
 from pykvd.store.datadir.storage import APPLIED, Storage, open_storage
-from pykvd.store.mvcc.environment import Environment
+from pykvd.store.mvcc.backend.environment import Environment
 from pykvd.store.mvcc.tables import APPLIED_KEY
 from pykvd.store.wal import WalError
 from tests.simulation.simulator.backend import HUNG_LOOK_SECONDS, simulated_backend

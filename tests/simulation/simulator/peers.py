@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from collections.abc import Sequence
 
     from pykvd.raft import Message
-    from pykvd.store.mvcc.export import Export
+    from pykvd.store.mvcc.backend.export import Export
     from tests.simulation.simulator.member import Process
 
 ENOUGH_LOG_BYTES = 1 << 20

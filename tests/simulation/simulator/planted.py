@@ -40,7 +40,7 @@ from pykvd.store.apply.quotas import Quotas
 from pykvd.store.datadir.committer import Committer
 from pykvd.store.datadir.directory import Condition, Directory, State
 from pykvd.store.membership import Member
-from pykvd.store.mvcc.backend import Backend
+from pykvd.store.mvcc.backend.backend import Backend
 from pykvd.store.mvcc.index import Index
 from pykvd.store.mvcc.ranges import RangeReader, Totals
 from pykvd.store.mvcc.reads import oldest_revision, read_in_steps
@@ -282,7 +282,7 @@ def _ignore_failed_syncs(patch: pytest.MonkeyPatch) -> None:
 
 @fault("corruption spreads", "a snapshot is sent of a store in which a value has changed")
 def _send_unchecked(patch: pytest.MonkeyPatch) -> None:
-    patch.setattr("pykvd.store.mvcc.copying.checked", lambda _, batches, *_a, **_k: batches)
+    patch.setattr("pykvd.store.mvcc.backend.copying.checked", lambda _, batches, *_a, **_k: batches)
     patch.setattr(Backend, "_refuse_if_altered", lambda _: None)
 
 

@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from pykvd.cluster.node.peer_events import PeerEvents
     from pykvd.raft import Message
     from pykvd.store.announcement import Announcement
-    from pykvd.store.mvcc.export import Export
+    from pykvd.store.mvcc.backend.export import Export
     from tests.simulation.simulator.site_machine import Machine
 
 DIAL_SECONDS = 0.8

@@ -10,8 +10,8 @@ import pytest
 from pykvd.api.metrics import process
 from pykvd.common.optional import warn_of_fallbacks, warn_once
 from pykvd.server.machine_memory import usable_memory
-from pykvd.store.mvcc import read_ahead
-from pykvd.store.mvcc.environment import Environment
+from pykvd.store.mvcc.backend import read_ahead
+from pykvd.store.mvcc.backend.environment import Environment
 from pykvd.store.wal.filesystem import kind_of_file_system
 
 

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from pykvd.store.datadir.storage import follow_store
-from pykvd.store.mvcc.environment import Environment
+from pykvd.store.mvcc.backend.environment import Environment
 from pykvd.store.wal import EntryRecord, HardState, Snapshot, Wal
 from tests.unit.store.mvcc.test_checksums import raise_format
 

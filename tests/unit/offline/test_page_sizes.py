@@ -9,9 +9,9 @@ import pytest
 from pykvd.offline.salvage import salvage
 from pykvd.offline.snapshot_file import RestoreError
 from pykvd.pb import kv_pb2, rpc_pb2
-from pykvd.store.mvcc.checking import check_file, read_records
-from pykvd.store.mvcc.environment import Environment
-from pykvd.store.mvcc.page_format import NO_PAGE, Tree, current_meta, first_pages
+from pykvd.store.mvcc.backend.environment import Environment
+from pykvd.store.mvcc.integrity.page_format import NO_PAGE, Tree, current_meta, first_pages
+from pykvd.store.mvcc.integrity.verify import check_file, read_records
 from pykvd.store.mvcc.record import MAIN_SHIFT
 from pykvd.store.mvcc.tables import RECORD_TABLE
 

@@ -9,7 +9,7 @@ from pykvd.offline.restore import RestoreError, Target, UsageError, restore, sna
 from pykvd.pb.rpc_pb2 import RangeRequest
 from pykvd.raft import ConfState
 from pykvd.store.datadir.storage import BOOTSTRAP_ENTRY, Bootstrap, Storage, open_storage
-from pykvd.store.mvcc.environment import Environment
+from pykvd.store.mvcc.backend.environment import Environment
 from pykvd.store.mvcc.errors import CompactedError
 from pykvd.store.wal import Wal
 from tests.unit.offline.conftest import ALARM_ENTRY, LEASE_ENTRY, RECORDS, REVISION, Old

@@ -8,7 +8,7 @@ from hypothesis import HealthCheck, given
 from hypothesis import strategies as st
 
 from pykvd.offline.restore import RestoreError, Target, restore, snapshot_status
-from pykvd.store.mvcc.environment import Environment
+from pykvd.store.mvcc.backend.environment import Environment
 from pykvd.store.mvcc.hash import hash_all
 from tests.harness.models import model_settings
 from tests.unit.offline.conftest import RECORDS, REVISION, Old, make_snapshot

@@ -5,7 +5,7 @@ import threading
 import pytest
 
 from pykvd.cluster.node.disks import WatchedFile
-from pykvd.store.mvcc.environment import Environment
+from pykvd.store.mvcc.backend.environment import Environment
 from tests.unit.store.mvcc.disk import Disk
 
 

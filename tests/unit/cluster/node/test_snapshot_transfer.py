@@ -8,7 +8,7 @@ from unittest.mock import Mock, patch
 
 from pykvd.cluster.node.network import Network
 from pykvd.raft import ConfState, Message, MessageKind, Snapshot
-from pykvd.store.mvcc.export import Export
+from pykvd.store.mvcc.backend.export import Export
 from tests.unit.cluster.node.running import start_node
 
 SNAPSHOT = Message(MessageKind.SNAPSHOT, 2, sender=1, snapshot=Snapshot(1, 1, ConfState((1, 2))))

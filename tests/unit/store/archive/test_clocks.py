@@ -25,7 +25,7 @@ from pykvd.store.archive.catalog import Catalog
 from pykvd.store.archive.history import Plan
 from pykvd.store.archive.names import History, Name, ObjectKind
 from pykvd.store.archive.objects import Archive
-from pykvd.store.mvcc.environment import Environment
+from pykvd.store.mvcc.backend.environment import Environment
 from pykvd.store.mvcc.tables import LEASE_ID
 from tests.unit.store.archive.cluster import (
     LAG_S,

@@ -12,7 +12,7 @@ from pykvd.pb.auth_pb2 import Role
 from pykvd.store.archive import ArchiveError
 from pykvd.store.archive.changes import Changes
 from pykvd.store.archive.names import Name
-from pykvd.store.mvcc.environment import Environment
+from pykvd.store.mvcc.backend.environment import Environment
 from tests.unit.store.archive.cluster import Member, MemoryStore
 
 

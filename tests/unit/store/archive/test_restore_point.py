@@ -7,7 +7,7 @@ from pykvd.backup.restore_point import Moment, rebuild_moment
 from pykvd.offline.snapshot_range import snapshot_range
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.store.archive.objects import Archive
-from pykvd.store.mvcc.environment import Environment
+from pykvd.store.mvcc.backend.environment import Environment
 from pykvd.store.mvcc.tables import LEASE_ID
 from tests.unit.store.archive.cluster import Member, MemoryStore
 

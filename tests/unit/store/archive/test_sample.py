@@ -11,7 +11,7 @@ import pytest
 import pykvd.backup
 from pykvd.backup import Target
 from pykvd.pb.auth_pb2 import User
-from pykvd.store.mvcc.environment import Environment
+from pykvd.store.mvcc.backend.environment import Environment
 
 FILES = Path(__file__).parents[3] / "data" / "archive_1"
 EXPECTED = json.loads((FILES / "expected.json").read_text())

@@ -17,7 +17,7 @@ from pykvd.offline.restore import RestoreError, Target, restore, snapshot_status
 from pykvd.offline.verify import verify
 from pykvd.store.apply.commands import BatchId, decode_commands, encode_batch
 from pykvd.store.archive import ArchiveError
-from pykvd.store.mvcc.environment import Environment
+from pykvd.store.mvcc.backend.environment import Environment
 from pykvd.store.wal.record import HEADER_BYTES, FrameEncoder, HardState, RecordKind, SegmentHead
 from pykvd.store.wal.segment import SegmentReader
 from tests.unit.store.datadir.test_directory import closed, contents, opened

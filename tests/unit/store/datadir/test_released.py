@@ -20,7 +20,7 @@ from tests.harness.tarballs import unpack
 from tests.unit.store.datadir.test_directory import closed, opened
 
 if TYPE_CHECKING:
-    from pykvd.store.mvcc.environment import Environment
+    from pykvd.store.mvcc.backend.environment import Environment
 
 FILES = Path(__file__).parents[3] / "data" / "format_1"
 EXPECTED = json.loads((FILES / "expected.json").read_text())

@@ -7,8 +7,8 @@ from collections.abc import Callable, Coroutine
 from pathlib import Path
 from typing import TypeVar
 
-from pykvd.store.mvcc.backend import RECENT_BYTES, Backend
-from pykvd.store.mvcc.environment import Environment
+from pykvd.store.mvcc.backend.backend import RECENT_BYTES, Backend
+from pykvd.store.mvcc.backend.environment import Environment
 from pykvd.store.mvcc.store import Event, Store
 
 T = TypeVar("T")

@@ -11,8 +11,8 @@ from pathlib import Path
 import lmdb
 import pytest
 
-from pykvd.store.mvcc.backend import Backend
-from pykvd.store.mvcc.environment import Environment
+from pykvd.store.mvcc.backend.backend import Backend
+from pykvd.store.mvcc.backend.environment import Environment
 from pykvd.store.mvcc.record import MAIN_SHIFT, key_of, parse
 from tests.unit.store.mvcc.disk import Disk, since
 

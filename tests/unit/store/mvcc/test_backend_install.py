@@ -12,7 +12,7 @@ from unittest.mock import ANY
 
 import pytest
 
-from pykvd.store.mvcc.environment import Environment
+from pykvd.store.mvcc.backend.environment import Environment
 from pykvd.store.mvcc.errors import StoreDamagedError
 from tests.unit.store.mvcc.disk import Disk, put_alone, since
 

@@ -11,12 +11,12 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from pykvd.common.formats import NewerFormatError
-from pykvd.store.mvcc import scrub
-from pykvd.store.mvcc.checking import check_file, read_records
-from pykvd.store.mvcc.environment import Environment
+from pykvd.store.mvcc.backend.environment import Environment
+from pykvd.store.mvcc.backend.export import ExportEndedError
 from pykvd.store.mvcc.errors import CorruptStoreError, StoreDamagedError
-from pykvd.store.mvcc.export import ExportEndedError
-from pykvd.store.mvcc.remains import Remains
+from pykvd.store.mvcc.integrity import scrub
+from pykvd.store.mvcc.integrity.salvage_reader import Remains
+from pykvd.store.mvcc.integrity.verify import check_file, read_records
 from pykvd.store.mvcc.tables import SMALL_TABLES
 from tests.harness.damage import bookkeeping, change_in_place
 from tests.harness.models import model_settings, seeds

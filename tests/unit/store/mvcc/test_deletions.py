@@ -9,7 +9,7 @@ from google_crc32c import value as crc32c
 
 from pykvd.common.version import build
 from pykvd.pb.rpc_pb2 import RangeRequest
-from pykvd.store.mvcc.checking import check_file
+from pykvd.store.mvcc.integrity.verify import check_file
 from pykvd.store.mvcc.record import keys_of
 from pykvd.store.mvcc.store import Event
 from tests.harness.steps import count_steps

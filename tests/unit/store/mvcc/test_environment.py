@@ -8,7 +8,7 @@ from unittest.mock import ANY
 import lmdb
 import pytest
 
-from pykvd.store.mvcc.environment import Environment
+from pykvd.store.mvcc.backend.environment import Environment
 
 
 def write_one(environment: Environment, number: int) -> None:

@@ -10,12 +10,12 @@ from pathlib import Path
 import lmdb
 import pytest
 
-import pykvd.store.mvcc.export as export_module
+import pykvd.store.mvcc.backend.export as export_module
 from pykvd.store.datadir.storage import open_storage
-from pykvd.store.mvcc.checking import check_file
-from pykvd.store.mvcc.environment import Environment
+from pykvd.store.mvcc.backend.environment import Environment
+from pykvd.store.mvcc.backend.export import ExportEndedError, Pipe
 from pykvd.store.mvcc.errors import StoreDamagedError
-from pykvd.store.mvcc.export import ExportEndedError, Pipe
+from pykvd.store.mvcc.integrity.verify import check_file
 from tests.harness.wait import wait_until
 from tests.unit.store.mvcc.disk import Disk
 

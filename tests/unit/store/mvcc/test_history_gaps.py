@@ -5,7 +5,7 @@ from struct import pack, unpack_from
 
 import pytest
 
-from pykvd.store.mvcc.environment import data_file
+from pykvd.store.mvcc.backend.environment import data_file
 from pykvd.store.mvcc.errors import CorruptStoreError
 from pykvd.store.mvcc.record import MAIN_SHIFT
 from tests.harness.damage import PAGE, bookkeeping

@@ -12,8 +12,8 @@ import pytest
 
 from pykvd.store.datadir import compaction_hashes, sweeper
 from pykvd.store.datadir.committer import Committer
-from pykvd.store.mvcc import environment, export, read_ahead
-from pykvd.store.mvcc.environment import Environment
+from pykvd.store.mvcc.backend import environment, export, read_ahead
+from pykvd.store.mvcc.backend.environment import Environment
 from tests.unit.store.mvcc.disk import Disk, put_alone
 
 KEYS, VALUE_BYTES = 400, 10_000

@@ -9,9 +9,9 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from pykvd.store.mvcc import environment as module
-from pykvd.store.mvcc.environment import Environment
-from pykvd.store.mvcc.export import ExportEndedError
+from pykvd.store.mvcc.backend import environment as module
+from pykvd.store.mvcc.backend.environment import Environment
+from pykvd.store.mvcc.backend.export import ExportEndedError
 from pykvd.store.mvcc.record import FRESH, encode_key_value
 from tests.unit.store.mvcc.disk import Disk
 
@@ -91,7 +91,7 @@ LIMITED = """
 import resource, sys
 from pathlib import Path
 import lmdb
-from pykvd.store.mvcc.environment import Environment
+from pykvd.store.mvcc.backend.environment import Environment
 used = int(Path("/proc/self/statm").read_text().split()[0]) * resource.getpagesize()
 limit = used + (int(sys.argv[2]) << 20)
 resource.setrlimit(resource.RLIMIT_AS, (limit, limit))

@@ -5,13 +5,13 @@ import sys
 
 import pytest
 
-from pykvd.store.mvcc import checking
-from pykvd.store.mvcc.checking import offset_of
+from pykvd.store.mvcc.integrity import verify
+from pykvd.store.mvcc.integrity.verify import offset_of
 
 #: Unreadable maps fill the gaps of the address space, so that one follows the next map.
 SEARCH_BEFORE_A_GUARD = """
 import mmap, pathlib, sys
-from pykvd.store.mvcc.checking import offset_of
+from pykvd.store.mvcc.integrity.verify import offset_of
 file = pathlib.Path(sys.argv[1])
 guards = [mmap.mmap(-1, file.stat().st_size, prot=0) for _ in range(200)]
 print(offset_of(file, b"a\\0"))
@@ -26,7 +26,7 @@ def test_nothing_is_read_behind_the_file(tmp_path):
 
 @pytest.mark.parametrize("stored", [b"a", b"abc", b"longer than a read"])
 def test_only_bytes_that_occur_once_have_an_offset(tmp_path, monkeypatch, stored):
-    monkeypatch.setattr(checking, "SEARCH_BYTES", 8)
+    monkeypatch.setattr(verify, "SEARCH_BYTES", 8)
     file = tmp_path / "data.mdb"
     for offset in range(40):
         content = bytes(offset) + stored

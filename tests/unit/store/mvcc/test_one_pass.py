@@ -8,12 +8,12 @@ from random import Random
 
 import pytest
 
-from pykvd.store.mvcc import checking
-from pykvd.store.mvcc.arriving import Arriving
-from pykvd.store.mvcc.checking import check_file, read_records
-from pykvd.store.mvcc.environment import Environment, data_file
+from pykvd.store.mvcc.backend.environment import Environment, data_file
+from pykvd.store.mvcc.backend.export import ExportEndedError
 from pykvd.store.mvcc.errors import StoreDamagedError
-from pykvd.store.mvcc.export import ExportEndedError
+from pykvd.store.mvcc.incoming_snapshot import Arriving
+from pykvd.store.mvcc.integrity import verify
+from pykvd.store.mvcc.integrity.verify import check_file, read_records
 from pykvd.store.mvcc.loading import Loaded
 from pykvd.store.mvcc.record import FRESH, MAIN_SHIFT, encode_key_value
 from tests.harness.damage import bookkeeping, change_in_place
@@ -178,8 +178,8 @@ def test_installing_reads_a_file_again_only_to_refuse_it(monkeypatch, is_sound: 
         if not is_sound:
             change_in_place(file, b"right", b"R")
         # Each pass begins at the meta page. Compiled callers would not see a patch of `Loaded`.
-        reads, meta = [], checking.current_meta
-        monkeypatch.setattr(checking, "current_meta", lambda *a: reads.append(a) or meta(*a))
+        reads, meta = [], verify.current_meta
+        monkeypatch.setattr(verify, "current_meta", lambda *a: reads.append(a) or meta(*a))
         arriving = Arriving(file, size)
         arriving.grown(size)
         installing = receiver.store.install(file, {}, lambda _: None, arriving)

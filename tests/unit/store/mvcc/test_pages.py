@@ -9,11 +9,11 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from pykvd.store.mvcc.checking import check_file, read_records
-from pykvd.store.mvcc.environment import Environment
+from pykvd.store.mvcc.backend.environment import Environment
 from pykvd.store.mvcc.errors import StoreDamagedError
-from pykvd.store.mvcc.page_format import usual_by_byte as usual_compiled
-from pykvd.store.mvcc.page_format import usual_by_struct as usual
+from pykvd.store.mvcc.integrity.page_format import usual_by_byte as usual_compiled
+from pykvd.store.mvcc.integrity.page_format import usual_by_struct as usual
+from pykvd.store.mvcc.integrity.verify import check_file, read_records
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -24,7 +24,7 @@ READ = """
 import sys
 from pathlib import Path
 import lmdb
-from pykvd.store.mvcc.environment import Environment
+from pykvd.store.mvcc.backend.environment import Environment
 from pykvd.store.mvcc.errors import StoreDamagedError
 for name in sys.argv[1:]:
     print(name, flush=True)

@@ -8,7 +8,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from pykvd.common.protowire import KEY_VALUE, delimited
-from pykvd.store.mvcc.environment import Environment, data_file
+from pykvd.store.mvcc.backend.environment import Environment, data_file
 from pykvd.store.mvcc.errors import CorruptStoreError
 from pykvd.store.mvcc.hash import record_key
 from tests.harness.damage import PAGE

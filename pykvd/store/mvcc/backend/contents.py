@@ -15,18 +15,15 @@ from typing import TYPE_CHECKING, NamedTuple
 import lmdb
 
 from pykvd.common.levels import Level
-from pykvd.store.mvcc.checking import NEVER, record_differs
 from pykvd.store.mvcc.errors import CorruptStoreError, StoreDamagedError
-from pykvd.store.mvcc.record import ID_BYTES, record_name
-from pykvd.store.mvcc.record_checksum import (
+from pykvd.store.mvcc.integrity.record_checksum import (
     CHECKSUM_BYTES,
     are_intact,
     is_intact,
     with_checksums,
     without_checksums,
 )
-from pykvd.store.mvcc.record_run import RecordRun, run_of
-from pykvd.store.mvcc.seal import (
+from pykvd.store.mvcc.integrity.store_checksum import (
     NO_DIGEST,
     RECORDS_DIFFER,
     SEAL_KEY,
@@ -35,7 +32,7 @@ from pykvd.store.mvcc.seal import (
     Seal,
     stored_seal,
 )
-from pykvd.store.mvcc.table_seal import (
+from pykvd.store.mvcc.integrity.table_checksum import (
     CHECKSUMS_KEY,
     SEALED_TABLES,
     TABLE_SEAL_KEY,
@@ -46,6 +43,9 @@ from pykvd.store.mvcc.table_seal import (
     table_differs,
     table_sum,
 )
+from pykvd.store.mvcc.integrity.verify import NEVER, record_differs
+from pykvd.store.mvcc.record import ID_BYTES, record_name
+from pykvd.store.mvcc.record_run import RecordRun, run_of
 from pykvd.store.mvcc.tables import (
     APPLIED_KEY,
     DIGEST_KEY,

@@ -17,8 +17,8 @@ from typing import NamedTuple
 
 import google_crc32c
 
+from pykvd.store.mvcc.integrity.store_checksum import STEP_RECORDS
 from pykvd.store.mvcc.record import MAIN_SHIFT
-from pykvd.store.mvcc.seal import STEP_RECORDS
 
 #: The CRC is remembered at intervals of this many revisions.
 STEP = 1024

@@ -12,8 +12,8 @@ from typing import NamedTuple
 from google_crc32c import extend
 from google_crc32c import value as crc32c
 
+from pykvd.store.mvcc.integrity.store_checksum import Seal
 from pykvd.store.mvcc.record import ID_BYTES
-from pykvd.store.mvcc.seal import Seal
 from pykvd.store.mvcc.tables import (
     APPLIED_KEY,
     AUTH_TABLE,

@@ -18,10 +18,10 @@ import lmdb
 from pykvd.common.histogram import Histogram, timing
 from pykvd.common.shield import shield
 from pykvd.common.system import sync_data, sync_file
-from pykvd.store.mvcc.contents import Contents
-from pykvd.store.mvcc.copying import copy_of
+from pykvd.store.mvcc.backend.contents import Contents
+from pykvd.store.mvcc.backend.copying import copy_of
 from pykvd.store.mvcc.errors import StoreDamagedError
-from pykvd.store.mvcc.page_format import META_PAGES, Meta, current_meta
+from pykvd.store.mvcc.integrity.page_format import META_PAGES, Meta, current_meta
 
 #: Bytes that are read at once for a file.
 PIPE_BYTES = 1 << 20

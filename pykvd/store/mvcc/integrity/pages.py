@@ -16,7 +16,7 @@ from pathlib import Path
 from typing import Final, Protocol
 
 from pykvd.store.mvcc.errors import StoreDamagedError
-from pykvd.store.mvcc.page_format import (
+from pykvd.store.mvcc.integrity.page_format import (
     BIG_VALUE,
     BRANCH,
     HEAD_BYTES,

@@ -10,9 +10,8 @@ tables, the records. In each tree a page follows those that it points to.
 from collections.abc import Iterator
 from pathlib import Path
 
-from pykvd.store.mvcc.checking import CHECKED_TOGETHER, check_tables, checked
 from pykvd.store.mvcc.errors import StoreDamagedError
-from pykvd.store.mvcc.page_format import (
+from pykvd.store.mvcc.integrity.page_format import (
     META_PAGES,
     Meta,
     Tree,
@@ -21,7 +20,8 @@ from pykvd.store.mvcc.page_format import (
     pages_of,
     pointers,
 )
-from pykvd.store.mvcc.pages import Pages
+from pykvd.store.mvcc.integrity.pages import Pages
+from pykvd.store.mvcc.integrity.verify import CHECKED_TOGETHER, check_tables, checked
 from pykvd.store.mvcc.tables import RECORD_TABLE, SMALL_TABLES
 
 

@@ -21,20 +21,20 @@ import lmdb
 
 from pykvd.common import durable
 from pykvd.common.system import check_machine
-from pykvd.store.mvcc.checking import (
+from pykvd.store.mvcc.backend.contents import BAD_PAGES, Contents, Records
+from pykvd.store.mvcc.backend.export import SYNC_BYTES, Export, corrupt, measure
+from pykvd.store.mvcc.backend.read_ahead import ReadAhead
+from pykvd.store.mvcc.errors import StoreDamagedError
+from pykvd.store.mvcc.integrity.scrub import Scrub
+from pykvd.store.mvcc.integrity.verify import (
     CHECKED_TOGETHER,
     NEVER,
     check_file,
     check_format,
     read_records,
 )
-from pykvd.store.mvcc.contents import BAD_PAGES, Contents, Records
-from pykvd.store.mvcc.errors import StoreDamagedError
-from pykvd.store.mvcc.export import SYNC_BYTES, Export, corrupt, measure
-from pykvd.store.mvcc.read_ahead import ReadAhead
 from pykvd.store.mvcc.record import ID_BYTES
 from pykvd.store.mvcc.record_run import RecordRun, run_of
-from pykvd.store.mvcc.scrub import Scrub
 from pykvd.store.mvcc.tables import FORMAT_KEY, META_TABLE, RECORD_TABLE, SMALL_TABLES, TABLES
 
 #: py-lmdb 3 can write two formats; older versions read only the first.

@@ -5,10 +5,10 @@ from __future__ import annotations
 from bisect import bisect_left, bisect_right
 from typing import TYPE_CHECKING
 
-from pykvd.store.mvcc.seal import RECORDS_DIFFER, Seal
+from pykvd.store.mvcc.integrity.store_checksum import RECORDS_DIFFER, Seal
 
 if TYPE_CHECKING:
-    from pykvd.store.mvcc.contents import Contents, Transaction
+    from pykvd.store.mvcc.backend.contents import Contents, Transaction
 
 #: The most records of a slice: about a millisecond of the store's thread.
 SLICE_RECORDS = 1000

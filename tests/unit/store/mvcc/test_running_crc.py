@@ -3,7 +3,7 @@
 from hypothesis import given
 from hypothesis import strategies as st
 
-from pykvd.store.mvcc.digest import REMEMBERED, STEP, Digest
+from pykvd.store.mvcc.integrity.running_crc import REMEMBERED, STEP, Digest
 from pykvd.store.mvcc.record import MAIN_SHIFT
 from tests.unit.store.mvcc.disk import Disk
 

@@ -7,8 +7,8 @@ import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
 
+from pykvd.store.mvcc.backend.export import ExportEndedError
 from pykvd.store.mvcc.errors import StoreDamagedError
-from pykvd.store.mvcc.export import ExportEndedError
 from tests.harness.models import model_settings
 from tests.unit.store.mvcc.disk import Disk
 

@@ -24,16 +24,16 @@ from typing import TypeVar
 from pykvd.common.clocks import perf_counter
 from pykvd.common.histogram import timing
 from pykvd.common.steps import fitting
-from pykvd.store.mvcc.contents import Records
-from pykvd.store.mvcc.digest import Digest
-from pykvd.store.mvcc.environment import Environment
-from pykvd.store.mvcc.export import Export, corrupt, exporting
+from pykvd.store.mvcc.backend.contents import Records
+from pykvd.store.mvcc.backend.environment import Environment
+from pykvd.store.mvcc.backend.export import Export, corrupt, exporting
+from pykvd.store.mvcc.backend.jobs import Jobs, JobThread
+from pykvd.store.mvcc.backend.statistics import BackendStatistics
+from pykvd.store.mvcc.backend.written_ids import WrittenIds
 from pykvd.store.mvcc.hash import hash_all, hash_kv
-from pykvd.store.mvcc.jobs import Jobs, JobThread
+from pykvd.store.mvcc.integrity.running_crc import Digest
 from pykvd.store.mvcc.record import record_name
-from pykvd.store.mvcc.statistics import BackendStatistics
 from pykvd.store.mvcc.tables import DIGEST_KEY, META_TABLE
-from pykvd.store.mvcc.written_ids import WrittenIds
 
 T = TypeVar("T")
 

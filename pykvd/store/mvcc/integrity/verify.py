@@ -11,14 +11,14 @@ from pathlib import Path
 
 from pykvd.common import formats
 from pykvd.common.formats import NewerFormatError
-from pykvd.store.mvcc.digest import Digest, Recount
 from pykvd.store.mvcc.errors import StoreDamagedError
-from pykvd.store.mvcc.page_format import PAGE_BYTES_MAX, Records, Tree, current_meta
-from pykvd.store.mvcc.pages import Pages
+from pykvd.store.mvcc.integrity.page_format import PAGE_BYTES_MAX, Records, Tree, current_meta
+from pykvd.store.mvcc.integrity.pages import Pages
+from pykvd.store.mvcc.integrity.record_checksum import CHECKSUM_BYTES, all_intact, is_intact
+from pykvd.store.mvcc.integrity.running_crc import Digest, Recount
+from pykvd.store.mvcc.integrity.store_checksum import NO_DIGEST, RECORDS_DIFFER, Seal, stored_seal
+from pykvd.store.mvcc.integrity.table_checksum import CHECKSUMS_KEY, Checksums, TableCheck
 from pykvd.store.mvcc.record import ID_BYTES, record_name
-from pykvd.store.mvcc.record_checksum import CHECKSUM_BYTES, all_intact, is_intact
-from pykvd.store.mvcc.seal import NO_DIGEST, RECORDS_DIFFER, Seal, stored_seal
-from pykvd.store.mvcc.table_seal import CHECKSUMS_KEY, Checksums, TableCheck
 from pykvd.store.mvcc.tables import (
     COMPACT_KEY,
     DIGEST_KEY,

@@ -7,9 +7,8 @@ from itertools import pairwise, repeat
 from pathlib import Path
 from typing import NamedTuple
 
-from pykvd.store.mvcc.checking import NEVER
 from pykvd.store.mvcc.errors import StoreDamagedError
-from pykvd.store.mvcc.page_format import (
+from pykvd.store.mvcc.integrity.page_format import (
     BRANCH,
     LEAF,
     META_PAGES,
@@ -23,11 +22,12 @@ from pykvd.store.mvcc.page_format import (
     pointers,
     read_meta,
 )
-from pykvd.store.mvcc.pages import Pages
+from pykvd.store.mvcc.integrity.pages import Pages
+from pykvd.store.mvcc.integrity.record_checksum import CHECKSUM_BYTES, is_intact
+from pykvd.store.mvcc.integrity.store_checksum import Seal, stored_seal
+from pykvd.store.mvcc.integrity.table_checksum import CHECKSUMS_KEY, Checksums, TableCheck
+from pykvd.store.mvcc.integrity.verify import NEVER
 from pykvd.store.mvcc.record import ID_BYTES
-from pykvd.store.mvcc.record_checksum import CHECKSUM_BYTES, is_intact
-from pykvd.store.mvcc.seal import Seal, stored_seal
-from pykvd.store.mvcc.table_seal import CHECKSUMS_KEY, Checksums, TableCheck
 from pykvd.store.mvcc.tables import META_TABLE, RECORD_TABLE, SMALL_TABLES
 
 #: Pages that are read for each possible page size, if no meta page tells it.
