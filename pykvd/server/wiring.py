@@ -9,7 +9,7 @@ from pykvd.cluster.maintenance.autopilot import Autopilot
 from pykvd.cluster.maintenance.checksums import Checksums
 from pykvd.cluster.maintenance.consistency import INTERVAL, ConsistencyMonitor
 from pykvd.cluster.maintenance.space import SpaceKeeper
-from pykvd.cluster.node.space_quota import SpaceQuota
+from pykvd.cluster.node.write.space_quota import SpaceQuota
 from pykvd.server.lookout import Controls, Lookout
 
 if TYPE_CHECKING:

@@ -6,8 +6,8 @@ from itertools import product
 
 import pytest
 
-from pykvd.cluster.node import backlog
-from pykvd.cluster.node.entry_limit import ENTRY_COST_MIN
+from pykvd.cluster.node.write import backlog
+from pykvd.cluster.node.write.entry_limit import ENTRY_COST_MIN
 from pykvd.common.methods import RANGE
 from pykvd.net.transport.budget import MemoryBudget
 from pykvd.pb import rpc_pb2 as rpc

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from pykvd.cluster.node.reads import ReadQueue
+from pykvd.cluster.node.read.reads import ReadQueue
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.raft.core import Raft
 from pykvd.raft.leader import Leader

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any
 import pytest
 
 from pykvd.cluster.maintenance.space import SpaceKeeper
-from pykvd.cluster.node.hand_over import HandOver
+from pykvd.cluster.node.leader.leader_transfer import HandOver
 from pykvd.common.errors import Failure
 from pykvd.pb import pykvd_pb2 as pb
 from pykvd.pb import rpc_pb2 as rpc

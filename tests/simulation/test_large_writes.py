@@ -9,7 +9,7 @@ import pytest
 from pykvd.api.metrics import quotas as quota_metrics
 from pykvd.api.metrics import storage as storage_metrics
 from pykvd.api.metrics.exposition import render
-from pykvd.cluster.node.large_writes import LargeWrites
+from pykvd.cluster.node.read.large_writes import LargeWrites
 from pykvd.common.methods import QUOTA_LIST
 from pykvd.common.version import build
 from pykvd.doctor.samples import Samples

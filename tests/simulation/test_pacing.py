@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from pykvd.cluster.node import proposals
-from pykvd.cluster.node.entry_limit import EntryLimit
+from pykvd.cluster.node.write import proposals
+from pykvd.cluster.node.write.entry_limit import EntryLimit
 from tests.simulation.simulator.speeds import Puts, charge_cpu, cluster, set_speed
 
 #: Seconds of a sync and of a round trip.

@@ -26,10 +26,10 @@ if TYPE_CHECKING:
     from pykvd.cluster.node.driver import RaftDriver
     from pykvd.cluster.node.local_member import LocalMember
     from pykvd.cluster.node.observation.request_timings import RequestTimings
-    from pykvd.cluster.node.proposals import Proposals
-    from pykvd.cluster.node.reads import ReadQueue
+    from pykvd.cluster.node.read.reads import ReadQueue
     from pykvd.cluster.node.reconfigurer import MembershipFollower
     from pykvd.cluster.node.ticker import Ticker
+    from pykvd.cluster.node.write.proposals import Proposals
     from pykvd.config import Config
     from pykvd.net.transport.scheduler import Scheduler
     from pykvd.store.apply.applier import Applier

@@ -14,7 +14,7 @@ if TYPE_CHECKING:
 
     from pykvd.cluster.node.disks import DiskWatch
     from pykvd.cluster.node.driver import LogWriter
-    from pykvd.cluster.node.leases import LeaseKeeper
+    from pykvd.cluster.node.leader.leases import LeaseKeeper
     from pykvd.cluster.node.observation.request_timings import RequestTimings
     from pykvd.net.transport.statistics import Counters
     from pykvd.store.apply.applier import Applier

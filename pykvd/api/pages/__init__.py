@@ -26,7 +26,7 @@ if TYPE_CHECKING:
     from pykvd.api.v2.store import V2Store
     from pykvd.api.v3.services import Services
     from pykvd.cluster.node.node import Node
-    from pykvd.cluster.node.space_quota import SpaceQuota
+    from pykvd.cluster.node.write.space_quota import SpaceQuota
     from pykvd.config import Config
     from pykvd.config.urls import URL
     from pykvd.net.http import HttpServer

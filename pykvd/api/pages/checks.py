@@ -16,8 +16,8 @@ if TYPE_CHECKING:
     from pykvd.cluster.node.disks import DiskWatch
     from pykvd.cluster.node.event_log import EventLog
     from pykvd.cluster.node.local_member import LocalMember
-    from pykvd.cluster.node.local_reads import LocalReads
     from pykvd.cluster.node.peers import Peers
+    from pykvd.cluster.node.read.local_reads import LocalReads
     from pykvd.store.apply.applier import Applier
 
 _ONE_KEY: Final = rpc.RangeRequest(key=b"\x00", limit=1, keys_only=True)

@@ -14,7 +14,7 @@ from pykvd.net.http.tasks import async_handler
 
 if TYPE_CHECKING:
     from pykvd.cluster.node.local_member import LocalMember
-    from pykvd.cluster.node.local_reads import LocalReads
+    from pykvd.cluster.node.read.local_reads import LocalReads
     from pykvd.store.apply.applier import Applier
     from pykvd.store.datadir.committer import Committer
     from pykvd.store.datadir.compaction_hashes import CompactionHashes

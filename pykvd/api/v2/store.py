@@ -32,12 +32,12 @@ if TYPE_CHECKING:
 
     from pykvd.api.v2.changes import Event
     from pykvd.cluster.node.local_member import LocalMember
-    from pykvd.cluster.node.local_reads import LocalReads
     from pykvd.cluster.node.observation.audit import Audit
     from pykvd.cluster.node.observation.request_timings import RequestTimings
     from pykvd.cluster.node.peers import Peers
-    from pykvd.cluster.node.proposals import Proposals
-    from pykvd.cluster.node.space_quota import SpaceQuota
+    from pykvd.cluster.node.read.local_reads import LocalReads
+    from pykvd.cluster.node.write.proposals import Proposals
+    from pykvd.cluster.node.write.space_quota import SpaceQuota
     from pykvd.raft import RawNode
     from pykvd.store.apply.applier import Applier
     from pykvd.store.watch.hub import Hub

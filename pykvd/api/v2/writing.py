@@ -14,8 +14,8 @@ from pykvd.api.v2 import records
 from pykvd.api.v2.changes import Change, Event, KeyRequest, Planner
 from pykvd.api.v2.errors import RAFT_INTERNAL, V2Error
 from pykvd.api.v2.nodes import to_bytes
-from pykvd.cluster.node.proposal import COMMAND_COST
 from pykvd.cluster.node.responder import IGNORED
+from pykvd.cluster.node.write.proposal import COMMAND_COST
 from pykvd.common.errors import Failure, RpcError
 from pykvd.common.fairqueue import Client, FairQueue
 from pykvd.common.keyrange import prefix_end
@@ -30,7 +30,7 @@ if TYPE_CHECKING:
 
     from pykvd.api.v2.state import State
     from pykvd.cluster.node.local_member import LocalMember
-    from pykvd.cluster.node.proposals import Proposals
+    from pykvd.cluster.node.write.proposals import Proposals
     from pykvd.store.apply.applier import Applier
 
 #: Most changes in one transaction; a single larger change is written alone.

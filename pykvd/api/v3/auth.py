@@ -14,10 +14,10 @@ from pykvd.api.v3.decode import decode
 from pykvd.api.v3.passwords import Passwords, check_length
 from pykvd.api.v3.read_scheduler import ReadScheduler
 from pykvd.api.v3.tasks import CallTasks
-from pykvd.cluster.node.local_reads import LocalReads
 from pykvd.cluster.node.machine import Machine
 from pykvd.cluster.node.observation.audit import Audit
-from pykvd.cluster.node.proposals import Proposals
+from pykvd.cluster.node.read.local_reads import LocalReads
+from pykvd.cluster.node.write.proposals import Proposals
 from pykvd.common.errors import Code, Failure, RpcError
 from pykvd.common.steps import STEP, Budget, Work, in_order, joined
 from pykvd.net.transport import Call, UnaryHandler

@@ -7,10 +7,10 @@ from collections.abc import Iterable
 from pykvd.api.v3.access import Access
 from pykvd.api.v3.decode import decode
 from pykvd.api.v3.tasks import CallTasks
-from pykvd.cluster.node.leadership import Leadership
+from pykvd.cluster.node.leader.leadership import Leadership
 from pykvd.cluster.node.local_member import LocalMember
-from pykvd.cluster.node.local_reads import LocalReads
 from pykvd.cluster.node.peers import Peers
+from pykvd.cluster.node.read.local_reads import LocalReads
 from pykvd.cluster.node.reconfigurer import Reconfigurer
 from pykvd.common import methods
 from pykvd.common.errors import Code, Failure, RpcError

@@ -14,9 +14,9 @@ from pykvd.api.v3.deferred import DeferredStream
 from pykvd.api.v3.observer import Observer
 from pykvd.api.v3.tasks import CallTasks
 from pykvd.cluster.node.local_member import LocalMember
-from pykvd.cluster.node.local_reads import LocalReads
 from pykvd.cluster.node.observation.loop_steps import NOTED_S
 from pykvd.cluster.node.observation.request_timings import RequestTimings
+from pykvd.cluster.node.read.local_reads import LocalReads
 from pykvd.common import methods
 from pykvd.common.clocks import perf_counter
 from pykvd.common.errors import Code, Failure, RpcError

@@ -13,10 +13,10 @@ from pykvd.api.v3.long_reads import LongReads
 from pykvd.api.v3.read_scheduler import ReadScheduler, check_connected
 from pykvd.api.v3.tasks import CallTasks
 from pykvd.cluster.node.feature_level import FeatureLevel
-from pykvd.cluster.node.local_reads import LocalReads
 from pykvd.cluster.node.observation.request_timings import RequestTimings
-from pykvd.cluster.node.proposals import Proposals
-from pykvd.cluster.node.space_quota import SpaceQuota
+from pykvd.cluster.node.read.local_reads import LocalReads
+from pykvd.cluster.node.write.proposals import Proposals
+from pykvd.cluster.node.write.space_quota import SpaceQuota
 from pykvd.common import methods
 from pykvd.common.clocks import perf_counter
 from pykvd.common.errors import Failure, RpcError

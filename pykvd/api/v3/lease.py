@@ -10,11 +10,11 @@ from pykvd.api.v3.decode import decode
 from pykvd.api.v3.read_scheduler import ReadScheduler, ResponseBuilder, check_still_wanted
 from pykvd.api.v3.tasks import CallTasks
 from pykvd.cluster.node.local_member import LocalMember
-from pykvd.cluster.node.local_reads import LocalReads
 from pykvd.cluster.node.peers import Peers
-from pykvd.cluster.node.proposals import Proposals
+from pykvd.cluster.node.read.local_reads import LocalReads
 from pykvd.cluster.node.responder import FutureResponder
-from pykvd.cluster.node.space_quota import SpaceQuota
+from pykvd.cluster.node.write.proposals import Proposals
+from pykvd.cluster.node.write.space_quota import SpaceQuota
 from pykvd.common import methods
 from pykvd.common.errors import Code, Failure, RpcError
 from pykvd.common.logs import get_logger

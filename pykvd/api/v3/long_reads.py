@@ -10,8 +10,8 @@ from collections.abc import Iterable, Iterator
 from pykvd.api.v3.access import Access
 from pykvd.api.v3.read_scheduler import ReadScheduler, ResponseBuilder, check_still_wanted
 from pykvd.cluster.node.local_member import LocalMember
-from pykvd.cluster.node.local_reads import LocalReads
 from pykvd.cluster.node.observation.request_timings import RequestTimings
+from pykvd.cluster.node.read.local_reads import LocalReads
 from pykvd.common.clocks import perf_counter
 from pykvd.common.errors import Code, RpcError
 from pykvd.common.protowire import RANGE_STREAM_RESPONSE, delimited

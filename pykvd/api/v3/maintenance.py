@@ -15,10 +15,10 @@ from pykvd.api.v3.decode import decode
 from pykvd.api.v3.hashing import hash_kv
 from pykvd.api.v3.migration import FILLING_NOTICE
 from pykvd.api.v3.tasks import CallTasks
-from pykvd.cluster.node.hand_over import HandOver
+from pykvd.cluster.node.leader.leader_transfer import HandOver
 from pykvd.cluster.node.local_member import LocalMember
-from pykvd.cluster.node.proposals import Proposals
-from pykvd.cluster.node.space_quota import SpaceQuota
+from pykvd.cluster.node.write.proposals import Proposals
+from pykvd.cluster.node.write.space_quota import SpaceQuota
 from pykvd.common import methods
 from pykvd.common.errors import Code, Failure, RpcError
 from pykvd.common.logs import get_logger

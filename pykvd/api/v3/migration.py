@@ -4,8 +4,8 @@ from pykvd.api.v3.access import Access
 from pykvd.api.v3.decode import decode
 from pykvd.api.v3.tasks import CallTasks
 from pykvd.cluster.node.feature_level import FeatureLevel
-from pykvd.cluster.node.proposals import Proposals
-from pykvd.cluster.node.space_quota import SpaceQuota
+from pykvd.cluster.node.write.proposals import Proposals
+from pykvd.cluster.node.write.space_quota import SpaceQuota
 from pykvd.common import methods
 from pykvd.common.levels import Level
 from pykvd.common.logs import get_logger

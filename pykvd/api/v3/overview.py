@@ -9,7 +9,7 @@ from pykvd.api.v3.cluster import message_of
 from pykvd.api.v3.decode import decode
 from pykvd.api.v3.tasks import CallTasks
 from pykvd.cluster.node.event_log import EventLog
-from pykvd.cluster.node.hand_over import HandOver
+from pykvd.cluster.node.leader.leader_transfer import HandOver
 from pykvd.cluster.node.local_member import LocalMember
 from pykvd.cluster.node.observation.statistics_history import STEP_S, Load, StatisticsHistory
 from pykvd.cluster.node.peers import Peers

@@ -6,8 +6,8 @@ from pykvd.api.v3.access import Access, Caller
 from pykvd.api.v3.decode import decode
 from pykvd.api.v3.tasks import CallTasks
 from pykvd.cluster.node.feature_level import FeatureLevel
-from pykvd.cluster.node.local_reads import LocalReads
-from pykvd.cluster.node.proposals import Proposals
+from pykvd.cluster.node.read.local_reads import LocalReads
+from pykvd.cluster.node.write.proposals import Proposals
 from pykvd.common.keyrange import prefix_end
 from pykvd.common.levels import Level
 from pykvd.common.logs import get_logger

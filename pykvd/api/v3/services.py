@@ -34,7 +34,7 @@ if TYPE_CHECKING:
 
     from pykvd.api.v3.health import HealthService
     from pykvd.cluster.node.node import Node
-    from pykvd.cluster.node.space_quota import SpaceQuota
+    from pykvd.cluster.node.write.space_quota import SpaceQuota
     from pykvd.config import Config
     from pykvd.net.transport import StreamHandler, UnaryHandler
 

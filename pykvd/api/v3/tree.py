@@ -7,7 +7,7 @@ from typing import Final
 
 from pykvd.api.v3.access import Access
 from pykvd.api.v3.decode import decode
-from pykvd.cluster.node.local_reads import LocalReads
+from pykvd.cluster.node.read.local_reads import LocalReads
 from pykvd.common import methods
 from pykvd.common.errors import Failure
 from pykvd.common.keyrange import prefix_end

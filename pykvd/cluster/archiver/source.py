@@ -2,9 +2,9 @@
 
 from typing import NamedTuple
 
-from pykvd.cluster.node.batches import Batches
 from pykvd.cluster.node.local_member import LocalMember
-from pykvd.cluster.node.local_reads import LocalReads
+from pykvd.cluster.node.read.local_reads import LocalReads
+from pykvd.cluster.node.write.batches import Batches
 from pykvd.raft import RawNode
 from pykvd.store.apply.applier import Applier
 from pykvd.store.datadir.committer import Committer

@@ -7,7 +7,7 @@ from contextlib import suppress
 
 from pykvd.cluster.maintenance.periodic import PeriodicTask
 from pykvd.cluster.node.local_member import LocalMember
-from pykvd.cluster.node.proposals import Proposals
+from pykvd.cluster.node.write.proposals import Proposals
 from pykvd.common import clocks
 from pykvd.common.errors import RpcError
 from pykvd.common.logs import get_logger

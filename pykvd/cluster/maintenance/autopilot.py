@@ -31,12 +31,12 @@ from pykvd.store.membership import Action, Member, member_id
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from pykvd.cluster.node.hand_over import HandOver
-    from pykvd.cluster.node.leadership import Leadership
+    from pykvd.cluster.node.leader.leader_transfer import HandOver
+    from pykvd.cluster.node.leader.leadership import Leadership
     from pykvd.cluster.node.local_member import LocalMember
     from pykvd.cluster.node.peers import Peers
-    from pykvd.cluster.node.proposals import Proposals
     from pykvd.cluster.node.reconfigurer import Reconfigurer
+    from pykvd.cluster.node.write.proposals import Proposals
     from pykvd.config import Config
     from pykvd.net.tls import TlsClient
     from pykvd.raft import RawNode

@@ -25,8 +25,8 @@ from pykvd.cluster.maintenance.checksums import (
 from pykvd.cluster.maintenance.periodic import PeriodicTask
 from pykvd.cluster.node.local_member import LocalMember
 from pykvd.cluster.node.peers import Peers
-from pykvd.cluster.node.proposals import Proposals
 from pykvd.cluster.node.responder import IGNORED
+from pykvd.cluster.node.write.proposals import Proposals
 from pykvd.common.logs import get_logger
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.store.apply.applier import Applier

@@ -19,8 +19,8 @@ from pykvd.store.apply.commands import Command
 if TYPE_CHECKING:
     from pykvd.cluster.node.local_member import LocalMember
     from pykvd.cluster.node.peers import Peers
-    from pykvd.cluster.node.proposals import Proposals
-    from pykvd.cluster.node.space_quota import SpaceQuota
+    from pykvd.cluster.node.write.proposals import Proposals
+    from pykvd.cluster.node.write.space_quota import SpaceQuota
     from pykvd.store.apply.applier import Applier
     from pykvd.store.datadir.committer import Committer
     from pykvd.store.datadir.sweeper import Sweeper

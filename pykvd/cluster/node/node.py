@@ -20,23 +20,16 @@ import asyncio
 from collections.abc import Callable
 from contextlib import suppress
 
-from pykvd.cluster.node.admission import Admission
-from pykvd.cluster.node.applying import ApplyQueue
-from pykvd.cluster.node.backlog import Backlog
-from pykvd.cluster.node.batches import Batches
 from pykvd.cluster.node.clock import ClusterClock
 from pykvd.cluster.node.config import NodeConfig
-from pykvd.cluster.node.confirmation import Confirmation
 from pykvd.cluster.node.driver import LogWriter, RaftDriver
-from pykvd.cluster.node.entries import Entries
 from pykvd.cluster.node.event_log import LOOK_INTERVAL, EventLog
 from pykvd.cluster.node.feature_level import FeatureLevel
-from pykvd.cluster.node.hand_over import HandOver
-from pykvd.cluster.node.large_writes import LargeWrites
-from pykvd.cluster.node.leadership import Leadership
-from pykvd.cluster.node.leases import EXPIRY_INTERVAL, LeaseKeeper
+from pykvd.cluster.node.leader.confirmation import Confirmation
+from pykvd.cluster.node.leader.leader_transfer import HandOver
+from pykvd.cluster.node.leader.leadership import Leadership
+from pykvd.cluster.node.leader.leases import EXPIRY_INTERVAL, LeaseKeeper
 from pykvd.cluster.node.local_member import LocalMember
-from pykvd.cluster.node.local_reads import LocalReads
 from pykvd.cluster.node.machine import THIS_MACHINE, Machine
 from pykvd.cluster.node.network import Network
 from pykvd.cluster.node.observation.audit import Audit
@@ -45,15 +38,22 @@ from pykvd.cluster.node.observation.statistics_history import StatisticsHistory
 from pykvd.cluster.node.observation.write_audit import WriteAudit
 from pykvd.cluster.node.peer_events import PeerEvents
 from pykvd.cluster.node.peers import Peers
-from pykvd.cluster.node.proposals import Proposals
 from pykvd.cluster.node.publisher import Publisher
-from pykvd.cluster.node.quotas import QuotaKeeper
 from pykvd.cluster.node.raft_core import make_raft
 from pykvd.cluster.node.raft_events import Inspector, RaftEvents
-from pykvd.cluster.node.reads import ReadQueue
+from pykvd.cluster.node.read.large_writes import LargeWrites
+from pykvd.cluster.node.read.local_reads import LocalReads
+from pykvd.cluster.node.read.reads import ReadQueue
 from pykvd.cluster.node.reconfigurer import MembershipFollower, Reconfigurer
 from pykvd.cluster.node.snapshot_transfer import SnapshotTransfer
 from pykvd.cluster.node.ticker import Ticker
+from pykvd.cluster.node.write.admission import Admission
+from pykvd.cluster.node.write.apply_queue import ApplyQueue
+from pykvd.cluster.node.write.backlog import Backlog
+from pykvd.cluster.node.write.batches import Batches
+from pykvd.cluster.node.write.entries import Entries
+from pykvd.cluster.node.write.proposals import Proposals
+from pykvd.cluster.node.write.quotas import QuotaKeeper
 from pykvd.common.errors import Failure, RpcError
 from pykvd.common.formats import NewerFormatError
 from pykvd.common.logs import get_logger

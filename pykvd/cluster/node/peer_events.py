@@ -5,13 +5,13 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
-from pykvd.cluster.node.applying import ApplyQueue
 from pykvd.cluster.node.driver import RaftDriver
 from pykvd.cluster.node.event_log import EventLog
 from pykvd.cluster.node.feature_level import FeatureLevel
 from pykvd.cluster.node.local_member import LocalMember
 from pykvd.cluster.node.peers import Peers
 from pykvd.cluster.node.snapshot_transfer import SnapshotTransfer
+from pykvd.cluster.node.write.apply_queue import ApplyQueue
 from pykvd.raft import InvariantError, Link, Message
 from pykvd.raft.message import CAMPAIGN_TRANSFER, MessageKind
 from pykvd.store.announcement import Announcement

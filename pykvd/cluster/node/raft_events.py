@@ -5,20 +5,20 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Protocol
 
-from pykvd.cluster.node.applying import ApplyQueue
-from pykvd.cluster.node.batches import Batches
-from pykvd.cluster.node.confirmation import Confirmation
 from pykvd.cluster.node.event_log import EventLog
 from pykvd.cluster.node.feature_level import FeatureLevel
-from pykvd.cluster.node.large_writes import LargeWrites
+from pykvd.cluster.node.leader.confirmation import Confirmation
 from pykvd.cluster.node.local_member import LocalMember
 from pykvd.cluster.node.observation.statistics_history import StatisticsHistory
 from pykvd.cluster.node.observation.write_audit import WriteAudit
 from pykvd.cluster.node.peers import Peers
-from pykvd.cluster.node.proposals import Proposals
-from pykvd.cluster.node.reads import ReadQueue
+from pykvd.cluster.node.read.large_writes import LargeWrites
+from pykvd.cluster.node.read.reads import ReadQueue
 from pykvd.cluster.node.reconfigurer import MembershipFollower
 from pykvd.cluster.node.snapshot_transfer import SnapshotTransfer
+from pykvd.cluster.node.write.apply_queue import ApplyQueue
+from pykvd.cluster.node.write.batches import Batches
+from pykvd.cluster.node.write.proposals import Proposals
 from pykvd.raft import Entry, Message, RawNode, ReadState, Role, Snapshot, SoftState
 from pykvd.store.apply.applier import Applier
 from pykvd.store.datadir.committer import Committer

@@ -5,7 +5,7 @@ import math
 from collections.abc import Callable
 
 from pykvd.cluster.node.driver import RaftDriver
-from pykvd.cluster.node.leadership import Leadership
+from pykvd.cluster.node.leader.leadership import Leadership
 from pykvd.cluster.node.local_member import LocalMember
 from pykvd.cluster.node.observation.loop_steps import LoopSteps
 from pykvd.common.beat import on_beat

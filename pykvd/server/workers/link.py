@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from pykvd.api.v3.calls import ClientEvent
     from pykvd.api.v3.services import Services
     from pykvd.cluster.node.local_member import LocalMember
-    from pykvd.cluster.node.local_reads import LocalReads
+    from pykvd.cluster.node.read.local_reads import LocalReads
     from pykvd.net.transport.statistics import Counters
     from pykvd.store.apply.applier import Applier
     from pykvd.store.mvcc.index import Index

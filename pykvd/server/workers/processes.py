@@ -33,7 +33,7 @@ if TYPE_CHECKING:
 
     from pykvd.api.v3.services import Services
     from pykvd.cluster.node.local_member import LocalMember
-    from pykvd.cluster.node.local_reads import LocalReads
+    from pykvd.cluster.node.read.local_reads import LocalReads
     from pykvd.config import Config
     from pykvd.config.urls import URL
     from pykvd.net.tls import TlsServer

@@ -14,7 +14,7 @@ import pytest
 import yaml
 
 from pykvd.cluster.archiver import archive_state
-from pykvd.cluster.node.reads import SLOW_S
+from pykvd.cluster.node.read.reads import SLOW_S
 from pykvd.cluster.node.responder import FutureResponder
 from pykvd.pb import quota_pb2
 from pykvd.pb import rpc_pb2 as rpc

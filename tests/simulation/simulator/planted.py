@@ -22,14 +22,14 @@ from pykvd.api.v3.watch import _WatchStream
 from pykvd.cluster.autopilot.changes import ChangeKind, MembershipPlanner, PlannedChange, to_replace
 from pykvd.cluster.autopilot.leadership import Succession
 from pykvd.cluster.maintenance.autopilot import Autopilot
-from pykvd.cluster.node.batches import Batches
 from pykvd.cluster.node.clock import ClusterClock
 from pykvd.cluster.node.feature_level import FeatureLevel
 from pykvd.cluster.node.local_member import LocalMember
-from pykvd.cluster.node.local_reads import LocalReads
 from pykvd.cluster.node.node import Node
-from pykvd.cluster.node.proposals import Proposals
+from pykvd.cluster.node.read.local_reads import LocalReads
 from pykvd.cluster.node.responder import refuse
+from pykvd.cluster.node.write.batches import Batches
+from pykvd.cluster.node.write.proposals import Proposals
 from pykvd.cluster.peer import wire
 from pykvd.common.errors import Failure, RpcError
 from pykvd.net.transport.request import OVERDUE
@@ -55,7 +55,7 @@ if TYPE_CHECKING:
 
     from pykvd.cluster.autopilot.bootstrap import BootstrapMember
     from pykvd.cluster.autopilot.changes import MemberHealth
-    from pykvd.cluster.node.proposal import InFlightBatch, Proposal
+    from pykvd.cluster.node.write.proposal import InFlightBatch, Proposal
     from pykvd.common.steps import Work
     from pykvd.net.transport import Call
     from pykvd.raft import Entry
@@ -156,7 +156,7 @@ def _skip_what_fails(patch: pytest.MonkeyPatch) -> None:
 
 @fault("given up, yet done", "commands are proposed although their callers have gone")
 def _propose_abandoned(patch: pytest.MonkeyPatch) -> None:
-    patch.setattr("pykvd.cluster.node.proposals._drop_abandoned", lambda batch: batch)
+    patch.setattr("pykvd.cluster.node.write.proposals._drop_abandoned", lambda batch: batch)
 
 
 # Directories

@@ -11,7 +11,7 @@ from pykvd.cluster.node.observation.describe import describe, first_key
 from pykvd.cluster.node.observation.loop_steps import NOTED_S, LoopSteps
 from pykvd.cluster.node.observation.slow import LineBudget, SlowLog
 from pykvd.cluster.node.observation.usage import Usage
-from pykvd.cluster.node.proposal import InFlightBatch, Proposal
+from pykvd.cluster.node.write.proposal import InFlightBatch, Proposal
 from pykvd.common.clocks import perf_counter
 from pykvd.common.histogram import DISK_BOUNDS, REQUEST_BOUNDS, Histogram
 from pykvd.common.logs import get_logger

@@ -12,8 +12,8 @@ from itertools import islice
 from typing import NamedTuple
 
 from pykvd.cluster.node.observation.audit import Audit
-from pykvd.cluster.node.proposal import Proposal
 from pykvd.cluster.node.responder import IGNORED, Responder, refuse
+from pykvd.cluster.node.write.proposal import Proposal
 from pykvd.common.errors import Failure
 from pykvd.store.apply.commands import Command
 from pykvd.store.auth.identity import Identity, name_of

@@ -4,9 +4,9 @@ from pathlib import Path
 
 import pytest
 
-from pykvd.cluster.node.entry_limit import ENTRY_COST_MIN
 from pykvd.cluster.node.node import Node
 from pykvd.cluster.node.responder import FutureResponder
+from pykvd.cluster.node.write.entry_limit import ENTRY_COST_MIN
 from pykvd.common.formats import LOG
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.raft import Entry as RaftEntry

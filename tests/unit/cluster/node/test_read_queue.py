@@ -2,7 +2,7 @@
 
 import asyncio
 
-from pykvd.cluster.node import reads
+from pykvd.cluster.node.read import reads
 from pykvd.cluster.node.responder import FutureResponder
 from pykvd.net.transport.scheduler import Scheduler
 from tests.unit.cluster.node.running import turn

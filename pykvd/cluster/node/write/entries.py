@@ -2,11 +2,11 @@
 
 from collections.abc import Callable
 
-from pykvd.cluster.node.batches import Batches
 from pykvd.cluster.node.local_member import LocalMember
 from pykvd.cluster.node.peers import Peers
-from pykvd.cluster.node.proposals import Proposals
 from pykvd.cluster.node.reconfigurer import MembershipFollower, Reconfigurer
+from pykvd.cluster.node.write.batches import Batches
+from pykvd.cluster.node.write.proposals import Proposals
 from pykvd.common.steps import Work
 from pykvd.raft import ConfChange, Entry, EntryKind, RawNode
 from pykvd.store.apply.commands import origin_of

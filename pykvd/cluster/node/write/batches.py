@@ -4,7 +4,7 @@ The two steps are separate, so that an error while answering one caller affects 
 machine nor the other answers. An unexpected error while applying is not caught here: the member
 must stop.
 
-Both yield when the time slice of this loop iteration is used up (`cluster/node/applying.py`).
+Both yield when the time slice of this loop iteration is used up (`cluster/node/write/apply_queue.py`).
 """
 
 from collections.abc import Callable, Iterator
@@ -14,9 +14,9 @@ from pykvd.cluster.node.observation.audit import Audit
 from pykvd.cluster.node.observation.loop_steps import NOTED_S
 from pykvd.cluster.node.observation.request_timings import RequestTimings, operation
 from pykvd.cluster.node.observation.write_audit import Cause, WriteAudit
-from pykvd.cluster.node.proposal import InFlightBatch, Proposal
-from pykvd.cluster.node.proposals import Proposals
 from pykvd.cluster.node.responder import refuse
+from pykvd.cluster.node.write.proposal import InFlightBatch, Proposal
+from pykvd.cluster.node.write.proposals import Proposals
 from pykvd.common.clocks import perf_counter
 from pykvd.common.errors import Code, Failure, RpcError
 from pykvd.common.logs import get_logger

@@ -11,12 +11,12 @@ from typing import Final
 
 from google.protobuf.message import Message
 
-from pykvd.cluster.node.admission import Admission
-from pykvd.cluster.node.backlog import Backlog
 from pykvd.cluster.node.driver import RaftDriver
-from pykvd.cluster.node.entry_limit import ENTRY_COST_MIN, SMALL_COST, EntryLimit
-from pykvd.cluster.node.proposal import COMMAND_COST, InFlightBatch, Proposal
 from pykvd.cluster.node.responder import FutureResponder, Responder, Waiting, refuse
+from pykvd.cluster.node.write.admission import Admission
+from pykvd.cluster.node.write.backlog import Backlog
+from pykvd.cluster.node.write.entry_limit import ENTRY_COST_MIN, SMALL_COST, EntryLimit
+from pykvd.cluster.node.write.proposal import COMMAND_COST, InFlightBatch, Proposal
 from pykvd.common.errors import Code, Failure
 from pykvd.raft import NONE, ProposalDropped
 from pykvd.store.apply.commands import BatchId, Command, Request, encode_batch, sign

@@ -9,8 +9,8 @@ import asyncio
 from collections import deque
 from collections.abc import Callable, Sequence
 
-from pykvd.cluster.node.batches import Batches
-from pykvd.cluster.node.entries import Entries
+from pykvd.cluster.node.write.batches import Batches
+from pykvd.cluster.node.write.entries import Entries
 from pykvd.common.steps import APPLY_SLICE_S, Work
 from pykvd.raft import Entry
 from pykvd.store.datadir.committer import Committer

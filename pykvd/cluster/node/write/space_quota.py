@@ -1,7 +1,7 @@
 """The space quota: refuses requests that would exceed it, and raises the NOSPACE alarm."""
 
-from pykvd.cluster.node.proposals import Proposals
 from pykvd.cluster.node.responder import IGNORED
+from pykvd.cluster.node.write.proposals import Proposals
 from pykvd.common.errors import Failure
 from pykvd.common.logs import get_logger
 from pykvd.pb import rpc_pb2 as rpc

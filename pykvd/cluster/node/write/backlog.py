@@ -7,14 +7,14 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from pykvd.cluster.node.proposal import RANGES_COST
+from pykvd.cluster.node.write.proposal import RANGES_COST
 from pykvd.common.fairqueue import SECOND_COST, Client, FairQueue, client_of
 from pykvd.store.apply.commands import Command
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from pykvd.cluster.node.proposal import Proposal
+    from pykvd.cluster.node.write.proposal import Proposal
 
 #: Most cost of others' commands that a client sits out for its own that took long.
 DEBT_MAX: Final = 2 << 20

@@ -12,10 +12,10 @@ campaign before it has applied the change, so none must wait for a leader then.
 import asyncio
 from struct import Struct
 
-from pykvd.cluster.node.applying import ApplyQueue
 from pykvd.cluster.node.local_member import LocalMember
 from pykvd.cluster.node.peers import Peers
-from pykvd.cluster.node.reads import ReadQueue
+from pykvd.cluster.node.read.reads import ReadQueue
+from pykvd.cluster.node.write.apply_queue import ApplyQueue
 from pykvd.common.errors import RpcError
 from pykvd.raft import RawNode, Role
 from pykvd.store.apply.applier import Applier

@@ -1,0 +1,1 @@
+"""A leader's work: `leases` and their `confirmation`, then `leadership` and `leader_transfer`."""

@@ -1,0 +1,1 @@
+"""A write passes `admission`, `proposals`, Raft, `apply_queue`, `entries` and `batches`."""
