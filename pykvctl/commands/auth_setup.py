@@ -12,8 +12,8 @@ from pykvctl.commands.init import cluster_folder
 from pykvctl.connection.ranges import prefix_end
 from pykvctl.errors import BadArgumentsError, CommandError
 from pykvctl.options.command import command, flag
+from pykvctl.provisioning.hosts import check_user
 from pykvctl.session import Session
-from pykvctl.site.hosts import check_user
 from pykvd.common import durable, methods
 from pykvd.common.flags.values import STRING
 from pykvd.common.gotext.quoting import quote

@@ -4,7 +4,7 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 
 from pykvctl.commands.v2 import PEERS, fail, use_peers
-from pykvctl.connection.dialing import reason_of
+from pykvctl.connection.dialling import reason_of
 from pykvctl.connection.endpoints import parse_endpoint
 from pykvctl.errors import ExitCode, ReportedError, RequestError
 from pykvctl.options.command import command, flag

@@ -13,16 +13,16 @@ from typing import TYPE_CHECKING, Any
 from pykvctl.commands.init import DIRECTORY, cluster_folder
 from pykvctl.errors import BadArgumentsError, CommandError
 from pykvctl.options.command import Group, flag
+from pykvctl.provisioning.hosts import parse_hosts
+from pykvctl.provisioning.release import read_release
 from pykvctl.session import Session
-from pykvctl.site.hosts import parse_hosts
-from pykvctl.site.release import read_release
 from pykvctl.tasks.timeline import parse_time
 from pykvctl.terminal.prompt import read_line, read_password
 from pykvd.common.flags.values import BOOL, DURATION, STRING, UINT
 from pykvd.common.gotext.durations import SECOND
 
 if TYPE_CHECKING:
-    from pykvctl.site.rollout import Rollout
+    from pykvctl.provisioning.rollout import Rollout
 
 hosts = Group("hosts", short_help="Changes the hosts of a cluster that init has set up")
 
@@ -116,7 +116,7 @@ def restore(
     **common: Any,
 ) -> None:
     """Restore the whole cluster."""
-    from pykvctl.site import restoring  # noqa: PLC0415  # slow to import
+    from pykvctl.provisioning import restoring  # noqa: PLC0415  # slow to import
 
     if latest + bool(at) + bool(revision) + bool(snapshot) != 1:
         raise BadArgumentsError("give one of --latest, --at, --revision and --snapshot")
@@ -178,9 +178,9 @@ def _rollout(
     session: Session, directory: str, wait: int, overwrite: bool = False, restores: bool = False
 ) -> Iterator["Rollout"]:
     """Lock and refresh the folder; fails after the block if a host was left out."""
-    from pykvctl.site.health import Members  # noqa: PLC0415  # slow to import
-    from pykvctl.site.remote import Remote  # noqa: PLC0415
-    from pykvctl.site.rollout import Rollout  # noqa: PLC0415
+    from pykvctl.provisioning.health import Members  # noqa: PLC0415  # slow to import
+    from pykvctl.provisioning.remote import Remote  # noqa: PLC0415
+    from pykvctl.provisioning.rollout import Rollout  # noqa: PLC0415
 
     with cluster_folder(session, Path(directory)) as folder, ExitStack() as stack:
         if not folder.hosts:

@@ -9,15 +9,15 @@ from typing import TYPE_CHECKING
 
 from pykvctl.errors import BadArgumentsError, CommandError
 from pykvctl.options.command import command, flag
+from pykvctl.provisioning.hosts import check_user, parse_hosts, shared_settings, url
 from pykvctl.session import Session
-from pykvctl.site.hosts import check_user, parse_hosts, shared_settings, url
 from pykvctl.terminal.prompt import read_password
 from pykvd.common.flags.values import BOOL, INT, STRING
 from pykvd.common.oserrors import opening
 
 if TYPE_CHECKING:
-    from pykvctl.site.authority import Authority
-    from pykvctl.site.folder import ClusterFolder
+    from pykvctl.provisioning.authority import Authority
+    from pykvctl.provisioning.folder import ClusterFolder
 
 DAYS, MAX_DAYS = 365, 36500
 DIRECTORY = "pykvd-cluster"
@@ -113,7 +113,7 @@ def init(
 @contextmanager
 def cluster_folder(session: Session, path: Path, days: int = DAYS) -> Iterator["ClusterFolder"]:
     """The folder of a cluster; in the block, errors of the system name their file."""
-    from pykvctl.site.folder import ClusterFolder  # noqa: PLC0415  # slow to import
+    from pykvctl.provisioning.folder import ClusterFolder  # noqa: PLC0415  # slow to import
 
     try:
         yield ClusterFolder(path, partial(read_password, session.streams), days)
@@ -124,7 +124,7 @@ def cluster_folder(session: Session, path: Path, days: int = DAYS) -> Iterator["
 
 
 def _authority(session: Session, certificate: str | None, key: str | None) -> "Authority":
-    from pykvctl.site.authority import Authority  # noqa: PLC0415  # slow to import
+    from pykvctl.provisioning.authority import Authority  # noqa: PLC0415  # slow to import
 
     if certificate and key:
         return Authority.load(Path(certificate), Path(key), partial(read_password, session.streams))

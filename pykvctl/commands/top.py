@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 
 from pykvctl.commands.load import show_usage
 from pykvctl.connection.cluster import addressed_endpoints
-from pykvctl.connection.dialing import reason_of
+from pykvctl.connection.dialling import reason_of
 from pykvctl.connection.endpoints import Endpoint, parse_endpoint
 from pykvctl.connection.members import known_members
 from pykvctl.connection.metrics import fetch_metrics

@@ -7,7 +7,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import TypeVar, cast
 
-from pykvctl.connection.dialing import reason_of
+from pykvctl.connection.dialling import reason_of
 from pykvctl.connection.endpoints import parse_endpoint
 from pykvctl.connection.transport import FlagStream
 from pykvctl.errors import RequestError

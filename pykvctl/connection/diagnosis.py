@@ -5,7 +5,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 
 from pykvctl.connection.client import Client
-from pykvctl.connection.dialing import reason_of
+from pykvctl.connection.dialling import reason_of
 from pykvctl.connection.endpoints import parse_endpoint
 from pykvctl.connection.metrics import read_health
 from pykvctl.errors import RequestError

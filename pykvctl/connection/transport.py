@@ -5,7 +5,7 @@ from __future__ import annotations
 import time
 from typing import TYPE_CHECKING
 
-from pykvctl.connection.dialing import reworded
+from pykvctl.connection.dialling import reworded
 from pykvctl.errors import CommandError
 from pykvd.client.arguments import MAX_SECONDS
 from pykvd.client.errors import NoSpace

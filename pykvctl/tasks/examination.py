@@ -6,7 +6,7 @@ from contextlib import suppress
 from dataclasses import replace
 
 from pykvctl.connection.client import Client
-from pykvctl.connection.dialing import reason_of
+from pykvctl.connection.dialling import reason_of
 from pykvctl.connection.endpoints import Endpoint, parse_endpoint
 from pykvctl.connection.metrics import (
     fetch_metrics,

@@ -15,10 +15,10 @@ from pykvd.client import arguments, errors, methods, retry
 from pykvd.client.forking import PerProcess
 from pykvd.client.log import logger
 from pykvd.client.retry import Verdict
-from pykvd.client.sharing import Watches
 from pykvd.client.steps import Open, Pause, Receive, Send, mapped
 from pykvd.client.threads import in_greenlet
 from pykvd.client.transport import CallError, decode
+from pykvd.client.watch_multiplexer import Watches
 from pykvd.common import clocks
 from pykvd.common.status import Code
 from pykvd.pb import rpc_pb2 as rpc

@@ -8,11 +8,11 @@ from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from pykvd.client import arguments, errors, methods, retry
+from pykvd.client.cancellation import UNDO_TIMEOUT, finished, undo
 from pykvd.client.log import logger
 from pykvd.client.retry import translate
 from pykvd.client.steps import REQUIRE_LEADER, Detach, Open, Pause, Receive, mapped
 from pykvd.client.transport import CallError, decode
-from pykvd.client.undoing import UNDO_TIMEOUT, finished, undo
 from pykvd.client.values import LeaseInfo, PutResult
 from pykvd.common.status import Code
 from pykvd.pb import rpc_pb2 as rpc

@@ -2,10 +2,10 @@
 
 from pathlib import Path
 
-from pykvd.offline.filling import Progress, RestoreReport, fill_from_snapshot
 from pykvd.offline.restore import Target, make_member
 from pykvd.offline.snapshot_file import opened, revision_of
-from pykvd.store.apply.filling import FILLING, FILLING_KEY
+from pykvd.offline.store_import import Progress, RestoreReport, fill_from_snapshot
+from pykvd.store.apply.migration import FILLING, FILLING_KEY
 from pykvd.store.mvcc.tables import META_TABLE
 
 

@@ -15,12 +15,6 @@ from pathlib import Path
 from pykvd.common import durable
 from pykvd.config.urls import parse_members, parse_urls
 from pykvd.config.values import quote
-from pykvd.offline.filling import (
-    Progress,
-    RestoreReport,
-    fill_from_member,
-    fill_from_snapshot,
-)
 from pykvd.offline.snapshot_file import (
     RestoreError,
     SnapshotHash,
@@ -29,6 +23,12 @@ from pykvd.offline.snapshot_file import (
     revision_of,
     snapshot_hash,
     snapshot_status,
+)
+from pykvd.offline.store_import import (
+    Progress,
+    RestoreReport,
+    fill_from_member,
+    fill_from_snapshot,
 )
 from pykvd.pb.rpc_pb2 import CORRUPT
 from pykvd.server.bootstrap import BootstrapError, check_named, new_cluster

@@ -47,7 +47,7 @@ class Pages:
             "/proxy/metrics": own,
         }
         if profiles:
-            from pykvd.api.pages.pprof import pprof_routes  # noqa: PLC0415 - few ask for it
+            from pykvd.api.http.pprof import pprof_routes  # noqa: PLC0415 - few ask for it
 
             routes |= pprof_routes()
         return HttpServer(Application(routes), _refusal)

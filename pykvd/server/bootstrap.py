@@ -6,7 +6,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, NamedTuple
 
-from pykvd.cluster.autopilot import rule
+from pykvd.cluster.autopilot import startup_policy
 from pykvd.cluster.autopilot.bootstrap import BootstrapMember
 from pykvd.common.corruption import DamagedError
 from pykvd.common.logs import get_logger
@@ -64,21 +64,21 @@ class ForgottenError(BootstrapError, DamagedError):
     Its votes and acknowledgements are lost, so it must not take part under its old id.
     """
 
-    def __init__(self, stop: rule.Stop) -> None:
+    def __init__(self, stop: startup_policy.Stop) -> None:
         super().__init__(f"member {stop.member.id:x} {stop.cause.value}")
         self.member = stop.member
         #: All members of the cluster.
         self.members = list(stop.witness.members)
 
 
-def refusal_of(stop: rule.Stop, memory: KnownCluster) -> BootstrapError:
+def refusal_of(stop: startup_policy.Stop, memory: KnownCluster) -> BootstrapError:
     """The error of a member that must stop; `memory` keeps that, if the disk can."""
-    if stop.cause is rule.Cause.REMEMBERED:
+    if stop.cause is startup_policy.Cause.REMEMBERED:
         return BootstrapError(memory.refusal())
     names = ", ".join(each.name for each in stop.witness.members if each.started)
     with suppress(OSError):
         memory.note(f"the cluster has gone on with {names or 'other members'}")
-    if stop.cause is not rule.Cause.REMOVED:
+    if stop.cause is not startup_policy.Cause.REMOVED:
         return ForgottenError(stop)
     return BootstrapError(
         f"member {stop.member.id:x} was removed from its cluster, which runs: `pykvctl member add` "
@@ -135,7 +135,7 @@ async def bootstrap_member(
     bootstrap = new_cluster(config.name, named, initial.token)
     memory = KnownCluster(directory_of(config).member)
     decision = await ask_others(bootstrap, tls, memory.refusal())
-    if isinstance(decision, rule.Stop):
+    if isinstance(decision, startup_policy.Stop):
         raise refusal_of(decision, memory)
     return bootstrap
 
@@ -160,7 +160,7 @@ async def _join_or_bootstrap(
     }
     async with answering(unary, {wire.STREAM: acceptor.refuse_stream}):
         outcome = await JoinLoop(config, acceptor, tls, on_wait).run()
-    if isinstance(outcome, rule.Bootstrapped):
+    if isinstance(outcome, startup_policy.Bootstrapped):
         named = {
             each.name: [URL.parse(url) for url in each.urls] for each in outcome.initial_members
         }
@@ -174,16 +174,20 @@ async def _join_or_bootstrap(
 
 async def ask_others(
     bootstrap: Bootstrap, tls: TlsClient | None, remembered: str = ""
-) -> rule.Decision:
+) -> startup_policy.Decision:
     """Ask all other members once whether they have seen this one run; one alone may lag behind."""
     number, identity = bootstrap.identity
-    own = rule.Standing(identity, tuple(bootstrap.members), member_id=number)
-    heard = rule.Heard({})
+    own = startup_policy.Standing(identity, tuple(bootstrap.members), member_id=number)
+    heard = startup_policy.Heard({})
     if urls := [url for each in own.members if each.id != number for url in each.peer_urls]:
         from pykvd.cluster.discovery.survey import Survey  # noqa: PLC0415 - one without others starts sooner
 
-        heard = rule.Heard(await Survey(None, tls, timeout=ASKING_TIMEOUT).ask_all(None, urls))
-    return rule.decide(rule.Data(own, is_blank=True, remembered=remembered), heard)
+        heard = startup_policy.Heard(
+            await Survey(None, tls, timeout=ASKING_TIMEOUT).ask_all(None, urls)
+        )
+    return startup_policy.decide(
+        startup_policy.Data(own, is_blank=True, remembered=remembered), heard
+    )
 
 
 class _Initial(NamedTuple):
@@ -315,7 +319,10 @@ async def _join(
     )
     decision = await ask_others(bootstrap, tls)
     # One that does not list this member may not have applied its addition yet.
-    if isinstance(decision, rule.Stop) and decision.cause is rule.Cause.FORGOTTEN:
+    if (
+        isinstance(decision, startup_policy.Stop)
+        and decision.cause is startup_policy.Cause.FORGOTTEN
+    ):
         raise ForgottenError(decision)
     return bootstrap
 

@@ -44,14 +44,14 @@ from pykvd.store.datadir.storage import Storage, open_storage, reading
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 
-    from pykvd.api.pages import Endpoints
+    from pykvd.api.http import Endpoints
     from pykvd.api.v3.services import Services
     from pykvd.cluster.node.peer_events import PeerEvents
     from pykvd.cluster.peer import PeerNetwork
     from pykvd.config.urls import URL
     from pykvd.net.tls.configured import MemberTls
     from pykvd.net.transport import Http, StreamHandler, UnaryHandler
-    from pykvd.server.lookout import Lookout
+    from pykvd.server.split_brain_guard import Lookout
     from pykvd.server.workers.processes import Workers
     from pykvd.store.auth.tokens import Tokens
 
@@ -225,7 +225,7 @@ class RunningMember:
         )
         self._refusing.callback(services.stop)
         if _listens(config):
-            from pykvd.api.pages import Endpoints  # noqa: PLC0415
+            from pykvd.api.http import Endpoints  # noqa: PLC0415
 
             self.endpoints = Endpoints(node, services, config, maintenance.metrics, self._budget)
             self._add(self.endpoints)

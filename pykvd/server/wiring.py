@@ -10,7 +10,7 @@ from pykvd.cluster.maintenance.checksums import Checksums
 from pykvd.cluster.maintenance.consistency import INTERVAL, ConsistencyMonitor
 from pykvd.cluster.maintenance.space import SpaceKeeper
 from pykvd.cluster.node.write.space_quota import SpaceQuota
-from pykvd.server.lookout import Controls, Lookout
+from pykvd.server.split_brain_guard import Controls, Lookout
 
 if TYPE_CHECKING:
     from pykvd.cluster.node.node import Node

@@ -38,7 +38,7 @@ MODULES = {
         "pykvd.config.assemble",
         "pykvd.config.environment",
         "pykvd.cluster.discovery.join_loop",
-        "pykvd.api.pages.servers",
+        "pykvd.api.http.servers",
         "pykvd.api.metrics.server",
         "pykvd.cluster.peer",
         "pykvd.server.advice",

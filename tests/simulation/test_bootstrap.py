@@ -15,7 +15,7 @@ import pytest
 
 from pykvd import Config
 from pykvd.cluster.autopilot.bootstrap import BootstrapMember, electorate
-from pykvd.cluster.autopilot.rule import Bootstrapped
+from pykvd.cluster.autopilot.startup_policy import Bootstrapped
 from pykvd.cluster.discovery import survey
 from pykvd.cluster.discovery.acceptor import BootstrapAcceptor
 from pykvd.cluster.discovery.join_addresses import JoinAddress

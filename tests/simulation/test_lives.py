@@ -2,7 +2,7 @@
 
 import pytest
 
-from pykvd.cluster.autopilot import rule
+from pykvd.cluster.autopilot import startup_policy
 from tests.simulation.simulator.lives import MACHINES, explore
 
 #: The lives of a cluster of each size are checked in so many parts.
@@ -27,12 +27,12 @@ def test_all_lives(size, part):
     ("name", "broken", "size", "shown"),
     [
         ("LISTEN", 0.0, MACHINES, "bootstraps beside a cluster|could have heard"),
-        ("_with_entries", lambda *_: rule.Serve(), 2, "could have heard"),
+        ("_with_entries", lambda *_: startup_policy.Serve(), 2, "could have heard"),
         ("_knows_more", lambda *_: False, 2, "leads alone"),
         ("_has_removed", lambda *_: True, 2, "has lost nothing"),
     ],
 )
 def test_a_broken_rule_is_found(name, broken, size, shown, monkeypatch):
-    monkeypatch.setattr(rule, name, broken)
+    monkeypatch.setattr(startup_policy, name, broken)
     with pytest.raises(AssertionError, match=shown):
         explore(size, 3)

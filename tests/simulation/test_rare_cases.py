@@ -7,7 +7,7 @@ from functools import partial
 import pytest
 
 from pykvd.cluster import peer
-from pykvd.cluster.autopilot import rule
+from pykvd.cluster.autopilot import startup_policy
 from pykvd.cluster.autopilot.bootstrap import BootstrapMember
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.store.membership import Action, Member
@@ -133,10 +133,12 @@ def test_a_member_asks_one_whose_machine_is_not_there_yet() -> None:
 def test_an_emptied_member_waits_if_only_one_without_data_answers() -> None:
     """That one cannot say that it has run, and makes no majority (seed 7702045)."""
     members = tuple(Member(each, "", (peer_url(each),)) for each in (1, 2, 3))
-    disk = rule.Data(rule.Standing(1, members, member_id=2), is_blank=True)
-    newcomer = rule.Newcomer(BootstrapMember("m3", (peer_url(3),)), "nonce")
-    heard = rule.Heard({peer_url(1): None, peer_url(3): newcomer})
-    assert rule.decide(disk, heard) == rule.Wait("waiting for other members before voting")
+    disk = startup_policy.Data(startup_policy.Standing(1, members, member_id=2), is_blank=True)
+    newcomer = startup_policy.Newcomer(BootstrapMember("m3", (peer_url(3),)), "nonce")
+    heard = startup_policy.Heard({peer_url(1): None, peer_url(3): newcomer})
+    assert startup_policy.decide(disk, heard) == startup_policy.Wait(
+        "waiting for other members before voting"
+    )
 
 
 def test_a_lease_that_could_not_end_under_corrupt_ends_after_it() -> None:
@@ -156,9 +158,15 @@ def test_a_lease_that_could_not_end_under_corrupt_ends_after_it() -> None:
 def test_an_initial_member_without_entries_needs_most_of_the_initial_members() -> None:
     """One of four has left and one is lost; it cannot tell that it never voted (seed 7901172)."""
     one, two, three, four = (Member(each, "", (peer_url(each),)) for each in (1, 2, 3, 4))
-    disk = rule.Data(rule.Standing(1, (one, two, three, four), member_id=2), is_blank=True)
-    heard = rule.Heard({peer_url(4): rule.Standing(1, (one, two, four), member_id=4)})
-    assert rule.decide(disk, heard) == rule.Wait("waiting for other members before voting")
+    disk = startup_policy.Data(
+        startup_policy.Standing(1, (one, two, three, four), member_id=2), is_blank=True
+    )
+    heard = startup_policy.Heard(
+        {peer_url(4): startup_policy.Standing(1, (one, two, four), member_id=4)}
+    )
+    assert startup_policy.decide(disk, heard) == startup_policy.Wait(
+        "waiting for other members before voting"
+    )
 
 
 def test_the_simulated_log_writes_nothing_after_its_stop():

@@ -5,7 +5,7 @@ from collections import Counter
 import pytest
 
 from pykvd.cluster.autopilot.bootstrap import to_propose
-from pykvd.cluster.autopilot.rule import Serve
+from pykvd.cluster.autopilot.startup_policy import Serve
 from pykvd.store.apply.cluster_state import identity_request
 from tests.harness.models import new_seed
 from tests.simulation.simulator.run import SeedFailed
@@ -33,7 +33,7 @@ def keep_identity_when_forced(patch):
 
 
 def listen_to_nobody(patch):
-    patch.setattr("pykvd.cluster.autopilot.rule.LISTEN", 0.0)
+    patch.setattr("pykvd.cluster.autopilot.startup_policy.LISTEN", 0.0)
 
 
 #: Each fault, and how it shows.
@@ -88,7 +88,7 @@ def test_forgetting_a_cluster_is_found(monkeypatch):
 
 @pytest.mark.long
 def test_leading_with_any_log_is_found(monkeypatch):
-    monkeypatch.setattr("pykvd.cluster.autopilot.rule._with_entries", lambda *_: Serve())
+    monkeypatch.setattr("pykvd.cluster.autopilot.startup_policy._with_entries", lambda *_: Serve())
     failure = pytest.raises(SeedFailed, match=r"serves alone|could be heard")
     with failure, site_of(layout=Layout(3, grows=True)) as site:
         first = site.machines[0]

@@ -5,7 +5,7 @@ from functools import partial
 
 import pytest
 
-from pykvd.cluster.autopilot import rule
+from pykvd.cluster.autopilot import startup_policy
 from tests.simulation.simulator.run import SeedFailed
 from tests.simulation.simulator.site import Layout, site_of
 from tests.simulation.simulator.site_machine import SiteInspector
@@ -278,12 +278,14 @@ def restart_copies_of_all_listed_members(delay):
 @pytest.mark.long
 def test_answers_of_all_listed_members_do_not_replace_listening(monkeypatch):
     def hasty(disk, heard):
-        is_complete = isinstance(disk, rule.Data) and heard.answers and all(heard.answers.values())
-        return decide(disk, heard._replace(seconds=rule.LISTEN) if is_complete else heard)
+        is_complete = (
+            isinstance(disk, startup_policy.Data) and heard.answers and all(heard.answers.values())
+        )
+        return decide(disk, heard._replace(seconds=startup_policy.LISTEN) if is_complete else heard)
 
     delays = (0.0, 0.2, 0.4, 0.6, 0.8)  # the others call once a second
     list(map(restart_copies_of_all_listed_members, delays))
-    decide = rule.decide
-    monkeypatch.setattr(rule, "decide", hasty)
+    decide = startup_policy.decide
+    monkeypatch.setattr(startup_policy, "decide", hasty)
     with pytest.raises(SeedFailed, match="a member with more could be heard"):
         list(map(restart_copies_of_all_listed_members, delays))

@@ -29,7 +29,7 @@ LAYERS = {
         "pb",
     ),
     "server": ("*", "workers"),
-    "api": ("pages", "metrics v2 gateway", "v3", "console"),
+    "api": ("http", "metrics v2 gateway", "v3", "console"),
     "cluster": ("archiver", "maintenance", "discovery", "node", "peer", "autopilot"),
     "store": ("etcdfiles", "apply", "datadir watch archive auth", "mvcc wal *"),
     "net": ("http", "transport", "tls", "*"),
@@ -111,8 +111,8 @@ def test_only_what_assembles_a_member_knows_the_node() -> None:
         if "pykvd.cluster.node.node" in named_modules(file)
     } == {
         "api/metrics/metrics.py",
-        "api/pages/__init__.py",
-        "api/pages/servers.py",
+        "api/http/__init__.py",
+        "api/http/servers.py",
         "api/v3/services.py",
         "server/maintenance.py",
         "server/member.py",

@@ -9,8 +9,8 @@ from functools import cache
 from pathlib import Path
 
 from pykvd.api.metrics.exposition import Family, counter, gauge, histogram
-from pykvd.common.beat import on_beat
 from pykvd.common.histogram import REQUEST_BOUNDS, Histogram
+from pykvd.common.timer_coalescing import on_beat
 
 #: Seconds between two measurements of the loop.
 LOOK_INTERVAL = 0.25

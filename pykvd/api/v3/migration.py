@@ -1,4 +1,4 @@
-"""The Migration service, by which `pykvctl migrate-from` fills this cluster (`apply.filling`)."""
+"""The Migration service, by which `pykvctl migrate-from` fills this cluster (`apply.migration`)."""
 
 from pykvd.api.v3.access import Access
 from pykvd.api.v3.decode import decode

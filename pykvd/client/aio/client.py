@@ -7,7 +7,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Self, TypeVar, Unpack, overload
 
 from pykvd.client import arguments, calls, formats, leases, requests, settings
-from pykvd.client.aio import dialing, recipes, stm
+from pykvd.client.aio import dialling, recipes, stm
 from pykvd.client.aio.admin import Auth, Cluster, Maintenance, Quotas
 from pykvd.client.aio.lease import Lease
 from pykvd.client.aio.renewing import Renewer
@@ -81,7 +81,7 @@ class AsyncClient:
             transport: carries the calls instead of sockets (see `pykvd.client.transport`).
 
         """
-        single = dialing.is_single(transport)
+        single = dialling.is_single(transport)
         names = [settings.IN_PROCESS] if single else settings.parse_endpoints(endpoints)
         settings.check_tls(tls)
         self._engine = settings.make_engine(
@@ -94,7 +94,7 @@ class AsyncClient:
             wait_for_server=wait_for_server,
             signal=asyncio.Event,
         )
-        dial = partial(dialing.dial, transport, tls, times)
+        dial = partial(dialling.dial, transport, tls, times)
         self._runner = Runner(dial, redials=transport is None)
         self._leases = Renewer(self._runner, leases.Keeper(self._engine))
         self.cluster = Cluster(self._runner, self._engine)

@@ -6,6 +6,7 @@ import asyncio
 import contextlib
 from typing import TYPE_CHECKING, Any, TypeVar, cast
 
+from pykvd.client.cancellation import CLOSE_TIMEOUT
 from pykvd.client.errors import ClientClosed, EtcdError
 from pykvd.client.forking import Owner, PerProcess
 from pykvd.client.steps import (
@@ -20,7 +21,6 @@ from pykvd.client.steps import (
     Step,
 )
 from pykvd.client.transport import AsyncStream, CallError
-from pykvd.client.undoing import CLOSE_TIMEOUT
 from pykvd.common import clocks
 from pykvd.common.shield import shield
 

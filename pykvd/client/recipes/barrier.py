@@ -7,12 +7,12 @@ from functools import partial
 from typing import TYPE_CHECKING, Generic
 
 from pykvd.client import errors
+from pykvd.client.cancellation import bounded, finished, undo
 from pykvd.client.recipes.contender import ContenderKey, new_token
 from pykvd.client.recipes.session import L
 from pykvd.client.recipes.waiting import commit, only, read, until_deleted, until_put
 from pykvd.client.requests import range_request
 from pykvd.client.txn import Draft, create_revision, delete, mod_revision, put
-from pykvd.client.undoing import bounded, finished, undo
 
 if TYPE_CHECKING:
     from pykvd.client.engine import Engine

@@ -14,10 +14,10 @@ import os
 from typing import TYPE_CHECKING
 
 from pykvd.client import errors
+from pykvd.client.cancellation import bounded, finished
 from pykvd.client.recipes.waiting import commit, only, read, until_deleted
 from pykvd.client.requests import range_request
 from pykvd.client.txn import Draft, create_revision, delete, get, mod_revision, put, value
-from pykvd.client.undoing import bounded, finished
 from pykvd.client.values import RangeResult
 
 if TYPE_CHECKING:

@@ -5,13 +5,13 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Generic
 
 from pykvd.client import errors
+from pykvd.client.cancellation import finished, undo
 from pykvd.client.recipes.contender import ContenderKey
 from pykvd.client.recipes.holding import Hold
 from pykvd.client.recipes.session import L
 from pykvd.client.recipes.waiting import first_created, only, read, turn
 from pykvd.client.requests import watch_request
 from pykvd.client.txn import never
-from pykvd.client.undoing import finished, undo
 from pykvd.client.watching import Watcher
 
 if TYPE_CHECKING:

@@ -10,12 +10,12 @@ import os
 import socket
 from typing import TYPE_CHECKING, Generic
 
+from pykvd.client.cancellation import finished, undo
 from pykvd.client.recipes.contender import ContenderKey, new_token
 from pykvd.client.recipes.holding import Hold
 from pykvd.client.recipes.session import L
 from pykvd.client.recipes.waiting import only, turn
 from pykvd.client.txn import get, never
-from pykvd.client.undoing import finished, undo
 from pykvd.client.values import RangeResult
 
 if TYPE_CHECKING:

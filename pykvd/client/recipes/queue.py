@@ -11,12 +11,12 @@ import contextlib
 from typing import TYPE_CHECKING, Final, Generic
 
 from pykvd.client import arguments, errors
+from pykvd.client.cancellation import bounded, finished
 from pykvd.client.recipes.keys import create_next, create_unique
 from pykvd.client.recipes.session import L
 from pykvd.client.recipes.waiting import commit, only, read, until_put
 from pykvd.client.requests import range_request
 from pykvd.client.txn import Draft, create_revision, delete, get, mod_revision, put
-from pykvd.client.undoing import bounded, finished
 from pykvd.client.values import RangeResult
 
 if TYPE_CHECKING:

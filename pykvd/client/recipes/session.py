@@ -7,7 +7,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Generic, Protocol, TypeVar
 
 from pykvd.client import arguments, errors, leases
-from pykvd.client.undoing import bounded, undo
+from pykvd.client.cancellation import bounded, undo
 
 if TYPE_CHECKING:
     from collections.abc import Callable

@@ -5,8 +5,8 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from pykvd.client import errors, methods, requests
+from pykvd.client.cancellation import bounded
 from pykvd.client.txn import txn_result
-from pykvd.client.undoing import bounded
 from pykvd.client.values import KeyValue, RangeResult
 from pykvd.client.watching import Watcher
 

@@ -13,7 +13,7 @@ from pykvd.client.engine import DEFAULT_TIMEOUT
 from pykvd.client.errors import LeaseNotFound
 from pykvd.client.recipes.session import Session
 from pykvd.client.recipes.stm import Memory
-from pykvd.client.sync import dialing, recipes, stm
+from pykvd.client.sync import dialling, recipes, stm
 from pykvd.client.sync.admin import Auth, Cluster, Maintenance, Quotas
 from pykvd.client.sync.lease import Lease
 from pykvd.client.sync.renewing import Renewer
@@ -86,7 +86,7 @@ class Client:
                 class such as `GrpcioTransport`, called with each endpoint, `tls` and `times`.
 
         """
-        single = dialing.is_single(transport)
+        single = dialling.is_single(transport)
         names = [settings.IN_PROCESS] if single else settings.parse_endpoints(endpoints)
         settings.check_tls(tls)
         self._engine = settings.make_engine(
@@ -99,7 +99,7 @@ class Client:
             wait_for_server=wait_for_server,
             signal=threading.Event,
         )
-        dial = partial(dialing.dial, transport, tls, times, Router(proxy))
+        dial = partial(dialling.dial, transport, tls, times, Router(proxy))
         self._runner = Runner(dial, redials=transport is None)
         self._leases = Renewer(self._runner, leases.Keeper(self._engine))
         self.cluster = Cluster(self._runner, self._engine)

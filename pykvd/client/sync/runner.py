@@ -7,6 +7,7 @@ import threading
 from collections import deque
 from typing import TYPE_CHECKING, Final, TypeVar, cast
 
+from pykvd.client.cancellation import CLOSE_TIMEOUT
 from pykvd.client.errors import ClientClosed, EtcdError
 from pykvd.client.forking import Owner, PerProcess
 from pykvd.client.steps import (
@@ -22,7 +23,6 @@ from pykvd.client.steps import (
 )
 from pykvd.client.threads import in_greenlet, make_thread
 from pykvd.client.transport import CallError, Stream
-from pykvd.client.undoing import CLOSE_TIMEOUT
 from pykvd.common import clocks
 
 if TYPE_CHECKING:

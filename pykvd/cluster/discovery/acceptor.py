@@ -17,7 +17,7 @@ from pykvd.cluster.autopilot.bootstrap import (
     BootstrapMember,
     as_bootstrap_members,
 )
-from pykvd.cluster.autopilot.rule import HAS_SEEN, Empty, Newcomer, Standing
+from pykvd.cluster.autopilot.startup_policy import HAS_SEEN, Empty, Newcomer, Standing
 from pykvd.cluster.discovery.survey import Caller, caller_of
 from pykvd.cluster.peer import wire
 from pykvd.common import durable

@@ -1,6 +1,6 @@
 """The `--join` loop of a member without data: it joins a cluster or bootstraps one.
 
-Every round calls all addresses behind `--join`, and does what `autopilot.rule` makes of the
+Every round calls all addresses behind `--join`, and does what `autopilot.startup_policy` makes of the
 answers.
 """
 
@@ -11,7 +11,7 @@ import json
 from contextlib import suppress
 from typing import TYPE_CHECKING, NamedTuple, TypeVar
 
-from pykvd.cluster.autopilot import rule
+from pykvd.cluster.autopilot import startup_policy
 from pykvd.cluster.autopilot.bootstrap import (
     Ballot,
     BootstrapMember,
@@ -40,7 +40,7 @@ TURN = 5
 #: Longest time, in seconds, between two log lines about waiting.
 QUIET = 600.0
 #: Seconds that a bootstrap may take once all members answer, before the log mentions it.
-USUAL = rule.LISTEN + 5.0
+USUAL = startup_policy.LISTEN + 5.0
 
 T = TypeVar("T")
 
@@ -78,12 +78,12 @@ class JoinLoop:
         # Since when enough members have answered: others may not have reached them before either.
         self._complete: float | None = None
 
-    async def run(self) -> Joined | rule.Bootstrapped:
+    async def run(self) -> Joined | startup_policy.Bootstrapped:
         """Wait, without a time limit, until there is a cluster to start in, and return it."""
         while True:
             self._acceptor.woken.clear()
             heard = await self._hear()
-            decision = rule.decide(self._acceptor.disk(self._expected), heard)
+            decision = startup_policy.decide(self._acceptor.disk(self._expected), heard)
             if outcome := await self._act(decision):
                 return outcome
             self._tell(heard, decision)
@@ -91,24 +91,26 @@ class JoinLoop:
                 async with asyncio.timeout(PAUSE):
                     await self._acceptor.woken.wait()
 
-    async def _hear(self) -> rule.Heard:
+    async def _hear(self) -> startup_policy.Heard:
         acceptor = self._acceptor
         answers = {} if acceptor.initial_member in acceptor.chosen else await self._survey.ask_all()
         for url, each in answers.items():
-            if isinstance(each, rule.Standing) and each.has_data:
+            if isinstance(each, startup_policy.Standing) and each.has_data:
                 acceptor.known_cluster.note(f"a member of it answered at {url}")
         callers, acceptor.callers = acceptor.callers, {}
         seconds = 0.0 if self._complete is None else self._now() - self._complete
-        return rule.Heard(answers, callers, seconds)
+        return startup_policy.Heard(answers, callers, seconds)
 
-    async def _act(self, decision: rule.Decision) -> Joined | rule.Bootstrapped | None:
-        if isinstance(decision, rule.Bootstrap):
+    async def _act(
+        self, decision: startup_policy.Decision
+    ) -> Joined | startup_policy.Bootstrapped | None:
+        if isinstance(decision, startup_policy.Bootstrap):
             return decision.chosen or await self._bootstrap(decision.voters)
-        if decision != rule.LISTENING:
+        if decision != startup_policy.LISTENING:
             self._complete, self._rounds_ready = None, 0
         elif self._complete is None:
             self._complete = self._now()
-        for url in decision.urls if isinstance(decision, rule.Join) else ():
+        for url in decision.urls if isinstance(decision, startup_policy.Join) else ():
             if joined := await self._join(url):
                 return joined
         return None
@@ -123,15 +125,19 @@ class JoinLoop:
 
     # Bootstrapping a new cluster
 
-    async def _bootstrap(self, voters: Mapping[str, rule.Newcomer]) -> rule.Bootstrapped | None:
+    async def _bootstrap(
+        self, voters: Mapping[str, startup_policy.Newcomer]
+    ) -> startup_policy.Bootstrapped | None:
         """Propose initial members to the other members without data, if it is our turn."""
         own = self._acceptor.initial_member
         self._rounds_ready += 1
         if self._rounds_ready <= TURN * sum(each.member < own for each in voters.values()):
             return None
-        return rule.cluster_of(await self._propose(voters), own, self._acceptor.token)
+        return startup_policy.cluster_of(await self._propose(voters), own, self._acceptor.token)
 
-    async def _propose(self, voters: Mapping[str, rule.Newcomer]) -> tuple[BootstrapMember, ...]:
+    async def _propose(
+        self, voters: Mapping[str, startup_policy.Newcomer]
+    ) -> tuple[BootstrapMember, ...]:
         """Run one ballot; returns its value if a quorum accepts it."""
         acceptor = self._acceptor
         seen = max(self._highest_round, acceptor.acceptor.promised.round)
@@ -149,7 +155,7 @@ class JoinLoop:
         return value
 
     async def _poll(
-        self, voters: Mapping[str, rule.Newcomer], kind: str, **fields: object
+        self, voters: Mapping[str, startup_policy.Newcomer], kind: str, **fields: object
     ) -> dict[BootstrapMember, Vote]:
         """Send a request to the voters; returns the votes of those that agreed."""
         request = self._acceptor.request(kind, **fields)
@@ -174,12 +180,14 @@ class JoinLoop:
             return await self._survey.call(url, wire.MEET, request, read)
         return None
 
-    def _tell(self, heard: rule.Heard, decision: rule.Decision) -> None:
+    def _tell(self, heard: startup_policy.Heard, decision: startup_policy.Decision) -> None:
         """Log at growing intervals what this member is waiting for."""
         now, expected, silent = self._now(), self._expected, self._survey.reasons
-        newcomers = {each for each in heard.answers.values() if isinstance(each, rule.Newcomer)}
+        newcomers = {
+            each for each in heard.answers.values() if isinstance(each, startup_policy.Newcomer)
+        }
         here = sorted(each.member.name for each in newcomers)
-        reason = decision.reason if isinstance(decision, rule.Wait) else ""
+        reason = decision.reason if isinstance(decision, startup_policy.Wait) else ""
         wanted = f"{expected} members, of which {len(here)} are here" if expected else ""
         details = (reason, *(f"{url}: {text}" for url, text in silent.items()))
         self._on_wait(

@@ -1,4 +1,4 @@
-"""Asks addresses who is there, for `autopilot.rule`.
+"""Asks addresses who is there, for `autopilot.startup_policy`.
 
 The call is `Meet` with the kind `hello`, in JSON. A caller with data sends its standing with it,
 and so every question is heard too. Running members of releases before 0.4.0 answer only `Members`.
@@ -12,7 +12,7 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
 
 from pykvd.cluster.autopilot.bootstrap import BootstrapMember
-from pykvd.cluster.autopilot.rule import Newcomer, Standing
+from pykvd.cluster.autopilot.startup_policy import Newcomer, Standing
 from pykvd.cluster.discovery.join_addresses import JoinAddress, find_addresses
 from pykvd.cluster.peer import ask, wire
 from pykvd.common import methods

@@ -3,7 +3,7 @@
 import asyncio
 from collections.abc import Awaitable, Callable, Coroutine
 
-from pykvd.common.beat import on_beat
+from pykvd.common.timer_coalescing import on_beat
 
 
 class PeriodicTask:

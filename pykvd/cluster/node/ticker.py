@@ -8,7 +8,7 @@ from pykvd.cluster.node.driver import RaftDriver
 from pykvd.cluster.node.leader.leadership import Leadership
 from pykvd.cluster.node.local_member import LocalMember
 from pykvd.cluster.node.observation.loop_steps import LoopSteps
-from pykvd.common.beat import on_beat
+from pykvd.common.timer_coalescing import on_beat
 
 
 class Ticker:

@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING
 from pykvd.cluster.peer import wire
 from pykvd.cluster.peer.blocking import off_loop
 from pykvd.cluster.peer.handler import peer_fields
-from pykvd.cluster.peer.snapshot_packing import WAITING_SHARE, can_unpack, unpack
+from pykvd.cluster.peer.snapshot_compression import WAITING_SHARE, can_unpack, unpack
 from pykvd.common.clocks import perf_counter
 from pykvd.common.errors import Code, RpcError
 from pykvd.common.histogram import DISK_BOUNDS, Histogram, exponential, timing

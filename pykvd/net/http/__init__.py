@@ -2,7 +2,7 @@
 
 `parser` turns bytes into requests (h11 parses heads that are not cached), `message` holds requests
 and responses, `connection` is one socket of HTTP/1.1, `stream` one request on HTTP/2, `server` all
-of them, `application` sends a request to its handler. `pykvd.api.pages` has the paths and their
+of them, `application` sends a request to its handler. `pykvd.api.http` has the paths and their
 handlers.
 """
 

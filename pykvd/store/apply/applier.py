@@ -21,8 +21,8 @@ from pykvd.store.apply import txn
 from pykvd.store.apply.auth_commands import AuthCommands
 from pykvd.store.apply.cluster_state import NO_MEMBER, ClusterState
 from pykvd.store.apply.commands import Command, Request
-from pykvd.store.apply.filling import Filling
 from pykvd.store.apply.header import HeaderEncoder
+from pykvd.store.apply.migration import Filling
 from pykvd.store.apply.permissions import Permissions
 from pykvd.store.apply.quota_check import QuotaCheck
 from pykvd.store.apply.quotas import Quotas

@@ -12,7 +12,7 @@ from random import Random
 
 import pytest
 
-from pykvd.cluster.autopilot.rule import LISTEN
+from pykvd.cluster.autopilot.startup_policy import LISTEN
 from pykvd.pb import rpc_pb2 as rpc
 from tests.harness import Failure, free_port, wait_until
 from tests.harness.methods import MEMBER_LIST, PUT, RANGE

@@ -129,7 +129,7 @@ def test_the_service_starts_and_says_so(tmp_path: Path) -> None:
 
 
 def test_init_writes_the_unit_of_this_folder() -> None:
-    packaged = DEPLOY.parent / "pykvctl/site/files/pykvd.service"
+    packaged = DEPLOY.parent / "pykvctl/provisioning/files/pykvd.service"
     assert (DEPLOY / "systemd/pykvd.service").read_text() == packaged.read_text()
 
 

@@ -10,7 +10,7 @@ from urllib.request import urlopen
 import pytest
 
 import pykvd
-from pykvctl.site.hosts import MEMBER
+from pykvctl.provisioning.hosts import MEMBER
 from pykvd.client import TLS
 from pykvd.doctor.samples import Samples
 from tests.harness import wait_until

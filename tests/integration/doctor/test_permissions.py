@@ -3,7 +3,7 @@
 import pytest
 
 import pykvd
-from pykvd.api.pages import doctor
+from pykvd.api.http import doctor
 from tests.integration.doctor.visits import log_in, page
 
 

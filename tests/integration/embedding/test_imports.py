@@ -30,7 +30,7 @@ LATE = (
     "pykvd.api.metrics.calls",
     "pykvd.api.metrics.server",
     "pykvd.cluster.discovery",
-    "pykvd.api.pages.servers",
+    "pykvd.api.http.servers",
     "pykvd.api.gateway",
     "pykvd.net.http",
     "pykvd.offline",
@@ -78,5 +78,5 @@ def test_nothing_heavy_is_loaded_before_it_is_used(arguments: str) -> None:
 
 
 def test_without_a_port_there_is_no_endpoint_at_all() -> None:
-    assert "pykvd.api.pages" in loaded("")
-    assert "pykvd.api.pages" not in loaded("port=None")
+    assert "pykvd.api.http" in loaded("")
+    assert "pykvd.api.http" not in loaded("port=None")

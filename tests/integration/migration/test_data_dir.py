@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from pykvd.offline.filling import index_of
+from pykvd.offline.store_import import index_of
 from pykvd.pb.etcd_files_pb2 import HardState, Snapshot
 from pykvd.store.etcdfiles.database import EtcdDatabase
 from pykvd.store.etcdfiles.log import read_tail

@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from pykvd.cluster.peer import snapshot_packing, snapshot_receiver, snapshot_sender, wire
+from pykvd.cluster.peer import snapshot_compression, snapshot_receiver, snapshot_sender, wire
 from pykvd.cluster.peer.channel import Channel
 from pykvd.common.optional import import_zstd, warn_once
 from tests.harness import eventually
@@ -293,7 +293,7 @@ async def test_a_slow_link_carries_zstd_if_the_receiver_knows_it(
     path, data = tmp_path / "state.db", b"a pod..." * (6 * MIB)
     path.write_bytes(data)
     monkeypatch.setattr(snapshot_receiver, "WAITING_SHARE", -1.0)
-    packer = snapshot_packing.Packer()
+    packer = snapshot_compression.Packer()
     packer._spare = float("inf")
     packer.waited = lambda _: None
     monkeypatch.setattr(snapshot_sender, "Packer", lambda: packer)
@@ -384,20 +384,22 @@ async def test_without_zstd_at_one_end_a_slow_link_carries_plain_chunks(
     introduce(one, two)
     path, data = tmp_path / "state.db", b"a pod..." * (4 * MIB)
     path.write_bytes(data)
-    compress, pack = import_zstd().compress, snapshot_packing.Packer.pack
+    compress, pack = import_zstd().compress, snapshot_compression.Packer.pack
 
-    def pack_with_spare_time(packer: snapshot_packing.Packer, chunk: bytes) -> bytes | None:
+    def pack_with_spare_time(packer: snapshot_compression.Packer, chunk: bytes) -> bytes | None:
         if lacking == "receiver":
             return compress(chunk) if packer.receiver_waits else None
         packer.receiver_waits = True
         packer.waited(1)
         return pack(packer, chunk)
 
-    monkeypatch.setattr(snapshot_packing.Packer, "pack", pack_with_spare_time)
+    monkeypatch.setattr(snapshot_compression.Packer, "pack", pack_with_spare_time)
     monkeypatch.setattr(snapshot_receiver, "WAITING_SHARE", -1.0)
     for name in ("backports.zstd", "compression.zstd"):
         monkeypatch.setitem(sys.modules, name, None)
-    monkeypatch.setattr(snapshot_packing, "_zstd", cache(snapshot_packing._zstd.__wrapped__))
+    monkeypatch.setattr(
+        snapshot_compression, "_zstd", cache(snapshot_compression._zstd.__wrapped__)
+    )
     warn_once.cache_clear()
     await one.network.send_snapshot(snapshot_message(2, 1), path)
     assert [received == data for _, received in two.handler.snapshots] == [True]

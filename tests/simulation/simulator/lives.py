@@ -1,4 +1,4 @@
-"""All lives of a few machines with --join, under the product's rule (`autopilot.rule`).
+"""All lives of a few machines with --join, under the product's rule (`autopilot.startup_policy`).
 
 Raft is reduced to its outcome: a member that may lead and reaches a majority with no longer logs
 commits at once. Events happen one after the other or at the same moment. After them all machines
@@ -10,7 +10,7 @@ from __future__ import annotations
 from functools import cache, lru_cache
 from typing import TYPE_CHECKING, NamedTuple
 
-from pykvd.cluster.autopilot import rule
+from pykvd.cluster.autopilot import startup_policy
 from pykvd.cluster.autopilot.bootstrap import BootstrapMember
 from pykvd.store.membership import Member
 
@@ -33,7 +33,7 @@ class Disk:
         self.voters = {each for each, what in stages.items() if what == VOTER}
         self.machines = {each % 10 for each in self.members}
         self.changes = {entry for entry in log if entry[0] != WRITE}
-        self.standing = rule.Standing(
+        self.standing = startup_policy.Standing(
             cluster,
             tuple(
                 Member(each, f"m{each % 10}", (str(each % 10),), is_learner=what == LEARNER)
@@ -75,19 +75,25 @@ class State(NamedTuple):
 def _decide(number: int, own: Disk | bool, expected: int, answers: tuple, callers: tuple | None):
     """`callers` is None before they have called."""
 
-    def said(at: int, disk: Disk | bool | None) -> rule.Standing | rule.Newcomer | None:
+    def said(
+        at: int, disk: Disk | bool | None
+    ) -> startup_policy.Standing | startup_policy.Newcomer | None:
         if isinstance(disk, bool):
-            return rule.Newcomer(BootstrapMember(f"m{at}", (str(at),)), str(at), disk)
+            return startup_policy.Newcomer(BootstrapMember(f"m{at}", (str(at),)), str(at), disk)
         return disk and disk.standing
 
-    heard = rule.Heard(
+    heard = startup_policy.Heard(
         {str(at): said(at, disk) for at, disk in answers},
         {str(at): disk.standing for at, disk in callers or ()},
-        0.0 if callers is None else rule.LISTEN,
+        0.0 if callers is None else startup_policy.LISTEN,
     )
     if isinstance(own, bool):
-        return rule.decide(rule.Empty(said(number, own), expected, remembered="seen" * own), heard)
-    return rule.decide(rule.Data(own.standing, (len(own.log), 1), joins=True), heard)
+        return startup_policy.decide(
+            startup_policy.Empty(said(number, own), expected, remembered="seen" * own), heard
+        )
+    return startup_policy.decide(
+        startup_policy.Data(own.standing, (len(own.log), 1), joins=True), heard
+    )
 
 
 class _Settling:
@@ -148,22 +154,22 @@ class _Settling:
             given = (answers, callers if has_listened else None)
             self._act(at, _decide(at, disks[at], self.state.expected, *given))
 
-    def _act(self, at: int, decision: rule.Decision) -> None:
+    def _act(self, at: int, decision: startup_policy.Decision) -> None:
         own, kind = self.disks[at], type(decision)
-        if kind is rule.Serve:
+        if kind is startup_policy.Serve:
             self._lead(at)
-        elif kind is rule.Bootstrap:
+        elif kind is startup_policy.Bootstrap:
             founders = sorted(map(int, decision.voters))[: self.state.expected]
             assert not any(map(self._in_earshot, founders)), "bootstraps beside a cluster"
             number = self._next()
             log = tuple((VOTER, number + each) for each in founders)
             for each in founders:
                 self.disks[each] = disk_of(number, number, number + each, log)
-        elif kind is rule.Join:
+        elif kind is startup_policy.Join:
             for other in map(int, decision.urls):
                 if other in self.serving and self._admit(at, other):
                     return
-        elif kind is rule.Stop:
+        elif kind is startup_policy.Stop:
             if self.newest and own.identity == self.newest.identity:
                 is_sound = own.own in self.newest.members and own.own not in self.state.rolled_back
                 assert not is_sound, "stops though it has lost nothing"

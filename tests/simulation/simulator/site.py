@@ -19,11 +19,11 @@ from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any, NamedTuple
 from unittest.mock import patch
 
-from pykvd.cluster.autopilot.rule import LISTEN
+from pykvd.cluster.autopilot.startup_policy import LISTEN
 from pykvd.cluster.discovery import survey
 from pykvd.common.errors import RpcError
 from pykvd.pb import rpc_pb2 as rpc
-from pykvd.server.lookout import CALM_INTERVAL
+from pykvd.server.split_brain_guard import CALM_INTERVAL
 from pykvd.store.apply.commands import Command
 from pykvd.store.datadir.known_cluster import KnownCluster
 from tests.harness.server import memory_directory

@@ -6,8 +6,8 @@ from collections import deque
 from itertools import accumulate
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from pykvd.common.beat import BEAT_S
 from pykvd.common.histogram import DISK_BOUNDS
+from pykvd.common.timer_coalescing import BEAT_S
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence

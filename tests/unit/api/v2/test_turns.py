@@ -3,7 +3,7 @@
 import asyncio
 from types import SimpleNamespace
 
-from pykvd.api.pages import make_v2_store
+from pykvd.api.http import make_v2_store
 from pykvd.api.v2.changes import KeyRequest
 from tests.unit.cluster.node.running import CONFIG, HeldLog, start_node
 

@@ -9,7 +9,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from pykvd.api.pages import make_v2_store
+from pykvd.api.http import make_v2_store
 from pykvd.api.v2.changes import KeyRequest
 from pykvd.api.v2.keys import Keys
 from pykvd.api.v2.records import node_key

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 import pytest
 
 from pykvd.client import AsyncClient
-from pykvd.client.aio import dialing
+from pykvd.client.aio import dialling
 from pykvd.common import clocks
 from tests.simulation.simulator.loop import ProcessLoop, Scheduler
 from tests.unit.client.simulated.network import Network, SimulatedTransport
@@ -71,7 +71,7 @@ class World:
             patch.setattr(clocks, "monotonic", self.loop.time)
             patch.setattr(time, "time_ns", self.time_ns)
             patch.setattr(os, "urandom", self.rng.randbytes)
-            patch.setattr(dialing, "AsyncioTransport", dial)
+            patch.setattr(dialling, "AsyncioTransport", dial)
             yield
 
 

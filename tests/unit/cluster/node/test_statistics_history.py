@@ -3,7 +3,7 @@
 from types import SimpleNamespace
 
 from pykvd.cluster.node.observation.statistics_history import STEP_S, StatisticsHistory
-from pykvd.common.beat import on_beat
+from pykvd.common.timer_coalescing import on_beat
 
 
 def test_looks_on_the_beat_keep_the_length_of_a_step() -> None:

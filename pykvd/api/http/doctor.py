@@ -8,7 +8,7 @@ import time
 from contextlib import suppress
 from typing import TYPE_CHECKING, NamedTuple
 
-from pykvd.api.pages.health import health_report
+from pykvd.api.http.health import health_report
 from pykvd.api.v3.cluster import message_of
 from pykvd.api.v3.load import TOP
 from pykvd.api.v3.overview import EXAMINE, PATIENCE_S, STATUS
@@ -29,8 +29,8 @@ from pykvd.pb import rpc_pb2 as rpc
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
 
+    from pykvd.api.http.checks import HealthChecks
     from pykvd.api.metrics import Metrics
-    from pykvd.api.pages.checks import HealthChecks
     from pykvd.api.v3.access import Access
     from pykvd.cluster.node.local_member import LocalMember
     from pykvd.cluster.node.peers import Peers

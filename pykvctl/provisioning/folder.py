@@ -25,10 +25,10 @@ from itertools import count
 from pathlib import Path
 
 from pykvctl.errors import CommandError
-from pykvctl.site import settings
-from pykvctl.site.authority import Authority, read_certificates
-from pykvctl.site.hosts import MEMBER, REQUIRE_AUTH, own_settings, url
-from pykvctl.site.settings import Settings
+from pykvctl.provisioning import settings
+from pykvctl.provisioning.authority import Authority, read_certificates
+from pykvctl.provisioning.hosts import MEMBER, REQUIRE_AUTH, own_settings, url
+from pykvctl.provisioning.settings import Settings
 from pykvd.common import durable
 from pykvd.net.tls.issuing import certificate_pem
 
@@ -283,7 +283,7 @@ def _environment(folder: Path, hosts: Sequence[str]) -> bytes:
 
 def packaged(name: str) -> bytes:
     """A file of `files/`."""
-    return (files("pykvctl.site") / "files" / name).read_bytes()
+    return (files("pykvctl.provisioning") / "files" / name).read_bytes()
 
 
 def _read(path: Path) -> str:

@@ -21,8 +21,8 @@ from pykvd.net.transport import Server as Listener
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Awaitable, Callable
 
+    from pykvd.api.http.servers import HttpServers
     from pykvd.api.metrics import Metrics
-    from pykvd.api.pages.servers import HttpServers
     from pykvd.api.v2.store import V2Store
     from pykvd.api.v3.services import Services
     from pykvd.cluster.node.node import Node
@@ -75,7 +75,7 @@ class Endpoints:
 
     def _made(self) -> HttpServers:
         if self._servers is None:
-            from pykvd.api.pages.servers import HttpServers  # noqa: PLC0415 - heavy
+            from pykvd.api.http.servers import HttpServers  # noqa: PLC0415 - heavy
 
             self._servers = HttpServers(*self._parts, self._v2, lambda: self._serving)
             if self._closed:

@@ -12,7 +12,7 @@ from pykvd.pb.kv_pb2 import Event, KeyValue
 from pykvd.pb.migration_pb2 import Changes, FillRequest
 from pykvd.pb.pykvd_pb2 import LevelRequest
 from pykvd.store.apply.commands import Command
-from pykvd.store.apply.filling import FILLING, FILLING_KEY
+from pykvd.store.apply.migration import FILLING, FILLING_KEY
 from pykvd.store.auth.identity import ITSELF
 from pykvd.store.mvcc.hash import hash_kv
 from pykvd.store.mvcc.record import TOMBSTONE, parse

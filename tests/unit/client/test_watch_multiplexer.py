@@ -10,7 +10,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from pykvd.client import errors, sharing
+from pykvd.client import errors, watch_multiplexer
 from pykvd.client.engine import Engine
 from pykvd.client.pool import Pool
 from pykvd.client.requests import watch_request
@@ -313,13 +313,13 @@ def test_a_slow_consumer_is_parked_and_misses_nothing() -> None:
     bench.settle()
     slow.leave()
     slow.wants = False
-    server.value = bytes(sharing.BACKLOG_BYTES // 8)
+    server.value = bytes(watch_multiplexer.BACKLOG_BYTES // 8)
     revisions = []
     for _ in range(50):
         revisions.append(server.put(b"k"))
         bench.settle()
     assert fast.seen == revisions
-    assert slow.watcher.backlog <= sharing.BACKLOG_BYTES + len(server.value) + 100
+    assert slow.watcher.backlog <= watch_multiplexer.BACKLOG_BYTES + len(server.value) + 100
     assert len(server.live[0].watches) == 1
     slow.wants = True
     bench.settle()
@@ -334,7 +334,7 @@ def test_a_slow_consumer_whose_history_went_gets_what_was_kept_then_compacted() 
     bench.settle()
     slow.leave()
     slow.wants = False
-    server.value = bytes(sharing.BACKLOG_BYTES // 2)
+    server.value = bytes(watch_multiplexer.BACKLOG_BYTES // 2)
     revisions = []
     for _ in range(9):
         revisions.append(server.put(b"k"))

@@ -5,8 +5,8 @@ from itertools import count
 
 import pytest
 
-from pykvd.cluster.peer import snapshot_packing
-from pykvd.cluster.peer.snapshot_packing import Packer, unpack
+from pykvd.cluster.peer import snapshot_compression
+from pykvd.cluster.peer.snapshot_compression import Packer, unpack
 
 DATA = b"a pod " * 1000
 
@@ -23,7 +23,7 @@ def packer(*, receiver_waits: bool, seconds: float) -> Packer:
     [(False, 1.0, 0), (True, 0.0, 0), (True, 0.05, 2), (True, 60.0, 4)],
 )
 def test_only_spare_time_is_spent(monkeypatch, receiver_waits, seconds, packed) -> None:
-    monkeypatch.setattr(snapshot_packing, "perf_counter", count(0, 0.03).__next__)
+    monkeypatch.setattr(snapshot_compression, "perf_counter", count(0, 0.03).__next__)
     sender = packer(receiver_waits=receiver_waits, seconds=seconds)
     assert sum(sender.pack(DATA) is not None for _ in range(10)) == packed
 

@@ -15,7 +15,7 @@ import tracemalloc
 from collections import Counter
 from typing import TYPE_CHECKING, Final
 
-from pykvd.api.pages.about import command_line, get_only
+from pykvd.api.http.about import command_line, get_only
 from pykvd.common import clocks
 from pykvd.net.http.message import text_response
 from pykvd.net.http.tasks import async_handler

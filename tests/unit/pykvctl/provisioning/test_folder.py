@@ -9,9 +9,9 @@ from pathlib import Path
 import pytest
 
 from pykvctl.errors import CommandError
-from pykvctl.site.folder import ClusterFolder
-from pykvctl.site.release import read_release
-from pykvctl.site.settings import differing, parse
+from pykvctl.provisioning.folder import ClusterFolder
+from pykvctl.provisioning.release import read_release
+from pykvctl.provisioning.settings import differing, parse
 from pykvd.common import durable
 from tests.harness.releases import released
 from tests.harness.server import memory_directory

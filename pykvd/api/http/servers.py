@@ -7,12 +7,12 @@ from typing import TYPE_CHECKING, Final
 from pykvd.api.console import ROOT, console_routes, disabled_routes
 from pykvd.api.gateway import Gateway
 from pykvd.api.gateway.errors import error_response
-from pykvd.api.pages import about
-from pykvd.api.pages.checks import HealthChecks
-from pykvd.api.pages.doctor import Doctor
-from pykvd.api.pages.health import health_routes
-from pykvd.api.pages.peers import peer_routes
-from pykvd.api.pages.pprof import pprof_routes
+from pykvd.api.http import about
+from pykvd.api.http.checks import HealthChecks
+from pykvd.api.http.doctor import Doctor
+from pykvd.api.http.health import health_routes
+from pykvd.api.http.peers import peer_routes
+from pykvd.api.http.pprof import pprof_routes
 from pykvd.api.v2.routes import v2_routes, without_v2
 from pykvd.api.v2.tokens import Tokens
 from pykvd.api.v3.access import Access

@@ -13,12 +13,12 @@ from dataclasses import dataclass, field
 from difflib import get_close_matches
 
 from pykvctl.errors import CommandError, RequestError
-from pykvctl.site import settings
-from pykvctl.site.folder import ClusterFolder
-from pykvctl.site.health import Health, Members
-from pykvctl.site.release import Release
-from pykvctl.site.remote import Files, HostError, HostState, Remote
-from pykvctl.site.settings import WITHOUT_RESTART, differing
+from pykvctl.provisioning import settings
+from pykvctl.provisioning.folder import ClusterFolder
+from pykvctl.provisioning.health import Health, Members
+from pykvctl.provisioning.release import Release
+from pykvctl.provisioning.remote import Files, HostError, HostState, Remote
+from pykvctl.provisioning.settings import WITHOUT_RESTART, differing
 from pykvd.config.catalog import FLAGS
 from pykvd.config.options import variable_of
 

@@ -11,8 +11,8 @@ from pykvctl.connection.endpoints import parse_endpoints
 from pykvctl.connection.metrics import read_metrics
 from pykvctl.errors import CommandError, RequestError
 from pykvctl.options.global_flags import from_flags
-from pykvctl.site.folder import ClusterFolder
-from pykvctl.site.hosts import url
+from pykvctl.provisioning.folder import ClusterFolder
+from pykvctl.provisioning.hosts import url
 from pykvd.client.wire.proxy import Router
 from pykvd.common import methods
 from pykvd.pb import rpc_pb2 as rpc

@@ -6,7 +6,7 @@ import json
 from functools import partial
 from typing import TYPE_CHECKING
 
-from pykvd.api.pages.checks import ADVICE, DISK, CheckError, HealthChecks, run_checks
+from pykvd.api.http.checks import ADVICE, DISK, CheckError, HealthChecks, run_checks
 from pykvd.net.http import Exchange, Handler, Head, Response
 from pykvd.net.http.message import TEXT, method_not_allowed, not_found, text_response
 from pykvd.net.http.tasks import async_handler

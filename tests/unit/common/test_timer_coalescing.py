@@ -4,7 +4,7 @@ import random
 
 import pytest
 
-from pykvd.common.beat import on_beat
+from pykvd.common.timer_coalescing import on_beat
 
 
 @pytest.mark.parametrize("seconds", [0.02, 0.1, 0.25, 0.3, 0.5, 1.0, 300.0])

@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 from typing import TYPE_CHECKING
 
-from pykvd.api.pages.about import get_only
+from pykvd.api.http.about import get_only
 from pykvd.api.v3.hashing import hash_kv
 from pykvd.common.errors import RpcError
 from pykvd.net.http import Exchange, Handler, Response

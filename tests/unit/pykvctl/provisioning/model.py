@@ -3,13 +3,13 @@
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from pykvctl.site import settings
-from pykvctl.site.authority import Authority
-from pykvctl.site.folder import ClusterFolder
-from pykvctl.site.health import Health
-from pykvctl.site.hosts import shared_settings
-from pykvctl.site.remote import HostError, HostState
-from pykvctl.site.rollout import Rollout
+from pykvctl.provisioning import settings
+from pykvctl.provisioning.authority import Authority
+from pykvctl.provisioning.folder import ClusterFolder
+from pykvctl.provisioning.health import Health
+from pykvctl.provisioning.hosts import shared_settings
+from pykvctl.provisioning.remote import HostError, HostState
+from pykvctl.provisioning.rollout import Rollout
 
 
 class Killed(BaseException):

@@ -3,7 +3,7 @@
 import pytest
 
 from pykvd.cluster.autopilot.bootstrap import BootstrapMember
-from pykvd.cluster.autopilot.rule import (
+from pykvd.cluster.autopilot.startup_policy import (
     HAS_SEEN,
     LISTENING,
     Bootstrap,

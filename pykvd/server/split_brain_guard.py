@@ -1,4 +1,4 @@
-"""Applies `autopilot.rule` to a member with data: before it votes or leads, and while it runs.
+"""Applies `autopilot.startup_policy` to a member with data: before it votes or leads, and while it runs.
 
 The member asks the addresses of --join, and without a leader also the members that it knows. Its
 questions tell members without data that the cluster exists and where; the answers tell it where
@@ -11,10 +11,10 @@ import asyncio
 import json
 from typing import TYPE_CHECKING, NamedTuple
 
-from pykvd.cluster.autopilot import rule
-from pykvd.common.beat import on_beat
+from pykvd.cluster.autopilot import startup_policy
 from pykvd.common.errors import Code, Failure, RpcError
 from pykvd.common.logs import get_logger
+from pykvd.common.timer_coalescing import on_beat
 from pykvd.server.addresses import advertised
 from pykvd.server.bootstrap import ASKING_TIMEOUT, refusal_of
 from pykvd.store.datadir.known_cluster import KnownCluster, OldCopy
@@ -86,9 +86,9 @@ class Lookout:
         self._begun = self._now()
         self._survey: Survey | None = None
         self._task: asyncio.Task[None] | None = None
-        self._heard: rule.Heard | None = None
+        self._heard: startup_policy.Heard | None = None
         # What each member of this cluster's id said last: its going away does not unsay it.
-        self._known: dict[int, rule.Standing] = {}
+        self._known: dict[int, startup_policy.Standing] = {}
         self._is_blank = self._raft.log_state().last == BOOTSTRAP_ENTRY
         # --force-new-cluster has only taken effect once the log is applied up to here.
         self._first_commit = self._raft.status().commit
@@ -106,13 +106,13 @@ class Lookout:
         while self._is_blank or self._remembered:
             await self._ask()
             decision = self._decide()
-            if isinstance(decision, rule.Stop):
+            if isinstance(decision, startup_policy.Stop):
                 raise self._end(decision) or Failure.STOPPED.error()
-            if not isinstance(decision, rule.Wait):
+            if not isinstance(decision, startup_policy.Wait):
                 self._is_blank, self._memory = False, self._old_copy
                 return
             waited = self._now() - self._begun
-            if decision != rule.LISTENING and waited >= silence and self._survey:
+            if decision != startup_policy.LISTENING and waited >= silence and self._survey:
                 silent = [f"{url}: {text}" for url, text in self._survey.reasons.items()]
                 _log.warn(decision.reason, no_answer=silent)
                 silence = waited + min(waited, SILENCE_MAX)
@@ -148,7 +148,7 @@ class Lookout:
             self._follow_rule()
         await asyncio.sleep(max(0.0, until - self._now()))
 
-    def _is_due(self, heard: rule.Heard, asked: float) -> bool:
+    def _is_due(self, heard: startup_policy.Heard, asked: float) -> bool:
         """Whether anything may have changed behind --join since the round at the time `asked`."""
         if not (self._config.join and self._survey and self._peers.network):
             return False
@@ -159,7 +159,8 @@ class Lookout:
             self._now() - asked >= CALM_INTERVAL
             or any(since is None or since > asked for since in connected)
             or not all(
-                isinstance(each, rule.Standing) and each.member_id in members for each in answers
+                isinstance(each, startup_policy.Standing) and each.member_id in members
+                for each in answers
             )
         )
 
@@ -174,28 +175,28 @@ class Lookout:
     async def _ask(self) -> None:
         further = [] if self._local.leader else self._recorded_urls()
         if not (self._config.join or further):
-            self._heard = rule.Heard({})
+            self._heard = startup_policy.Heard({})
             return
         from pykvd.cluster.discovery.survey import TIMEOUT, Survey  # noqa: PLC0415 - a lone member starts without it
 
         timeout = TIMEOUT if self._config.join else ASKING_TIMEOUT
         self._survey = self._survey or Survey(self._config, self._tls, self._answer, timeout)
         answers = await self._survey.ask_all(self._standing(), further)
-        self._heard = heard = rule.Heard(answers)
+        self._heard = heard = startup_policy.Heard(answers)
         own = self._standing()
         for _, other in heard.standings:
             self._note(own, other)
         self._event_log.other_clusters = [
             url
             for url, other in heard.standings
-            if url in self._survey.listed and rule.is_another_cluster(own, other)
+            if url in self._survey.listed and startup_policy.is_another_cluster(own, other)
         ]
 
-    def _note(self, own: rule.Standing, other: rule.Standing) -> None:
+    def _note(self, own: startup_policy.Standing, other: startup_policy.Standing) -> None:
         if other.cluster_id != own.cluster_id:
             return
         self._known[other.member_id] = other
-        if self._peers.network and not rule.is_another_cluster(own, other):
+        if self._peers.network and not startup_policy.is_another_cluster(own, other):
             for member_id, urls in other.addresses:
                 # A member knows best where it is.
                 said = dict(self._known.get(member_id, other).addresses).get(member_id, ())
@@ -224,12 +225,12 @@ class Lookout:
 
         return json.dumps(as_json(self._standing())).encode()
 
-    def _standing(self) -> rule.Standing:
+    def _standing(self) -> startup_policy.Standing:
         # Half of --force-new-cluster would pass for a change that the old cluster has committed.
         is_replaying = self._committer.index < self._first_commit
         return self._at_start if is_replaying else self._present()
 
-    def _present(self) -> rule.Standing:
+    def _present(self) -> startup_policy.Standing:
         members = self._local.membership.members
         addresses = {
             each: urls
@@ -237,7 +238,7 @@ class Lookout:
             if each in members and (urls := dict(other.addresses).get(each))
         }
         addresses[self._local.member_id] = advertised(self._config)
-        return rule.Standing(
+        return startup_policy.Standing(
             cluster_id=self._local.cluster_id,
             members=tuple(self._local.membership.in_order()),
             addresses=tuple(addresses.items()),
@@ -251,9 +252,9 @@ class Lookout:
 
     # Deciding
 
-    def _decide(self) -> rule.Decision:
+    def _decide(self) -> startup_policy.Decision:
         log = self._raft.log_state()
-        disk = rule.Data(
+        disk = startup_policy.Data(
             self._standing(),
             last=log.last,
             is_blank=self._is_blank,
@@ -264,17 +265,19 @@ class Lookout:
         )
         known = {f"{each:x}": other for each, other in self._known.items()}
         answers = self._heard.answers if self._heard else {}
-        return rule.decide(disk, rule.Heard(answers, known, self._now() - self._begun))
+        return startup_policy.decide(
+            disk, startup_policy.Heard(answers, known, self._now() - self._begun)
+        )
 
     def _follow_rule(self) -> None:
         if self._committer.index < self._first_commit:
             return
         decision = self._decide()
-        if isinstance(decision, rule.Stop):
+        if isinstance(decision, startup_policy.Stop):
             self.stop()
             if error := self._end(decision):
                 self._controls.fail(error)
-        elif isinstance(decision, rule.Wait):
+        elif isinstance(decision, startup_policy.Wait):
             self._abstain(decision.reason)
         elif self._heard and self._event_log.abstaining:
             self._abstain("")
@@ -286,9 +289,9 @@ class Lookout:
         self._event_log.abstaining = reason
         self._raft.allow_campaigns(allowed=not reason)
 
-    def _end(self, stop: rule.Stop) -> Exception | None:
+    def _end(self, stop: startup_policy.Stop) -> Exception | None:
         """Leave, if the member was removed; else return its error, which it remembers."""
-        if stop.cause is not rule.Cause.REMOVED:
+        if stop.cause is not startup_policy.Cause.REMOVED:
             return refusal_of(stop, self._memory)
         self._controls.leave()
         return None

@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from pykvctl.errors import CommandError
-from pykvctl.site.rollout import Rollout
+from pykvctl.provisioning.rollout import Rollout
 from pykvd.common import durable
 
 #: How far a snapshot's revision is raised beyond the cluster's, as an archive's is.

@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from tests.harness.server import memory_directory
-from tests.integration.seeds.stage import Stage, read_script
+from tests.integration.etcd_guides.stage import Stage, read_script
 
 HERE = Path(__file__).parent
 DOCUMENTS = sorted(path.stem for path in HERE.glob("*.txt"))

@@ -5,10 +5,10 @@ from itertools import count
 import pytest
 
 from pykvctl.errors import CommandError
-from pykvctl.site.release import Release
-from pykvctl.site.restoring import Backup, restore
+from pykvctl.provisioning.release import Release
+from pykvctl.provisioning.restoring import Backup, restore
 from tests.harness.server import memory_directory
-from tests.unit.pykvctl.site.model import Host, Killed, Model
+from tests.unit.pykvctl.provisioning.model import Host, Killed, Model
 
 KEEP = "ETCD_BACKUP_KEEP"
 

@@ -14,9 +14,9 @@ from pathlib import Path
 from typing import IO, NamedTuple
 
 from pykvctl.errors import CommandError
-from pykvctl.site import settings
-from pykvctl.site.folder import packaged
-from pykvctl.site.settings import Settings
+from pykvctl.provisioning import settings
+from pykvctl.provisioning.folder import packaged
+from pykvctl.provisioning.settings import Settings
 
 Files = Mapping[str, bytes | Path]
 
