@@ -11,7 +11,7 @@ from pykvctl.output.differences import INDENT, STYLES
 from pykvctl.output.json import base64, to_json
 from pykvctl.output.values import described, readable
 from pykvctl.session import Session
-from pykvctl.tasks.history import Change, History, history_of
+from pykvctl.tasks.history import Change, KeyHistory, history_of
 from pykvctl.tasks.timeline import format_time, times_of
 from pykvctl.terminal.fancy import present
 from pykvd.common.flags.values import BOOL, INT
@@ -44,7 +44,7 @@ def history(session: Session, args: list[str], limit: int, keys_only: bool, deco
     key = os.fsencode(args[0])
     found = history_of(session.client, key, session.timeout_s)
     if limit > 0:
-        found = History(found.compact_revision, found.base, found.changes[-limit:])
+        found = KeyHistory(found.compact_revision, found.base, found.changes[-limit:])
     revisions = [change.revision for change in found.changes]
     times = times_of(session.client, revisions, session.timeout_s)
     view = _View(found, times, keys_only, decode)
@@ -60,7 +60,7 @@ def history(session: Session, args: list[str], limit: int, keys_only: bool, deco
 class _View:
     """A history as text."""
 
-    found: History
+    found: KeyHistory
     times: dict[int, int]
     keys_only: bool
     decode: bool
@@ -130,7 +130,7 @@ def _summary(value: bytes) -> str:
     return readable(value).summary
 
 
-def _value(key: bytes, found: History, times: dict[int, int], *, keys_only: bool) -> object:
+def _value(key: bytes, found: KeyHistory, times: dict[int, int], *, keys_only: bool) -> object:
     def shown(pair: kvpb.KeyValue | None) -> object:
         fields = to_json(pair) if pair else None
         if fields and keys_only:

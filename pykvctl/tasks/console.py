@@ -40,7 +40,7 @@ if TYPE_CHECKING:
 
 HOST: Final = "127.0.0.1"
 #: Longest time that a unary call may take, in seconds; a defragmentation may take as long.
-PATIENCE_S: Final = 600.0
+CALL_TIMEOUT_S: Final = 600.0
 #: Largest request, in bytes; the server has a limit of its own.
 MESSAGE_BYTES: Final = 16 << 20
 #: Marks that the certificate does not belong to the user (as in grpc-gateway).
@@ -75,7 +75,7 @@ class Relay:
     async def _pass_on(self, path: str, call: Call, payload: bytes) -> None:
         metadata = _metadata(call.metadata)
         for left in reversed(range(len(self._transports))):
-            deadline = time.monotonic() + PATIENCE_S
+            deadline = time.monotonic() + CALL_TIMEOUT_S
             try:
                 reply = await self._transports[0].unary(path, payload, deadline, metadata)
             except CallError as error:
@@ -88,7 +88,7 @@ class Relay:
                 return
 
     async def _stream(self, path: str, near: AsyncStream) -> None:
-        deadline = time.monotonic() + PATIENCE_S
+        deadline = time.monotonic() + CALL_TIMEOUT_S
         far = await self._transports[0].stream(path, deadline, _metadata(near.metadata))
         # The gateway has all requests before it starts a stream.
         sending = asyncio.get_running_loop().create_task(_send(near, far))

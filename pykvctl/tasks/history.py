@@ -49,7 +49,7 @@ class Change:
 
 
 @dataclass(frozen=True)
-class History:
+class KeyHistory:
     """Changes in order; `base` is the pair as of `compact_revision`, before which nothing is held.
 
     `compact_revision` is 0 if nothing was ever compacted.
@@ -60,7 +60,7 @@ class History:
     changes: list[Change]
 
 
-def history_of(client: Client, key: bytes, timeout_s: float | None) -> History:
+def history_of(client: Client, key: bytes, timeout_s: float | None) -> KeyHistory:
     """All changes up to now; raises RequestError, CommandError."""
     now = client.unary(RANGE, rpc.RangeRequest(key=key), timeout_s)
     current = now.kvs[0] if now.kvs else None
@@ -76,7 +76,7 @@ def history_of(client: Client, key: bytes, timeout_s: float | None) -> History:
         request = rpc.WatchCreateRequest(key=key, start_revision=compacted + 1)
         events, newer = _replay(client, request, current, now.header.revision, timeout_s)
         if not newer:
-            return History(compacted, base, _changes(base, events))
+            return KeyHistory(compacted, base, _changes(base, events))
         # A revision that is compacted away right now is asked for again.
         compacted = newer
 

@@ -16,7 +16,7 @@ if TYPE_CHECKING:
     from pykvd.client.wire.tls import TLS
 
 DEFAULT_ENDPOINT = "127.0.0.1:2379"
-PATIENCE = 60.0
+RECONNECT_TIMEOUT_S = 60.0
 """Seconds that a watch looks for a server before it raises Unavailable."""
 PAGE_SIZE = 1000
 """Keys that a scan reads at once."""

@@ -27,7 +27,7 @@ from pykvd.store.etcdfiles.database import is_etcd
 from pykvd.store.mvcc.backend.environment import Environment
 from pykvd.store.mvcc.errors import StoreDamagedError
 from pykvd.store.mvcc.integrity.running_crc import Digest
-from pykvd.store.mvcc.integrity.salvage_reader import Remains, Remnant
+from pykvd.store.mvcc.integrity.salvage_reader import Remnant, SalvageReader
 from pykvd.store.mvcc.integrity.store_checksum import NO_DIGEST
 from pykvd.store.mvcc.integrity.verify import NEVER, check_format
 from pykvd.store.mvcc.record import ID_BYTES, MAIN_SHIFT, TOMBSTONE, key_of, parse
@@ -74,7 +74,7 @@ def salvage(source: Path, target: Path) -> Salvaged:
         with source.open("rb") as file:
             if is_etcd(source):
                 raise RestoreError(f"{source} is a file of etcd, which has no checksums")
-            remains = Remains(source, file.fileno(), parts_of(file)[0])
+            remains = SalvageReader(source, file.fileno(), parts_of(file)[0])
             check_format(source, (), remains.tables.get(META_TABLE, {}).get(FORMAT_KEY))
             with (
                 appearing(target) as part,
@@ -95,7 +95,9 @@ def salvage(source: Path, target: Path) -> Salvaged:
 class _Salvage:
     """Finds the newest record of each key in `pairs`, on disk, and writes those to `store`."""
 
-    def __init__(self, remains: Remains, pairs: sqlite3.Connection, store: Environment) -> None:
+    def __init__(
+        self, remains: SalvageReader, pairs: sqlite3.Connection, store: Environment
+    ) -> None:
         self._remains = remains
         self._pairs = pairs
         self._store = store

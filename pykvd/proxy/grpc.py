@@ -24,7 +24,7 @@ from pykvd.pb import migration_pb2, pykvd_pb2, quota_pb2
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.proxy.auth_watch import AuthWatch
 from pykvd.proxy.cache import Cache
-from pykvd.proxy.history import History
+from pykvd.proxy.history import EventHistory
 from pykvd.proxy.leases import Leases
 from pykvd.proxy.namespace import WITHOUT_KEYS, outside
 from pykvd.proxy.upstream import credentials_of, metadata_of
@@ -93,7 +93,7 @@ class GrpcProxy:
 
     def _handlers(self) -> tuple[dict[str, UnaryHandler], dict[str, StreamHandler]]:
         answers = {path: self._forward(path) for path, streams in _METHODS.items() if not streams}
-        answers |= History(self.upstream, self.namespace).unary() | {
+        answers |= EventHistory(self.upstream, self.namespace).unary() | {
             methods.RANGE.path: self._range,
             methods.PUT.path: self._put,
             methods.DELETE_RANGE.path: self._delete_range,

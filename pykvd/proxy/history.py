@@ -15,7 +15,7 @@ if TYPE_CHECKING:
     from pykvd.proxy.upstream import Answer, Upstream
 
 
-class History:
+class EventHistory:
     """Names, History, Deleted, and the List of quotas."""
 
     def __init__(self, upstream: Upstream, namespace: Namespace) -> None:

@@ -20,7 +20,7 @@ from pykvd.store.datadir.storage import Identity
 from pykvd.store.membership import Member
 from pykvd.store.mvcc.backend.environment import latest
 from pykvd.store.mvcc.errors import StoreDamagedError
-from pykvd.store.mvcc.integrity.salvage_reader import Remains
+from pykvd.store.mvcc.integrity.salvage_reader import SalvageReader
 from pykvd.store.mvcc.integrity.verify import check_file
 from pykvd.store.mvcc.tables import MEMBER_TABLE
 from pykvd.store.wal import Wal
@@ -164,7 +164,7 @@ def _read_members(file: Path) -> list[Member]:
     """The members in a store; none if their table is corrupt."""
     try:
         with file.open("rb") as source:
-            tables = Remains(file, source.fileno(), file.stat().st_size).tables
+            tables = SalvageReader(file, source.fileno(), file.stat().st_size).tables
         return [Member.decode(value) for value in tables.get(MEMBER_TABLE, {}).values()]
     except (OSError, StoreDamagedError, LookupError, TypeError, ValueError):
         return []

@@ -177,12 +177,12 @@ async def ask_others(
 ) -> startup_policy.Decision:
     """Ask all other members once whether they have seen this one run; one alone may lag behind."""
     number, identity = bootstrap.identity
-    own = startup_policy.Standing(identity, tuple(bootstrap.members), member_id=number)
-    heard = startup_policy.Heard({})
+    own = startup_policy.MemberState(identity, tuple(bootstrap.members), member_id=number)
+    heard = startup_policy.PeerReports({})
     if urls := [url for each in own.members if each.id != number for url in each.peer_urls]:
         from pykvd.cluster.discovery.survey import Survey  # noqa: PLC0415 - one without others starts sooner
 
-        heard = startup_policy.Heard(
+        heard = startup_policy.PeerReports(
             await Survey(None, tls, timeout=ASKING_TIMEOUT).ask_all(None, urls)
         )
     return startup_policy.decide(

@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from pykvd.config.urls import URL
 
 #: Seconds that a start waits for host names to resolve (etcd's figure).
-PATIENCE = 30.0
+RESOLVE_TIMEOUT_S = 30.0
 #: Seconds between two look-ups of a name (etcd's figure).
 RETRY = 1.0
 
@@ -89,7 +89,9 @@ def _names(urls: Iterable[URL]) -> set[str]:
     return {host for host in hosts - {"localhost"} if not is_ip(host)}
 
 
-async def resolve(urls: Sequence[URL], patience: float = PATIENCE) -> dict[str, frozenset[str]]:
+async def resolve(
+    urls: Sequence[URL], patience: float = RESOLVE_TIMEOUT_S
+) -> dict[str, frozenset[str]]:
     """Like `look_up`, but wait `patience` seconds for names that do not resolve yet."""
     loop = asyncio.get_running_loop()
     deadline = loop.time() + patience

@@ -51,7 +51,7 @@ if TYPE_CHECKING:
     from pykvd.config.urls import URL
     from pykvd.net.tls.configured import MemberTls
     from pykvd.net.transport import Http, StreamHandler, UnaryHandler
-    from pykvd.server.split_brain_guard import Lookout
+    from pykvd.server.split_brain_guard import SplitBrainGuard
     from pykvd.server.workers.processes import Workers
     from pykvd.store.auth.tokens import Tokens
 
@@ -261,7 +261,9 @@ class RunningMember:
             await listen(self._config, listener, [url], self._tls and self._tls.peers)
             _log.info("serving peer traffic", address=url)
 
-    async def _join(self, node: Node, maintenance: MaintenanceTasks, lookout: Lookout) -> None:
+    async def _join(
+        self, node: Node, maintenance: MaintenanceTasks, lookout: SplitBrainGuard
+    ) -> None:
         """Check the data and catch up with the cluster; health probes are answered meanwhile."""
         if self.endpoints:
             await self.endpoints.listen_early(self._listen_for_clients)

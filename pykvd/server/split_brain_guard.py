@@ -57,7 +57,7 @@ class Controls(NamedTuple):
     fail: Callable[[BaseException], None]
 
 
-class Lookout:
+class SplitBrainGuard:
     """Made before the member answers peers. `is_fresh` says that it had no data until now."""
 
     def __init__(
@@ -86,9 +86,9 @@ class Lookout:
         self._begun = self._now()
         self._survey: Survey | None = None
         self._task: asyncio.Task[None] | None = None
-        self._heard: startup_policy.Heard | None = None
+        self._heard: startup_policy.PeerReports | None = None
         # What each member of this cluster's id said last: its going away does not unsay it.
-        self._known: dict[int, startup_policy.Standing] = {}
+        self._known: dict[int, startup_policy.MemberState] = {}
         self._is_blank = self._raft.log_state().last == BOOTSTRAP_ENTRY
         # --force-new-cluster has only taken effect once the log is applied up to here.
         self._first_commit = self._raft.status().commit
@@ -148,7 +148,7 @@ class Lookout:
             self._follow_rule()
         await asyncio.sleep(max(0.0, until - self._now()))
 
-    def _is_due(self, heard: startup_policy.Heard, asked: float) -> bool:
+    def _is_due(self, heard: startup_policy.PeerReports, asked: float) -> bool:
         """Whether anything may have changed behind --join since the round at the time `asked`."""
         if not (self._config.join and self._survey and self._peers.network):
             return False
@@ -159,7 +159,7 @@ class Lookout:
             self._now() - asked >= CALM_INTERVAL
             or any(since is None or since > asked for since in connected)
             or not all(
-                isinstance(each, startup_policy.Standing) and each.member_id in members
+                isinstance(each, startup_policy.MemberState) and each.member_id in members
                 for each in answers
             )
         )
@@ -175,14 +175,14 @@ class Lookout:
     async def _ask(self) -> None:
         further = [] if self._local.leader else self._recorded_urls()
         if not (self._config.join or further):
-            self._heard = startup_policy.Heard({})
+            self._heard = startup_policy.PeerReports({})
             return
         from pykvd.cluster.discovery.survey import TIMEOUT, Survey  # noqa: PLC0415 - a lone member starts without it
 
         timeout = TIMEOUT if self._config.join else ASKING_TIMEOUT
         self._survey = self._survey or Survey(self._config, self._tls, self._answer, timeout)
         answers = await self._survey.ask_all(self._standing(), further)
-        self._heard = heard = startup_policy.Heard(answers)
+        self._heard = heard = startup_policy.PeerReports(answers)
         own = self._standing()
         for _, other in heard.standings:
             self._note(own, other)
@@ -192,7 +192,7 @@ class Lookout:
             if url in self._survey.listed and startup_policy.is_another_cluster(own, other)
         ]
 
-    def _note(self, own: startup_policy.Standing, other: startup_policy.Standing) -> None:
+    def _note(self, own: startup_policy.MemberState, other: startup_policy.MemberState) -> None:
         if other.cluster_id != own.cluster_id:
             return
         self._known[other.member_id] = other
@@ -225,12 +225,12 @@ class Lookout:
 
         return json.dumps(as_json(self._standing())).encode()
 
-    def _standing(self) -> startup_policy.Standing:
+    def _standing(self) -> startup_policy.MemberState:
         # Half of --force-new-cluster would pass for a change that the old cluster has committed.
         is_replaying = self._committer.index < self._first_commit
         return self._at_start if is_replaying else self._present()
 
-    def _present(self) -> startup_policy.Standing:
+    def _present(self) -> startup_policy.MemberState:
         members = self._local.membership.members
         addresses = {
             each: urls
@@ -238,7 +238,7 @@ class Lookout:
             if each in members and (urls := dict(other.addresses).get(each))
         }
         addresses[self._local.member_id] = advertised(self._config)
-        return startup_policy.Standing(
+        return startup_policy.MemberState(
             cluster_id=self._local.cluster_id,
             members=tuple(self._local.membership.in_order()),
             addresses=tuple(addresses.items()),
@@ -266,7 +266,7 @@ class Lookout:
         known = {f"{each:x}": other for each, other in self._known.items()}
         answers = self._heard.answers if self._heard else {}
         return startup_policy.decide(
-            disk, startup_policy.Heard(answers, known, self._now() - self._begun)
+            disk, startup_policy.PeerReports(answers, known, self._now() - self._begun)
         )
 
     def _follow_rule(self) -> None:

@@ -10,7 +10,7 @@ from pykvd.cluster.maintenance.checksums import Checksums
 from pykvd.cluster.maintenance.consistency import INTERVAL, ConsistencyMonitor
 from pykvd.cluster.maintenance.space import SpaceKeeper
 from pykvd.cluster.node.write.space_quota import SpaceQuota
-from pykvd.server.split_brain_guard import Controls, Lookout
+from pykvd.server.split_brain_guard import Controls, SplitBrainGuard
 
 if TYPE_CHECKING:
     from pykvd.cluster.node.node import Node
@@ -89,9 +89,11 @@ def make_autopilot(node: Node, config: Config, tls: TlsClient | None) -> Autopil
     )
 
 
-def make_lookout(node: Node, config: Config, tls: TlsClient | None, *, is_fresh: bool) -> Lookout:
+def make_lookout(
+    node: Node, config: Config, tls: TlsClient | None, *, is_fresh: bool
+) -> SplitBrainGuard:
     """The task that decides whether the member may vote and lead."""
-    return Lookout(
+    return SplitBrainGuard(
         node.local,
         node.peers,
         config,

@@ -133,9 +133,9 @@ def test_a_member_asks_one_whose_machine_is_not_there_yet() -> None:
 def test_an_emptied_member_waits_if_only_one_without_data_answers() -> None:
     """That one cannot say that it has run, and makes no majority (seed 7702045)."""
     members = tuple(Member(each, "", (peer_url(each),)) for each in (1, 2, 3))
-    disk = startup_policy.Data(startup_policy.Standing(1, members, member_id=2), is_blank=True)
+    disk = startup_policy.Data(startup_policy.MemberState(1, members, member_id=2), is_blank=True)
     newcomer = startup_policy.Newcomer(BootstrapMember("m3", (peer_url(3),)), "nonce")
-    heard = startup_policy.Heard({peer_url(1): None, peer_url(3): newcomer})
+    heard = startup_policy.PeerReports({peer_url(1): None, peer_url(3): newcomer})
     assert startup_policy.decide(disk, heard) == startup_policy.Wait(
         "waiting for other members before voting"
     )
@@ -159,10 +159,10 @@ def test_an_initial_member_without_entries_needs_most_of_the_initial_members() -
     """One of four has left and one is lost; it cannot tell that it never voted (seed 7901172)."""
     one, two, three, four = (Member(each, "", (peer_url(each),)) for each in (1, 2, 3, 4))
     disk = startup_policy.Data(
-        startup_policy.Standing(1, (one, two, three, four), member_id=2), is_blank=True
+        startup_policy.MemberState(1, (one, two, three, four), member_id=2), is_blank=True
     )
-    heard = startup_policy.Heard(
-        {peer_url(4): startup_policy.Standing(1, (one, two, four), member_id=4)}
+    heard = startup_policy.PeerReports(
+        {peer_url(4): startup_policy.MemberState(1, (one, two, four), member_id=4)}
     )
     assert startup_policy.decide(disk, heard) == startup_policy.Wait(
         "waiting for other members before voting"

@@ -37,7 +37,7 @@ if TYPE_CHECKING:
 
 #: Election timeouts after which a member that has not started answers probes on its client ports.
 #: Not at once: scripts assume that a member with an open port is serving.
-START_PATIENCE = 3
+PROBE_DELAY_ELECTION_TIMEOUTS = 3
 
 _log = get_logger("http")
 
@@ -93,7 +93,7 @@ class Endpoints:
         node, _, config, _, _ = self._parts
         local = node.local
         urls, http_urls = config.listen_client_urls, config.listen_client_http_urls
-        await asyncio.sleep(START_PATIENCE * local.config.election_timeout)
+        await asyncio.sleep(PROBE_DELAY_ELECTION_TIMEOUTS * local.config.election_timeout)
         try:
             while self._standing_in:  # in Python 3.11 a drain may swallow the cancellation
                 survives = is_survivor(local)

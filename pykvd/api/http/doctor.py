@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, NamedTuple
 from pykvd.api.http.health import health_report
 from pykvd.api.v3.cluster import message_of
 from pykvd.api.v3.load import TOP
-from pykvd.api.v3.overview import EXAMINE, PATIENCE_S, STATUS
+from pykvd.api.v3.overview import EXAMINE, MEMBER_TIMEOUT_S, STATUS
 from pykvd.common import clocks
 from pykvd.common.dialling import accepts_connections
 from pykvd.common.errors import Code, RpcError
@@ -79,7 +79,7 @@ class Doctor:
         """Return this member's metrics, their history and its health, as JSON."""
         health: dict[str, object] = {}
         with suppress(TimeoutError):
-            async with asyncio.timeout(PATIENCE_S / 2):
+            async with asyncio.timeout(MEMBER_TIMEOUT_S / 2):
                 health = await health_report(self._checks, {"verbose": [""]})
         metrics, history = self._metrics.render(), self._metrics.history.snapshots(WINDOW_S)
         report = {"metrics": metrics.decode(), "history": history, "health": health}
@@ -144,7 +144,7 @@ class Doctor:
         async def ask(member: Member, kind: str, request: pb.TopRequest) -> None:
             payload, seconds = request.SerializeToString(), request.milliseconds / 1000
             with suppress(RpcError):
-                answer = await self._peers.call(member.id, TOP, payload, seconds + PATIENCE_S)
+                answer = await self._peers.call(member.id, TOP, payload, seconds + MEMBER_TIMEOUT_S)
                 usage.setdefault(kind, []).extend(pb.TopResponse.FromString(answer).rows)
 
         members = self._local.membership.in_order()
@@ -174,7 +174,7 @@ class Doctor:
     async def _ask(self, member: Member, name: str) -> bytes | RpcError:
         """Return a member's answer, or the reason why there is none."""
         try:
-            return await self._peers.call(member.id, name, b"", PATIENCE_S)
+            return await self._peers.call(member.id, name, b"", MEMBER_TIMEOUT_S)
         except RpcError as error:
             return error
 
@@ -187,7 +187,7 @@ def _json(value: object) -> Response:
 def _accepts_connections(member: Member) -> bool:
     urls = parse_urls(",".join(member.peer_urls))
     places = (url.socket_path if url.port is None else (url.host, url.port) for url in urls)
-    return any(accepts_connections(place, PATIENCE_S / 2) for place in places)
+    return any(accepts_connections(place, MEMBER_TIMEOUT_S / 2) for place in places)
 
 
 def _release(version: str) -> Samples:

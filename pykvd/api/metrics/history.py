@@ -12,7 +12,7 @@ from pykvd.doctor.windows import COUNTED, ELECTION_WINDOWS, WINDOW_S, Snapshots,
 STEP_S = 5.0
 
 
-class History:
+class MetricsHistory:
     """Keeps snapshots of `families` for the doctor's longest window."""
 
     def __init__(self, families: Callable[[], Iterable[Family]]) -> None:

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 from pykvd.api.metrics import quotas
 from pykvd.api.metrics.exposition import Family, counter, counters, gauge, labels, render
 from pykvd.api.metrics.health import HealthCounts
-from pykvd.api.metrics.history import History
+from pykvd.api.metrics.history import MetricsHistory
 from pykvd.api.metrics.process import LoopLag
 from pykvd.cluster.maintenance.consistency import CHECKS, OUTCOMES
 
@@ -53,7 +53,7 @@ class Metrics:
         self._node = node
         self._config = config
         self._lag = LoopLag()
-        self.history = History(self._counts)
+        self.history = MetricsHistory(self._counts)
 
     def start(self) -> None:
         """Start measuring the event loop's lag, and keeping the history."""

@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from pykvd.net.http import Exchange, Handler, Response
 
 #: Seconds that a member may take to answer before it counts as failed.
-PATIENCE: Final = 1.0
+MEMBER_TIMEOUT_S: Final = 1.0
 _ROLES: Final = {"LEADER": "StateLeader", "FOLLOWER": "StateFollower"}
 #: Names in the answer by the action of events; each has a `Success` and a `Fail`.
 _COUNTED: Final = {
@@ -137,7 +137,7 @@ class Statistics:
         latency = self._latencies.setdefault(member, Latency())
         started = clocks.perf_counter()
         try:
-            await self._store.peers.call(member, PING, b"", PATIENCE)
+            await self._store.peers.call(member, PING, b"", MEMBER_TIMEOUT_S)
         except RpcError:
             latency.fail += 1
         else:

@@ -9,7 +9,7 @@ from google.protobuf.message import Message
 
 from pykvd.api.v3.access import Access
 from pykvd.api.v3.decode import decode
-from pykvd.api.v3.overview import PATIENCE_S
+from pykvd.api.v3.overview import MEMBER_TIMEOUT_S
 from pykvd.api.v3.tasks import CallTasks
 from pykvd.api.v3.watch import WatchService
 from pykvd.cluster.node.observation.request_timings import RequestTimings
@@ -152,7 +152,7 @@ class LoadService:
 
         async def ask(member_id: int) -> bytes | None:
             try:
-                return await self._peers.call(member_id, kind, payload, seconds + PATIENCE_S)
+                return await self._peers.call(member_id, kind, payload, seconds + MEMBER_TIMEOUT_S)
             except RpcError:  # perhaps an older member, which does not know this call
                 if member_id == self._member_id:
                     raise

@@ -15,7 +15,7 @@ from pykvd.api.v3.decode import decode
 from pykvd.api.v3.hashing import hash_kv
 from pykvd.api.v3.migration import FILLING_NOTICE
 from pykvd.api.v3.tasks import CallTasks
-from pykvd.cluster.node.leader.leader_transfer import HandOver
+from pykvd.cluster.node.leader.leader_transfer import LeaderTransfer
 from pykvd.cluster.node.local_member import LocalMember
 from pykvd.cluster.node.write.proposals import Proposals
 from pykvd.cluster.node.write.space_quota import SpaceQuota
@@ -40,11 +40,11 @@ SNAPSHOT_CHUNK = 32 * 1024
 #: Bytes of a snapshot read from the store in one step.
 SNAPSHOT_READ = 1 << 20
 #: Timeout in seconds for a snapshot client that reads nothing: meanwhile the store keeps its pages.
-SNAPSHOT_PATIENCE_S = 60.0
+SNAPSHOT_IDLE_TIMEOUT_S = 60.0
 _SNAPSHOT_VERSION = rpc.SnapshotResponse(version=STORAGE_VERSION).SerializeToString()
 #: Seconds that a defragmentation waits for a running compaction; tools allow five seconds for both
 #: together.
-SWEEP_PATIENCE_S = 3.0
+SWEEP_TIMEOUT_S = 3.0
 
 _VERSION = re.compile(r"v?([0-9]{1,9})\.([0-9]{1,9})(?:\.[0-9]+)?(?:[-+].*)?")
 _ALARM_NAMES = {number: name for name, number in rpc.AlarmType.items()}
@@ -66,7 +66,7 @@ class MaintenanceService:
         committer: Committer,
         sweeper: Sweeper,
         compaction_hashes: CompactionHashes,
-        hand_over: HandOver,
+        hand_over: LeaderTransfer,
         scratch: Path,
         snapshot_format: str = "pykvd",
     ) -> None:
@@ -158,7 +158,7 @@ class MaintenanceService:
             size = self._backend.size
             # Let a running compaction finish first: its dead records would be copied too.
             with suppress(TimeoutError):
-                async with asyncio.timeout(SWEEP_PATIENCE_S):
+                async with asyncio.timeout(SWEEP_TIMEOUT_S):
                     await self._sweeper.swept()
             await self._committer.flush()
             with self._telling("defragment"):
@@ -306,13 +306,13 @@ async def _send_patiently(stream: AsyncStream, block: memoryview, remaining: int
         async with asyncio.timeout(None) as patience:
             for start in range(0, len(block), SNAPSHOT_CHUNK):
                 # A timer for each message would cost as much as sending it.
-                if now() + SNAPSHOT_PATIENCE_S > deadline:
-                    patience.reschedule(deadline := now() + 1.01 * SNAPSHOT_PATIENCE_S)
+                if now() + SNAPSHOT_IDLE_TIMEOUT_S > deadline:
+                    patience.reschedule(deadline := now() + 1.01 * SNAPSHOT_IDLE_TIMEOUT_S)
                 blob = block[start : start + SNAPSHOT_CHUNK]
                 remaining -= len(blob)
                 await stream.send(_snapshot_message(remaining, blob))
     except TimeoutError:
-        raise OSError(f"the client has read nothing for {SNAPSHOT_PATIENCE_S:g} s") from None
+        raise OSError(f"the client has read nothing for {SNAPSHOT_IDLE_TIMEOUT_S:g} s") from None
 
 
 def _snapshot_message(remaining: int, blob: memoryview) -> bytes:

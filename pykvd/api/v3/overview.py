@@ -9,7 +9,7 @@ from pykvd.api.v3.cluster import message_of
 from pykvd.api.v3.decode import decode
 from pykvd.api.v3.tasks import CallTasks
 from pykvd.cluster.node.event_log import EventLog
-from pykvd.cluster.node.leader.leader_transfer import HandOver
+from pykvd.cluster.node.leader.leader_transfer import LeaderTransfer
 from pykvd.cluster.node.local_member import LocalMember
 from pykvd.cluster.node.observation.statistics_history import STEP_S, Load, StatisticsHistory
 from pykvd.cluster.node.peers import Peers
@@ -32,9 +32,9 @@ LEAD: Final = "lead"
 #: The peer call that asks a member for its metrics and health.
 EXAMINE: Final = "examine"
 #: Seconds that a member may take to answer.
-PATIENCE_S: Final = 2.0
+MEMBER_TIMEOUT_S: Final = 2.0
 #: Seconds that a leader may take to hand over.
-LEAD_PATIENCE_S: Final = 15.0
+TRANSFER_TIMEOUT_S: Final = 15.0
 
 
 class OverviewService:
@@ -52,7 +52,7 @@ class OverviewService:
         *,
         event_log: EventLog,
         statistics_history: StatisticsHistory,
-        hand_over: HandOver,
+        hand_over: LeaderTransfer,
         status: Callable[[], bytes],
     ) -> None:
         self._local = local
@@ -101,7 +101,7 @@ class OverviewService:
     async def _ask(self, member: Member) -> pb.MemberStatus:
         found = pb.MemberStatus()
         try:
-            found.ParseFromString(await self._peers.call(member.id, STATUS, b"", PATIENCE_S))
+            found.ParseFromString(await self._peers.call(member.id, STATUS, b"", MEMBER_TIMEOUT_S))
         except RpcError as error:
             found.error = self._peers.failure(member.id) or error.message
             if error.code == Code.UNIMPLEMENTED:
@@ -137,7 +137,7 @@ class OverviewService:
         name = self._peers.name_of(member.id)
         try:
             said = pb.LogResponse.FromString(
-                await self._peers.call(member.id, EVENT_LOG, b"", PATIENCE_S)
+                await self._peers.call(member.id, EVENT_LOG, b"", MEMBER_TIMEOUT_S)
             )
         except RpcError:  # perhaps an older member, which does not know this call
             response.silent.append(name)
@@ -151,7 +151,7 @@ class OverviewService:
         self._access.require_admin(call, "move_leader")
 
         async def work() -> None:
-            await self._peers.repeat_at_leader(LEAD, payload, LEAD_PATIENCE_S)
+            await self._peers.repeat_at_leader(LEAD, payload, TRANSFER_TIMEOUT_S)
             call.reply(b"")
 
         self._tasks.run(call, work())

@@ -358,7 +358,7 @@ class AsyncClient:
         prev_kv: bool = False,
         progress: bool = False,
         skip: Skip | Iterable[Skip] = (),
-        patience: float | None = settings.PATIENCE,
+        patience: float | None = settings.RECONNECT_TIMEOUT_S,
         timeout: float | None = None,
     ) -> AwaitableContext[Watch]:
         """Changes of a key, a range or a prefix, from when it is awaited or entered.

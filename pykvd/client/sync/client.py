@@ -360,7 +360,7 @@ class Client:
         prev_kv: bool = False,
         progress: bool = False,
         skip: Skip | Iterable[Skip] = (),
-        patience: float | None = settings.PATIENCE,
+        patience: float | None = settings.RECONNECT_TIMEOUT_S,
         timeout: float | None = None,
     ) -> Watch:
         """Changes of a key, a range or a prefix; returns once the server has confirmed it.

@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 CLOSE = 1000
 
 #: Most stabilization periods that a learner waits to be promoted together with another.
-PATIENCE = 6
+PAIRING_WAIT_PERIODS = 6
 
 #: Least seconds that a learner must be gone before it is removed: it may still be starting.
 LEARNER_GRACE = 5.0
@@ -123,7 +123,7 @@ class MembershipPlanner:
         return since is not None and now - since >= self._policy.stabilization_time
 
     def _may_wait(self, member: MemberHealth, now: float) -> bool:
-        patience = PATIENCE * self._policy.stabilization_time
+        patience = PAIRING_WAIT_PERIODS * self._policy.stabilization_time
         return now - self._healthy_since[member.id] < patience
 
     def _removal(self, members: Sequence[MemberHealth], now: float) -> PlannedChange | None:

@@ -31,7 +31,7 @@ class Newcomer(NamedTuple):
     """Whether it runs 0.2.0, which derives the cluster's id from the initial members' URLs."""
 
 
-class Standing(NamedTuple):
+class MemberState(NamedTuple):
     """What a member with data says of itself. Releases before 0.4.0 tell the first three only."""
 
     cluster_id: int
@@ -69,7 +69,7 @@ class Empty(NamedTuple):
 class Data(NamedTuple):
     """The disk of a member that has an id."""
 
-    standing: Standing
+    standing: MemberState
     last: tuple[int, int] = (0, 0)
     """Index and term of the end of its log."""
     is_blank: bool = False
@@ -84,21 +84,21 @@ class Data(NamedTuple):
     """Why it must not run, from what it has heard before this start."""
 
 
-class Heard(NamedTuple):
+class PeerReports(NamedTuple):
     """What a member knows of the others."""
 
-    answers: Mapping[str, Newcomer | Standing | None]
+    answers: Mapping[str, Newcomer | MemberState | None]
     """The last answers by URL, those of --join in its order; None for silence."""
-    others: Mapping[str, Standing] = {}
+    others: Mapping[str, MemberState] = {}
     """Members that have called, or have answered before."""
     seconds: float = 0.0
     """For how long the others could call it."""
 
     @property
-    def standings(self) -> list[tuple[str, Standing]]:
+    def standings(self) -> list[tuple[str, MemberState]]:
         """All members with data, by URL."""
         pairs = (*self.answers.items(), *self.others.items())
-        return [(url, each) for url, each in pairs if isinstance(each, Standing)]
+        return [(url, each) for url, each in pairs if isinstance(each, MemberState)]
 
 
 class Bootstrapped(NamedTuple):
@@ -147,7 +147,7 @@ class Stop(NamedTuple):
 
     cause: Cause
     member: Member
-    witness: Standing
+    witness: MemberState
 
 
 Decision = Bootstrap | Join | Serve | Wait | Stop
@@ -155,7 +155,7 @@ Decision = Bootstrap | Join | Serve | Wait | Stop
 LISTENING = Wait("listening for members that have data")
 
 
-def decide(disk: Empty | Data, heard: Heard) -> Decision:
+def decide(disk: Empty | Data, heard: PeerReports) -> Decision:
     """What a member with this disk does next."""
     if isinstance(disk, Empty):
         return _without_data(disk, heard)
@@ -171,7 +171,7 @@ def decide(disk: Empty | Data, heard: Heard) -> Decision:
 # Without data
 
 
-def _without_data(disk: Empty, heard: Heard) -> Decision:
+def _without_data(disk: Empty, heard: PeerReports) -> Decision:
     own, expected = disk.newcomer, disk.expected
     accepted = cluster_of(disk.accepted, own.member, disk.token)
     if accepted and disk.is_chosen:
@@ -213,7 +213,7 @@ def cluster_of(
     return Bootstrapped(initial_members, number or cluster_id(ids))
 
 
-def _awaited(own: BootstrapMember, running: Standing, token: str) -> tuple[BootstrapMember, ...]:
+def _awaited(own: BootstrapMember, running: MemberState, token: str) -> tuple[BootstrapMember, ...]:
     """The initial members of a new cluster that waits for this member; else empty.
 
     An initial member that missed both the ballot and the "chosen" message has no other way to
@@ -230,12 +230,12 @@ def _awaited(own: BootstrapMember, running: Standing, token: str) -> tuple[Boots
 # With data
 
 
-def _itself(own: Standing) -> Member:
+def _itself(own: MemberState) -> Member:
     unlisted = Member(own.member_id, "", ())
     return next((each for each in own.members if each.id == own.member_id), unlisted)
 
 
-def _blank(disk: Data, heard: Heard, same_id: list[Standing]) -> Decision:
+def _blank(disk: Data, heard: PeerReports, same_id: list[MemberState]) -> Decision:
     """A member that lost its disk must not vote again, and only the others can tell that it did."""
     own = _itself(disk.standing)
     if disk.joins and (decision := _among_duplicates(disk.standing, same_id)):
@@ -258,7 +258,7 @@ def _blank(disk: Data, heard: Heard, same_id: list[Standing]) -> Decision:
     return Serve()
 
 
-def _among_duplicates(own: Standing, same_id: list[Standing]) -> Decision | None:
+def _among_duplicates(own: MemberState, same_id: list[MemberState]) -> Decision | None:
     """Of directories restored as the same lone member, one runs: the first, or the lowest URL."""
     if len(own.members) > 1:
         return None
@@ -274,7 +274,7 @@ def _among_duplicates(own: Standing, same_id: list[Standing]) -> Decision | None
     return decision
 
 
-def _with_entries(disk: Data, same_id: list[Standing]) -> Decision:
+def _with_entries(disk: Data, same_id: list[MemberState]) -> Decision:
     own, (last_index, last_term) = disk.standing, disk.last
     voters = [each.id for each in own.members if not each.is_learner]
     is_alone = voters == [own.member_id] and not disk.is_changing
@@ -295,7 +295,7 @@ def _with_entries(disk: Data, same_id: list[Standing]) -> Decision:
     return decision
 
 
-def _has_removed(other: Standing, own: Standing) -> bool:
+def _has_removed(other: MemberState, own: MemberState) -> bool:
     if own.member_id not in other.removed:
         return False
     if own.member_id in own.removed and own.leader == own.member_id:
@@ -306,19 +306,19 @@ def _has_removed(other: Standing, own: Standing) -> bool:
     return not (own.identity and other.identity) or own.identity == other.identity
 
 
-def _stages(standing: Standing) -> dict[int, int]:
+def _stages(standing: MemberState) -> dict[int, int]:
     """How far each id has come on its one way: learner, voter, removed."""
     stages = {each.id: 1 if each.is_learner else 2 for each in standing.members}
     return stages | dict.fromkeys(standing.removed, 3)
 
 
-def _knows_more(one: Standing, other: Standing) -> bool:
+def _knows_more(one: MemberState, other: MemberState) -> bool:
     """Whether `one` has applied a change of the membership that `other` has not."""
     stages = _stages(other)
     return any(stage > stages.get(each, 0) for each, stage in _stages(one).items())
 
 
-def is_another_cluster(own: Standing, other: Standing) -> bool:
+def is_another_cluster(own: MemberState, other: MemberState) -> bool:
     """Whether two members have different histories, even if their clusters began as one."""
     if own.cluster_id != other.cluster_id:
         return True

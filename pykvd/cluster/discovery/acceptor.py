@@ -17,7 +17,7 @@ from pykvd.cluster.autopilot.bootstrap import (
     BootstrapMember,
     as_bootstrap_members,
 )
-from pykvd.cluster.autopilot.startup_policy import HAS_SEEN, Empty, Newcomer, Standing
+from pykvd.cluster.autopilot.startup_policy import HAS_SEEN, Empty, MemberState, Newcomer
 from pykvd.cluster.discovery.survey import Caller, caller_of
 from pykvd.cluster.peer import wire
 from pykvd.common import durable
@@ -46,7 +46,7 @@ class BootstrapAcceptor:
         self.woken = asyncio.Event()
         self.known_cluster = KnownCluster(file.parent)
         #: Members with data that have called and can be asked to add this one, by URL.
-        self.callers: dict[str, Standing] = {}
+        self.callers: dict[str, MemberState] = {}
         self.token = token
         self._join = set(join)
         self._path = file

@@ -91,15 +91,15 @@ class JoinLoop:
                 async with asyncio.timeout(PAUSE):
                     await self._acceptor.woken.wait()
 
-    async def _hear(self) -> startup_policy.Heard:
+    async def _hear(self) -> startup_policy.PeerReports:
         acceptor = self._acceptor
         answers = {} if acceptor.initial_member in acceptor.chosen else await self._survey.ask_all()
         for url, each in answers.items():
-            if isinstance(each, startup_policy.Standing) and each.has_data:
+            if isinstance(each, startup_policy.MemberState) and each.has_data:
                 acceptor.known_cluster.note(f"a member of it answered at {url}")
         callers, acceptor.callers = acceptor.callers, {}
         seconds = 0.0 if self._complete is None else self._now() - self._complete
-        return startup_policy.Heard(answers, callers, seconds)
+        return startup_policy.PeerReports(answers, callers, seconds)
 
     async def _act(
         self, decision: startup_policy.Decision
@@ -180,7 +180,7 @@ class JoinLoop:
             return await self._survey.call(url, wire.MEET, request, read)
         return None
 
-    def _tell(self, heard: startup_policy.Heard, decision: startup_policy.Decision) -> None:
+    def _tell(self, heard: startup_policy.PeerReports, decision: startup_policy.Decision) -> None:
         """Log at growing intervals what this member is waiting for."""
         now, expected, silent = self._now(), self._expected, self._survey.reasons
         newcomers = {

@@ -12,7 +12,7 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
 
 from pykvd.cluster.autopilot.bootstrap import BootstrapMember
-from pykvd.cluster.autopilot.startup_policy import Newcomer, Standing
+from pykvd.cluster.autopilot.startup_policy import MemberState, Newcomer
 from pykvd.cluster.discovery.join_addresses import JoinAddress, find_addresses
 from pykvd.cluster.peer import ask, wire
 from pykvd.common import methods
@@ -58,8 +58,8 @@ class Survey:
         self.listed: list[str] = []
 
     async def ask_all(
-        self, own: Standing | None = None, further: Iterable[str] = ()
-    ) -> dict[str, Newcomer | Standing | None]:
+        self, own: MemberState | None = None, further: Iterable[str] = ()
+    ) -> dict[str, Newcomer | MemberState | None]:
         """The answers at the addresses of --join and at `further` URLs, in this order."""
         self.reasons.clear()
         found = await find_addresses(self._config, self.reasons) if self._config else []
@@ -71,17 +71,17 @@ class Survey:
         answers = await asyncio.gather(*(self._look(url, hello.encode()) for url in urls))
         return dict(zip(urls, answers, strict=True))
 
-    async def _look(self, url: str, hello: bytes) -> Newcomer | Standing | None:
+    async def _look(self, url: str, hello: bytes) -> Newcomer | MemberState | None:
         with suppress(NotServedError):
             return await self._at_peer_url(url, hello)
         with suppress(NotServedError):
             for peer_url in await self.call(url, methods.MEMBER_LIST.path, b"", _peer_urls) or ():
-                if isinstance(answer := await self._at_peer_url(peer_url, hello), Standing):
+                if isinstance(answer := await self._at_peer_url(peer_url, hello), MemberState):
                     self._addresses[url] = JoinAddress(peer_url, "")
                     return answer
         return None
 
-    async def _at_peer_url(self, url: str, hello: bytes) -> Newcomer | Standing | None:
+    async def _at_peer_url(self, url: str, hello: bytes) -> Newcomer | MemberState | None:
         with suppress(NotServedError):
             return await self.call(url, wire.MEET, hello, _answer)
         return await self.call(url, wire.MEMBERS, wire.PRESENT_URLS, _old_standing)
@@ -116,7 +116,7 @@ class Survey:
 class Caller(NamedTuple):
     """A member with data that has said hello."""
 
-    standing: Standing
+    standing: MemberState
     join: Sequence[str]
 
 
@@ -127,15 +127,15 @@ def caller_of(hello: dict[str, Any]) -> Caller | None:
     return Caller(_standing(hello["standing"]), _texts(hello["join"]))
 
 
-def as_json(standing: Standing) -> dict[str, object]:
+def as_json(standing: MemberState) -> dict[str, object]:
     """Encode for a hello or its answer."""
     members = [each.encode().decode() for each in standing.members]
     return standing._asdict() | {"members": members, "removed": sorted(standing.removed)}
 
 
-def _standing(fields: dict[str, Any]) -> Standing:
+def _standing(fields: dict[str, Any]) -> MemberState:
     index, term = map(int, fields["applied"])
-    return Standing(
+    return MemberState(
         cluster_id=int(fields["cluster_id"]),
         members=tuple(Member.decode(each) for each in fields["members"]),
         addresses=tuple((int(each), _texts(urls)) for each, urls in fields["addresses"]),
@@ -148,7 +148,7 @@ def _standing(fields: dict[str, Any]) -> Standing:
     )
 
 
-def _answer(data: bytes) -> Newcomer | Standing:
+def _answer(data: bytes) -> Newcomer | MemberState:
     fields = json.loads(data)
     if "cluster_id" in fields:
         return _standing(fields)
@@ -160,10 +160,10 @@ def _answer(data: bytes) -> Newcomer | Standing:
     )
 
 
-def _old_standing(data: bytes) -> Standing:
+def _old_standing(data: bytes) -> MemberState:
     cluster_id, encoded = wire.decode_members(data)
     members = tuple(map(Member.decode, encoded))
-    return Standing(cluster_id, members, tuple((each.id, each.peer_urls) for each in members))
+    return MemberState(cluster_id, members, tuple((each.id, each.peer_urls) for each in members))
 
 
 def _texts(items: Iterable[object]) -> tuple[str, ...]:

@@ -31,7 +31,7 @@ from pykvd.store.membership import Action, Member, member_id
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from pykvd.cluster.node.leader.leader_transfer import HandOver
+    from pykvd.cluster.node.leader.leader_transfer import LeaderTransfer
     from pykvd.cluster.node.leader.leadership import Leadership
     from pykvd.cluster.node.local_member import LocalMember
     from pykvd.cluster.node.peers import Peers
@@ -69,7 +69,7 @@ class Autopilot(PeriodicTask):
         raft: RawNode,
         reconfigurer: Reconfigurer,
         leadership: Leadership,
-        hand_over: HandOver,
+        hand_over: LeaderTransfer,
     ) -> None:
         super().__init__()
         self._local = local

@@ -35,7 +35,7 @@ DIGEST, SLICE, HASH, COMPACTION = "digest", "slice", "hash", "compaction"
 SLICE_RECORDS = 1000
 SLICE_BYTES = 256 << 10
 #: Seconds that a member waits to reach the index for which it is asked.
-PATIENCE = 2.0
+CATCH_UP_TIMEOUT_S = 2.0
 #: Checksum result when the member's file is corrupt; it differs from all others.
 UNREADABLE = -1
 #: Checksum result when the member has applied the index but lacks the revision.
@@ -128,7 +128,7 @@ class Checksums:
     async def _reach(self, index: int) -> bool:
         """Wait for a while until everything up to an index of the log is applied."""
         loop = asyncio.get_running_loop()
-        deadline = loop.time() + PATIENCE
+        deadline = loop.time() + CATCH_UP_TIMEOUT_S
         while self._committer.index < index:
             if loop.time() > deadline:
                 return False

@@ -18,7 +18,7 @@ INTERVAL = 3.0
 FIRST_INTERVAL = 0.3
 FIRST_ROUNDS = 20
 #: Seconds that a start waits for that majority, which may not exist.
-PATIENCE = 1.0
+AGREEMENT_TIMEOUT_S = 1.0
 #: The peer call that a member answers at once, with its wall-clock time.
 PING = "ping"
 ROUND_TRIP_BOUNDS = exponential(0.0001, 2, 16)
@@ -42,7 +42,7 @@ class Prober(PeriodicTask):
         """Begin to probe, and wait for the comparison so that the first writes get a right time."""
         self._spawn(self._run())
         with suppress(TimeoutError):
-            async with asyncio.timeout(PATIENCE):
+            async with asyncio.timeout(AGREEMENT_TIMEOUT_S):
                 await self._settled.wait()
 
     async def _run(self) -> None:

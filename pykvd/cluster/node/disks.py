@@ -11,7 +11,7 @@ from pykvd.common.logs import get_logger
 DEAD_AFTER = 20.0
 #: Election timeouts after which a write to the store makes a member unready. Requests do not wait
 #: for the store, and its commits take long under load.
-STORE_PATIENCE = 3
+STORE_STALL_ELECTION_TIMEOUTS = 3
 #: Bytes a second at which a working disk copies or hashes the store, at the least.
 SLOWEST_RATE = 2 << 20
 #: Election timeouts in which the memory of a long wait fades to half.
@@ -123,7 +123,9 @@ class DiskWatch:
 
     def unready(self) -> str:
         """Why clients should use another member; empty if the disks are no reason."""
-        return self.log.trouble(self._timeout) or self.store.trouble(STORE_PATIENCE * self._timeout)
+        return self.log.trouble(self._timeout) or self.store.trouble(
+            STORE_STALL_ELECTION_TIMEOUTS * self._timeout
+        )
 
     def dead(self) -> str:
         """Why the process should be restarted; empty if the disks are no reason."""

@@ -26,7 +26,7 @@ from pykvd.cluster.node.driver import LogWriter, RaftDriver
 from pykvd.cluster.node.event_log import LOOK_INTERVAL, EventLog
 from pykvd.cluster.node.feature_level import FeatureLevel
 from pykvd.cluster.node.leader.confirmation import Confirmation
-from pykvd.cluster.node.leader.leader_transfer import HandOver
+from pykvd.cluster.node.leader.leader_transfer import LeaderTransfer
 from pykvd.cluster.node.leader.leadership import Leadership
 from pykvd.cluster.node.leader.leases import EXPIRY_INTERVAL, LeaseKeeper
 from pykvd.cluster.node.local_member import LocalMember
@@ -215,7 +215,9 @@ class Node:
             applier.quotas, proposals.propose, lambda: local.keeps_leases
         )
         self.leadership = Leadership(local, driver, peers, storage, self.log, event_log.name)
-        self.hand_over = HandOver(local, driver, proposals, self.leadership, self.lease_keeper)
+        self.hand_over = LeaderTransfer(
+            local, driver, proposals, self.leadership, self.lease_keeper
+        )
         self.ticker = Ticker(local, driver, self.leadership, timings.loop_steps, self._tick)
         self._publisher = publisher(local, proposals, committer, self.feature_level)
         self._connect(make_network, inspector)

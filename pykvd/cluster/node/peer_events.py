@@ -15,7 +15,7 @@ from pykvd.cluster.node.write.apply_queue import ApplyQueue
 from pykvd.raft import InvariantError, Link, Message
 from pykvd.raft.message import CAMPAIGN_TRANSFER, MessageKind
 from pykvd.store.announcement import Announcement
-from pykvd.store.mvcc.incoming_snapshot import Arriving
+from pykvd.store.mvcc.incoming_snapshot import IncomingSnapshot
 
 
 @dataclass(kw_only=True, slots=True)
@@ -63,7 +63,7 @@ class PeerEvents:
         """Handle the outcome of sending a snapshot."""
         self.snapshot_transfer.ended(peer_id, ok=ok)
 
-    def snapshot_arriving(self, path: Path, size: int) -> Arriving:
+    def snapshot_arriving(self, path: Path, size: int) -> IncomingSnapshot:
         """Begin to read the file of a snapshot."""
         return self.snapshot_transfer.arriving(path, size)
 

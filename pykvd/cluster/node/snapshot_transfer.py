@@ -14,7 +14,7 @@ from pykvd.raft import Message, Snapshot
 from pykvd.store.datadir.committer import Committer
 from pykvd.store.datadir.storage import Storage, received_marks, state_of
 from pykvd.store.mvcc.errors import CorruptStoreError
-from pykvd.store.mvcc.incoming_snapshot import Arriving
+from pykvd.store.mvcc.incoming_snapshot import IncomingSnapshot
 from pykvd.store.mvcc.tables import META_TABLE
 
 #: Pause after a failed snapshot, in seconds; doubled after each further failure.
@@ -40,7 +40,7 @@ class SnapshotTransfer:
         self._storage = storage
         self._committer = committer
         self._received: tuple[int, Path] | None = None
-        self._arriving: Arriving | None = None
+        self._arriving: IncomingSnapshot | None = None
         #: By member. Invariant: one snapshot at a time is being sent to a member.
         self._sending: dict[int, asyncio.Task[None]] = {}
         #: Members in `_sending` for which the end is already reported.
@@ -112,9 +112,9 @@ class SnapshotTransfer:
         self._driver.raft.report_snapshot(member, ok)
         self._driver.process()
 
-    def arriving(self, path: Path, size: int) -> Arriving:
+    def arriving(self, path: Path, size: int) -> IncomingSnapshot:
         """Check a file and build its index while it is received; the caller closes the result."""
-        self._arriving = Arriving(path, size)
+        self._arriving = IncomingSnapshot(path, size)
         return self._arriving
 
     def received(self, message: Message, path: Path) -> None:

@@ -31,9 +31,9 @@ REFUSALS = frozenset({Code.FAILED_PRECONDITION, Code.PERMISSION_DENIED, Code.INV
 """Refusals that another attempt will not change soon."""
 REMOVED = Code.PERMISSION_DENIED
 """The code that only a removed member gets."""
-PATIENCE = 0.001
+COMMIT_DELAY_S = 0.001
 """Seconds that a COMMIT waits for an append, which includes the commit index."""
-BUSY_PATIENCE = 0.003
+BUSY_COMMIT_DELAY_S = 0.003
 """The same after two appends that were no further apart than this: the next is probably as near."""
 
 _log = get_logger("peer")
@@ -85,13 +85,13 @@ class Peer:
         self._dropped += self._queue.push(message)
         if message.kind is MessageKind.APPEND:
             now = self._loop.time()
-            self._is_busy, self._appended_at = now - self._appended_at <= BUSY_PATIENCE, now
+            self._is_busy, self._appended_at = now - self._appended_at <= BUSY_COMMIT_DELAY_S, now
         if at_once:
             self.flush()
         elif message.kind is not MessageKind.COMMIT:
             self._flush_soon()
         elif self._patience is None and not self._flush_armed:
-            patience = BUSY_PATIENCE if self._is_busy else PATIENCE
+            patience = BUSY_COMMIT_DELAY_S if self._is_busy else COMMIT_DELAY_S
             self._patience = self._loop.call_later(patience, self.flush)
 
     def _flush_soon(self) -> None:

@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 
 _MAX_BLOCK_BYTES: Final = 16_384
 #: A body that is too large is still read up to this multiple of the limit.
-_PATIENCE: Final = 16
+_DRAIN_FACTOR: Final = 16
 _BODILESS: Final = frozenset({204, 304})
 
 
@@ -144,7 +144,7 @@ class HttpStream(Http2Stream):
             return
         self._let_go_of_body()
         self._received = max(self._received, limit + 1)
-        if ended or self._received > _PATIENCE * limit:
+        if ended or self._received > _DRAIN_FACTOR * limit:
             refusal = self._server.refusal(413, body_too_large(limit), self._request)
             self._make_exchange(b"").respond(refusal)
 

@@ -29,7 +29,7 @@ NARROW_BYTES: Final = 256
 AT_A_TIME: Final = 512
 BYTES_MIN: Final = 512 << 10
 #: Ticks after which a request comes without room in the budget, which stalled clients may hold.
-PATIENCE_TICKS: Final = 5
+BUDGET_WAIT_TICKS: Final = 5
 #: A request that is unfinished after so many bytes of its connection has queued in the client.
 QUEUE_BYTES: Final = 2 << 20
 
@@ -140,7 +140,7 @@ class Pacing:
                 expected += size
                 if self._sending and expected > max(self._connection.connection_window, BYTES_MIN):
                     break
-                urgent = self._ticks_refused > PATIENCE_TICKS
+                urgent = self._ticks_refused > BUDGET_WAIT_TICKS
                 if not self._budget.promise(size, self._wake, urgent=urgent):
                     return True
                 self._ticks_refused = 0

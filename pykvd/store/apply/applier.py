@@ -22,7 +22,7 @@ from pykvd.store.apply.auth_commands import AuthCommands
 from pykvd.store.apply.cluster_state import NO_MEMBER, ClusterState
 from pykvd.store.apply.commands import Command, Request
 from pykvd.store.apply.header import HeaderEncoder
-from pykvd.store.apply.migration import Filling
+from pykvd.store.apply.migration import MigrationState
 from pykvd.store.apply.permissions import Permissions
 from pykvd.store.apply.quota_check import QuotaCheck
 from pykvd.store.apply.quotas import Quotas
@@ -99,7 +99,7 @@ class Applier:
         self._writer = Writer(store, self.lessor)
         self.quotas = Quotas(store, header, self.cluster)
         self._quota_check = QuotaCheck(store, self.quotas)
-        self.filling = Filling(
+        self.filling = MigrationState(
             store,
             self.lessor,
             self.cluster,

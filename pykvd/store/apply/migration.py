@@ -37,7 +37,7 @@ _PART_KEY: Final = b"filling_part/"
 CHANGES_BYTES_MAX: Final = (1 << 31) - 1
 
 
-class Filling:
+class MigrationState:
     """Applies FILL commands; `changed` is called whenever `active` changes.
 
     `end_write` ends a write of the store, and `compact` compacts it.

@@ -7,7 +7,7 @@ from threading import Condition, Thread
 from pykvd.store.mvcc.loading import Loaded
 
 
-class Arriving:
+class IncomingSnapshot:
     """Reads behind the writer of a file, on a thread, from what is still in the page cache."""
 
     def __init__(self, file: Path, size: int) -> None:

@@ -24,7 +24,7 @@ from pykvd.pb.rpc_pb2 import RangeRequest
 from pykvd.store.mvcc.backend.backend import Backend
 from pykvd.store.mvcc.backend.environment import data_file
 from pykvd.store.mvcc.errors import CompactedError, FutureRevisionError
-from pykvd.store.mvcc.incoming_snapshot import Arriving
+from pykvd.store.mvcc.incoming_snapshot import IncomingSnapshot
 from pykvd.store.mvcc.index import Index, ids_of
 from pykvd.store.mvcc.integrity.page_format import Records
 from pykvd.store.mvcc.key_runs import KeyRuns
@@ -163,7 +163,7 @@ class Store:
         file: Path,
         meta: Mapping[tuple[str, bytes], bytes | None],
         installed: Callable[[int], None],
-        arriving: Arriving | None = None,
+        arriving: IncomingSnapshot | None = None,
     ) -> None:
         """Switch to another data file, as `Backend.install`; `installed` gets the old revision.
 

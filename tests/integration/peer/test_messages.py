@@ -99,14 +99,14 @@ async def test_a_commit_index_waits_longer_only_between_close_appends(
 ) -> None:
     one, two, _ = stations
     await connected(*stations)
-    monkeypatch.setattr(outbound, "BUSY_PATIENCE", 600.0)
+    monkeypatch.setattr(outbound, "BUSY_COMMIT_DELAY_S", 600.0)
     entries = [append(2, 1, index) for index in (1, 2, 3)]
     commit = replace(entries[0], kind=MessageKind.COMMIT, entries=())
     for sent in (entries[0], commit, entries[1]):
         one.network.send([sent])
         await eventually(lambda sent=sent: two.handler.messages[-1:] == [sent], "the message")
     one.network.send([commit])
-    await asyncio.sleep(20 * outbound.PATIENCE)
+    await asyncio.sleep(20 * outbound.COMMIT_DELAY_S)
     one.network.send([entries[2]])
     await eventually(lambda: entries[2] in two.handler.messages, "the append")
     assert two.handler.messages == [entries[0], commit, *entries[1:]]

@@ -55,7 +55,7 @@ const NEED_LEADER = /^(kv|tree|timeline)\//;
 const PAUSE_MS = 200;
 const PAUSE_MAX_MS = 3000;
 /** The timeout after which a read is sent again. */
-const PATIENCE_MS = 30000;
+const READ_TIMEOUT_MS = 30000;
 const UNAVAILABLE = 14;
 
 let silent = "";
@@ -82,7 +82,7 @@ async function request(path, body, { signal, streams, waits = READS.test(path) }
   for (let pause = PAUSE_MS; ; pause = Math.min(2 * pause, PAUSE_MAX_MS)) {
     let error;
     try {
-      const limit = waits ? [AbortSignal.timeout(PATIENCE_MS)] : [];
+      const limit = waits ? [AbortSignal.timeout(READ_TIMEOUT_MS)] : [];
       options.signal = AbortSignal.any([...limit, ...(signal ? [signal] : [])]);
       const response = await fetch(new URL(path, ROOT), options);
       if (!response.ok) throw refusal(response, await response.text());
@@ -197,7 +197,7 @@ export async function stream(path, requests, receive, signal) {
 /** The verdict of `pykvctl doctor`. It needs neither a leader nor a login, but tells more with one. */
 export async function verdict() {
   const headers = token ? { Authorization: token } : {};
-  const options = { headers, cache: "no-store", credentials: "omit", signal: AbortSignal.timeout(PATIENCE_MS) };
+  const options = { headers, cache: "no-store", credentials: "omit", signal: AbortSignal.timeout(READ_TIMEOUT_MS) };
   const response = await fetch(new URL("../doctor", ROOT), options);
   if (!response.ok) throw refusal(response, await response.text());
   return response.json();

@@ -18,7 +18,7 @@ HAND_OVER_S = 0.5
 _log = get_logger("node")
 
 
-class HandOver:
+class LeaderTransfer:
     """Transfers of leadership that a caller waits for; `Leadership` makes the others."""
 
     def __init__(

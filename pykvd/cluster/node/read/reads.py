@@ -16,7 +16,7 @@ from pykvd.raft import ProposalDropped, RawNode, ReadState
 SLOW_S = 0.5
 #: Most seconds that reads wait for the answer to the last request before they get one of their own.
 #: A request costs as much as dozens of reads, but a distant leader should not add a round trip.
-PATIENCE_S = 0.005
+BATCH_DELAY_MAX_S = 0.005
 
 _log = get_logger("node")
 
@@ -93,7 +93,7 @@ class ReadQueue:
         self._context += 1
         self._waiting[self._context] = _Round(self._loop.time(), self._gathering)
         self._gathering = []
-        self._patient_until = self._loop.time() + PATIENCE_S
+        self._patient_until = self._loop.time() + BATCH_DELAY_MAX_S
         self._process()
 
     def confirm(self, states: Sequence[ReadState]) -> None:

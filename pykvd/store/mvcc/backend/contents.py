@@ -29,7 +29,7 @@ from pykvd.store.mvcc.integrity.store_checksum import (
     SEAL_KEY,
     STEP_BYTES,
     STEP_RECORDS,
-    Seal,
+    StoreChecksum,
     stored_seal,
 )
 from pykvd.store.mvcc.integrity.table_checksum import (
@@ -260,7 +260,7 @@ class Contents:
 
     # Checking what is not asked for
 
-    def seal(self, txn: Transaction) -> Seal | None:
+    def seal(self, txn: Transaction) -> StoreChecksum | None:
         """The seal that all records should have; None if a release without seals wrote last."""
         meta = self._meta(txn, SEAL_KEY, DIGEST_KEY, CHECKSUMS_KEY)
         seal = stored_seal(meta, txn.stat(self._kv)["entries"])
@@ -268,14 +268,16 @@ class Contents:
             raise self.damaged(RECORDS_DIFFER)
         return seal
 
-    def sum_slice(self, txn: Transaction, first: int, last: int, limit: int) -> tuple[Seal, int]:
+    def sum_slice(
+        self, txn: Transaction, first: int, last: int, limit: int
+    ) -> tuple[StoreChecksum, int]:
         """Check up to `limit` records from `first` on; their seal, and the id to continue with."""
         run = next(self.runs(txn, first, last, limit, STEP_BYTES), None)
         if run is None:
-            return Seal(), last + 1
+            return StoreChecksum(), last + 1
         ids = run.ids()
         old = bisect_left(ids, self.checked_from)
-        return Seal().changed(ids, run.records()[:old] if old else []), ids[-1] + 1
+        return StoreChecksum().changed(ids, run.records()[:old] if old else []), ids[-1] + 1
 
     def check_tables(self, txn: Transaction) -> Iterator[None]:
         """Check all small tables; yields after each step."""
@@ -288,7 +290,7 @@ class Contents:
         if difference := check.difference():
             raise self.damaged(difference)
 
-    def _sums(self, txn: Transaction) -> Iterator[Seal]:
+    def _sums(self, txn: Transaction) -> Iterator[StoreChecksum]:
         first = 0
         while first < NEVER:
             found, first = self.sum_slice(txn, first, NEVER - 1, STEP_RECORDS)
@@ -311,7 +313,7 @@ class Contents:
         }
         seal, checksums = self.seal(txn), self._checksums(txn)
         if seal is None:
-            seal = Seal()
+            seal = StoreChecksum()
             for found in self._sums(txn):
                 seal = seal.plus(found)
         if checksums is None and self.checked_from != NEVER:
@@ -320,7 +322,7 @@ class Contents:
             checksums = self._begin_checksums(txn)
         seal = self._append(txn, records, seal)
         removed, parts = self._remove(txn, sorted(deleted))
-        seal = seal.without(Seal(len(removed), sum(parts)))
+        seal = seal.without(StoreChecksum(len(removed), sum(parts)))
         encoded = seal.encode(meta.get(DIGEST_KEY) or NO_DIGEST)
         if encoded != meta.get(SEAL_KEY):
             entries[META_TABLE, SEAL_KEY] = encoded
@@ -339,7 +341,7 @@ class Contents:
         sums = {name: table_sum(name, self.table(txn, name)) for name in SMALL_TABLES}
         return Checksums(self.checked_from, sums)
 
-    def _append(self, txn: Transaction, records: Records, seal: Seal) -> Seal:
+    def _append(self, txn: Transaction, records: Records, seal: StoreChecksum) -> StoreChecksum:
         cursor = txn.cursor(self._kv)
         for start in range(0, len(records.ids), PUT_SLICE):
             ids = records.ids[start : start + PUT_SLICE]
@@ -360,7 +362,7 @@ class Contents:
         for record_id, key in zip(ids[:old], keys[:old], strict=True):
             if (stored := txn.pop(key, db=self._kv)) is not None:
                 removed.append(record_id)
-                parts.append(Seal().changed([record_id], [stored]).total)
+                parts.append(StoreChecksum().changed([record_id], [stored]).total)
         existed = map(txn.delete, keys[old:], repeat(b""), repeat(self._kv))
         newer = list(compress(ids[old:], existed))
         return removed + newer, parts + newer
@@ -389,7 +391,7 @@ class Contents:
         count = sum(txn.stat(self.tables[table])["entries"] for table in SEALED_TABLES)
         seal = stored_table_seal(self._meta(txn, TABLE_SEAL_KEY, APPLIED_KEY), count)
         if seal is None:
-            seal = Seal()
+            seal = StoreChecksum()
             for table in SEALED_TABLES:
                 seal = resealed(seal, table, self.table(txn, table))
         for table, sign, entry in self._replace(txn, entries):

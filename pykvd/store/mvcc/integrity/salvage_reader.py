@@ -24,7 +24,7 @@ from pykvd.store.mvcc.integrity.page_format import (
 )
 from pykvd.store.mvcc.integrity.pages import Pages
 from pykvd.store.mvcc.integrity.record_checksum import CHECKSUM_BYTES, is_intact
-from pykvd.store.mvcc.integrity.store_checksum import Seal, stored_seal
+from pykvd.store.mvcc.integrity.store_checksum import StoreChecksum, stored_seal
 from pykvd.store.mvcc.integrity.table_checksum import CHECKSUMS_KEY, Checksums, TableCheck
 from pykvd.store.mvcc.integrity.verify import NEVER
 from pykvd.store.mvcc.record import ID_BYTES
@@ -42,7 +42,7 @@ class Remnant(NamedTuple):
     intact: bool | None
 
 
-class Remains:
+class SalvageReader:
     """The first `size` bytes of a file. Raises StoreDamagedError if it has no pages, OSError."""
 
     def __init__(self, file: Path, descriptor: int, size: int) -> None:
@@ -67,7 +67,7 @@ class Remains:
         tree = self._trees.get(RECORD_TABLE)
         self._count = tree.entries if tree else None
         self._written = stored_seal(meta, tree.entries) if tree else None
-        self._found = Seal()
+        self._found = StoreChecksum()
         #: After `records`: the bounds of the ids in each part from which some may be missing.
         self.gaps: list[tuple[int, int]] = []
 

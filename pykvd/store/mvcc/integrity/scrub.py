@@ -5,7 +5,7 @@ from __future__ import annotations
 from bisect import bisect_left, bisect_right
 from typing import TYPE_CHECKING
 
-from pykvd.store.mvcc.integrity.store_checksum import RECORDS_DIFFER, Seal
+from pykvd.store.mvcc.integrity.store_checksum import RECORDS_DIFFER, StoreChecksum
 
 if TYPE_CHECKING:
     from pykvd.store.mvcc.backend.contents import Contents, Transaction
@@ -37,7 +37,7 @@ class Scrub:
         self._left = self._left.without(found)
         if self._next <= self._last:
             return False
-        if self._left != Seal():
+        if self._left != StoreChecksum():
             raise self._contents.damaged(RECORDS_DIFFER)
         return True
 
@@ -45,4 +45,4 @@ class Scrub:
         """Note the records that a commit has removed: ascending ids, and parts of the seal."""
         if self._left:
             ahead = parts[bisect_left(ids, self._next) : bisect_right(ids, self._last)]
-            self._left = self._left.without(Seal(len(ahead), sum(ahead)))
+            self._left = self._left.without(StoreChecksum(len(ahead), sum(ahead)))

@@ -25,7 +25,7 @@ _FORMAT = Struct(">QQ")
 _MASK = (1 << 64) - 1
 
 
-class Seal(NamedTuple):
+class StoreChecksum(NamedTuple):
     """The number of records and their checksum."""
 
     records: int = 0
@@ -36,7 +36,7 @@ class Seal(NamedTuple):
         return _FORMAT.pack(*self) + digest
 
     @classmethod
-    def decode(cls, data: bytes, records: int, digest: bytes) -> "Seal | None":
+    def decode(cls, data: bytes, records: int, digest: bytes) -> "StoreChecksum | None":
         """Read back what `encode` wrote; None if it is not for a file with these two values.
 
         A program that does not know the seal changes one of them when it writes or removes records.
@@ -46,20 +46,22 @@ class Seal(NamedTuple):
         seal = cls(*_FORMAT.unpack_from(data))
         return seal if seal.records == records else None
 
-    def changed(self, ids: Sequence[int], values: Iterable[bytes], sign: int = 1) -> "Seal":
+    def changed(
+        self, ids: Sequence[int], values: Iterable[bytes], sign: int = 1
+    ) -> "StoreChecksum":
         """The seal with these ids and the CRCs of `values`, or without them if `sign` is -1."""
         added = sign * (sum(ids) + sum(map(crc32c, values)))
-        return Seal(self.records + sign * len(ids), (self.total + added) & _MASK)
+        return StoreChecksum(self.records + sign * len(ids), (self.total + added) & _MASK)
 
-    def plus(self, other: "Seal") -> "Seal":
+    def plus(self, other: "StoreChecksum") -> "StoreChecksum":
         """The seal with the records of another."""
-        return Seal(self.records + other.records, (self.total + other.total) & _MASK)
+        return StoreChecksum(self.records + other.records, (self.total + other.total) & _MASK)
 
-    def without(self, other: "Seal") -> "Seal":
+    def without(self, other: "StoreChecksum") -> "StoreChecksum":
         """The seal without the records of another."""
-        return Seal(self.records - other.records, (self.total - other.total) & _MASK)
+        return StoreChecksum(self.records - other.records, (self.total - other.total) & _MASK)
 
 
-def stored_seal(meta: Mapping[bytes, bytes], records: int) -> Seal | None:
+def stored_seal(meta: Mapping[bytes, bytes], records: int) -> StoreChecksum | None:
     """The seal in the table `meta` of a file with this many records; None if it has none."""
-    return Seal.decode(meta.get(SEAL_KEY, b""), records, meta.get(DIGEST_KEY) or NO_DIGEST)
+    return StoreChecksum.decode(meta.get(SEAL_KEY, b""), records, meta.get(DIGEST_KEY) or NO_DIGEST)

@@ -12,7 +12,7 @@ from typing import NamedTuple
 from google_crc32c import extend
 from google_crc32c import value as crc32c
 
-from pykvd.store.mvcc.integrity.store_checksum import Seal
+from pykvd.store.mvcc.integrity.store_checksum import StoreChecksum
 from pykvd.store.mvcc.record import ID_BYTES
 from pykvd.store.mvcc.tables import (
     APPLIED_KEY,
@@ -73,7 +73,7 @@ def table_differs(table: str) -> str:
     return f"its table {table} differs from its checksum"
 
 
-def resealed(seal: Seal, table: str, entries: Entries, sign: int = 1) -> Seal:
+def resealed(seal: StoreChecksum, table: str, entries: Entries, sign: int = 1) -> StoreChecksum:
     """The seal of formats 1 and 2 with these entries, or without them if `sign` is -1."""
     if table not in SEALED_TABLES:
         return seal
@@ -82,9 +82,9 @@ def resealed(seal: Seal, table: str, entries: Entries, sign: int = 1) -> Seal:
     return seal.changed(ids, (value for _, value in pairs), sign)
 
 
-def stored_table_seal(meta: Mapping[bytes, bytes], entries: int) -> Seal | None:
+def stored_table_seal(meta: Mapping[bytes, bytes], entries: int) -> StoreChecksum | None:
     """The seal in the table `meta` of a file with this many sealed entries; None if it has none."""
-    return Seal.decode(meta.get(TABLE_SEAL_KEY, b""), entries, meta.get(APPLIED_KEY, b""))
+    return StoreChecksum.decode(meta.get(TABLE_SEAL_KEY, b""), entries, meta.get(APPLIED_KEY, b""))
 
 
 class TableCheck:
@@ -93,7 +93,7 @@ class TableCheck:
     def __init__(self, meta: Mapping[bytes, bytes]) -> None:
         self._meta = meta
         self._sums = dict.fromkeys(SMALL_TABLES, 0)
-        self._seal = Seal()
+        self._seal = StoreChecksum()
 
     def add(self, table: str, entries: Entries) -> None:
         """Add some entries of a table, `meta` too."""

@@ -16,7 +16,12 @@ from pykvd.store.mvcc.integrity.page_format import PAGE_BYTES_MAX, Records, Tree
 from pykvd.store.mvcc.integrity.pages import Pages
 from pykvd.store.mvcc.integrity.record_checksum import CHECKSUM_BYTES, all_intact, is_intact
 from pykvd.store.mvcc.integrity.running_crc import Digest, Recount
-from pykvd.store.mvcc.integrity.store_checksum import NO_DIGEST, RECORDS_DIFFER, Seal, stored_seal
+from pykvd.store.mvcc.integrity.store_checksum import (
+    NO_DIGEST,
+    RECORDS_DIFFER,
+    StoreChecksum,
+    stored_seal,
+)
 from pykvd.store.mvcc.integrity.table_checksum import CHECKSUMS_KEY, Checksums, TableCheck
 from pykvd.store.mvcc.record import ID_BYTES, record_name
 from pykvd.store.mvcc.tables import (
@@ -167,7 +172,7 @@ def checked(
     """
     checksums = Checksums.decode(meta.get(CHECKSUMS_KEY, b""))
     checked_from = checksums.checked_from if checksums else NEVER
-    written, found = stored_seal(meta, count), Seal()
+    written, found = stored_seal(meta, count), StoreChecksum()
     # 0.1.0 and 0.2.0 write no seal; their digest will do until a compaction.
     recount = _recount(file, meta) if written is None else None
     for ids, stored in batches:

@@ -11,11 +11,11 @@ from pykvd.cluster.autopilot.startup_policy import (
     Cause,
     Data,
     Empty,
-    Heard,
     Join,
+    MemberState,
     Newcomer,
+    PeerReports,
     Serve,
-    Standing,
     Stop,
     Wait,
     decide,
@@ -32,7 +32,7 @@ CLUSTER = cluster_id(ID[name] for name in "abc")
 
 def blank(name, listed="abc"):
     members = tuple(Member(ID[each], "", (each,)) for each in listed)
-    return Standing(CLUSTER, members, member_id=ID[name])
+    return MemberState(CLUSTER, members, member_id=ID[name])
 
 
 def running(name, voters="abc", learners="", removed="", **fields):
@@ -55,7 +55,7 @@ def entries(voters="abc", learners="", **fields):
 
 
 def heard(seconds=3.0, calling=None, **answers):
-    return Heard(answers, calling or {}, seconds)
+    return PeerReports(answers, calling or {}, seconds)
 
 
 ALL = {"a": A, "b": B, "c": C}
@@ -143,8 +143,8 @@ ROWS = {
     "another cluster id": (entries("a"), heard(b=AHEAD._replace(cluster_id=1)), Serve()),
     "another identity": (entries("a"), heard(b=AHEAD._replace(identity="x")), Serve()),
     "other changes": (entries(), heard(b=running("b", "abd")), Serve()),
-    "0.3.0 against a bootstrap": (empty(), heard(**ALL, d=Standing(*AHEAD[:3])), Join(["d"])),
-    "0.3.0 against an old copy": (entries("a"), heard(b=Standing(*AHEAD[:3])), Serve()),
+    "0.3.0 against a bootstrap": (empty(), heard(**ALL, d=MemberState(*AHEAD[:3])), Join(["d"])),
+    "0.3.0 against an old copy": (entries("a"), heard(b=MemberState(*AHEAD[:3])), Serve()),
 }
 
 

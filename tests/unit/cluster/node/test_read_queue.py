@@ -35,7 +35,7 @@ class Member:
 
 
 async def test_reads_that_arrive_during_a_request_share_the_next(monkeypatch) -> None:
-    monkeypatch.setattr(reads, "PATIENCE_S", 1000.0)
+    monkeypatch.setattr(reads, "BATCH_DELAY_MAX_S", 1000.0)
     member = Member()
     futures = [await member.read() for _ in range(3)]
     assert member.answers.qsize() == 1

@@ -15,7 +15,7 @@ from pykvd.store.mvcc.backend.environment import Environment
 from pykvd.store.mvcc.backend.export import ExportEndedError
 from pykvd.store.mvcc.errors import CorruptStoreError, StoreDamagedError
 from pykvd.store.mvcc.integrity import scrub
-from pykvd.store.mvcc.integrity.salvage_reader import Remains
+from pykvd.store.mvcc.integrity.salvage_reader import SalvageReader
 from pykvd.store.mvcc.integrity.verify import check_file, read_records
 from pykvd.store.mvcc.tables import SMALL_TABLES
 from tests.harness.damage import bookkeeping, change_in_place
@@ -190,7 +190,7 @@ def test_any_bytes_in_the_bookkeeping_give_a_clear_error(content: bytes, seed: i
                 refused += 1
             with file.open("rb") as source:
                 try:
-                    remains = Remains(file, source.fileno(), file.stat().st_size)
+                    remains = SalvageReader(file, source.fileno(), file.stat().st_size)
                 except StoreDamagedError:
                     continue
                 intact = (each.framed for each in remains.records() if each.intact)

@@ -11,7 +11,7 @@ import pytest
 from pykvd.store.mvcc.backend.environment import Environment, data_file
 from pykvd.store.mvcc.backend.export import ExportEndedError
 from pykvd.store.mvcc.errors import StoreDamagedError
-from pykvd.store.mvcc.incoming_snapshot import Arriving
+from pykvd.store.mvcc.incoming_snapshot import IncomingSnapshot
 from pykvd.store.mvcc.integrity import verify
 from pykvd.store.mvcc.integrity.verify import check_file, read_records
 from pykvd.store.mvcc.loading import Loaded
@@ -53,7 +53,7 @@ def flips(content: bytes, each: int) -> Iterator[tuple[int, bytes]]:
 
 
 def arrived(file: Path, size: int) -> Loaded | None:
-    with closing(Arriving(file, size)) as arriving:
+    with closing(IncomingSnapshot(file, size)) as arriving:
         arriving.grown(size)
         return arriving.result()
 
@@ -180,7 +180,7 @@ def test_installing_reads_a_file_again_only_to_refuse_it(monkeypatch, is_sound: 
         # Each pass begins at the meta page. Compiled callers would not see a patch of `Loaded`.
         reads, meta = [], verify.current_meta
         monkeypatch.setattr(verify, "current_meta", lambda *a: reads.append(a) or meta(*a))
-        arriving = Arriving(file, size)
+        arriving = IncomingSnapshot(file, size)
         arriving.grown(size)
         installing = receiver.store.install(file, {}, lambda _: None, arriving)
         if is_sound:
@@ -195,6 +195,6 @@ def test_installing_reads_a_file_again_only_to_refuse_it(monkeypatch, is_sound: 
 
 
 def test_the_reader_of_a_broken_transfer_ends(tmp_path: Path) -> None:
-    arriving = Arriving(tmp_path / "missing", 1 << 20)
+    arriving = IncomingSnapshot(tmp_path / "missing", 1 << 20)
     arriving.close()
     assert arriving.result() is None
