@@ -1,1 +1,1 @@
-"""The command line of pykvd."""
+"""The command line of pykvd. Read `dispatch`, `session`, then one of `commands`."""

@@ -1,1 +1,1 @@
-"""Between the commands and the servers: endpoints, calls, watches, and why one failed."""
+"""The way to the servers. Read `endpoints`, `client`, `attempts`, then `diagnosis`."""

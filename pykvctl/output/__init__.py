@@ -1,4 +1,4 @@
-"""The five output formats."""
+"""The five output formats. Read `printer`, then `simple`."""
 
 from importlib import import_module
 

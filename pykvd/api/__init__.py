@@ -1,1 +1,1 @@
-"""What clients call: the gRPC services, their JSON gateway, the v2 API, and the HTTP pages."""
+"""What clients call. Read `v3` (gRPC), `gateway` (the same as JSON), `http` (pages), `v2`."""

@@ -1,6 +1,6 @@
 """One watch: its position, and the events that its consumer has not taken yet.
 
-After a lost stream (see `pykvd.client.watch_multiplexer`) it continues with the revision after the last
+After a lost stream (see `watch_multiplexer`) it continues with the revision after the last
 received one, so that each event comes exactly once. Large batches may come in fragments, cut inside
 of a revision; only whole revisions are handed out. If the history from which a watch would continue
 is compacted, `Compacted` is raised.

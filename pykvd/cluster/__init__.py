@@ -1,1 +1,1 @@
-"""A running member: its node, its peers, and how it joins and maintains the cluster."""
+"""A running member. Read `node`, `peer`, then `discovery` (joining) and `maintenance`."""

@@ -1,4 +1,7 @@
-"""The server's options: one typed `Config` from flags, `ETCD_*` variables or a YAML file."""
+"""The server's options: one typed `Config` from flags, `ETCD_*` variables or a YAML file.
+
+Start reading at `options` and `member`, then `assemble`, `checks` and `config`.
+"""
 
 from pykvd.config.config import Config
 from pykvd.config.errors import ConfigError, HelpRequested, ShadowedVariableError, UsageError

@@ -1,1 +1,1 @@
-"""The wire protocols: HTTP/2 with gRPC, HTTP/1.1 and TLS."""
+"""The wire protocols. Read `transport` (HTTP/2 with gRPC), `http` (HTTP/1.1), then `tls`."""

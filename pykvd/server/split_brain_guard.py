@@ -1,4 +1,4 @@
-"""Applies `autopilot.startup_policy` to a member with data: before it votes or leads, and while it runs.
+"""Applies `startup_policy` to a member with data: before it votes or leads, and while it runs.
 
 The member asks the addresses of --join, and without a leader also the members that it knows. Its
 questions tell members without data that the cluster exists and where; the answers tell it where
@@ -32,7 +32,7 @@ if TYPE_CHECKING:
     from pykvd.raft import RawNode
     from pykvd.store.datadir.committer import Committer
 
-#: Seconds between two rounds; with a round's timeout it must stay below `rule.LISTEN`.
+#: Seconds between two rounds; with a round's timeout it must stay below the policy's `LISTEN`.
 INTERVAL = 1.0
 #: The same while all addresses of --join are connected members, and the least before a first vote.
 CALM_INTERVAL = 10.0

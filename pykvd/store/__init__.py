@@ -1,1 +1,1 @@
-"""The replicated state, how commands change it, and its files."""
+"""The replicated state. Read `mvcc` (keys), `apply` (commands), `wal` and `datadir` (files)."""

@@ -1,1 +1,1 @@
-"""The client for asyncio: the same surface as the blocking one, awaited."""
+"""The client for asyncio. Read `client`, then `runner`, which does the I/O of its calls."""

@@ -1,1 +1,1 @@
-"""The blocking client: every call blocks until it is answered or times out."""
+"""The blocking client. Read `client`, then `runner`, which does the I/O of its calls."""

@@ -111,7 +111,7 @@ class ChangeFeed:
     async def leads_on_from(self, revision: int, crc: int) -> bool | None:
         """Whether the store once had a revision with the checksum `crc`; None if that is unknown.
 
-        The store's running checksum (`pykvd.store.mvcc.integrity.running_crc`) is compared with the one computed
+        The store's running checksum (`running_crc.py`) is compared with the one computed
         from `crc` and the records after the revision.
         """
         if revision > self._store.revision:

@@ -1,1 +1,1 @@
-"""Decides about a cluster's members without an administrator. Pure: no clock, no network."""
+"""Pure decisions about members. Read `startup_policy`, `bootstrap`, `changes`, `leadership`."""

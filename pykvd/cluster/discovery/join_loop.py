@@ -1,6 +1,6 @@
 """The `--join` loop of a member without data: it joins a cluster or bootstraps one.
 
-Every round calls all addresses behind `--join`, and does what `autopilot.startup_policy` makes of the
+Every round calls all addresses behind `--join`, and does what `startup_policy` makes of the
 answers.
 """
 

@@ -1,1 +1,1 @@
-"""Background work on a running node: automatic compaction, repair, comparing members."""
+"""Background work. Read `periodic`, then one task: `autocompaction`, `space`, `consistency`."""

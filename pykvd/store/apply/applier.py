@@ -309,7 +309,7 @@ class Applier:
 
     @property
     def in_large_write(self) -> bool:
-        """Whether the write in progress is known to be large (`cluster/node/read/large_writes.py`)."""
+        """Whether the write in progress is known to be large (`large_writes.py`)."""
         is_large = max(self.store.changes, self._expected) > self.large_changes
         return is_large and self.cluster.level >= Level.V0_3 and not self.filling.active
 

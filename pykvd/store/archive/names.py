@@ -66,7 +66,7 @@ class History(NamedTuple):
 class Name(NamedTuple):
     """An object's content, from `since` to `until` in nanoseconds since the epoch.
 
-    `crc` is the store's running checksum (`pykvd.store.mvcc.integrity.running_crc`) at revision `last`. A `since`
+    `crc` is the store's running checksum (`running_crc.py`) at revision `last`. A `since`
     of 0 says that a wrong clock has dated a log's changes, or that the writer's clock was set
     since its previous object of that kind.
     """

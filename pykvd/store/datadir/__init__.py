@@ -1,1 +1,1 @@
-"""The files of a member: opens its directory, commits changes to it, removes compacted records."""
+"""A member's files. Read `directory` and `storage` (opening), then `committer` and `sweeper`."""

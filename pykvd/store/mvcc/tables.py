@@ -36,7 +36,7 @@ ALARM = Struct(">Qi")
 APPLIED_KEY = b"applied"
 #: Table `meta`: the revision of the last compaction, in decimal.
 COMPACT_KEY = b"compact_revision"
-#: Table `meta`: the running checksum of all writes (`digest.py`).
+#: Table `meta`: the running checksum of all writes (`running_crc.py`).
 DIGEST_KEY = b"digest"
 #: Table `meta`: the numbers of the formats, in decimal, of the store and of its copies.
 FORMAT_KEY = b"format"

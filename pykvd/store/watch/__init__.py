@@ -1,1 +1,1 @@
-"""Watches: the watchers of keys, and the revision that each has reached."""
+"""Watches. Read `watcher` (who wants a key), `hub` (sending events), then `responses`."""

@@ -1,1 +1,1 @@
-"""What a member measures and records about its requests: timings, load, and the audit log."""
+"""What a member records about requests. Read `request_timings`, `usage`, `slow`, `audit`."""

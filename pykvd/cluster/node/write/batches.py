@@ -4,7 +4,7 @@ The two steps are separate, so that an error while answering one caller affects 
 machine nor the other answers. An unexpected error while applying is not caught here: the member
 must stop.
 
-Both yield when the time slice of this loop iteration is used up (`cluster/node/write/apply_queue.py`).
+Both yield when the time slice of this loop iteration is used up (`apply_queue.py`).
 """
 
 from collections.abc import Callable, Iterator

@@ -125,7 +125,7 @@ def _shrink(file: BinaryIO, size: int) -> None:
 class Environment:
     """One open LMDB environment. Reads may run on any thread, writes on one.
 
-    Both raise CorruptStoreError for what has changed since the file was checked (`checking.py`).
+    Both raise CorruptStoreError for what has changed since the file was checked (`verify.py`).
     """
 
     def __init__(self, path: Path, *, sync: bool = True, readonly: bool = False) -> None:
@@ -273,7 +273,7 @@ class Environment:
             return next(self.contents.runs(txn, first, last, limit, size), None) or run_of([])
 
     def slices(self, together: int) -> Iterator[tuple[list[int], list[bytes]]]:
-        """As `checking.read_records`; nothing may be written meanwhile."""
+        """As `verify.read_records`; nothing may be written meanwhile."""
         return read_records(data_file(self.path), together)
 
     def newest(self) -> int:

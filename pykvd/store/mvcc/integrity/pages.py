@@ -6,7 +6,7 @@ short. So every page must be accounted for exactly once, as a page of a tree, of
 of the free list; keys must be in order, and the counters of each tree must be right.
 
 Checking a record finds its id and its value, so a start takes them from here and needs no second
-pass with a cursor. `checking.py` compares what is read here with its checksums.
+pass with a cursor. `verify.py` compares what is read here with its checksums.
 """
 
 import os
