@@ -322,7 +322,8 @@ class Writer:
                     end = end._replace(time_ns=0)
                 elif first.time_ns:
                     self._last_snapshot = end = self._raised(end) if confirmed is None else end
-                yield partial(self._write_snapshot, export, first, end, self._journal.jumps)
+                jumps = self._journal.jumps
+                yield partial(self._write_snapshot, export, first, end, jumps, confirmed)
         finally:
             self.export = None
             if self.tip is None:
@@ -348,10 +349,12 @@ class Writer:
         return Tip(entry, first, 0, since), Tip(entry, max(newest, first), crc, until)
 
     async def _write_snapshot(
-        self, export: Export, first: Tip, end: Tip, jumps: int
+        self, export: Export, first: Tip, end: Tip, jumps: int, confirmed: int | None
     ) -> tuple[Name, int]:
         if not end.time_ns:
             raise ArchiveError("no majority confirms that this member is up to date")
+        if confirmed is None and first.time_ns:
+            end = self._raised(end)  # a new leader learns the tip after it has pinned its state
         tip, journal = self.tip, self._journal
         if tip and journal.covers(tip.entry) and not journal.steps(tip.entry, end.entry):
             first = first._replace(entry=min(tip.entry, end.entry))

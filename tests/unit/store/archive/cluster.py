@@ -1,9 +1,8 @@
 """A member that archives to memory, with a clock that the test sets."""
 
-import asyncio
 import math
 import time
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Self
 
@@ -16,6 +15,7 @@ from pykvd.server.wiring import source_of
 from pykvd.store.archive import MissingError, StoreError
 from pykvd.store.archive.names import Name
 from pykvd.store.archive.objects import Archive
+from tests.harness import eventually
 from tests.unit.cluster.node.running import CONFIG, propose, start_node
 
 if TYPE_CHECKING:
@@ -126,7 +126,7 @@ class Member:
     async def archived(self) -> None:
         """Wait until everything up to now is archived."""
         state, now = self.archiver.state, self.elapsed_ns() / 10**9
-        await until(lambda: (state.archived_until or 0) >= now)
+        await eventually(lambda: (state.archived_until or 0) >= now)
 
     def hand_over(self) -> None:
         """Have another archiver take the place of this one, as after a restart."""
@@ -138,9 +138,3 @@ class Member:
 async def no_majority() -> None:
     """Stands in for a read barrier that times out."""
     raise TimeoutError
-
-
-async def until(condition: Callable[[], object]) -> None:
-    async with asyncio.timeout(60):
-        while not condition():  # noqa: ASYNC110 - threads take part
-            await asyncio.sleep(LAG_S)

@@ -14,7 +14,8 @@ from pykvd.pb import rpc_pb2 as rpc
 from pykvd.store.archive import ArchiveError, StoreError
 from pykvd.store.archive.names import Name
 from pykvd.store.archive.objects import Archive
-from tests.unit.store.archive.cluster import LAG_S, Member, MemoryStore, until
+from tests.harness import eventually
+from tests.unit.store.archive.cluster import LAG_S, Member, MemoryStore
 
 HOUR = 3600
 
@@ -36,7 +37,7 @@ async def checked(member: Member) -> None:
     """Wait until a check of the archive has begun and ended, and has nothing left to mend."""
     inspector = member.archiver._inspector
     count = inspector._checks
-    await until(lambda: inspector._checks > count + 1 and not member.archiver.state.error)
+    await eventually(lambda: inspector._checks > count + 1 and not member.archiver.state.error)
 
 
 async def put(member: Member, count: int, size: int = 1) -> None:
@@ -57,13 +58,13 @@ async def test_what_a_dead_store_missed_is_made_up_for(
         # All of it would be gone, were the archive not waited for.
         await member.do(rpc.CompactionRequest(revision=member.node.store.revision))
         await put(member, 5)
-        await until(lambda: member.archiver.state.failures > 3)
+        await eventually(lambda: member.archiver.state.failures > 3)
         assert member.archiver.state.error == "write to memory: no space left"
         store.failure = None
         await member.archived()
         assert whole(store) == (1, 16)
-        await until(lambda: member.archiver.state.error == "")
-        await until(lambda: not member.node.sweeper.sweeping)
+        await eventually(lambda: member.archiver.state.error == "")
+        await eventually(lambda: not member.node.sweeper.sweeping)
     lines = [record.msg.text for record in caplog.records if record.name == "pykvd.backup"]
     assert lines.count("failed to archive changes; trying again") == 1
     assert lines.count("archiving changes works again") == 1
@@ -82,7 +83,9 @@ async def test_a_log_that_waits_too_long_gives_way_to_a_snapshot(
         revision = member.node.store.revision
         await member.do(rpc.CompactionRequest(revision=revision))
         # Compaction goes on without the archive.
-        await until(lambda: not member.node.sweeper.sweeping and member.node.sweeper.finished_at)
+        await eventually(
+            lambda: not member.node.sweeper.sweeping and member.node.sweeper.finished_at
+        )
         store.failure = None
         await member.archived()
     found = Archive(store).catalog().stretches()
@@ -100,11 +103,11 @@ async def test_a_store_that_lost_everything_gets_a_snapshot(tmp_path: Path) -> N
         await member.archived()
         store.failure = StoreError("gone")
         await put(member, 1)
-        await until(lambda: member.archiver.state.failures)
+        await eventually(lambda: member.archiver.state.failures)
         store.objects.clear()
         store.failure = None
-        await until(lambda: store.objects)
-        await until(lambda: store.paths("snapshot"))
+        await eventually(lambda: store.objects)
+        await eventually(lambda: store.paths("snapshot"))
         assert Archive(store).catalog().plan().snapshot.last == 7
 
 
@@ -161,10 +164,10 @@ async def test_snapshots_come_by_the_clock_and_go_by_the_retention(tmp_path: Pat
         for hour in range(6):
             await put(member, 2)
             member.skip(HOUR)
-            await until(lambda: member.archiver.state.snapshot_age < HOUR)
+            await eventually(lambda: member.archiver.state.snapshot_age < HOUR)
             await member.archived()
             del hour
-        await until(lambda: len(Archive(store).catalog().histories[0].snapshots) <= 4)
+        await eventually(lambda: len(Archive(store).catalog().histories[0].snapshots) <= 4)
         stretch = Archive(store).catalog().stretches()[-1]
         assert 2 <= stretch.snapshots <= 4
         assert stretch.last == 13
@@ -174,10 +177,10 @@ async def test_without_the_log_only_snapshots_are_archived(tmp_path: Path) -> No
     store = MemoryStore()
     async with Member(tmp_path / "member", store, backup_log=False) as member:
         await put(member, 5)
-        await until(lambda: store.objects)
+        await eventually(lambda: store.objects)
         await put(member, 5)
         member.skip(HOUR)
-        await until(lambda: len(store.objects) == 2)
+        await eventually(lambda: len(store.objects) == 2)
     (history,) = Archive(store).catalog().histories
     assert (len(history.snapshots), history.logs) == (2, [])
 
@@ -218,10 +221,10 @@ async def test_the_leader_notices_that_the_newest_moment_is_lost(tmp_path: Path,
             store.damage(logs[1])
         else:
             store.delete(lost.get(loss, logs[-1:]))
-        await until(lambda: state.restorable_age >= 100)
+        await eventually(lambda: state.restorable_age >= 100)
         assert ("is damaged" if loss == "damage" else "is missing") in state.error
         store.capacity = float("inf")
-        await until(lambda: not state.error)
+        await eventually(lambda: not state.error)
         assert state.restorable_age < 100
         plan = member.archive.catalog().plan()
         assert (plan.snapshot.last, plan.logs) == (4, [])
@@ -247,12 +250,12 @@ async def test_a_full_store_is_pruned_although_nothing_can_be_written(tmp_path: 
     store = MemoryStore()
     async with Member(tmp_path / "member", store, backup_keep="2h") as member:
         for count in (1, 2, 3):
-            await until(lambda count=count: len(store.paths("snapshot")) == count)
+            await eventually(lambda count=count: len(store.paths("snapshot")) == count)
             await member.archived()
             store.capacity = store.size if count == 3 else store.capacity
             member.skip(HOUR)
         newest = store.paths("snapshot")[-1]
-        await until(lambda: store.paths("snapshot")[-1] != newest)
+        await eventually(lambda: store.paths("snapshot")[-1] != newest)
         assert member.archiver.state.failures
 
 
@@ -264,7 +267,7 @@ async def test_a_clock_that_is_ahead_for_a_while_does_no_harm(tmp_path: Path) ->
             await member.archived()
             member.error_ns = error * 24 * HOUR * 10**9
             member.skip(HOUR)
-            await until(lambda count=count: len(store.paths("snapshot")) == count)
+            await eventually(lambda count=count: len(store.paths("snapshot")) == count)
         assert member.archive.catalog().plan(2).snapshot.last <= 2
 
 
@@ -277,7 +280,7 @@ async def test_an_outage_does_not_fill_the_quota(tmp_path: Path) -> None:
             await put(member, 10, size=30_000)
             await member.do(rpc.CompactionRequest(revision=member.node.store.revision))
             await asyncio.sleep(LAG_S)
-        await until(lambda: not member.node.sweeper.sweeping)
+        await eventually(lambda: not member.node.sweeper.sweeping)
         await member.node.committer.flush()
         assert member.node.store.backend.size_in_use < quota / 2
         store.failure = None
@@ -291,7 +294,7 @@ async def test_compacting_a_full_store_leaves_no_gap_in_an_archive_that_works(
     monkeypatch.setattr(archiver, "GRACE_S", 60)
     store, options = MemoryStore(), {"quota_backend_bytes": 1 << 20, "backup_lag": HOUR}
     async with Member(tmp_path / "member", store, **options) as member:
-        await until(lambda: member.archiver._log_due)  # the next log is due in an hour
+        await eventually(lambda: member.archiver._log_due)  # the next log is due in an hour
         await put(member, 30, size=30_000)
         await member.do(rpc.CompactionRequest(revision=member.node.store.revision))
         await member.node.sweeper.swept()
@@ -320,7 +323,7 @@ async def test_a_sweep_removes_what_is_archived_while_it_waits_for_the_rest(tmp_
         store.failure = StoreError("no answer")
         await put(member, 5)
         await member.do(rpc.CompactionRequest(revision=member.node.store.revision))
-        await until(lambda: member.node.store.compacted_records == 10)
+        await eventually(lambda: member.node.store.compacted_records == 10)
         assert member.node.sweeper.sweeping
         store.failure = None
         await member.archived()

@@ -27,14 +27,8 @@ from pykvd.store.archive.names import History, Name, ObjectKind
 from pykvd.store.archive.objects import Archive
 from pykvd.store.mvcc.backend.environment import Environment
 from pykvd.store.mvcc.tables import LEASE_ID
-from tests.unit.store.archive.cluster import (
-    LAG_S,
-    START_NS,
-    Member,
-    MemoryStore,
-    no_majority,
-    until,
-)
+from tests.harness import eventually
+from tests.unit.store.archive.cluster import LAG_S, START_NS, Member, MemoryStore, no_majority
 
 SECOND = 10**9
 HOUR, DAY = 3600 * SECOND, 86400 * SECOND
@@ -199,7 +193,7 @@ async def test_format_1_outlasts_a_deposed_leader_whose_clock_is_ahead(
     await archive(member, rpc.LeaseRevokeRequest(ID=1))
     late = early._replace(until=early.until + HOUR, writer=1)
     member.archive.write(late, read_log(member.archive, early).encode(1))
-    await until(lambda: member.store.paths("log")[-1] != str(late))
+    await eventually(lambda: member.store.paths("log")[-1] != str(late))
     assert restore(member.archive, Moment(), tmp_path) == (2, [])
 
 
@@ -247,13 +241,15 @@ async def test_a_follower_notes_a_slow_write_for_when_it_leads(
     await archive(member, put())
     with monkeypatch.context() as patch:
         patch.setattr(LocalMember, "keeps_leases", False)
-        await until(lambda: member.archiver._writer is None and not member.archiver._tasks)
+        await eventually(lambda: member.archiver._writer is None and not member.archiver._tasks)
         member.skip(7200)
-        await until(lambda: member.archiver._journal._marks[-1][0] > member.archiver._clock() - 60)
+        await eventually(
+            lambda: member.archiver._journal._marks[-1][0] > member.archiver._clock() - 60
+        )
         before = member.time_ns() - HOUR // 2
         patch.setattr(member.node.proposals, "_time_ns", lambda: member.time_ns() + error)
         await member.do(put())
-    await until(lambda: Name.parse(member.store.paths("log")[-1]).last == 3)
+    await eventually(lambda: Name.parse(member.store.paths("log")[-1]).last == 3)
     if error:
         with pytest.raises(ArchiveError, match="a clock was wrong"):
             restore(member.archive, Moment(at=before), tmp_path)
@@ -293,7 +289,7 @@ async def test_a_cluster_stays_one_when_the_clock_jumps_as_its_level_rises(
     member = Member(tmp_path / "member", store)
     member.error_ns = error
     async with member:
-        await until(lambda: any(path.startswith("2-") for path in list(store.objects)))
+        await eventually(lambda: any(path.startswith("2-") for path in list(store.objects)))
         await archive(member, put())
     (lineage,) = member.archive.catalog().lineages()
     assert [each.id.format for each in lineage] == [1, 2]
@@ -317,7 +313,7 @@ async def test_a_refusal_for_damage_advises_nothing_damaged(member: Member, tmp_
         await archive(member, put())
         await archive(member, put())
         member.skip(3600)
-        await until(lambda number=number: len(member.store.paths("snapshot")) == number)
+        await eventually(lambda number=number: len(member.store.paths("snapshot")) == number)
     member.archiver.stop()
     for path in member.store.paths("snapshot")[:2]:
         member.store.damage(path)
@@ -376,15 +372,15 @@ async def test_a_new_leader_does_not_take_its_uptime_for_a_snapshot_s_age(
         await archive(member, put())
         member.error_ns = -DAY
         member.skip(600)
-        await until(lambda: len(store.paths("snapshot")) == 2)
+        await eventually(lambda: len(store.paths("snapshot")) == 2)
         member.error_ns = 0
         monkeypatch.setattr(LocalMember, "keeps_leases", False)
         monkeypatch.setattr(Writer, "join", None)
         member.hand_over()
         listed, before = store.attempts, set(store.objects)
-        await until(lambda: store.attempts > listed + 1)
+        await eventually(lambda: store.attempts > listed + 1)
         monkeypatch.setattr(LocalMember, "keeps_leases", True)
-        await until(lambda: member.archiver.state.failures > 2)
+        await eventually(lambda: member.archiver.state.failures > 2)
     assert set(store.objects) == before
 
 
@@ -404,6 +400,6 @@ async def test_a_snapshot_is_undated_if_a_wrong_clock_wrote_while_it_was_taken(
 
         node.reads.read_barrier = write_meanwhile
         member.skip(600)
-        await until(lambda: len(store.paths("snapshot")) == 2)
+        await eventually(lambda: len(store.paths("snapshot")) == 2)
     name = max(map(Name.parse, store.paths("snapshot")), key=lambda each: each.last)
     assert (name.last, name.since) == (2, 0)

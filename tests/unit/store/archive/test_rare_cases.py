@@ -10,10 +10,12 @@ from pykvd.backup.rebuilding import read_log
 from pykvd.backup.restore_point import Moment
 from pykvd.cluster.archiver import archive_state
 from pykvd.cluster.archiver.archive_writer import Writer
+from pykvd.cluster.archiver.change_feed import ChangeFeed
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.store.archive import ArchiveError
 from pykvd.store.archive.names import Name
-from tests.unit.store.archive.cluster import LAG_S, Member, MemoryStore, no_majority, until
+from tests.harness import eventually
+from tests.unit.store.archive.cluster import LAG_S, Member, MemoryStore, no_majority
 from tests.unit.store.archive.test_clocks import DAY, HOUR, SECOND, archive, grant, put, restore
 
 
@@ -48,7 +50,7 @@ async def test_a_log_behind_a_damaged_snapshot_dates_the_next_snapshot(tmp_path:
         await archive(member, put())
         log = Name.parse(store.paths("log")[-1])
         member.skip(600)
-        await until(lambda: len(store.paths("snapshot")) == 2)
+        await eventually(lambda: len(store.paths("snapshot")) == 2)
         member.skip(2)
         member.error_ns = DAY
         await archive(member, put())
@@ -88,7 +90,7 @@ async def test_only_labels_link_an_upgrade_after_an_unarchived_compaction(
         await member.node.committer.flush()
     # The level rises while the archive is out of reach.
     async with Member(tmp_path / "member", MemoryStore()) as member:
-        await until(lambda: member.store.paths("snapshot")[-1].startswith("2-"))
+        await eventually(lambda: member.store.paths("snapshot")[-1].startswith("2-"))
         await member.node.committer.flush()
     member = Member(tmp_path / "member", store)
     member.skip(60)
@@ -134,7 +136,7 @@ async def test_a_state_from_the_next_leader_is_not_dated_by_the_one_it_replaced(
 
         node.reads.read_barrier = install_meanwhile
         member.skip(600)
-        await until(lambda: len(store.paths("snapshot")) == 2)
+        await eventually(lambda: len(store.paths("snapshot")) == 2)
     assert Name.parse(store.paths("snapshot")[-1]).until >= granted[0]
 
 
@@ -172,7 +174,7 @@ async def test_a_write_from_the_future_does_not_date_a_snapshot_after_it_was_pin
             node.reads.read_barrier = no_majority
         monkeypatch.setattr(Writer, "_describe", describe_late)
         member.skip(600)
-        await until(lambda: len(store.paths("snapshot")) == 2)
+        await eventually(lambda: len(store.paths("snapshot")) == 2)
     name = Name.parse(store.paths("snapshot")[-1])
     assert name.until <= pinned[0] if is_confirmed else not name.since
 
@@ -201,7 +203,7 @@ async def test_all_tables_are_not_dated_by_the_previous_log_without_a_majority(t
         member.skip(2)
         member.node.reads.read_barrier = no_majority
         member.hand_over()
-        await until(lambda: len(store.paths("log")) > logs)
+        await eventually(lambda: len(store.paths("log")) > logs)
     newest = member.archive.catalog().histories[0].newest
     assert not newest.since
     assert newest.until > granted
@@ -223,7 +225,7 @@ async def test_the_next_leader_replaces_a_lost_log_before_those_without_keys(tmp
         store.delete([lost])
         # A new writer whose journal knows the lost changes, as a former follower's does.
         member.archiver._leave()
-        await until(lambda: len(store.paths("log")) >= logs)
+        await eventually(lambda: len(store.paths("log")) >= logs)
     store.delete(store.paths("snapshot")[1:])
     for moment in (Moment(), Moment(revision=3)):
         assert restore(member.archive, moment, tmp_path) == (3, leases[1:])
@@ -251,3 +253,21 @@ async def test_labels_do_not_go_back_when_the_majority_is_lost(tmp_path, kind):
             member.node.reads.read_barrier = no_majority
             await second()
             assert restore(member.archive, Moment(at=proposed - SECOND), tmp_path).revision == 2
+
+
+async def test_labels_do_not_go_back_when_a_new_leader_has_no_majority(tmp_path):
+    """It pins its state before it knows where the archive ends (seed 9410357)."""
+    async with Member(tmp_path / "member", MemoryStore()) as member:
+        await archive(member, put())
+        member.skip(3)
+        async with member.archiver._writer.exporting() as write:
+            earlier, _ = await write()
+        member.archiver.stop()
+        member.node.reads.read_barrier = no_majority
+        writer = Writer(member.archiver._parts, ChangeFeed(member.archiver._source, 1 << 30))
+        async with writer.exporting() as write:
+            await writer.join(member.archive.catalog())
+            later, _ = await write()
+        writer.drop()
+        assert later.since
+        assert later.until >= earlier.until
