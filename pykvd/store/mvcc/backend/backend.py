@@ -202,7 +202,9 @@ class Backend:
             older = [record_id for record_id in record_ids if record_id < oldest]
             stored = self.environment.get_some(older, size)
             if len(stored) < len(older):
-                record_ids = record_ids[: record_ids.index(older[len(stored)])]
+                # By position, because an id may be asked for twice.
+                places = [at for at, each in enumerate(record_ids) if each < oldest]
+                record_ids = record_ids[: places[len(stored)]]
             read = iter(stored)
             found = [next(read) if each < oldest else recent[each] for each in record_ids]
         del found[fitting(found, size) :]

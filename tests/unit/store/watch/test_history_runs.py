@@ -1,6 +1,6 @@
 """History is selected and encoded in runs, with the result of doing so event by event."""
 
-from hypothesis import given
+from hypothesis import example, given
 from hypothesis import strategies as st
 
 from pykvd.common.steps import Budget, finish
@@ -20,6 +20,12 @@ CHANGES = st.tuples(KEYS, st.sampled_from([None, 0, 100, 20_000]))
     selector=st.tuples(KEYS, st.just(b"") | KEYS, st.booleans(), st.booleans(), st.just(False)),
     previous_from=st.none() | st.integers(-1, 6),
     step=st.sampled_from([1, 1000]),
+)
+@example(  # two events have one earlier value in the file, which fills a read
+    writes=[[(b"a", 20_000)], [(b"b", 0)], [(b"a", 0), (b"a", None)], [(b"b", 0)], [(b"b", 0)]],
+    selector=(b"a", b"", False, False, False),
+    previous_from=-1,
+    step=1,
 )
 def test_a_run_equals_its_events(writes, selector, previous_from, step):
     disk, events = Disk(recent_bytes=0), []
