@@ -25,6 +25,7 @@ from pykvd.config.options import variable_of
 #: Seconds between two looks at the members.
 PAUSE_S = 1.0
 _VARIABLES = frozenset(map(variable_of, FLAGS))
+_FORCE = "ETCD_FORCE_NEW_CLUSTER"
 
 
 @dataclass
@@ -67,6 +68,7 @@ class Rollout:
                     f"{highest}: no member was changed"
                 )
             self.say(f"{host}: has pykvd {version}")
+        self.inspect(list(self.states), needs_pykvd=False)  # again, since builds take minutes
         # No start on a new host, because a restore may be next.
         for host in [host for host, state in self.states.items() if not state.present]:
             self.remote.run(host, {}, "switch", release.name)
@@ -119,6 +121,12 @@ class Rollout:
         """Have each host's release check the settings, and show what differs."""
         for host, state in self.states.items():
             wanted, changes = self.folder.settings(host), sorted(self._changes(host))
+            # Even if the host has it already: its next start would obey.
+            if _FORCE in wanted:
+                raise CommandError(
+                    f"{_FORCE} on {host} would expel the other members: delete that line in "
+                    f"{self.folder.path}, and give --overwrite if the host has it"
+                )
             for name in changes:
                 _check_change(host, name, state.present, wanted)
             self.step(host, "check", release)
@@ -159,7 +167,7 @@ class Rollout:
             self.step(host, "configure")
             self.say(f"{host}: is up to date")
         # Together: they take nothing from the majority, and may need each other to start.
-        for host in sorted(host for host in due if self.states[host].service != "running"):
+        for host in sorted(x for x in due - health.healthy if self.states[x].service != "running"):
             self.start(host, release)
             due.remove(host)
         while True:
@@ -268,8 +276,6 @@ def _check_change(host: str, name: str, old: settings.Settings, new: settings.Se
     if name in new and name.startswith("ETCD_") and name not in _VARIABLES:
         similar = "".join(f": did you mean {x}?" for x in get_close_matches(name, _VARIABLES, 1))
         raise CommandError(f"{name} is no setting that this release of pykvctl knows{similar}")
-    if name in new and name == "ETCD_FORCE_NEW_CLUSTER":
-        raise CommandError(f"{name} would expel the other members at every start")
     if old and name in {"ETCD_DATA_DIR", "ETCD_WAL_DIR"}:
         raise CommandError(
             f"{host} would lose its data with another {name}: first stop the member, move the "

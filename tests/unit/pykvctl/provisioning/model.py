@@ -39,6 +39,8 @@ class Model:
         self.hosts = {name: Host(data="old") for name in names}
         self.voters, self.leader, self.is_auth_on = set(names), names[0], True
         self.steps_left, self.steps, self.said, self.fewest_healthy = -1, [], [], 0
+        #: What else happens during a step, by its name.
+        self.meanwhile = {}
         self.apply()
         self.steps, self.fewest_healthy = [], len(names)
 
@@ -76,6 +78,8 @@ class Model:
     def run(self, name: str, files, step: str, word: str = "", *_: str) -> str:
         host = self._reach(name)
         self.steps.append((name, step))
+        if step in self.meanwhile:
+            self.meanwhile[step]()
         if step in {"certify", "configure", "restart"}:
             host.certificate = files["tls.crt"]
         if step in {"configure", "restart"}:

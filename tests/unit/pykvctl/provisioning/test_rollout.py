@@ -80,6 +80,20 @@ def test_a_bad_setting_changes_no_host(three, line, text):
     assert three.steps == []
 
 
+def test_a_forgotten_force_flag_is_not_adopted_from_a_host(three):
+    three.hosts["b"].present["ETCD_FORCE_NEW_CLUSTER"] = "true"
+    own = three.folder.home("b") / "pykvd.conf"
+    before = own.read_text()
+    own.write_text(f"{before}ETCD_FORCE_NEW_CLUSTER=true\n")
+    for command in (Model.apply, install):
+        with pytest.raises(CommandError, match="would expel"):
+            command(three)
+    assert three.did("restart") == ""
+    own.write_text(before)
+    three.apply(overwrite=True)
+    assert "ETCD_FORCE_NEW_CLUSTER" not in three.hosts["b"].running_with
+
+
 @pytest.mark.parametrize("fault", ["CRASH", "HANG"])
 def test_a_harmful_setting_reaches_one_member_however_often_it_is_applied(home, fault):
     five = Model(home, "abcde")
@@ -101,6 +115,15 @@ def test_beside_a_dead_host_two_get_certificates_but_no_restart(three):
         assert three.hosts[name].certificate == three.folder.files(name)["tls.crt"]
 
 
+def test_a_member_that_comes_up_meanwhile_counts_for_the_majority(three):
+    three.lose("c")
+    three.hosts["b"].service = "start"
+    three.meanwhile["certify"] = lambda: setattr(three.hosts["b"], "service", "running")
+    with pytest.raises(CommandError, match="no majority would be left"):
+        three.apply(f"{KEEP}=2d")
+    assert three.did("restart") == ""
+
+
 def test_beside_a_dead_host_four_restart(home):
     five = Model(home, "abcde")
     five.lose("b")
@@ -117,6 +140,14 @@ def test_an_edit_on_a_host_is_replaced_only_on_request(three):
     assert three.hosts["b"].present[KEEP] == "9d"
     three.apply(overwrite=True)
     assert KEEP not in three.hosts["b"].present
+
+
+def test_an_edit_during_a_build_is_not_replaced(three):
+    host = three.hosts["b"]
+    three.meanwhile["build"] = lambda: setattr(host, "present", host.present | {KEEP: "9d"})
+    with pytest.raises(CommandError, match=f"b: {KEEP}"):
+        install(three)
+    assert host.present[KEEP] == "9d"
 
 
 def test_an_edit_that_the_folder_adopts_takes_effect(three):
