@@ -1,6 +1,7 @@
 """Reads the wheel or the checkout that is to be installed on the hosts."""
 
 import hashlib
+from collections.abc import Iterable
 from pathlib import Path
 from typing import NamedTuple
 
@@ -20,6 +21,13 @@ class Release(NamedTuple):
     target: str
     files: dict[str, Path]
     is_compiled: bool
+
+    def with_extras(self, variables: Iterable[str]) -> "Release":
+        """With the extras that members need for these settings; tracing makes another release."""
+        if any(each.endswith("_ENABLE_DISTRIBUTED_TRACING") for each in variables):
+            name = f"{self.name}-tracing"
+            return self._replace(name=name, target=f"{self.target}[backup,tracing]")
+        return self._replace(target=f"{self.target}[backup]")
 
 
 def read_release(source: Path, *, is_compiled: bool) -> Release:

@@ -58,6 +58,7 @@ class Rollout:
         self.refuse_edits()
         healthy = self.members.health().healthy
         level = self.members.level(min(healthy)) if healthy else 0
+        release = release.with_extras(x for host in self.states for x in self.folder.settings(host))
         for host in self.states:
             self.say(f"{host}: installing")
             words = release.name, release.target, str(int(release.is_compiled))

@@ -68,7 +68,7 @@ build() {
   if [ ! -e "$home/complete" ]; then
     "$(readlink -e /opt/pykvd/bin/python || echo python3)" -m venv --clear "$home" >&2
     pins=$(find . -maxdepth 2 -name constraints.txt)
-    PYKVD_COMPILE=$3 nice "$home/bin/pip" install --quiet ${pins:+--constraint "$pins"} "./$2[backup]" >&2
+    PYKVD_COMPILE=$3 nice "$home/bin/pip" install --quiet ${pins:+--constraint "$pins"} "./$2" >&2
     sync -f "$home"
     touch "$home/complete"
   fi

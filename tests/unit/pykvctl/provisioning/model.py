@@ -41,6 +41,8 @@ class Model:
         self.steps_left, self.steps, self.said, self.fewest_healthy = -1, [], [], 0
         #: What else happens during a step, by its name.
         self.meanwhile = {}
+        #: What pip got for each release.
+        self.built = {}
         self.apply()
         self.steps, self.fewest_healthy = [], len(names)
 
@@ -75,7 +77,7 @@ class Model:
     def inspect(self, name: str) -> HostState:
         return HostState(*(getattr(self._reach(name), each) for each in HostState._fields))
 
-    def run(self, name: str, files, step: str, word: str = "", *_: str) -> str:
+    def run(self, name: str, files, step: str, word: str = "", *more: str) -> str:
         host = self._reach(name)
         self.steps.append((name, step))
         if step in self.meanwhile:
@@ -89,6 +91,7 @@ class Model:
             case "check" | "log":
                 return ""
             case "build":
+                self.built[word] = more[0]
                 return f"{2 if word == 'ancient' else 3} {word}"
             case "is_prepared":
                 return "yes" * (host.prepared == word)

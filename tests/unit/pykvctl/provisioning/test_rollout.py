@@ -178,6 +178,14 @@ def test_an_upgrade_is_completed_after_a_kill_and_holds_the_level(home):
         assert model.fewest_healthy == 2
 
 
+def test_a_release_gets_the_extra_for_tracing_if_the_settings_ask_for_it(three):
+    install(three)
+    three.apply("ETCD_ENABLE_DISTRIBUTED_TRACING=true")
+    install(three)
+    assert three.built == {"second": "[backup]", "second-tracing": "[backup,tracing]"}
+    assert {host.release for host in three.hosts.values()} == {"second-tracing"}
+
+
 def test_a_release_below_the_level_is_refused(three):
     with pytest.raises(CommandError, match="knows only 2"):
         install(three, "ancient")
