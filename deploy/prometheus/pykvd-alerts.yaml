@@ -93,7 +93,7 @@ groups:
         annotations:
           check: setup
           summary: "Auth is still off in {{ $labels.job }}."
-          description: Every certificate has root's rights. Run pykvctl auth init.
+          description: Applications get no access or root's. Restore the backup if these hosts replace others; otherwise run pykvctl auth init.
 
       - alert: PykvdNoSyncs
         expr: pykvd_unsafe_no_fsync > 0

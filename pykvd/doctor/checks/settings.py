@@ -73,8 +73,9 @@ def drift(facts: Facts) -> Iterator[Finding]:
 def setup(facts: Facts) -> Iterator[Finding]:
     """A cluster of `pykvctl init` whose last step is missing."""
     if any(each.metrics.value("pykvd_setup_unfinished") for each in facts.members):
-        text = "the set-up is not finished: auth is off, so every certificate has root's rights"
-        yield Finding(Severity.WARNING, text, "`pykvctl auth init`")
+        text = "the set-up is not finished: auth is off, so applications get no access or root's"
+        advice = "restore the backup if these hosts replace others; otherwise `pykvctl auth init`"
+        yield Finding(Severity.WARNING, text, advice)
 
 
 def releases(facts: Facts) -> Iterator[Finding]:

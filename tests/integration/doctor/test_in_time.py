@@ -104,7 +104,9 @@ def test_certificates_of_clients_until_the_last_old_one_is_gone(member, tmp_path
 def test_setup_that_ended_before_auth(member, tmp_path):
     authority = CertificateAuthority(tmp_path, ends=YEAR)
     doctor = start_with_tls(member, authority, f"--peer-cert-allowed-cn={MEMBER}")
-    doctor.follow(doctor.finds("setup", "auth is off"))
+    finding = doctor.finds("setup", "auth is off")
+    assert finding["advice"].startswith("restore")  # new hosts look the same before their restore
+    doctor.follow(finding)
     member.stop()
     member.start()
     doctor.is_content("setup")
