@@ -5,6 +5,7 @@ else needs only its endpoint.
 """
 
 from tests.harness.forked import Forked
+from tests.harness.freezing import freeze, frozen
 from tests.harness.ports import free_port
 from tests.harness.rpc import Client, Failure
 from tests.harness.server import (
@@ -34,6 +35,8 @@ __all__ = [
     "WatchStream",
     "eventually",
     "free_port",
+    "freeze",
+    "frozen",
     "kind_from_environment",
     "newest_etcd",
     "running",

@@ -3,22 +3,19 @@
 from __future__ import annotations
 
 import asyncio
-import os
-import signal
 import subprocess
 import sys
 import time
 from concurrent import futures
 from contextlib import contextmanager
 from functools import partial
-from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import grpc
 import pytest
 
 from pykvd.client import AsyncClient, Client, EtcdError, LeaseNotFound, Unavailable
-from tests.harness import Server, wait_until
+from tests.harness import Server, frozen, wait_until
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
@@ -38,23 +35,6 @@ def run(program: str, *arguments: str) -> subprocess.CompletedProcess[str]:
         text=True,
         timeout=60,
     )
-
-
-@contextmanager
-def stopped(server: Server) -> Iterator[None]:
-    """The process does nothing meanwhile, and closes nothing."""
-    threads = Path(f"/proc/{server.pid}/task")
-
-    def still() -> bool:
-        stats = [(thread / "stat").read_text() for thread in threads.iterdir()]
-        return all(stat.rpartition(")")[2].split()[0] == "T" for stat in stats)
-
-    os.kill(server.pid, signal.SIGSTOP)
-    try:
-        wait_until(still, "all threads to stop")
-        yield
-    finally:
-        os.kill(server.pid, signal.SIGCONT)
 
 
 FORK = """
@@ -216,7 +196,7 @@ def test_a_server_that_hangs(make: Making, own_server: Server) -> None:
     for client in clients:
         client.get("k", timeout=20)
     lease = clients[0].lease(60, timeout=20)
-    with stopped(own_server):
+    with frozen(own_server.pid):
         for name, failure in at_once(calls).items():
             assert isinstance(failure, Unavailable), name
     for client in clients:

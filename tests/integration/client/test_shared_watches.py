@@ -3,8 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import os
-import signal
 import threading
 import urllib.request
 from concurrent.futures import ThreadPoolExecutor
@@ -15,7 +13,7 @@ import pytest
 from pykvd.client import AsyncClient, Client, Compacted, PermissionDenied, put
 from pykvd.client.errors import EtcdError
 from pykvd.client.watch_multiplexer import BACKLOG_BYTES
-from tests.harness import Server, wait_until
+from tests.harness import Server, frozen, wait_until
 
 if TYPE_CHECKING:
     from tests.integration.client.blocked import Making
@@ -143,13 +141,10 @@ def test_closing_a_watch_while_the_server_hangs(
     watches = [client.watch(name) for _ in range(3)]
     with ThreadPoolExecutor(3) as pool:
         waiting = [pool.submit(list, watch) for watch in watches]
-        os.kill(own_server.pid, signal.SIGSTOP)
-        try:
+        with frozen(own_server.pid):
             for watch, consumer in zip(watches[:2], waiting, strict=False):
                 watch.close()
                 assert consumer.result(5) == []
-        finally:
-            os.kill(own_server.pid, signal.SIGCONT)
         client.put(name, "heard", timeout=20)
         threading.Timer(0.2, watches[2].close).start()
         assert [event.value for event in waiting[2].result(20)] == [b"heard"]

@@ -13,7 +13,7 @@ import time
 from typing import TYPE_CHECKING
 
 from pykvd.pb import rpc_pb2
-from tests.harness import PYKVD, Client, Failure, Server, wait_until
+from tests.harness import PYKVD, Client, Failure, Server, freeze, wait_until
 from tests.harness.methods import HASH_KV, MEMBER_LIST, STATUS
 from tests.harness.server import memory_directory
 
@@ -64,7 +64,8 @@ class Member(Server):
     def pause(self) -> None:
         """SIGSTOP: nothing runs and nothing is answered, but all connections stay open."""
         assert self.process is not None
-        self.process.send_signal(signal.SIGSTOP)
+        if self.running:
+            freeze(self.process.pid)
         self.paused = True
 
     def resume(self) -> None:

@@ -13,7 +13,7 @@ import pytest
 import pykvd
 from pykvd.client import Unavailable, put
 from pykvd.common.dialling import accepts_connections
-from tests.harness import free_port, wait_until
+from tests.harness import free_port, freeze, wait_until
 from tests.integration.daemon.processes import (
     daemon,
     daemons,
@@ -212,7 +212,7 @@ def test_a_removed_directory_is_not_made_again_and_its_successor_is_left_alone(p
     with pykvd.open(path) as db:
         db.put("k", "old")
         old = daemon(path)
-        old.suspend()
+        freeze(old.pid)
         shutil.rmtree(path)
         with pykvd.open(path) as new:
             old.resume()

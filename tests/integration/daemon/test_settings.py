@@ -15,7 +15,7 @@ from pykvd.client import Compacted, Unavailable
 from pykvd.common.unix_sockets import connect_unix
 from pykvd.common.version import VERSION
 from pykvd.daemon import attachment
-from tests.harness import wait_until
+from tests.harness import frozen, wait_until
 from tests.integration.daemon.processes import daemon, kill, output, python, starts
 
 SMALL = pykvd.Config(max_txn_ops=7)
@@ -152,13 +152,12 @@ def test_malformed_hellos_end_only_their_connection(path):
 
 
 def test_a_frozen_daemon_costs_the_timeout(path):
-    with pykvd.open(path):
-        daemon(path).suspend()
-        try:
-            with pytest.raises(TimeoutError, match="does not answer"):
-                pykvd.open(path, start_timeout=0.3)
-        finally:
-            daemon(path).resume()
+    with (
+        pykvd.open(path),
+        frozen(daemon(path).pid),
+        pytest.raises(TimeoutError, match="does not answer"),
+    ):
+        pykvd.open(path, start_timeout=0.3)
 
 
 @pytest.mark.parametrize(("mode", "retention"), [("periodic", "1s"), ("revision", "1")])

@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from pykvd.client import Client
-from tests.harness import PYKVD, Server, newest_etcd, running, wait_until
+from tests.harness import PYKVD, Server, freeze, newest_etcd, running, wait_until
 from tests.harness.certificates import CertificateAuthority
 from tests.integration.kubernetes.apiserver import ApiServer, apiserver, needs_apiserver
 from tests.integration.migration.moving import Move, moving
@@ -82,7 +82,7 @@ def test_objects_are_created_listed_watched_updated_and_deleted(tmp_path: Path) 
 
 def switch(api: ApiServer, move: Move) -> None:
     """Pause the only writer, get the verdict, and start the copy at the source's address."""
-    api.process.send_signal(signal.SIGSTOP)
+    freeze(api.process.pid)
     move.catch_up()
     assert move.interrupt() == 130, move.printed
     assert "source and destination are identical" in move.printed

@@ -1,9 +1,7 @@
 """Servers that answer nonsense, or nothing: an error line and a status, never a traceback."""
 
-import os
 import random
 import shlex
-import signal
 import threading
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -15,7 +13,7 @@ import pytest
 from pykvctl.options.catalog import CATALOG
 from pykvd.pb import kv_pb2 as kvpb
 from pykvd.pb import rpc_pb2 as rpc
-from tests.harness import PYKVD, kind_from_environment, running
+from tests.harness import PYKVD, frozen, kind_from_environment, running
 from tests.integration.pykvctl.conftest import environment
 from tests.integration.pykvctl.runner import run_cli
 
@@ -110,8 +108,7 @@ def test_servers_that_hang(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> N
     monkeypatch.chdir(tmp_path)
     with running(kind_from_environment("PYKVCTL_TEST_SERVER", PYKVD)) as server:
         environ = environment(server)
-        os.kill(server.pid, signal.SIGSTOP)
-        try:
+        with frozen(server.pid):
             for words in (
                 ["get", "k"],
                 ["tree"],
@@ -120,8 +117,6 @@ def test_servers_that_hang(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> N
                 ["endpoint", "health"],
             ):
                 assert run_cli([SHORT, "--dial-timeout=300ms", *words], environ)[2] != 0
-        finally:
-            os.kill(server.pid, signal.SIGCONT)
 
 
 def test_watches_that_say_nothing() -> None:

@@ -1,7 +1,6 @@
 """Watches and lease renewals live through restarts of the server and failover."""
 
 import os
-import signal
 import subprocess
 import sys
 import threading
@@ -10,7 +9,7 @@ from typing import BinaryIO, cast
 
 import pytest
 
-from tests.harness import PYKVD, Forked, Server, kind_from_environment, running, wait_until
+from tests.harness import PYKVD, Forked, Server, frozen, kind_from_environment, running, wait_until
 from tests.integration.pykvctl.conftest import environment
 from tests.integration.pykvctl.relay import relayed
 from tests.integration.pykvctl.runner import run_cli
@@ -90,11 +89,10 @@ def test_watch_from_now_on_delivers_what_happened_while_it_was_cut_off(server: S
             put(server, probe)
             probe += 1
         # Asleep, it cannot reconnect before the event has happened.
-        live.process.send_signal(signal.SIGSTOP)
-        server.kill()
-        server.start()
-        put(server, 200)
-        live.process.send_signal(signal.SIGCONT)
+        with frozen(live.process.pid):
+            server.kill()
+            server.start()
+            put(server, 200)
         wait_until(lambda: "v200" in live.lines, "the event it slept through", WAIT_S)
     finally:
         live.end()
