@@ -7,7 +7,6 @@ from pykvctl.tasks.clusters import LONG_S
 from pykvd.client import AsyncClient
 from pykvd.client.errors import Compacted, RoleNotFound, Unimplemented, UserNotFound
 from pykvd.client.values import HashResult
-from pykvd.common.keyrange import FROM_KEY
 
 _PAGE = 200
 _NAMED = 5
@@ -23,14 +22,14 @@ async def compare_keys(source: AsyncClient, copy: AsyncClient, revision: int) ->
         # While no key exists, the hash depends on how far a compaction has got.
         if await source.count("", prefix=True, revision=revision):
             return False, f"hash {there.hash} at the source, {here.hash} at the destination"
-    start = b"\0"
-    while True:
-        theirs = await source.range(start, FROM_KEY, revision=revision, limit=_PAGE, timeout=LONG_S)
-        ours = await copy.range(start, FROM_KEY, revision=revision, limit=_PAGE, timeout=LONG_S)
-        is_same = (theirs.kvs, theirs.more) == (ours.kvs, ours.more)
-        if not (is_same and theirs.more):
-            return is_same, "compared one by one"
-        start = theirs[-1].key + b"\0"
+    theirs, ours = (
+        each.scan("", prefix=True, revision=revision, page_size=_PAGE, timeout=LONG_S)
+        for each in (source, copy)
+    )
+    async for pair in theirs:
+        if pair != await anext(ours, None):
+            return False, "compared one by one"
+    return await anext(ours, None) is None, "compared one by one"
 
 
 async def _hash(client: AsyncClient, revision: int) -> HashResult | None:
