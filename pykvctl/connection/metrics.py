@@ -1,7 +1,6 @@
 """Reads a member's /metrics and other HTTP pages, for values that the gRPC API does not have."""
 
 import json
-import os
 import re
 from base64 import b64encode
 from contextlib import closing, suppress
@@ -12,7 +11,7 @@ from pykvctl.connection.endpoints import Endpoint
 from pykvctl.connection.tls import tls_settings
 from pykvctl.connection.transport import uses_tls
 from pykvctl.options.global_flags import GlobalFlags
-from pykvd.client.wire.proxy import URL_PATTERN, proxy_for
+from pykvd.client.wire.proxy import URL_PATTERN, Router
 from pykvd.common.dialling import accepts_connections
 from pykvd.common.unix_sockets import connect_unix
 from pykvd.doctor.samples import Samples
@@ -81,11 +80,10 @@ def http_get(
 
 
 def _routes(endpoint: Endpoint, flags: GlobalFlags) -> list[str]:
-    """What to try in turn: the proxy's URL, and "" for directly. The command's calls warn."""
+    """The usable routes to an endpoint; the command's calls warn of the others."""
     with suppress(ValueError):  # a malformed address fails when it is dialled
-        if flags.proxy != "never" and (url := proxy_for(endpoint.locate(), os.environ)):
-            proxied = [url] if re.fullmatch(URL_PATTERN, url) else []
-            return proxied if flags.proxy == "always" else [*proxied, ""]
+        routes = Router(flags.proxy).routes(endpoint.locate())
+        return [url for url in routes if not url or re.fullmatch(URL_PATTERN, url)]
     return [""]
 
 

@@ -43,16 +43,22 @@ class Router:
         self._warn = warn
         self._warnings = itertools.count()
 
+    def routes(self, endpoint: Endpoint) -> list[str]:
+        """What to try in turn: the proxy's URL, which may be unusable, and "" for directly."""
+        url = proxy_for(endpoint, self._environ)
+        return [url, ""] if url and self._mode == "auto" else [url]
+
     def transport(self, endpoint: Endpoint, tls: TLS | None, times: Times | None) -> Transport:
         """The transport to an endpoint; with "always", raises ValueError if grpcio cannot be it."""
         from pykvd.client.wire.blocking import BlockingTransport  # noqa: PLC0415 - in-process
         from pykvd.client.wire.limits import Times  # noqa: PLC0415
 
         direct = BlockingTransport(endpoint, tls, times)
-        if not (url := proxy_for(endpoint, self._environ)):
+        url, *fallback = self.routes(endpoint)
+        if not url:
             return direct
         proxied = partial(_open_grpcio, endpoint, tls, times, url)
-        if self._mode == "always":
+        if not fallback:
             return proxied()
         from pykvd.client.wire.fallback import FallbackTransport  # noqa: PLC0415 - seldom used
 

@@ -9,10 +9,13 @@ from base64 import b64encode
 
 import pytest
 
+from pykvctl.connection.endpoints import parse_endpoint
+from pykvctl.connection.metrics import read_metrics
+from pykvctl.options.global_flags import from_flags
 from pykvd.client import TLS, AsyncClient, Client, Times, Unavailable
 from pykvd.client.wire.endpoint import Endpoint
 from pykvd.client.wire.grpcio import GrpcioTransport
-from pykvd.client.wire.proxy import proxy_for
+from pykvd.client.wire.proxy import Router, proxy_for
 from tests.harness import PYKVD, running, wait_until
 from tests.harness.certificates import CertificateAuthority, encrypt
 from tests.harness.http_proxy import FAULTS, http_proxy
@@ -100,6 +103,27 @@ def test_calls_streams_and_pages_go_through_the_proxy(proxy, far):
 def test_which_endpoints_are_direct(endpoint, no_proxy, direct):
     chosen = proxy_for(Endpoint.parse(endpoint), {"https_proxy": "p:3", "NO_PROXY": no_proxy})
     assert chosen == ("" if direct else "http://p:3")
+
+
+@pytest.mark.parametrize(
+    ("mode", "host", "routes"),
+    [
+        ("auto", "db.example", ["http://p:3", ""]),
+        ("always", "db.example", ["http://p:3"]),
+        ("never", "db.example", [""]),
+        ("always", "localhost", [""]),
+    ],
+)
+def test_the_order_of_the_routes(mode, host, routes):
+    assert Router(mode, {"HTTPS_PROXY": "p:3"}).routes(Endpoint.parse(host)) == routes
+
+
+@ours
+@pytest.mark.parametrize(("mode", "is_read"), [("auto", True), ("always", False)])
+def test_pages_are_not_read_through_an_unusable_proxy(proxy, near, monkeypatch, mode, is_read):
+    monkeypatch.setenv("HTTPS_PROXY", f"socks5://{proxy.address}")
+    assert bool(read_metrics(parse_endpoint(near), from_flags({"proxy": mode}), 30)) == is_read
+    assert proxy.targets == []
 
 
 def test_a_program_chooses_grpcio(server):
