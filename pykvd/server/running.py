@@ -35,7 +35,7 @@ from pykvd.server.listeners import client_limits, listen
 from pykvd.server.machine_memory import usable_memory
 from pykvd.server.maintenance import MaintenanceTasks, open_archive
 from pykvd.server.storage_report import report_opened
-from pykvd.server.wiring import make_lookout
+from pykvd.server.wiring import make_split_brain_guard
 from pykvd.store.auth.options import InvalidAuthOptionsError, make_tokens
 from pykvd.store.datadir.storage import Storage, open_storage, reading
 
@@ -130,12 +130,12 @@ class RunningMember:
             node, config, self._tls and self._tls.dialler, archive
         )
         self._make_services(node, maintenance)
-        lookout = make_lookout(
+        guard = make_split_brain_guard(
             node, config, self._tls and self._tls.dialler, is_fresh=storage.fresh
         )
-        self._refusing.callback(lookout.stop)
+        self._refusing.callback(guard.stop)
         await self._listen_to_peers()
-        await self._join(node, maintenance, lookout)
+        await self._join(node, maintenance, guard)
         await self._listen_to_clients(node, maintenance)
         _log.info("enabled capabilities for version", cluster_version=API_VERSION[:3])
         _log.info("ready to serve client requests")
@@ -262,14 +262,14 @@ class RunningMember:
             _log.info("serving peer traffic", address=url)
 
     async def _join(
-        self, node: Node, maintenance: MaintenanceTasks, lookout: SplitBrainGuard
+        self, node: Node, maintenance: MaintenanceTasks, guard: SplitBrainGuard
     ) -> None:
         """Check the data and catch up with the cluster; health probes are answered meanwhile."""
         if self.endpoints:
             await self.endpoints.listen_early(self._listen_for_clients)
-        await lookout.confirm()
+        await guard.confirm()
         await maintenance.prepare()
-        lookout.start()
+        guard.start()
         await node.start()
         if self._network:
             await self._network.caught_up()

@@ -89,7 +89,7 @@ def make_autopilot(node: Node, config: Config, tls: TlsClient | None) -> Autopil
     )
 
 
-def make_lookout(
+def make_split_brain_guard(
     node: Node, config: Config, tls: TlsClient | None, *, is_fresh: bool
 ) -> SplitBrainGuard:
     """The task that decides whether the member may vote and lead."""

@@ -15,7 +15,7 @@ from pykvd.cluster.node.node import Node
 from pykvd.cluster.node.publisher import Publisher
 from pykvd.common.errors import RpcError
 from pykvd.common.steps import APPLY_SLICE_S
-from pykvd.server.wiring import make_autopilot, make_lookout
+from pykvd.server.wiring import make_autopilot, make_split_brain_guard
 from pykvd.store.auth.tokens import SimpleTokens
 from pykvd.store.datadir.storage import BOOTSTRAP_ENTRY
 from pykvd.store.mvcc.errors import StoreDamagedError
@@ -246,7 +246,7 @@ class Process:
     async def _serve(self) -> None:
         prober = Prober(self.node.local, self.node.peers, self.node.clock)
         if self.world.plan.autopilot:
-            await make_lookout(self.node, self.host.config, None, is_fresh=True).confirm()
+            await make_split_brain_guard(self.node, self.host.config, None, is_fresh=True).confirm()
         try:
             await self.node.start()
         except RpcError as error:

@@ -22,7 +22,7 @@ from pykvd.raft import InvariantError, Role
 from pykvd.server.addresses import Addresses
 from pykvd.server.bootstrap import BootstrapError, ForgottenError, bootstrap_member
 from pykvd.server.running import node_config
-from pykvd.server.wiring import make_autopilot, make_lookout
+from pykvd.server.wiring import make_autopilot, make_split_brain_guard
 from tests.simulation.simulator.disk import Disk, SimulatedWalWriter
 from tests.simulation.simulator.loop import ProcessLoop
 from tests.simulation.simulator.site_network import SiteNetwork
@@ -224,9 +224,9 @@ class Machine:
         self.network.node = node
         self._autopilot = make_autopilot(node, config, None)
         addresses = Addresses(node.local, node.peers, node.reconfigurer, config)
-        lookout = make_lookout(node, config, None, is_fresh=storage.fresh)
-        await lookout.confirm()
-        lookout.start()
+        guard = make_split_brain_guard(node, config, None, is_fresh=storage.fresh)
+        await guard.confirm()
+        guard.start()
         self.node = node
         await node.start()
         self._autopilot.start()
