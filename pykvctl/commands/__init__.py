@@ -1,4 +1,4 @@
-"""The commands, one subject per file; `ROOT` names them and imports them when they are called."""
+"""The commands, one subject per file, which `ROOT` imports when called. Read `put`, then `get`."""
 
 from pykvctl.options.command import Group
 from pykvctl.options.global_flags import GLOBAL_OPTIONS

@@ -1,1 +1,1 @@
-"""What is read from a terminal and written to it, signals, and other programs."""
+"""Terminals, signals and other programs. Read `streams`, `interrupts`, then `fancy`."""

@@ -1,1 +1,1 @@
-"""Small modules that server, client and command line share."""
+"""Small modules that server, client and command line share. Read `errors` and `methods` first."""

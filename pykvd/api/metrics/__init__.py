@@ -6,6 +6,7 @@ each server in a process has its own metrics.
 
 Names, labels and buckets are etcd's if etcd has the metric, so that its dashboard and alert rules
 work; the others are called `pykvd_...`. docs/reference/metrics.md lists them.
+Read `exposition`, `metrics`, then one subject, such as `server`.
 """
 
 from pykvd.api.metrics.exposition import CONTENT_TYPE

@@ -1,4 +1,4 @@
-"""The checks: each takes the facts and yields findings.
+"""The checks: each takes the facts and yields findings. Read `CHECKS`, then `consensus`.
 
 Each rule in deploy/prometheus/pykvd-alerts.yaml names its check, and has the same thresholds;
 `tests/unit/doctor/test_alerts.py` keeps the two in step.
