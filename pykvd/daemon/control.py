@@ -107,6 +107,8 @@ class Control:
         caller.close()
 
     def _greet(self, caller: socket.socket, hello: Hello) -> None:
+        if "failed" in self._state:
+            return  # the cause may be gone: the caller sees this daemon end, and starts another
         if reason := self._users.arrive(caller, hello):
             send(caller, refused=reason)
         elif caller in self._users.admitted:

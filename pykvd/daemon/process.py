@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     import socket
 
     from pykvd.config import Config
-    from pykvd.daemon.protocol import Files, Hello
+    from pykvd.daemon.protocol import Files, Hello, Settings
     from pykvd.server.member import Server
 
 #: Seconds between reports of what the start waits for.
@@ -44,16 +44,20 @@ def run(files: Files, listener: socket.socket, starter: socket.socket, hello: He
     settings = remembered(files, hello) if hello.settings is None else hello.settings
     config = server_config(files, settings)
     check(config)
-    remember(files, settings)
+    if config.listen_peer_urls and not Path(files.directory, "member").exists():
+        remember(files, settings)  # or a caller without a Config would found a store of its own
     rotation = None
     if config.enable_log_rotation:
         rotation = RotationConfig.parse(config.log_rotation_config_json)
     with open_log(config.log_level, config.log_format, config.log_outputs, rotation):
-        return _Daemon(files, config, Control(files, listener, starter, settings)).serve()
+        control = Control(files, listener, starter, settings)
+        return _Daemon(files, settings, config, control).serve()
 
 
 class _Daemon:
-    def __init__(self, files: Files, config: Config, control: Control) -> None:
+    def __init__(self, files: Files, settings: Settings, config: Config, control: Control) -> None:
+        self._files = files
+        self._settings = settings
         self._config = config
         self._control = control
         self._is_public = len(config.listen_urls) > 1
@@ -93,6 +97,15 @@ class _Daemon:
             term = running.node.applier.header.term
             await running.maintenance.catch_up(self._downtime(term))
             self._term = term
+            self._finish_start()
+
+    def _finish_start(self) -> None:
+        try:
+            # Only now, so that a Config that fails does not fail the callers without one.
+            remember(self._files, self._settings)
+        except OSError as error:
+            self._control.announce(failed=str(error))
+        else:
             self._control.announce(ready=self._is_public)
 
     async def _report(self, server: Server) -> None:

@@ -19,6 +19,15 @@ from tests.harness import frozen, wait_until
 from tests.integration.daemon.processes import daemon, kill, output, python, starts
 
 SMALL = pykvd.Config(max_txn_ops=7)
+SLOW_END = """
+import os, threading
+from pykvd.daemon.control import Control
+
+os.remove(__file__)
+greet, close, hello = Control._greet, Control.close, threading.Event()
+Control._greet = lambda *arguments: (greet(*arguments), hello.set())
+Control.close = lambda self: (hello.wait(60), close(self))
+"""
 
 
 def stored(path):
@@ -69,6 +78,33 @@ def test_every_caller_gets_the_reason_of_a_failed_start(path):
                 call.result()
     with pytest.raises(pykvd.OpenError, match="--election-timeout must be >0"):
         pykvd.open(path, pykvd.Config(election_timeout=0))
+
+
+@pytest.mark.parametrize("is_new", [True, False])
+def test_a_config_that_fails_to_start_is_not_remembered(path, is_new):
+    if not is_new:
+        pykvd.open(path, SMALL).close()
+    with socket.create_server(("127.0.0.1", 0)) as taken:
+        config = pykvd.Config(listen_client_urls=f"http://127.0.0.1:{taken.getsockname()[1]}")
+        with pytest.raises(pykvd.OpenError, match="address already in use"):
+            pykvd.open(path, config)
+        with pykvd.open(path):
+            assert stored(path) == ({} if is_new else {"max_txn_ops": 7})
+
+
+def test_settings_that_cannot_be_stored_fail_the_start(path):
+    (path / "daemon" / "settings.json.tmp").mkdir(parents=True)
+    with pytest.raises(pykvd.OpenError, match=r"settings\.json\.tmp"):
+        pykvd.open(path)
+
+
+def test_a_caller_that_arrives_after_a_failed_start_gets_a_new_one(path, monkeypatch):
+    """The daemon that has failed stays until the next caller has said hello."""
+    (path.parent / "sitecustomize.py").write_text(SLOW_END)
+    monkeypatch.syspath_prepend(path.parent)
+    with pykvd.serve(data_dir=path, port=None), pytest.raises(pykvd.OpenError, match="lock"):
+        pykvd.open(path)
+    pykvd.open(path).close()
 
 
 def test_a_directory_that_another_server_has(path):
