@@ -92,7 +92,7 @@ class Limits(NamedTuple):
     keepalive_interval: float = 7200.0
     """Silence after which the server pings (--grpc-keepalive-interval)."""
     keepalive_timeout: float = 20.0
-    """Timeout for the answer to that ping (--grpc-keepalive-timeout), and for TCP's own ACKs."""
+    """Timeout for the answer to that ping (--grpc-keepalive-timeout)."""
     drain_ping_timeout: float = 1.0
     """Timeout for the ping that shows that the client has read the first GOAWAY."""
     goaway_linger: float = 1.0
