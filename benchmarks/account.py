@@ -37,13 +37,13 @@ _PARTS = {
     "decoding requests": ("store.mvcc.decoding:", "store.apply.commands:decode"),
     "watches": ("store.watch.", "api.v3.watch:"),
     "checks: fields, quota, auth": (
-        *("api.", "store.auth.", "cluster.node.admission:", "cluster.node.backlog:"),
+        *("api.", "store.auth.", "cluster.node.write.admission:", "cluster.node.write.backlog:"),
         *("store.apply.validate:", "store.apply.overlaps:", "store.apply.permissions:"),
     ),
     "metrics": ("cluster.node.observation.request_timings:",),
     "batching proposals and reads": (
-        "cluster.node.proposals:",
-        "cluster.node.reads:",
+        "cluster.node.write.proposals:",
+        "cluster.node.read.reads:",
         "store.apply.commands:",
     ),
     "applying: index": ("store.mvcc.index:", "store.mvcc.sorted_keys:"),
@@ -51,8 +51,8 @@ _PARTS = {
         "store.apply.",
         "store.mvcc.",
         "store.lessor:",
-        "cluster.node.batches:",
-        "cluster.node.apply",
+        "cluster.node.write.batches:",
+        "cluster.node.write.apply_queue:",
     ),
     "peers": ("cluster.peer.",),
     "Raft and handing entries to the log": (

@@ -18,7 +18,7 @@ from benchmarks.report import CPU, RATE
 from benchmarks.workload import Workload
 from pykvd.net.tls.self_signed import KeyPair
 
-_PATIENCE_SECONDS = 60.0
+_TIMEOUT_SECONDS = 60.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -99,7 +99,7 @@ def _cores(cpu_seconds: Callable[[], float], begin: float, duration: Duration) -
 
 def _merge(shares: list[Future[Outcome]], duration: Duration) -> Outcome:
     merged = Outcome()
-    timeout = duration.warm_up_seconds + duration.measured_seconds + _PATIENCE_SECONDS
+    timeout = duration.warm_up_seconds + duration.measured_seconds + _TIMEOUT_SECONDS
     failures = []
     for share in shares:
         try:

@@ -26,7 +26,7 @@ LOAD_SECONDS = 3.0
 _LEASES = 100_000
 _TRIAL_LEASES = 3000
 _TTL = 3
-_PATIENCE_SECONDS = 60.0
+_TIMEOUT_SECONDS = 60.0
 _OPTIONS = [("grpc.max_receive_message_length", -1), ("grpc.enable_http_proxy", 0)]
 
 
@@ -51,7 +51,7 @@ class Link:
     async def call(self, method: Method[Any, Any], request: Message) -> bytes:
         """Make a unary call. Raises `grpc.RpcError`."""
         send: Any = self.channel.unary_unary(method.path)
-        reply: bytes = await send(request.SerializeToString(), timeout=_PATIENCE_SECONDS)
+        reply: bytes = await send(request.SerializeToString(), timeout=_TIMEOUT_SECONDS)
         return reply
 
     async def fill(self, prefix: bytes, count: int, size: int) -> None:
