@@ -3,9 +3,12 @@
 The keys have values of 200 B, and are written twice in random order, 128 in a transaction.
 """
 
+import multiprocessing
 import time
 from collections.abc import Callable, Iterator
+from multiprocessing.connection import Connection
 from random import Random
+from statistics import median
 from typing import Any
 
 import click
@@ -13,7 +16,7 @@ import click
 from benchmarks.command import Measurement, amount
 from benchmarks.errors import BenchmarkError
 from benchmarks.report import Readings
-from benchmarks.servers import lone_server
+from benchmarks.servers import Server, lone_server
 from pykvd.pb import rpc_pb2 as rpc
 from tests.harness import Client, methods
 
@@ -22,8 +25,10 @@ _TXN_KEYS = 128
 #: A job's cost includes the commit that follows it.
 _COMMIT_SECONDS = 0.3
 
+Jobs = Iterator[tuple[str, Callable[[], object]]]
 
-def _jobs(client: Client, count: int) -> Iterator[tuple[str, Callable[[], object]]]:
+
+def _jobs(client: Client, count: int) -> Jobs:
     """Each job needs the store that those before it leave."""
     keys = [b"/app/%08d" % n for n in Random(1).sample(range(10**8), count)]
     batches = [keys[at : at + _TXN_KEYS] for at in range(0, count, _TXN_KEYS)]
@@ -39,6 +44,9 @@ def _jobs(client: Client, count: int) -> Iterator[tuple[str, Callable[[], object
             if not call(methods.TXN, compare=compare, success=success).succeeded:
                 raise BenchmarkError("a guarded transaction changed nothing")
 
+    def revision() -> int:
+        return int(call(methods.RANGE, key=b"none").header.revision)
+
     def watch(*, prev_kv: bool) -> None:
         create = rpc.WatchCreateRequest(**_ALL, start_revision=1, prev_kv=prev_kv)
         request, left = rpc.WatchRequest(create_request=create).SerializeToString(), 2 * count
@@ -50,16 +58,17 @@ def _jobs(client: Client, count: int) -> Iterator[tuple[str, Callable[[], object
 
     newest = {"limit": 1, "sort_order": "DESCEND", "sort_target": "CREATE"}
     yield "put", lambda: for_all("request_put", value=value)
+    old = revision()
     yield "compare and put", lambda: for_all("request_put", guarded=True, value=value)
     yield "get", lambda: for_all("request_range")
     yield "list", lambda: call(methods.RANGE, **_ALL)
-    yield "list at an old revision", lambda: call(methods.RANGE, **_ALL, revision=len(batches) + 1)
+    yield "list at an old revision", lambda: call(methods.RANGE, **_ALL, revision=old)
     yield "find the newest key", lambda: call(methods.RANGE, **_ALL, **newest)
     yield "watch the history", lambda: watch(prev_kv=False)
     yield "watch the history with `prev_kv`", lambda: watch(prev_kv=True)
     yield "HashKV", lambda: call(methods.HASH_KV)
     yield "snapshot", lambda: sum(len(part.blob) for part in client.snapshot())
-    yield "compact", lambda: call(methods.COMPACT, revision=2 * len(batches) + 1, physical=True)
+    yield "compact", lambda: call(methods.COMPACT, revision=revision(), physical=True)
     yield "defragment", lambda: call(methods.DEFRAGMENT)
     yield "delete the prefix", lambda: call(methods.DELETE, **_ALL)
     lease = call(methods.GRANT, TTL=3600).ID
@@ -70,12 +79,57 @@ def _jobs(client: Client, count: int) -> Iterator[tuple[str, Callable[[], object
     yield f"get {what}", lambda: [call(methods.RANGE, key=key).count for key in large]
 
 
-@click.command("bulk", Measurement, help=__doc__)
-@amount("--keys", 100_000, "In the store.")
-def command(name: str, keys: int) -> Readings:
-    with lone_server(name) as server, Client(server.endpoint) as client:
-        for row, job in _jobs(client, keys):
-            before = server.cpu_seconds()
+def _keep_putting(endpoint: str, pipe: Connection) -> None:
+    """Put from one message to the next, and answer the second with the durations."""
+    request = rpc.PutRequest(key=b"lone", value=b"v" * 200)
+    with Client(endpoint) as client:
+        client.call(methods.PUT, request)
+        pipe.send([])
+        while pipe.recv():
+            durations: list[float] = []
+            while not (durations and pipe.poll()):
+                begin = time.perf_counter()
+                client.call(methods.PUT, request)
+                durations.append(time.perf_counter() - begin)
+            pipe.recv()
+            pipe.send(durations)
+
+
+def _cpu_times(server: Server, jobs: Jobs) -> Readings:
+    for row, job in jobs:
+        before = server.cpu_seconds()
+        job()
+        time.sleep(_COMMIT_SECONDS)
+        yield row, {"CPU time, ms": (server.cpu_seconds() - before) * 1e3}
+
+
+def _lone_caller(server: Server, jobs: Jobs) -> Readings:
+    # A process of its own, because the jobs' client holds the GIL for long.
+    spawn = multiprocessing.get_context("spawn")
+    ours, theirs = spawn.Pipe()
+    caller = spawn.Process(target=_keep_putting, args=(server.endpoint, theirs))
+    caller.start()
+    theirs.close()
+    try:
+        ours.recv()
+        for row, job in jobs:
+            ours.send("begin")
             job()
+            ours.send("end")
+            found = sorted(seconds * 1e3 for seconds in ours.recv())
+            p99 = found[len(found) * 99 // 100]
+            yield row, {"median Put, ms": median(found), "p99 of Puts, ms": p99}
             time.sleep(_COMMIT_SECONDS)
-            yield row, {"CPU time, ms": (server.cpu_seconds() - before) * 1e3}
+    except EOFError:
+        raise BenchmarkError("a Put of the lone caller has failed") from None
+    finally:
+        caller.kill()
+        caller.join()
+
+
+@click.command("bulk", Measurement, help=__doc__, side_by_side=True)
+@amount("--keys", 100_000, "In the store.")
+@click.option("--lone-caller", is_flag=True, help="Instead, time another client's Puts meanwhile.")
+def command(name: str, keys: int, lone_caller: bool) -> Readings:
+    with lone_server(name) as server, Client(server.endpoint) as client:
+        yield from (_lone_caller if lone_caller else _cpu_times)(server, _jobs(client, keys))

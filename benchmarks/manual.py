@@ -22,35 +22,39 @@ from benchmarks.machine import describe, version
 from benchmarks.report import CPU, RATE, Round, Tables, behind_etcd, markdown, medians, number
 from benchmarks.servers import REPOSITORY
 
-PAGES = ("README.md", "docs/performance.md", "docs/reference/benchmarks.md", "docs/sizing.md")
+PAGES = ("README.md", "docs/performance.md", "docs/reference/benchmarks.md")
 _MARKED = re.compile(r"(<!-- figures: (\S+) -->).*?(<!-- end -->)", re.DOTALL)
 _BUILDS = ("pure", "compiled")
-_KEYS = 500_000
 
 
 class Part(NamedTuple):
-    """A subcommand's arguments, those that a trial adds, and a pattern for the titles shown."""
+    """A subcommand with arguments, those that a trial adds, and a pattern for the titles shown."""
 
-    arguments: str
+    call: str
     trial: str = ""
     titles: str = ""
 
 
 PARTS = {
-    "etcd-tool": Part("--only 'put|stm|cluster-(put-1|put|get)'", "--scale 0.02"),
-    "outages": Part("--only 'killed|frozen|stopped|restarted'", "--only killed"),
-    "neighbours": Part("--only 'lists|delete'", "--only lists", "worst (Put|Get)"),
-    "embedded": Part(""),
+    "etcd-tool": Part("etcd-tool --only 'put|put-10k|stm|cluster-(put-1|put|get)'", "--scale 0.02"),
+    "outages": Part("outages --only 'killed|frozen|stopped|restarted'", "--only killed"),
+    "neighbours": Part("neighbours --only 'lists|delete'", "--only lists", "worst (Put|Get)"),
+    "embedded": Part("embedded"),
+    "slow-links": Part("slow-links --only leader --seconds 2", "--seconds 0.5", "mean latency, "),
     "load": Part(
-        "--seconds 1 --only 'put-1|gateway-put-100|kubernetes-paced'",
-        titles="median|p99",
+        "load --seconds 1 --only 'put-1|gateway-put-100|kubernetes-paced'", titles="median|p99"
     ),
-    "bulk": Part("--keys 50000", "--keys 1000"),
-    "many-keys": Part(f"--keys {_KEYS} --value-bytes 64", "--keys 1000"),
-    "many-clients": Part("--connections 2000 --watches 20000", "--connections 50 --watches 500"),
-    "large-values": Part("--gigabytes 0.2 --idle 0", "--gigabytes 0.002", "time|longest"),
-    "idle": Part("--keys 10000 --seconds 6", "--keys 100 --seconds 1", "CPU|memory with"),
-    "command-line": Part("--calls 3", "--calls 1"),
+    "bulk": Part("bulk --keys 50000", "--keys 1000"),
+    "lone-caller": Part("bulk --keys 50000 --lone-caller", "--keys 1000"),
+    "many-keys": Part("many-keys --keys 500000 --value-bytes 64", "--keys 1000"),
+    "many-clients": Part(
+        "many-clients --connections 2000 --watches 20000", "--connections 50 --watches 500"
+    ),
+    "large-values": Part(
+        "large-values --gigabytes 0.2 --idle 0", "--gigabytes 0.002", "time|longest"
+    ),
+    "idle": Part("idle --keys 10000 --seconds 6", "--keys 100 --seconds 1", "CPU|memory with"),
+    "command-line": Part("command-line --calls 3", "--calls 1"),
 }
 
 
@@ -73,18 +77,12 @@ def _where_etcd_is_ahead(parts: dict[str, Tables], root: Path) -> str:
 
 
 def _single_figures(parts: dict[str, Tables]) -> dict[str, float]:
-    """What the README and the page on sizing quote."""
+    """What the README quotes."""
     puts = parts["etcd-tool"][RATE]["Put, 100 callers"]
     pauses = parts["outages"]["pause of writes, s"]["leader killed"]
-    keys, clients = parts["many-keys"][""], parts["many-clients"][""]
     return {
         **{f"puts-{build}": puts[build] / puts["etcd"] for build in _BUILDS},
         **{f"pause-{name}": seconds for name, seconds in pauses.items()},
-        "keys": _KEYS,
-        "keys-memory": keys["memory after the fill, MB"]["pure"],
-        "keys-start": keys["start, s"]["pure"],
-        "connection-memory": clients["memory of a new connection, kB"]["pure"],
-        "watch-memory": clients["memory of a new watch, kB"]["pure"],
     }
 
 
@@ -94,7 +92,7 @@ def write(machine: str, rounds: dict[str, list[Round]], root: Path) -> None:
     for name, part in PARTS.items():
         found = medians(rounds[name])
         parts[name] = {title: found[title] for title in found if re.match(part.titles, title)}
-        call = f"python -m benchmarks {name} {part.arguments}".strip()
+        call = f"python -m benchmarks {part.call}"
         tables = markdown(parts[name], list(rounds[name][0]))
         blocks[name] = f"{tables}\n\nMedians of {len(rounds[name])} rounds of `{call}`."
     blocks["etcd-ahead"] = _where_etcd_is_ahead(parts, root)
@@ -134,9 +132,9 @@ def command(compiled: str, results: Path, rounds: int, again: tuple[str, ...], t
     saved["rounds"] |= {name: [] for name in again}
     results.mkdir(parents=True, exist_ok=True)
     for name, part in PARTS.items():
-        measurement, done = cast(Measurement, group.commands[name]), saved["rounds"].get(name, [])
-        words = shlex.split(f"{part.arguments} {part.trial if trial else ''}")
-        params, names = measurement.make_context(name, words).params, measurement.columns or servers
+        sub, *words = shlex.split(f"{part.call} {part.trial if trial else ''}")
+        measurement, done = cast(Measurement, group.commands[sub]), saved["rounds"].get(name, [])
+        params, names = measurement.make_context(sub, words).params, measurement.columns or servers
         for turn in range(len(done), 1 if trial else rounds):
             require(measurement.needs)
             begin = time.monotonic()

@@ -62,10 +62,15 @@ def test_bulk_jobs_cost_cpu_time():
     assert "0" not in costs
 
 
+def test_a_lone_caller_is_timed_during_each_job():
+    result = run("bulk", "--servers=pykvd", "--rounds=1", "--keys=300", "--lone-caller")
+    times = re.findall(r"\| ([\d.,]+) \|", result.stdout)
+    assert (result.exit_code, len(times)) == (0, 2 * 17), result.output
+    assert "0" not in times
+
+
 def test_the_manual_is_written_once_all_rounds_are_there(monkeypatch, tmp_path):
-    measured, failing = [], {("bulk", 1)}
-    quoted = ["memory after the fill, MB", "start, s"]
-    quoted += ["memory of a new connection, kB", "memory of a new watch, kB"]
+    measured, failing = [], {("outages", 1)}
     rows = {
         "etcd-tool": {"Put, 100 callers": [RATE, CPU]},
         "outages": {"leader killed": ["pause of writes, s"]},
@@ -73,7 +78,7 @@ def test_the_manual_is_written_once_all_rounds_are_there(monkeypatch, tmp_path):
 
     def known_round(self, number, names, params):
         measured.append(self.name)
-        own = rows.get(self.name, {"": quoted}).items()
+        own = rows.get(self.name, {"": ["start, s"]}).items()
         found = {
             name: {row: dict.fromkeys(titles, value) for row, titles in own}
             for name, value in zip(names, (3, 1, 2), strict=True)
@@ -99,10 +104,10 @@ def test_the_manual_is_written_once_all_rounds_are_there(monkeypatch, tmp_path):
     old = f"{page.read_text()}\n## A pause\n{' kept '.join(marks)}"
     page.write_text(old)
 
-    assert "call again to complete bulk" in call().output
+    assert "call again to complete outages" in call().output
     assert page.read_text() == old
     failing.clear()
-    assert (call().exit_code, measured) == (0, ["bulk"])
+    assert (call().exit_code, measured) == (0, ["outages"])
     new = page.read_text()
     table, ahead, ratio = new.partition("## A pause")[2].split(" kept ")
     assert "| leader killed | 3.0 | 1.0 | **2.0** |" in table
