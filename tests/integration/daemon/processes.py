@@ -7,7 +7,9 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 
 import psutil
+import pytest
 
+from pykvd.client import EtcdError
 from tests.harness import wait_until
 
 BIN = Path(sys.executable).parent
@@ -38,6 +40,20 @@ def kill(path):
     process = daemon(path)
     process.kill()
     wait_until(lambda: has_ended(process), "the daemon's death")
+
+
+def wait_for_reason(call, text):
+    """Each call must fail; one that times out before the daemon has started cannot say why."""
+
+    def says_it():
+        with pytest.raises((EtcdError, TimeoutError)) as caught:
+            call()
+        errors.append(caught.value)
+        return text in str(caught.value)
+
+    errors = []
+    wait_until(says_it, f"an error with {text!r}")
+    return errors[-1]
 
 
 def starts(path):

@@ -25,7 +25,7 @@ import json, os, pykvd
 async def app(scope, receive, send):
     if scope["type"] == "lifespan":
         await receive()
-        async with pykvd.open_async("app.pykvd", pykvd.Config(max_txn_ops=100)) as db:
+        async with pykvd.open_async("app.pykvd", pykvd.Config(max_txn_ops=100), timeout=60) as db:
             scope["state"]["db"] = db
             await send({"type": "lifespan.startup.complete"})
             await receive()

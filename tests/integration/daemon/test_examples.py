@@ -4,11 +4,9 @@ import shutil
 import sys
 from contextlib import ExitStack
 
-import pytest
-
 import pykvd
 from tests.harness import free_port
-from tests.integration.daemon.processes import EXAMPLES, kill, output, running
+from tests.integration.daemon.processes import EXAMPLES, kill, output, running, wait_for_reason
 from tests.integration.docs.test_samples import NO_ASYNCIO, PYTEST
 
 
@@ -63,8 +61,7 @@ def test_replicated_survives_and_replaces_a_lost_host(path):
 
 def test_a_host_says_for_whom_it_waits_and_starts_no_cluster_of_its_own(path):
     own, other = (f"http://127.0.0.1:{free_port()}" for _ in range(2))
-    with pytest.raises(TimeoutError, match=other):
-        pykvd.open(path, pykvd.Config(join=[own, other], listen_peer_urls=own), start_timeout=8)
+    config = pykvd.Config(join=[own, other], listen_peer_urls=own)
+    wait_for_reason(lambda: pykvd.open(path, config, start_timeout=2), other)
     kill(path)
-    with pytest.raises(TimeoutError):
-        pykvd.open(path, start_timeout=2)
+    wait_for_reason(lambda: pykvd.open(path, start_timeout=2), other)

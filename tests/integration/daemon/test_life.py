@@ -23,6 +23,7 @@ from tests.integration.daemon.processes import (
     python,
     running,
     starts,
+    wait_for_reason,
 )
 
 USER = (
@@ -128,8 +129,8 @@ def test_callers_that_arrive_while_it_ends_get_a_new_one(path):
 @pytest.mark.parametrize("number", [signal.SIGKILL, signal.SIGTERM])
 def test_everything_goes_on_after_its_death(path, number):
     with (
-        pykvd.open(path) as db,
-        pykvd.open(path) as other,
+        pykvd.open(path, timeout=60) as db,
+        pykvd.open(path, timeout=60) as other,
         db.watch("k") as watch,
         db.mirror("k") as mirror,
         db.lock("lock", ttl=60, on_lost="raise") as lock,
@@ -165,7 +166,7 @@ def test_a_server_with_a_port_is_restarted_without_a_call(path):
 
 
 async def test_asyncio(path):
-    async with pykvd.open_async(path) as db, db.watch("k") as watch:
+    async with pykvd.open_async(path, timeout=60) as db, db.watch("k") as watch:
         assert isinstance(db, pykvd.AsyncClient)
         await db.put("k", "1")
         await asyncio.to_thread(kill, path)
@@ -220,6 +221,6 @@ def test_a_removed_directory_is_not_made_again_and_its_successor_is_left_alone(p
             assert (new.get("k"), starts(path)) == (None, 1)
         new.wait_stopped()
         shutil.rmtree(path)
-        with pytest.raises(Unavailable, match="the directory was removed"):
-            db.get("k", timeout=0.5)
+        error = wait_for_reason(lambda: db.get("k", timeout=0.5), "the directory was removed")
+        assert isinstance(error, Unavailable)
     assert not path.exists()

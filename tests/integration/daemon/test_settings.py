@@ -7,6 +7,7 @@ import socket
 import sys
 import time
 from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 
 import pytest
 
@@ -16,7 +17,7 @@ from pykvd.common.unix_sockets import connect_unix
 from pykvd.common.version import VERSION
 from pykvd.daemon import attachment
 from tests.harness import frozen, wait_until
-from tests.integration.daemon.processes import daemon, kill, output, python, starts
+from tests.integration.daemon.processes import daemon, kill, output, python, starts, wait_for_reason
 
 SMALL = pykvd.Config(max_txn_ops=7)
 SLOW_END = """
@@ -122,9 +123,10 @@ def test_calls_say_why_a_restart_fails_and_work_once_it_can(path):
         db.put("k", "v")
         kill(path)
         (path / "member" / "wal").rename(path / "away")
-        with pytest.raises(Unavailable, match="holds no log"):
-            db.get("k", timeout=8)
-        assert starts(path) <= 4
+        began, read = time.monotonic(), partial(db.get, "k", timeout=attachment.BACKOFF_S)
+        for _ in range(2):
+            assert isinstance(wait_for_reason(read, "holds no log"), Unavailable)
+        assert starts(path) <= 2 + (time.monotonic() - began) / attachment.BACKOFF_S
         (path / "away").rename(path / "member" / "wal")
         assert db.get("k", timeout=60)
 

@@ -14,6 +14,7 @@ import pytest
 
 import pykvd
 from pykvd.store.wal import DataDirLocked, Wal
+from tests.harness import free_port
 from tests.integration.embedding.held import held
 from tests.integration.embedding.requests import PUT, put, revision, soon
 
@@ -131,9 +132,7 @@ def test_without_a_port() -> None:
 
 
 def test_a_port_of_choice(tmp_path: Path) -> None:
-    with socket.socket() as probe:
-        probe.bind(("127.0.0.1", 0))
-        port = probe.getsockname()[1]
+    port = free_port()
     with pykvd.serve(port=port) as server:
         assert server.endpoint == f"127.0.0.1:{port}"
         assert (server.host, server.port) == ("127.0.0.1", port)

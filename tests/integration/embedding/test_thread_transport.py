@@ -78,7 +78,7 @@ def test_a_deadline_ends_a_call_that_hangs() -> None:
         transport = member.transport()
         member.pause()
         with pytest.raises(CallError) as caught:
-            transport.unary(PUT, put(), time.monotonic() + 0.05, ())
+            transport.unary(PUT, put(), time.monotonic() + 1, ())
         member.resume()
         assert (caught.value.code, caught.value.sent) == (Code.DEADLINE_EXCEEDED, True)
         # What was given up before the server looked at it is not carried out.
