@@ -2,7 +2,9 @@
 # Builds the Dockerfile on $1/root, and uses the image. Run it in mount and PID namespaces.
 set -euo pipefail
 # All that buildah writes ends with the namespace.
-for folder in /run /var/lib /var/tmp; do mount -t tmpfs tmpfs $folder; done
+for folder in /run /var/cache /var/lib /var/tmp; do mount -t tmpfs tmpfs $folder; done
+export CONTAINERS_CONF=/run/containers.conf
+printf '[network]\nnetwork_config_dir = "/run/networks"\n' >$CONTAINERS_CONF
 export BUILDAH_ISOLATION=chroot BUILDAH_FORMAT=docker STORAGE_DRIVER=vfs
 # Its defaults are above what a container may ask for.
 limits=(--ulimit "nofile=$(ulimit -Hn):$(ulimit -Hn)" --ulimit nproc=4096:4096)
