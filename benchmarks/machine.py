@@ -3,6 +3,7 @@
 import os
 import platform
 import subprocess
+import sys
 import sysconfig
 import tempfile
 import time
@@ -25,14 +26,21 @@ def version(name: str) -> str:
 
 def describe(servers: Iterable[str]) -> str:
     """A list of the versions, the machine and the date."""
-    optimized = "--enable-optimizations" in sysconfig.get_config_var("CONFIG_ARGS")
-    python = f"CPython {platform.python_version()} {'with' if optimized else 'without'}"
     return (
-        f"- {', '.join([*map(version, servers), python])} profile-guided optimization\n"
+        f"- {', '.join([*map(version, servers), _interpreter()])}\n"
         f"- {_cpu_model()}, {os.cpu_count()} cores, Linux {platform.release().split('-')[0]}\n"
         f"- a write and fdatasync of 256 B take {number(sync_seconds() * 1e3)} ms\n"
         f"- {datetime.now(UTC):%Y-%m-%d}"
     )
+
+
+def _interpreter() -> str:
+    python = f"CPython {platform.python_version()}"
+    if sys.base_prefix == "/usr":
+        # Debian optimizes its build without saying so in the configuration.
+        return f"{python} of {platform.freedesktop_os_release()['PRETTY_NAME']}"
+    optimized = "--enable-optimizations" in sysconfig.get_config_var("CONFIG_ARGS")
+    return f"{python} {'with' if optimized else 'without'} profile-guided optimization"
 
 
 def _cpu_model() -> str:
