@@ -87,12 +87,11 @@ def varint(number: int) -> bytes:
     if not high >> 14:
         return LOW_VARINTS[number & 0x3FFF] + SMALL_VARINTS[high]
     number &= (1 << 64) - 1
-    out = bytearray()
-    while number > 127:
-        out.append(number & 127 | 128)
-        number >>= 7
-    out.append(number)
-    return bytes(out)
+    out = b""
+    while number >> 14:
+        out += LOW_VARINTS[number & 0x3FFF]
+        number >>= 14
+    return out + SMALL_VARINTS[number]
 
 
 def delimited(tag: bytes, body: bytes) -> bytes:
