@@ -1,7 +1,7 @@
 """Consecutive records of a file, which are converted together by calls that loop in C."""
 
 from itertools import compress, repeat
-from struct import Struct
+from struct import unpack
 from typing import Final
 
 from google_crc32c import extend
@@ -69,4 +69,4 @@ def _etcd_keys(keys: list[bytes]) -> tuple[bytes, ...]:
     table[14::width] = ids[8::ID_BYTES].translate(_SHIFTED)
     for at in range(9, ID_BYTES):
         table[6 + at :: width] = shifted[at::ID_BYTES]
-    return Struct(f"{width}p" * len(keys)).unpack(table)
+    return unpack(f"{width}p" * len(keys), table)
