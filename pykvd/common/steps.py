@@ -39,6 +39,40 @@ GATEWAY_SLICE_S: Final = 0.005
 #: The messages of one process of --workers.
 WORKER_SLICE_S: Final = 0.01
 
+#: The shortest slice of a long read or of history; shorter work is not worth a `Pause`.
+SHORTEST_SLICE_S: Final = 0.0005
+#: Loop iterations in which a write is received, applied and answered, and one for a task.
+PAUSE_ITERATIONS: Final = 4
+
+
+class Pause:
+    """The pause between two slices of a long read or of history, which lets other requests pass.
+
+    A request takes several loop iterations, and would wait for a slice in each. So the reader
+    leaves these out, or as many as take READ_SLICE_S, and then reads for half as long as they took.
+    Its first slice is a whole one, in which most reads end.
+    """
+
+    __slots__ = ("_begun", "_left", "slice_s")
+
+    def __init__(self) -> None:
+        self._begun = 0.0
+        self._left = 0
+        #: The seconds that the next slice may take, within the limit of its kind.
+        self.slice_s = READ_SLICE_S
+
+    def begin(self, now: float) -> None:
+        """Note the end of a slice."""
+        self._begun, self._left = now, PAUSE_ITERATIONS
+
+    def lasts(self, now: float) -> bool:
+        """Whether the reader leaves out this loop iteration; ask once in each."""
+        if self._left:
+            seconds = now - self._begun
+            self._left = self._left - 1 if seconds < READ_SLICE_S else 0
+            self.slice_s = max(seconds / 2, SHORTEST_SLICE_S)
+        return self._left > 0
+
 
 class Budget:
     """Counts the work of a step, in items."""

@@ -8,7 +8,7 @@ from typing import TypeVar
 
 from pykvd.api.v3.access import Access, Caller
 from pykvd.common.errors import Code, Failure, RpcError
-from pykvd.common.steps import READ_SLICE_S
+from pykvd.common.steps import READ_SLICE_S, Pause
 from pykvd.net.transport import Call
 from pykvd.net.transport.calls import UnaryCall
 from pykvd.store.mvcc.errors import CompactedError
@@ -43,7 +43,7 @@ async def _nothing() -> None:
 
 
 class ReadScheduler:
-    """Runs one long read in each loop iteration, round-robin."""
+    """Runs one long read at a time, round-robin, with a `Pause` after each slice."""
 
     def __init__(self, stopwatch: Callable[[], float]) -> None:
         self._lock = asyncio.Lock()
@@ -61,13 +61,13 @@ class ReadScheduler:
         `check` is called before each time slice but the first and may raise. `between` is awaited
         after each slice but the last. Raises RpcError if the revision was compacted before the end.
         """
-        first = True
+        first, pause = True, Pause()
         while True:
             async with self._lock:
                 try:
                     if not first:
                         check()
-                    end = self._stopwatch() + READ_SLICE_S
+                    end = self._stopwatch() + min(pause.slice_s, READ_SLICE_S)
                     while self._stopwatch() < end:
                         take(next(steps))
                 except StopIteration as stopped:
@@ -76,7 +76,10 @@ class ReadScheduler:
                 except CompactedError:
                     raise Failure.COMPACTED.error() from None
                 first = False
+                pause.begin(self._stopwatch())
                 await asyncio.sleep(0)
+                while pause.lasts(self._stopwatch()):  # noqa: ASYNC110 - counts iterations
+                    await asyncio.sleep(0)
             await between()
 
 

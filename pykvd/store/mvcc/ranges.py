@@ -114,6 +114,13 @@ class RangeReader:
         if store.newest <= revision:
             self._total = store.index.count(request.key, request.range_end)
 
+    @property
+    def least_keys(self) -> int:
+        """How many keys it must examine, as far as that is known before the first step."""
+        request = self._request
+        sorts = request.sort_target != RangeRequest.KEY and request.sort_order != RangeRequest.NONE
+        return 0 if request.count_only or (self._limit and not sorts) else self._total or 0
+
     def steps(self) -> Steps:
         """Read it. Raises CompactedError once a sweep may have removed a part of it."""
         return self.guarded(self._work())
@@ -194,6 +201,8 @@ class RangeReader:
         bounded = not self._filtered and self._total is not None
         for page in self._pages(min(self._step, left + 1) if bounded else self._step):
             keys, entries = (yield from self._passing(page)) if self._filtered else page
+            if len(keys) == self._step:
+                yield []  # finding them was a whole step
             wanted = max(0, left)
             yield from self._read((keys[:wanted], entries[:wanted]))
             left -= len(keys)

@@ -290,8 +290,11 @@ class Store:
 
     def _few(self, request: RangeRequest, revision: int) -> RangeResult | None:
         """Answer a Range with options if a few steps are enough."""
+        reader = RangeReader(self, request, revision)
+        if reader.least_keys > BRIEF_STEPS * self.step:
+            return None
         kvs: list[bytes] = []
-        steps = RangeReader(self, request, revision).steps()
+        steps = reader.steps()
         try:
             for _ in range(BRIEF_STEPS):
                 kvs += next(steps)

@@ -26,7 +26,15 @@ from typing import Final
 
 from pykvd.common.clocks import perf_counter
 from pykvd.common.histogram import DISK_BOUNDS, Histogram
-from pykvd.common.steps import ITEM_BYTES, WATCH_SLICE_S, Budget, Work, fitting
+from pykvd.common.steps import (
+    ITEM_BYTES,
+    SHORTEST_SLICE_S,
+    WATCH_SLICE_S,
+    Budget,
+    Pause,
+    Work,
+    fitting,
+)
 from pykvd.store.mvcc.errors import CorruptStoreError
 from pykvd.store.mvcc.integrity.page_format import Records
 from pykvd.store.mvcc.record import MAIN_SHIFT, keys_of
@@ -83,6 +91,7 @@ class Hub:
         #: The remaining work of sending them, and of a slice of history with its first revision.
         self._sending: Work[None] | None = None
         self._slice: tuple[int, Work[None]] | None = None
+        self._pause = Pause()
         self._when_served: list[Callable[[], None]] = []
         self._catching_up = self._stopped = False
         self._newest_next = False
@@ -211,7 +220,7 @@ class Hub:
 
     def _send_step(self, work: Work[None]) -> bool:
         try:
-            return self._pauses(work)
+            return self._continues(work, WATCH_SLICE_S)
         except Exception as error:
             if self._failed is None:
                 raise
@@ -378,6 +387,10 @@ class Hub:
         """Work on a slice of history for lagging watchers; repeats while any can take events."""
         if self._stopped:
             return
+        started = self._stopwatch()
+        if self._pause.lasts(started):
+            self._schedule(self.catch_up)
+            return
         self._catching_up = False
         if self._compacted != self._store.compact_revision:
             self._end_compacted()
@@ -385,11 +398,13 @@ class Hub:
             self._slice = self._next_slice()
         if self._slice:
             try:
-                if not self._pauses(self._slice[1]):
+                if not self._continues(self._slice[1], min(self._pause.slice_s, WATCH_SLICE_S)):
                     self._slice = None
             except CorruptStoreError:
                 self._slice = None  # the member is about to end its watches
                 return
+            if (now := self._stopwatch()) - started > SHORTEST_SLICE_S:
+                self._pause.begin(now)
             self.wake()
 
     def _end_compacted(self) -> None:
@@ -484,14 +499,14 @@ class Hub:
             del self._unsynced[watcher]
             self._sync(watcher)
 
-    def _pauses(self, work: Work[None]) -> bool:
+    def _continues(self, work: Work[None], slice_s: float) -> bool:
         """Run the steps of one loop iteration; returns whether there are more."""
         started = self._stopwatch()
         for count, _ in enumerate(work, 1):
             seconds = self._stopwatch() - started
             if seconds > WATCH_SLICE_S:
                 self._note_step(seconds)
-            if seconds > WATCH_SLICE_S or count == ITERATION_STEPS:
+            if seconds > slice_s or count == ITERATION_STEPS:
                 return True
         return False
 

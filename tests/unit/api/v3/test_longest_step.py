@@ -5,6 +5,7 @@ same, so that no time is measured.
 """
 
 import asyncio
+from statistics import median
 from types import SimpleNamespace
 
 import pytest
@@ -16,6 +17,7 @@ from pykvd.api.v2.records import node_key
 from pykvd.cluster.node.machine import THIS_MACHINE
 from pykvd.cluster.node.observation.loop_steps import LoopSteps
 from pykvd.common.errors import Failure, RpcError
+from pykvd.common.steps import READ_SLICE_S
 from pykvd.common.version import build
 from pykvd.net.transport.grpc import unframed
 from pykvd.pb import auth_pb2
@@ -163,6 +165,59 @@ async def test_every_iteration_is_short(member, work, count, size, ending):
     # Without slices they would be too long.
     assert sum(whole > 0.03 for _, whole in found.values()) >= len(found) - 2
     assert found[ending][1] > 0.03
+
+
+def long_reading(member, count, kind):
+    old = member.node.store.revision - count
+    if kind == "history":
+        return asyncio.create_task(watch(member, count, start_revision=old + 1))
+    order = {"sort_target": "CREATE", "sort_order": "DESCEND"} if kind == "sorted" else {}
+    request = rpc.RangeRequest(**ALL, **order, revision=old)
+    return asyncio.create_task(ask(member, KV + "Range", request))
+
+
+@pytest.mark.parametrize("kind", ["old", "sorted", "history"])
+async def test_a_put_beside_long_reading_waits_for_less_than_a_slice(member, work, kind):
+    async def put():
+        started = work()
+        await ask(member, KV + "Put", rpc.PutRequest(key=b"lone"))
+        return work() - started
+
+    with counting() as work.steps:
+        alone = await put()
+    fill(member, 2000, 1)
+    with counting() as work.steps:
+        reading, beside = long_reading(member, 2000, kind), []
+        while not reading.done():
+            beside.append(await put())
+        await reading
+    assert median(beside) < alone + READ_SLICE_S
+    assert len(beside) > 10
+
+
+@pytest.mark.parametrize("kind", ["old", "history"])
+@pytest.mark.parametrize("busy_s", [0.0005, 0.002, 0.01])
+async def test_long_reading_keeps_its_share_of_a_busy_loop(member, work, kind, busy_s):
+    fill(member, 2000, 1)
+    with counting() as work.steps:
+        started, others, reading = work(), 0.0, long_reading(member, 2000, kind)
+        while not reading.done():
+            work.read += busy_s / BYTE_S
+            others += busy_s
+            await asyncio.sleep(0)
+        await reading
+    assert others < 0.8 * (work() - started)
+
+
+@pytest.mark.parametrize(
+    "options",
+    [{"limit": 1, "sort_target": "CREATE", "sort_order": "DESCEND"}, {"keys_only": True}],
+)
+async def test_a_range_that_cannot_be_brief_is_not_begun_twice(member, options):
+    fill(member, 10 * STEP, 1)
+    with counting() as steps:
+        assert member.node.store.brief_range(rpc.RangeRequest(**ALL, **options)) is None
+    assert steps.count < 200
 
 
 async def test_the_keys_of_a_lease_are_those_before_or_after_a_long_write(member, work):
