@@ -55,7 +55,12 @@ class Committer:
         waited, self.paused = self.paused and self._wanted, False
         if waited or self._backend.pending_records >= self._limit:
             self._commit()
-        elif self._timer is None:
+        else:
+            self.schedule()
+
+    def schedule(self) -> None:
+        """Commit within the interval."""
+        if self._timer is None:
             loop = asyncio.get_running_loop()
             self._timer = loop.call_later(self._interval, self._commit)
 

@@ -120,6 +120,8 @@ class Sweeper:
                     await self._committer.flush()
                 resumed = clocks.monotonic()
         self._removed = revision
+        if backend.pending_removals:
+            self._committer.schedule()  # at NOSPACE no write follows that would commit them
 
     async def swept(self) -> None:
         """Wait until the sweep in progress has removed its records from the file."""
@@ -130,3 +132,5 @@ class Sweeper:
         finally:
             self.waiting -= 1
         await self._committer.flush()
+        if self._store.backend.removing:  # that commit had begun before the last removals
+            await self._committer.flush()
