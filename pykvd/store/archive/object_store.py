@@ -40,6 +40,11 @@ _OPTIONS = (
     *("timeout", "read_timeout", "connect_timeout", "pool_idle_timeout", "allow_http"),
     *("proxy_url", "proxy_ca_certificate", "proxy_excludes", "allow_invalid_certificates"),
 )
+#: Those whose values go into the headers of requests.
+_IN_HEADERS = (
+    *("AWS_ACCESS_KEY_ID", "AWS_SESSION_TOKEN", "AWS_REGION", "AWS_DEFAULT_REGION"),
+    "AZURE_STORAGE_ACCOUNT_NAME",
+)
 _LOCKED = re.compile(
     r"AccessDenied|403 Forbidden|ObjectLocked|WORM|[Rr]etentionPolicyNotMet|BlobImmutable"
 )
@@ -63,6 +68,8 @@ class ObjectStore:
         self._library: Any = obstore
         self._errors = (obstore.exceptions.BaseError, OSError)
         self._url = url
+        #: What is wrong with a variable, once the library has panicked.
+        self._mistake = ""
         scheme = url.partition(":")[0].lower()
         self._provider = {"s3": "AWS", "s3a": "AWS", "gs": "GOOGLE"}.get(scheme, "AZURE")
         optional = os.environ.get("AWS_REQUEST_CHECKSUM_CALCULATION", "").lower() == "when_required"
@@ -185,10 +192,32 @@ class ObjectStore:
 
     @contextmanager
     def _failing(self, what: str) -> Iterator[None]:
+        # Each panic also writes to stderr, and the variables are read only once.
+        if self._mistake:
+            raise StoreError(f"{what} {self._url}: {self._mistake}")
         try:
             yield
         except self._errors as error:
             raise StoreError(f"{what} {self._url}: {_explain(error)}") from None
+        except BaseException as error:
+            # A panic in Rust is no Exception, and its class cannot be imported.
+            if type(error).__name__ != "PanicException":
+                raise
+            self._mistake = "; ".join(_mistakes(self._provider))
+            cause = self._mistake or f"{_explain(error)}; check the {self._provider}_ variables"
+            raise StoreError(f"{what} {self._url}: {cause}") from None
+
+
+def _mistakes(provider: str) -> Iterator[str]:
+    """Describe the variables that no request can be made of, without their values."""
+    for name in (*_ENDPOINTS, *_IN_HEADERS):
+        value = os.environ.get(name)
+        if value is None or not name.startswith(provider):
+            continue
+        if re.search(r"\s", value):
+            yield f"{name} contains a space or a line break"
+        elif name in _ENDPOINTS and not value.lower().startswith(("http://", "https://")):
+            yield f"{name} must begin with http:// or https://"
 
 
 def _read_bundle(path: str) -> bytes:

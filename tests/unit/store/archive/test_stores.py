@@ -252,3 +252,31 @@ def test_nothing_is_written_to_a_bare_mount_point(tmp_path, monkeypatch, below):
     assert DirectoryStore(tmp_path / "the share 2").write("a/b", [b"x"]) == 1
     mounts.write_text(line)
     assert store.write("a/b", [b"x"]) == 1
+
+
+@pytest.mark.parametrize(
+    ("name", "value", "said"),
+    [
+        ("AWS_ENDPOINT_URL", "127.0.0.1:{}", "AWS_ENDPOINT_URL must begin with http://"),
+        ("AWS_ENDPOINT_URL", '"http://127.0.0.1:{}"', "AWS_ENDPOINT_URL must begin with http://"),
+        (
+            "AWS_ENDPOINT_URL",
+            "http://127.0.0.1:{}\r",
+            "AWS_ENDPOINT_URL contains a space or a line",
+        ),
+        ("AWS_ENDPOINT_URL", "http://127.0.0.1:{}999", "InvalidPort; check the AWS_ variables"),
+        ("AWS_ACCESS_KEY_ID", "secret\n", "AWS_ACCESS_KEY_ID contains"),
+        ("AWS_SESSION_TOKEN", "secret\n", "AWS_SESSION_TOKEN contains"),
+    ],
+)
+def test_a_variable_that_makes_the_library_panic(bucket, monkeypatch, capfd, name, value, said):
+    monkeypatch.setenv(name, value.format(bucket.server_port))
+    for call in (
+        lambda store: list(store.list()),
+        lambda store: list(store.read(OBJECT)),
+        lambda store: store.write(OBJECT, [b"x"]),
+        lambda store: store.delete([OBJECT]),
+    ):
+        with pytest.raises(StoreError, match=said) as caught:
+            call(open_store(URL))
+        assert "secret" not in str(caught.value) + capfd.readouterr().err
