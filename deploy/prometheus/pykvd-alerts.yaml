@@ -409,7 +409,7 @@ groups:
         annotations:
           check: backups
           summary: "The last snapshot in the archive of {{ $labels.instance }} is {{ $value | humanizeDuration }} old."
-          description: The member's log says why; /health?verbose has the last error.
+          description: An age of decades means that there is no snapshot. The member's log says why; /health?verbose has the last error.
 
       - alert: PykvdBackupLags
         expr: pykvd_backup_restorable_age_seconds > pykvd_backup_allowed_age_seconds + 300

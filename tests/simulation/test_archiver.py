@@ -10,14 +10,18 @@ import pytest
 from pykvd.cluster.archiver import archive_writer, change_journal
 from pykvd.cluster.archiver.archive_check import Inspector, Verdict
 from pykvd.cluster.archiver.archive_formats import Format1, Tables
+from pykvd.cluster.archiver.archiver import Archiver
+from pykvd.cluster.archiver.spilling import Spiller
 from pykvd.store.archive import retention
 from pykvd.store.archive.catalog import Catalog
 from pykvd.store.archive.history import RestorableHistory
 from pykvd.store.archive.names import Name, ObjectKind
 from pykvd.store.archive.replay import Part, Replay
 from tests.harness.models import new_seeds, seeds
+from tests.simulation.simulator.archive_catching_up import run_slow
 from tests.simulation.simulator.archive_checks import EXCUSED
 from tests.simulation.simulator.archive_world import (
+    CALM,
     LAG_SECONDS,
     ArchiveWorld,
     archiving,
@@ -64,7 +68,7 @@ def test_few_answers_are_excused_by_a_wrong_clock() -> None:
 
 def test_every_change_is_archived_within_the_lag() -> None:
     with archiving():
-        world = ArchiveWorld(0, calm=True)
+        world = ArchiveWorld(0, calm=CALM)
         run_world(world)
     written = [each[:2] for each in world.store.written.values()]
     late = [each for each in world.model.versions if each.applied > written[0][0]]
@@ -72,6 +76,28 @@ def test_every_change_is_archived_within_the_lag() -> None:
     for version in late:
         archived = min(when for when, revision in written if revision >= version.revision)
         assert archived - version.applied <= LAG_SECONDS * 10**9
+
+
+@pytest.mark.parametrize("seed", seeds(20, short=2))
+def test_the_archive_catches_up_with_a_slow_bucket(seed: int) -> None:
+    assert run_slow(seed).caught_up
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(
+    ("owner", "name", "fault"),
+    [
+        (Archiver, "_needed_entry", lambda _: None),
+        (Archiver, "_round_s", property(lambda _: 0.0, lambda *_: None)),
+        (Spiller, "check_changes", lambda *_, **__: False),
+    ],
+    ids=["the journal forgets", "snapshots take the link", "nothing is spilled"],
+)
+def test_an_archive_that_stays_behind_is_found(owner, name, fault, monkeypatch):
+    monkeypatch.setattr(owner, name, fault, raising=False)
+    with pytest.raises(SeedFailed, match="Violation"):  # noqa: PT012
+        for seed in range(40):
+            run_slow(seed)
 
 
 def _auth_is_lost(patch: pytest.MonkeyPatch) -> None:

@@ -7,7 +7,7 @@ from dataclasses import replace
 import pytest
 
 from pykvd.pb import rpc_pb2 as rpc
-from tests.simulation.simulator.archive_world import ArchiveWorld, archiving
+from tests.simulation.simulator.archive_world import CALM, ArchiveWorld, archiving
 from tests.simulation.simulator.operation import Method
 from tests.simulation.simulator.planted import FAULTS
 from tests.simulation.simulator.rot import KEY, RIGHT
@@ -62,7 +62,7 @@ def test_no_new_cluster_is_forced_from_a_changed_value() -> None:
 def archive_from_a_corrupt_leader() -> ArchiveWorld:
     """A run whose restores are all compared with the model."""
     with archiving():
-        world = ArchiveWorld(0, calm=True)
+        world = ArchiveWorld(0, calm=CALM)
         world.plan.rot, world.plan.seconds = True, 8.0
         world.config = replace(world.config, backup_every=2.0)
         run_world(world)

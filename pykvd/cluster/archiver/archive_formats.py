@@ -111,7 +111,7 @@ class Format2:
         return since, end.time_ns, Tables(self._journal.tables(tip.entry, end.entry))
 
     def log_is_tip(self, name: Name, tables: Tables) -> None:
-        """Note that a log is written."""
+        """Note that the next log follows this one."""
 
 
 class Format1(Format2):

@@ -18,10 +18,12 @@ class ArchiveState:
     """The archiver's status. Times are those of `clock`, which is monotonic seconds."""
 
     clock: Callable[[], float]
+    time_ns: Callable[[], int]
+    """The wall clock."""
     allowed_age: float
     """The age of the newest restorable moment that the options ask for."""
-    since: float | None = None
-    """When this member began to archive; None if another member archives."""
+    archives: bool = False
+    """Whether this member archives."""
     last_snapshot: float | None = None
     archived_until: float | None = None
     """All changes up to this time were written."""
@@ -31,11 +33,6 @@ class ArchiveState:
     objects: int = 0
     failures: int = 0
     troubles: list["Trouble"] = field(default_factory=list)
-
-    @property
-    def archives(self) -> bool:
-        """Whether this member archives."""
-        return self.since is not None
 
     @property
     def error(self) -> str:
@@ -58,19 +55,20 @@ class ArchiveState:
         return self._age(self.restorable_until)
 
     def _age(self, moment: float | None) -> float:
-        """Seconds since a moment; if that is unknown, since this member began to archive."""
-        return self.clock() - (moment if moment is not None else self.since or 0.0)
+        """Seconds since a moment. What is not known to be in the archive is as old as 1970."""
+        return self.time_ns() / 1e9 if moment is None else self.clock() - moment
 
     def leads(self) -> None:
         """Note that this member archives."""
-        if self.since is None:
-            self.since = self.clock()
+        if not self.archives:
+            self.archives = True
             self._forget()
 
     def follows(self) -> None:
         """Note that another member archives."""
-        if self.since is not None:
-            self.since = self.last_snapshot = self.archived_until = self.restorable_until = None
+        if self.archives:
+            self.archives = False
+            self.last_snapshot = self.archived_until = self.restorable_until = None
             self._forget()
 
     def _forget(self) -> None:

@@ -6,7 +6,7 @@ time, such as a leader that was frozen and its successor, only repeat each other
 
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, closing, suppress
 from functools import partial
 from itertools import accumulate
 from typing import Any, NamedTuple
@@ -15,9 +15,11 @@ import google_crc32c
 
 from pykvd.cluster.archiver.archive_formats import Tip, format_of, history_of
 from pykvd.cluster.archiver.archive_state import ArchiveState
+from pykvd.cluster.archiver.backlog import Backlog, Log
 from pykvd.cluster.archiver.change_feed import ChangeFeed
 from pykvd.cluster.archiver.change_journal import Journal
 from pykvd.cluster.archiver.source import Source
+from pykvd.cluster.archiver.spool import Chunk, SnapshotReader, Spool, SpoolError
 from pykvd.cluster.node.local_member import LocalMember
 from pykvd.common.errors import RpcError
 from pykvd.store.archive import PARENT_KEY, ArchiveError
@@ -27,7 +29,7 @@ from pykvd.store.archive.history import RestorableHistory
 from pykvd.store.archive.names import History, Name, ObjectKind
 from pykvd.store.archive.objects import Archive
 from pykvd.store.datadir.storage import APPLIED
-from pykvd.store.mvcc.backend.export import Export
+from pykvd.store.mvcc.backend.export import Export, ExportEndedError
 from pykvd.store.mvcc.integrity.running_crc import Digest
 from pykvd.store.mvcc.tables import APPLIED_KEY, COMPACT_KEY, DIGEST_KEY, META_TABLE
 from pykvd.store.mvcc.timeline import EMPTY, RESOLUTION_NS, TOLERANCE_NS
@@ -39,7 +41,7 @@ LOG_BYTES = 8 << 20
 CONFIRM_S = 1.0
 #: In format 1 the object store may also have the histories of other clusters with the same ID.
 HISTORIES_TRIED = 3
-_READ_BYTES = 1 << 20
+_FORGOTTEN = "the changes since the last backup are no longer known"
 
 Run = Callable[[Callable[[], Any]], Awaitable[Any]]
 """Runs blocking work, and returns its result."""
@@ -79,10 +81,15 @@ class Writer:
         self.history = self._begun = history_of(self._source.local)
         self.format = format_of(self.history, self._source, self._journal)
         self.joined = False
-        #: None while only a snapshot can continue the history.
+        #: Where the archive ends; None while only a snapshot can continue the history.
         self.tip: Tip | None = None
-        #: The state of the store that is being uploaded.
+        #: Where the next log begins: after the backlog, and the snapshot that is to become the tip.
+        self.head: Tip | None = None
+        self._backlog = Backlog(self._store.backend)
+        self._encoding = asyncio.Lock()
+        #: The state of the store that is pinned for an upload, and its reader until that spills.
         self.export: Export | None = None
+        self.reader: SnapshotReader | None = None
         self._parent = 0
         #: The WRITER with which the parent ended; snapshots repeat it (`store.archive.lineages`).
         self._inherited: int | None = None
@@ -97,7 +104,8 @@ class Writer:
 
     def drop(self) -> None:
         """Give up the changes that are not archived; the next snapshot ends the gap."""
-        self.tip = None
+        self.tip = self.head = None
+        self._backlog.logs.clear()
         if self.feed:
             self.feed.release()
 
@@ -154,7 +162,7 @@ class Writer:
             if entry is None or not await feed.leads_on_from(name.last, name.crc):
                 return False
             feed.hold(name.last)
-        self.tip = Tip(entry, name.last, name.crc, name.until)
+        self.tip = self.head = Tip(entry, name.last, name.crc, name.until)
         return True
 
     async def _find_parent(self, catalog: Catalog) -> None:
@@ -196,7 +204,8 @@ class Writer:
 
     def _raised(self, end: Tip) -> Tip:
         """An unconfirmed label is a lower bound: below an earlier object's it would look wrong."""
-        earlier = (e.time_ns for e in (self.tip, self._last_snapshot) if e and e.entry <= end.entry)
+        known = (self.tip, self.head, self._last_snapshot)
+        earlier = (each.time_ns for each in known if each and each.entry <= end.entry)
         now_ns = self._journal.now_ns()
         return end._replace(time_ns=max([end.time_ns, *(e for e in earlier if e < now_ns)]))
 
@@ -204,34 +213,81 @@ class Writer:
 
     @property
     def has_news(self) -> bool:
-        """Whether anything has changed since the tip."""
-        tip, journal = self.tip, self._journal
-        if tip is None:
-            return False
-        if journal.revision > tip.revision or not journal.covers(tip.entry):
+        """Whether the archive may lack a change."""
+        head, journal = self.head, self._journal
+        if head is None or journal.revision > head.revision or not journal.covers(head.entry):
             return True
-        return bool(self.format.owes_log or journal.steps(tip.entry, journal.index))
+        steps = journal.steps(head.entry, journal.index)
+        return bool(self._backlog.logs or self.format.owes_log or steps)
 
     @property
     def is_behind(self) -> bool:
         """Whether entries follow the tip, perhaps without an effect, and a name can say so."""
         return self.format.has_entries and bool(self.tip and self.tip.entry < self._journal.index)
 
-    async def write_log(self) -> None:
-        """Archive all changes up to now, in objects of a bounded size. Raises ArchiveError."""
+    async def write_log(self, reached: Callable[[float], None] = lambda _: None) -> None:
+        """Archive all changes up to now. Raises ArchiveError.
+
+        `reached` gets each monotonic time, in seconds, up to which the archive becomes complete.
+        """
+        if self._backlog.logs:
+            await self._upload_backlog(reached)
+            if not (self.has_news or self.is_behind):
+                return
+        await self._encode_changes(partial(self._upload_backlog, reached))
+
+    async def spill_changes(self, spool: Spool) -> None:
+        """Spool all changes, so that store and journal may forget them. Raises ArchiveError."""
+        await self._encode_changes(partial(self._backlog.spill, spool), is_slow=True)
+        self._release(self._checked(self.head))
+
+    async def _upload_backlog(self, reached: Callable[[float], None]) -> None:
+        while self.tip and (log := self._backlog.first):
+            # An attempt that got no answer may have used the name.
+            name = log.name._replace(writer=self._machine.rng.getrandbits(32))
+            try:
+                await self._write(name, map(Chunk.read, [log.content]), compress=log.compress)
+            except SpoolError:
+                self.drop()
+                raise
+            if log is self._backlog.first:
+                self.tip = self._backlog.logs.popleft().end
+                self._release(log.end)
+                if log.complete_at is not None:
+                    reached(log.complete_at)
+        if self.tip is None:
+            raise ArchiveError(_FORGOTTEN)
+
+    def _release(self, end: Tip) -> None:
+        """Let compaction remove the records up to a position."""
+        if self.feed and end.revision >= (self.feed.held or 0):
+            self.feed.hold(end.revision)
+
+    async def _encode_changes(
+        self, pass_on: Callable[[], Awaitable[None]], *, is_slow: bool = False
+    ) -> None:
+        """Add the changes up to now to the backlog, in logs of a bounded size; `pass_on` each."""
         assert self.feed
-        begun = self._journal.index
+        origin = self.head
+        begun, started = self._journal.index, self._machine.elapsed_ns() / 1e9
         confirmed = await self._confirmed()
         now = self._journal.index, self._journal.revision
         if confirmed is not None and begun < now[0] and self._journal.doubted >= begun:
             # A wrong clock has dated a change that came meanwhile, so it cannot raise the label.
             confirmed = self._machine.elapsed_ns()
-        compress = self.feed.waiting_bytes < LOG_BYTES
-        tip, end = self._checked(self.tip), None
-        while end != now:
-            end, content = await self._read(self.feed, tip, now)
-            lasted = confirmed if end == now else None
-            tip = await self._write_changes(tip, *end, lasted, content, compress=compress)
+        compress = is_slow or self.feed.waiting_bytes < LOG_BYTES
+        is_last = False
+        while not is_last:
+            async with self._encoding:
+                head = self._checked(self.head)
+                # An upload and a spill run side by side, and the other may have got further.
+                is_last = head is not origin and head.entry >= now[0]
+                if not is_last:
+                    end, content = await self._read(self.feed, head, now)
+                    is_last = end == now
+                    encoded = self._encode(head, *end, confirmed if is_last else None, content)
+                    self._backlog.logs.append(Log(*encoded, compress, started if is_last else None))
+            await pass_on()
 
     async def _read(
         self, feed: ChangeFeed, tip: Tip, end: tuple[int, int]
@@ -255,25 +311,23 @@ class Writer:
                 records.append(piece.records)
         return end, (ids, records)
 
-    def _checked(self, tip: Tip | None) -> Tip:
-        """Raise ArchiveError if the tip has moved, or a change after it is no longer known."""
-        if self.tip and not self._journal.covers(self.tip.entry):
+    def _checked(self, head: Tip | None) -> Tip:
+        """Raise ArchiveError if the head has moved, or a change after it is no longer known."""
+        if self.head and not self._journal.covers(self.head.entry):
             self.drop()
-        if tip is None or tip is not self.tip:
-            raise ArchiveError("the changes since the last backup are no longer known")
-        return tip
+        if head is None or head is not self.head:
+            raise ArchiveError(_FORGOTTEN)
+        return head
 
-    async def _write_changes(
+    def _encode(
         self,
         tip: Tip,
         entry: int,
         revision: int,
         confirmed: int | None,
         content: tuple[list[int], list[bytes]],
-        *,
-        compress: bool,
-    ) -> Tip:
-        """Write the log from the tip to an entry, after which the store had `revision`."""
+    ) -> tuple[Name, Tip, Chunk]:
+        """Encode the log up to an entry, after which the store had `revision`; moves the head."""
         crc = self._checked(tip).crc
         for each in content[1]:
             crc = google_crc32c.extend(crc, each)
@@ -290,11 +344,9 @@ class Writer:
         end = end._replace(time_ns=until)
         name = self._name(ObjectKind.LOG, tip._replace(time_ns=since), end)
         changes = Changes(*content, *tables, steps)
-        await self._write(name, changes.encode(self.history.format), compress=compress)
-        if self.tip is tip:
-            self.format.log_is_tip(name, tables)
-            self._advance(end)
-        return end
+        self.format.log_is_tip(name, tables)
+        self.head = end
+        return name, end, Chunk(b"".join(changes.encode(self.history.format)))
 
     def note_quiet(self) -> None:
         """Record that nothing has changed until now."""
@@ -325,7 +377,7 @@ class Writer:
                 jumps = self._journal.jumps
                 yield partial(self._write_snapshot, export, first, end, jumps, confirmed)
         finally:
-            self.export = None
+            self.export = self.reader = None
             if self.tip is None:
                 self.drop()
 
@@ -355,7 +407,7 @@ class Writer:
             raise ArchiveError("no majority confirms that this member is up to date")
         if confirmed is None and first.time_ns:
             end = self._raised(end)  # a new leader learns the tip after it has pinned its state
-        tip, journal = self.tip, self._journal
+        tip, journal = self.head, self._journal
         if tip and journal.covers(tip.entry) and not journal.steps(tip.entry, end.entry):
             first = first._replace(entry=min(tip.entry, end.entry))
         until = self.format.snapshot_until(end)
@@ -367,16 +419,26 @@ class Writer:
             name = name._replace(writer=self._inherited)
         if tip is None and self.feed:
             self.format.snapshot_is_tip(end, export)
-        size = await self._write(name, iter(partial(export.open().read, _READ_BYTES), b""))
+            if self.feed.held is not None:
+                self.head = end
+                self._release(end)
+        with closing(SnapshotReader(export, self._store.backend)) as self.reader:
+            size = await self._write(name, iter(self.reader))
         self._jumps = jumps
-        if self.feed is None or (tip is None and self.tip is None and self.feed.held is not None):
-            self._advance(end)
+        if self.feed is None:
+            self.tip = self.head = end
+        elif self.head and not self.tip:
+            self.tip = end
         return name, size
 
-    def _advance(self, tip: Tip) -> None:
-        self.tip = tip
-        if self.feed:
-            self.feed.hold(tip.revision)
+    async def spill_snapshot(self, spool: Spool) -> None:
+        """Spool the rest of the snapshot that is being uploaded. Raises SpoolError."""
+        export, reader, self.reader = self.export, self.reader, None
+        if reader:
+            with suppress(ExportEndedError):  # the upload reports it
+                await reader.spill(spool)
+            if self.export is export:
+                self.export = None
 
     def _name(self, kind: ObjectKind, first: Tip, end: Tip) -> Name:
         """A name that no other writer uses."""

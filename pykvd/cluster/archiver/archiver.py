@@ -21,6 +21,7 @@ from pykvd.cluster.archiver.archive_writer import Parts, Run, Writer
 from pykvd.cluster.archiver.change_feed import ChangeFeed
 from pykvd.cluster.archiver.change_journal import Journal
 from pykvd.cluster.archiver.source import Source
+from pykvd.cluster.archiver.spilling import Spiller
 from pykvd.common.logs import get_logger
 from pykvd.common.threads import in_thread
 from pykvd.config.backup import Keep
@@ -38,8 +39,6 @@ FINISH_S = 5.0
 LAG_SHARE = 0.8
 #: Most seconds between two checks for jobs that are due.
 LOOK_S = 0.25
-#: Seconds for which the archive may delay a sweep that is needed at once.
-GRACE_S = 2.0
 #: The time between two checks of the archive as a multiple of the lag, and its bounds in seconds.
 CHECK_LAGS = 3
 CHECK_MIN_S, CHECK_MAX_S = 1.0, 60.0
@@ -56,6 +55,8 @@ class Job(Enum):
 
     SNAPSHOT = auto()
     LOG = auto()
+    SPILL_SNAPSHOT = auto()
+    SPILL_CHANGES = auto()
     CHECK = auto()
     PRUNE = auto()
     LEAVE = auto()
@@ -74,12 +75,14 @@ class Archiver:
         self._local = source.local
         self._source, self._config, self._archive, self._run = source, config, archive, run
         lag = config.backup_lag
-        self.state = ArchiveState(self._clock, lag if config.backup_log else config.backup_every)
+        allowed_age = lag if config.backup_log else config.backup_every
+        self.state = ArchiveState(self._clock, self._local.machine.time_ns, allowed_age)
         self._journal = Journal(source, max(JOURNAL_S, 2 * CHECK_LAGS * lag))
         self._check_s = min(max(CHECK_LAGS * lag, CHECK_MIN_S), CHECK_MAX_S)
         self._inspector = Inspector(archive, self._check_s)
         self._parts = Parts(source, archive, self._journal, self.state, run)
         self._tip_finder = TipFinder(self._parts, self._check_s)
+        self._spiller = Spiller(self._parts, config.quota_backend_bytes)
         self._writer: Writer | None = None
         #: The cluster's newest known snapshot, and the monotonic time at which it was first seen.
         self._base: Name | None = None
@@ -87,7 +90,8 @@ class Archiver:
         self._main: asyncio.Task[None] | None = None
         self._tasks: dict[Job, asyncio.Task[None]] = {}
         self._log_due = self._check_due = self._snapshot_due = self._rest_until = 0.0
-        self._in_the_way_since = math.inf
+        #: While the logs catch up after a slow snapshot: the seconds that their last round took.
+        self._round_s = 0.0
         self._logs = Attempts("archive changes", "archiving changes", self.state)
         self._snapshots = Attempts("archive a snapshot", "archiving a snapshot", self.state)
         self._checks = Attempts("check the archive", "checking the archive", self.state)
@@ -122,7 +126,7 @@ class Archiver:
         look = min(LOOK_S, self._config.backup_lag / 4)
         while True:
             writer = self._writer
-            self._journal.trim(self._clock(), writer.tip.entry if writer and writer.tip else None)
+            self._journal.trim(self._clock(), self._needed_entry())
             if writer and not (self._local.keeps_leases and writer.is_current):
                 self._spawn(Job.LEAVE, self._hand_over)
             elif self._local.keeps_leases and Job.LEAVE not in self._tasks:
@@ -133,6 +137,16 @@ class Archiver:
                 self._protect_the_store(writer)
             wait = self._log_due - self._clock()
             await asyncio.sleep(max(wait, _LEAST_S) if 0 < wait < look else look)
+
+    def _needed_entry(self) -> int | None:
+        """The entry after which the journal must keep everything."""
+        writer = self._writer
+        if writer is None or writer.feed is None:
+            return None
+        if writer.head:
+            return writer.head.entry
+        # A new leader's listing, which may be slow, has yet to show where the archive ends.
+        return 0 if Job.SNAPSHOT in self._tasks else None
 
     def _spawn(self, job: Job, work: Callable[[], Coroutine[None, None, None]]) -> None:
         """Start a job, unless it is running."""
@@ -163,7 +177,7 @@ class Archiver:
         if self._writer is None:
             self._leave()
             self._writer = self._make_writer()
-            self._log_due = self._rest_until = 0.0
+            self._log_due = self._rest_until = self._round_s = 0.0
             self.state.leads()
         writer, now = self._writer, self._clock()
         if self._snapshots.is_due and self._needs_snapshot(writer):
@@ -181,36 +195,28 @@ class Archiver:
         now = self._clock()
         # Gaps may follow each other: snapshots for them take half of the time at most.
         has_gap = writer.feed is not None and writer.tip is None and now >= self._rest_until
-        return not writer.joined or has_gap or self._broken.failing or now >= self._snapshot_due
+        # One slow snapshot after another would take the bandwidth that the logs need.
+        catches_up = self._round_s and writer.feed and writer.tip and not self._logs.failing
+        is_due = now >= self._snapshot_due and not catches_up
+        return not writer.joined or has_gap or self._broken.failing or is_due
 
     def _protect_the_store(self, writer: Writer) -> None:
-        """Give up changes and snapshots that would fill the store; the archive gets a gap."""
-        feed, now, quota = writer.feed, self._clock(), self._config.quota_backend_bytes
-        if feed:
-            is_full = feed.pressure >= 1
-            in_the_way = is_full or feed.is_in_the_way
-            self._in_the_way_since = min(self._in_the_way_since, now) if in_the_way else math.inf
-            # At NOSPACE any waiting change is too much, and an archive that works takes it at once.
-            is_failing = self._logs.failing or self._snapshots.failing
-            if (is_full and is_failing) or now >= self._in_the_way_since + GRACE_S:
-                _log.warn("compaction cannot wait for the archive, which will have a gap")
-                writer.drop()
-        # Pages that an export reads cannot be reused.
-        if (export := writer.export) and quota > 0:
-            backend = self._source.applier.store.backend
-            unused = (backend.size - backend.size_in_use) - (export.total - export.size)
-            if min(backend.size - export.total, unused) > max(0, quota - export.total) / 2:
-                export.end("the upload is too slow: the store would grow beyond its quota")
+        spiller = self._spiller
+        if spiller.check_changes(writer, is_failing=self._logs.failing or self._snapshots.failing):
+            self._spawn(Job.SPILL_CHANGES, partial(spiller.spill_changes, writer))
+        if spiller.check_snapshot(writer):
+            self._spawn(Job.SPILL_SNAPSHOT, partial(spiller.spill_snapshot, writer))
 
     async def _join(self, writer: Writer) -> None:
         catalog = await self._tip_finder.own_catalog(self._base)
         history = await writer.join(catalog)
+        _log.info("archiving this cluster", history=str(writer.history))
         self._base, self._snapshot_due = None, 0.0
         if history and history.snapshots:
             base = self._base = history.snapshots[-1].name
             self._base_seen, self._check_due = self._clock(), 0.0
             self.state.last_snapshot = self._moment(base.until)
-            until = self._moment(history.newest.until)
+            until = self._moment(history.runs[-1][-1].name.until if history.runs else 0)
             self.state.archived_until = self.state.restorable_until = until
             if base.until <= self._local.machine.time_ns() + TOLERANCE_NS:
                 self._snapshot_due = self.state.last_snapshot + self._config.backup_every
@@ -230,30 +236,37 @@ class Archiver:
         started = self._clock()
         try:
             if writer.has_news:
-                await writer.write_log()
-                if self._logs.failing:
-                    self._check_due = 0.0  # a store that is back may have lost objects
+                await writer.write_log(self._logged)
             else:
                 writer.note_quiet()
         except Exception as error:  # noqa: BLE001 - no fault may end all later backups
             self._logs.failed(error)
             self._spawn(Job.PRUNE, partial(self._prune, writer))
         else:
-            self._logs.succeeded()
-            self._archived(started)
-            self._in_the_way_since = math.inf
-            period = self._config.backup_lag * LAG_SHARE
-            self._log_due = started + max(period - (self._clock() - started), period / 4)
+            self._logged(started)
+            self._spiller.restart_grace()
+            took, lag = self._clock() - started, self._config.backup_lag
+            self._log_due = started + max(lag * LAG_SHARE - took, lag * LAG_SHARE / 4)
+            if started >= self._base_seen:
+                self._round_s = took if lag < took < self._round_s else 0.0
+
+    def _logged(self, moment: float) -> None:
+        if self._logs.failing:
+            self._check_due = 0.0  # a store that is back may have lost objects
+        self._logs.succeeded()
+        self._archived(moment)
 
     async def _take_snapshot(self, writer: Writer) -> None:
         """Archive a snapshot; a new leader first finds out whether one is needed."""
         started = self._clock()
         try:
             # The state is taken first, so that no change of a new cluster precedes its snapshot.
+            # Not in a retry: the listing may be slower than the store lets a state be pinned.
+            if self._snapshots.failing and not writer.joined:
+                await self._join(writer)
             async with writer.exporting() as upload:
                 if not writer.joined:
                     await self._join(writer)
-                    _log.info("archiving this cluster", history=str(writer.history))
                 if not self._needs_snapshot(writer):
                     self._snapshots.succeeded()
                     return
@@ -271,6 +284,7 @@ class Archiver:
             self._archived(started)
             self._snapshot_due = started + self._config.backup_every
             self._rest_until = now + (now - started)
+            self._round_s = math.inf if now - started > self._config.backup_lag else 0.0
         # Also after a failure: the store may be full.
         self._spawn(Job.PRUNE, partial(self._prune, writer))
 

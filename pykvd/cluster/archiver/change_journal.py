@@ -23,6 +23,8 @@ from pykvd.store.mvcc.timeline import RESOLUTION_NS, TOLERANCE_NS
 #: With more than this the journal starts over, even if the archive then has a gap.
 STEPS_MAX = 1_000_000
 TABLE_CHANGES_MAX = 200_000
+#: From this share of either on it keeps only what the archive lacks, and that is spooled.
+CROWDED = 0.75
 #: Old steps are dropped at this interval, in seconds.
 TRIM_S = 5.0
 #: Bytes of entries that are decoded in one loop iteration.
@@ -167,14 +169,24 @@ class Journal:
         count = bisect_right(positions, revision - 1, key=lambda at: steps[at + 2])
         return steps[positions[count - 1]] if count else self._start
 
+    @property
+    def _fullness(self) -> float:
+        return max(len(self._steps) / (STEP * STEPS_MAX), len(self._tables) / TABLE_CHANGES_MAX)
+
+    @property
+    def is_crowded(self) -> bool:
+        """Whether it will soon have to start over."""
+        return self._fullness > CROWDED
+
     def trim(self, now: float, needed: int | None) -> None:
         """Drop old steps, except those after the entry `needed`; `now` is monotonic."""
         now_ns, raft = self.now_ns(), self._raft.status()
         is_behind = self.index < raft.commit or self._raft.term_of(self.index) != raft.term
         if self._local.leader and not is_behind:
             self._current_at = now_ns - self._origin
-        too_long = len(self._steps) > STEP * STEPS_MAX or len(self._tables) > TABLE_CHANGES_MAX
-        if too_long or self._store.index is not self._keys:
+        if needed is not None and self.is_crowded:
+            self._drop(needed)
+        if self._fullness > 1 or self._store.index is not self._keys:
             # The applied index follows a replaced store only some loop iterations later.
             self._start_over(raft.commit)
         if self._marks and now < self._marks[-1][0] + TRIM_S:
@@ -183,7 +195,10 @@ class Journal:
         old = 0
         while self._marks[0][0] < now - self._keep_s:
             old = self._marks.popleft()[1]
-        self._start = max(self._start, old if needed is None else min(old, needed))
+        self._drop(old if needed is None else min(old, needed))
+
+    def _drop(self, last: int) -> None:
+        self._start = max(self._start, last)
         del self._steps[: self._position(self._start)]
         del self._tables[: bisect_right(self._tables, self._start, key=_ENTRY)]
 

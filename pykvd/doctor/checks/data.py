@@ -18,6 +18,8 @@ HISTORY, UNCOMPACTED_S = 100_000, 7 * DAY_S
 PASS_S, PASS_BYTES = 3600, 25_000
 #: Seconds that the newest backup, and the newest snapshot, may be older than the options ask for.
 BACKUP_GRACE_S, SNAPSHOT_GRACE_S = 300, 600
+#: A member without a backup reports the time since 1970 as its age.
+NEVER_S = 30 * 365 * DAY_S
 
 PREFIX_METRICS = (
     "pykvd_prefix_quota_enforced",
@@ -194,11 +196,13 @@ def backups(facts: Facts) -> Iterator[Finding]:
     if unable := [each for each in ours if each not in able]:
         text = f"there are no backups while {names(unable).replace(', ', ' or ')} leads"
         yield Finding(Severity.WARNING, text, shared)
-    for each in able:
+    ages = [(age, each) for each in able if (age := _backup_age(each)) is not None]
+    # Followers cannot find what the leader has not written.
+    for each in able if all(age < NEVER_S for age, _ in ages) else ():
         if _backup_age(each) is None and (error := _backup_error(each)):
             text = f"{each.name} could not continue the backups: {error}"
             yield Finding(Severity.WARNING, text, shared)
-    if ages := [(age, each) for each in able if (age := _backup_age(each)) is not None]:
+    if ages:
         yield _newest_backup(*min(ages, key=lambda pair: pair[0]))
     elif len(able) == len(facts.members):
         text = "no member is writing backups now"
@@ -208,7 +212,13 @@ def backups(facts: Facts) -> Iterator[Finding]:
 def _newest_backup(age: float, member: MemberFacts) -> Finding:
     value = member.metrics.value
     advice = f"read the log of {member.name}; `pykvctl backup list` shows what can be restored"
-    if error := _backup_error(member):
+    error = _backup_error(member)
+    if age >= NEVER_S and error:
+        return Finding(Severity.WARNING, f"backups fail, and none is known: {error}", advice)
+    if age >= NEVER_S:
+        text = f"no backup yet: {member.name} is listing the archive or uploading a first snapshot"
+        return Finding(Severity.WARNING, text, "run doctor again; a large store takes a while")
+    if error:
         return Finding(Severity.WARNING, f"backups fail, {span(age)} are missing: {error}", advice)
     text = f"the newest restorable backup is {span(age)} old"
     if age > (value("pykvd_backup_allowed_age_seconds") or 0) + BACKUP_GRACE_S:

@@ -15,7 +15,15 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 import pytest
 
-from pykvd.cluster.archiver import archive_formats, archive_tip, archive_writer, archiver
+from pykvd.cluster.archiver import (
+    archive_formats,
+    archive_tip,
+    archive_writer,
+    archiver,
+    change_journal,
+    spilling,
+    spool,
+)
 from pykvd.config import Config
 from pykvd.server.wiring import source_of
 from pykvd.store.archive import StoreError
@@ -41,7 +49,20 @@ if TYPE_CHECKING:
 
 TROUBLES = ("outage", "full", "lose", "lose_all", "damage")
 LAG_SECONDS = 1.5
+CALM = Plan(seconds=4.0, quiet_seconds=6.0, watchers=0)
 KEY = bytes(range(32))
+
+
+class SlowArchive(Archive):
+    """`write` returns a coroutine for `run`. It reads its content late, as a slow upload does."""
+
+    process: ArchivingProcess
+
+    async def write(self, name: Name, content: Iterable[bytes], **options: bool) -> int:
+        process, world = self.process, self.process.world
+        await world.upload(name)
+        world.store.life = process.id, process.life
+        return super().write(name, content, **options)
 
 
 class ArchivingProcess(Process):
@@ -55,8 +76,8 @@ class ArchivingProcess(Process):
 
         async def run(work: Callable[[], Any]) -> object:
             await asyncio.sleep(rng.uniform(0.0, 0.2))
-            world.store.life = self.id, self.life
-            outcome = work()
+            if asyncio.iscoroutine(outcome := work()):
+                outcome = await outcome
             await asyncio.sleep(rng.uniform(0.0, 0.1))
             if rng.random() < world.unanswered and not world.healed:
                 raise StoreError("no answer")
@@ -64,7 +85,8 @@ class ArchivingProcess(Process):
 
         world.jumping.attach(self)
         world.model.watch(self)
-        archive = Archive(world.store, world.keys, time_ns=node.local.machine.time_ns)
+        archive = SlowArchive(world.store, world.keys, time_ns=node.local.machine.time_ns)
+        archive.process = self
         self.archiver = archiver.Archiver(source_of(node), world.config, archive, run=run)
         await super()._serve()
         if self.serving:
@@ -130,12 +152,17 @@ class WatchedStore(MemoryStore):
 
 
 class ArchiveWorld(worlds.World):
-    """Make it within `archiving`. Unless `calm`, the seed chooses the troubles of the store."""
+    """Make it within `archiving`. Without a `calm` plan, the seed chooses all troubles."""
 
     replay = "make sim SEED={} FLAGS=--archive"
 
     def __init__(
-        self, seed: int, *, calm: bool = False, old_format: bool = False, right_clocks: bool = False
+        self,
+        seed: int,
+        *,
+        calm: Plan | None = None,
+        old_format: bool = False,
+        right_clocks: bool = False,
     ) -> None:
         rng = self._troubles = self.rng_of(seed, "archive")
         drawn = draw_plan(self.rng_of(seed, "plan"))
@@ -156,7 +183,7 @@ class ArchiveWorld(worlds.World):
         )
         if right_clocks:
             plan = replace(plan, wrong_clock=Plan().wrong_clock)
-        super().__init__(seed, Plan(seconds=4.0, quiet_seconds=6.0, watchers=0) if calm else plan)
+        super().__init__(seed, calm or plan)
         self.old_format = old_format
         self.model, self.store = Model(self), WatchedStore(self)
         self.keep_seconds = 1000 if calm else rng.choice((6, 1000))
@@ -167,6 +194,8 @@ class ArchiveWorld(worlds.World):
             backup_keep=f"{self.keep_seconds}s",
         )
         self.unanswered = 0.0 if calm else rng.choice((0.0, 0.1))
+        self._delays = self.rng_for("uploads")
+        self._longest_upload = 0.0 if calm else self._delays.choice((0.0, 0.0, 4.0))
         self.keys = rng.choice(((), (KEY,)))
         self.jumping = JumpingClocks(self, rng, 0 if calm else rng.choice((0, 1, 1, 2, 4)))
         if right_clocks:
@@ -198,6 +227,13 @@ class ArchiveWorld(worlds.World):
         return Catalog(own, now_ns or self.now_ns)
 
     # Troubles
+
+    async def upload(self, name: Name) -> None:
+        """Wait for as long as an object takes."""
+        if self._longest_upload and not self.healed:
+            self.count(f"slow upload of a {name.kind.value}")
+            left = self.plan.seconds - self.scheduler.now
+            await asyncio.sleep(min(left, self._delays.uniform(0.0, self._longest_upload)))
 
     def _for_a_while(
         self, what: str, owner: object, name: str, value: object, back: object
@@ -256,6 +292,11 @@ def archiving(*, old_format: bool = False) -> Iterator[None]:
     """Have the members of new worlds archive; in format 1, as below feature level 2."""
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(worlds, "Process", ArchivingProcess)
+        # So that these short runs spill.
+        patch.setattr(change_journal, "CROWDED", 15 / change_journal.STEPS_MAX)
+        patch.setattr(change_journal, "TABLE_CHANGES_MAX", change_journal.STEPS_MAX)
+        patch.setattr(spilling, "GROWTH_SHARE", 0.0)
+        patch.setattr(spool, "RESERVE_BYTES", -(1 << 40))  # whatever room this machine has
         for module in (
             (archiver, archive_formats, archive_tip, archive_writer) if old_format else ()
         ):
@@ -266,7 +307,7 @@ def archiving(*, old_format: bool = False) -> Iterator[None]:
 @cache
 def other_cluster() -> dict[str, bytes]:
     """The objects of a cluster with the same ID that ran at the same time."""
-    world = ArchiveWorld(-1, calm=True)
+    world = ArchiveWorld(-1, calm=CALM)
     run_world(world)
     return world.store.objects
 

@@ -207,6 +207,13 @@ def test_a_follower_that_does_not_find_the_backups():
     ]
 
 
+@pytest.mark.parametrize(("fails", "text"), [(0, "no backup yet"), (1, "none is known: see its")])
+def test_a_backup_that_does_not_exist_has_no_age(fails, text):
+    leader = member(1, f"{AGE}1.8e9\npykvd_backup_failing {fails}")
+    (line,) = said(leader, member(2, f"{ARCHIVES}pykvd_backup_failing 1"), member(3))
+    assert text in line
+
+
 def test_metrics_that_cannot_be_read_are_mentioned():
     (finding,) = verdict(replace(member(1), scraped=(NOW, NOW)))["findings"]
     assert (finding["severity"], "no /metrics" in finding["text"]) == ("note", True)

@@ -423,7 +423,7 @@ class Backend:
         that finds it so.
         """
         opening = self.read(self._open_export)
-        return exporting(opening, self._close_export, self.statistics.copy_seconds)
+        return exporting(opening, self.close_export, self.statistics.copy_seconds)
 
     def _refuse_if_altered(self) -> None:
         if self.altered:
@@ -435,7 +435,8 @@ class Backend:
         self._exports.add(export)
         return export
 
-    def _close_export(self, export: Export) -> None:
+    def close_export(self, export: Export) -> None:
+        """Release an export's pages, perhaps before its block ends; may be repeated."""
         self._exports.discard(export)
         export.close()
 
@@ -515,7 +516,7 @@ class Backend:
         while True:
             if self._closing.is_set():  # the loop's thread waits for this one
                 for export in list(self._exports):
-                    self._close_export(export)
+                    self.close_export(export)
                 take()
             else:
                 self._post(take)
@@ -541,7 +542,7 @@ class Backend:
         self._switched.put(False)
         self._jobs.finish()
         for export in list(self._exports):
-            self._close_export(export)
+            self.close_export(export)
         self.environment.close()
 
 

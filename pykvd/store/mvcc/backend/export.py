@@ -140,7 +140,7 @@ class Export:
         #: Exports with equal identity have equal bytes.
         self.identity = (str(path), self._transaction.id(), self.size)
         room = shutil.disk_usage(path).free // 2
-        self._growth_allowed = min(room, max(GROWTH_BYTES, self.total // 4))
+        self.growth_allowed = min(room, max(GROWTH_BYTES, self.total // 4))
         self._reader: Pipe | None = None
         self._scope: asyncio.Timeout | None = None
         self._reason = ""
@@ -214,14 +214,13 @@ class Export:
                 raise
             raise ExportEndedError(self._reason) from None
 
-    def check_growth(self, total: int, in_use: int) -> None:
-        """End the export if the store's file has grown too much because of it.
+    def growth(self, total: int, in_use: int) -> int:
+        """By how much the store's file has grown because of the export: by unused pages."""
+        return min(total - self.total, (total - in_use) - (self.total - self.size))
 
-        Only growth by unused pages can be its fault.
-        """
-        unused = (total - in_use) - (self.total - self.size)
-        held = min(total - self.total, unused)
-        if held > self._growth_allowed and not self._reason:
+    def check_growth(self, total: int, in_use: int) -> None:
+        """End the export if the store's file has grown too much because of it."""
+        if (held := self.growth(total, in_use)) > self.growth_allowed:
             self.end(f"the receiver is too slow: the store has grown by {held} bytes")
 
     def end(self, reason: str) -> None:

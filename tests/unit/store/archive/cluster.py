@@ -128,6 +128,11 @@ class Member:
         state, now = self.archiver.state, self.elapsed_ns() / 10**9
         await eventually(lambda: (state.archived_until or 0) >= now)
 
+    def archive_to(self, store: MemoryStore) -> None:
+        """Begin anew with another store."""
+        self.store, self.archive = store, Archive(store, time_ns=self.time_ns)
+        self.hand_over()
+
     def hand_over(self) -> None:
         """Have another archiver take the place of this one, as after a restart."""
         self.archiver.stop()

@@ -8,7 +8,15 @@ from pathlib import Path
 import pytest
 
 from pykvd.backup.rebuilding import rebuild
-from pykvd.cluster.archiver import archive_state, archive_writer, archiver, change_feed
+from pykvd.cluster.archiver import (
+    archive_state,
+    archive_writer,
+    archiver,
+    backlog,
+    change_feed,
+    spilling,
+    spool,
+)
 from pykvd.cluster.archiver.archive_check import Inspector
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.store.archive import ArchiveError, StoreError
@@ -74,6 +82,7 @@ async def test_a_log_that_waits_too_long_gives_way_to_a_snapshot(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(change_feed, "WAITING_BYTES_MAX", 50_000)
+    monkeypatch.setattr(backlog, "SLACK_BYTES", 0)
     store = MemoryStore()
     async with Member(tmp_path / "member", store) as member:
         await put(member, 5)
@@ -271,7 +280,8 @@ async def test_a_clock_that_is_ahead_for_a_while_does_no_harm(tmp_path: Path) ->
         assert member.archive.catalog().plan(2).snapshot.last <= 2
 
 
-async def test_an_outage_does_not_fill_the_quota(tmp_path: Path) -> None:
+async def test_an_outage_does_not_fill_the_quota(tmp_path, monkeypatch):
+    monkeypatch.setattr(spool, "RESERVE_BYTES", 1 << 60)
     store, quota = MemoryStore(), 2 << 20
     async with Member(tmp_path / "member", store, quota_backend_bytes=quota) as member:
         await member.archived()
@@ -291,7 +301,7 @@ async def test_an_outage_does_not_fill_the_quota(tmp_path: Path) -> None:
 async def test_compacting_a_full_store_leaves_no_gap_in_an_archive_that_works(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(archiver, "GRACE_S", 60)
+    monkeypatch.setattr(spilling, "GRACE_S", 60)
     store, options = MemoryStore(), {"quota_backend_bytes": 1 << 20, "backup_lag": HOUR}
     async with Member(tmp_path / "member", store, **options) as member:
         await eventually(lambda: member.archiver._log_due)  # the next log is due in an hour
@@ -304,7 +314,7 @@ async def test_compacting_a_full_store_leaves_no_gap_in_an_archive_that_works(
 async def test_a_physical_compaction_does_not_wait_for_a_dead_store(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(archiver, "GRACE_S", LAG_S)
+    monkeypatch.setattr(spilling, "GRACE_S", LAG_S)
     store = MemoryStore()
     async with Member(tmp_path / "member", store) as member:
         await member.archived()
@@ -313,6 +323,9 @@ async def test_a_physical_compaction_does_not_wait_for_a_dead_store(
         await member.do(rpc.CompactionRequest(revision=member.node.store.revision))
         await asyncio.wait_for(member.node.sweeper.swept(), 60)
         assert member.node.store.compacted_records == 10
+        store.failure = None
+        await member.archived()
+    assert whole(store) == (1, 21)
 
 
 async def test_a_sweep_removes_what_is_archived_while_it_waits_for_the_rest(tmp_path: Path) -> None:

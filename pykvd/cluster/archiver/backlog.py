@@ -1,0 +1,54 @@
+"""The logs that are encoded and wait for their upload, in order.
+
+Usually that is one, in memory. More are encoded, and spooled, only when the store or the journal
+cannot keep the changes until a slow upload ends.
+"""
+
+from collections import deque
+from typing import NamedTuple
+
+from pykvd.cluster.archiver.archive_formats import Tip
+from pykvd.cluster.archiver.spool import Chunk, Spool, SpoolError
+from pykvd.store.archive.names import Name
+from pykvd.store.mvcc.backend.backend import Backend
+
+#: By how much the backlog may be larger than the store. If uploads are faster than writes, less
+#: than a snapshot's size is written during its upload; if not, a snapshot is the shorter way.
+SLACK_BYTES = 256 << 20
+#: A log counts as at least this size, because each takes a request and some memory.
+LEAST_BYTES = 1 << 20
+
+
+class Log(NamedTuple):
+    """A log object that is not in the archive yet."""
+
+    name: Name
+    end: Tip
+    content: Chunk
+    compress: bool
+    complete_at: float | None
+    """A monotonic time up to which it completes the archive, in seconds."""
+
+
+class Backlog:
+    """A queue of logs, bounded in bytes."""
+
+    def __init__(self, backend: Backend) -> None:
+        self._backend = backend
+        self.logs: deque[Log] = deque()
+        self._largest_store = 0
+
+    @property
+    def first(self) -> Log | None:
+        """The log to upload next."""
+        return self.logs[0] if self.logs else None
+
+    async def spill(self, spool: Spool) -> None:
+        """Move the logs out of memory. Raises SpoolError."""
+        # The store may have shrunk since the snapshot that they wait for.
+        self._largest_store = max(self._largest_store, self._backend.size)
+        size = sum(max(each.content.size, LEAST_BYTES) for each in self.logs)
+        if size > self._largest_store + SLACK_BYTES:
+            raise SpoolError("the changes that wait for their upload are larger than a snapshot")
+        chunks = [each.content for each in self.logs if each.content.in_memory]
+        await self._backend.read(lambda _: [*map(spool.take, chunks)])

@@ -1,0 +1,216 @@
+"""However long an upload takes, the archive gets every change, and the store does not wait."""
+
+import asyncio
+import os
+import threading
+from contextlib import asynccontextmanager
+
+import pytest
+
+from pykvd.backup.restore_point import Moment
+from pykvd.cluster.archiver import archive_state, backlog, change_journal, spilling, spool
+from pykvd.cluster.archiver.archive_check import Inspector, Verdict
+from pykvd.pb import rpc_pb2 as rpc
+from pykvd.store.archive import StoreError
+from tests.harness import eventually
+from tests.unit.store.archive.cluster import LAG_S, Member, MemoryStore
+from tests.unit.store.archive.test_archiver import put, whole
+from tests.unit.store.archive.test_clocks import both_formats, grant, restore
+
+YEAR = 365 * 86400
+
+
+@pytest.fixture(autouse=True)
+def short_pauses(monkeypatch):
+    monkeypatch.setattr(archive_state, "PAUSE_S", LAG_S)
+    monkeypatch.setattr(spilling, "GRACE_S", LAG_S)
+
+
+class SlowStore(MemoryStore):
+    """An upload stops after its first piece until the test lets it go on."""
+
+    def __init__(self):
+        super().__init__()
+        self.begun, self.open = threading.Event(), threading.Event()
+
+    def write(self, path, pieces):
+        first = next(pieces)
+        self.begun.set()
+        self.open.wait()
+        return super().write(path, [first, *pieces])
+
+
+@asynccontextmanager
+async def uploading(directory, **options):
+    """A member whose first snapshot is on its way to the store."""
+    store = SlowStore()
+    async with Member(directory / "member", MemoryStore(), **options) as member:
+        member.archive_to(store)
+        try:
+            await eventually(store.begun.is_set)
+            yield member, store
+        finally:
+            store.open.set()
+
+
+async def pass_minutes(member, count):
+    marks = member.archiver._journal._marks
+    for _ in range(count):
+        last = marks[-1]
+        member.skip(61)
+        await eventually(lambda last=last: marks[-1] != last)
+
+
+async def compact(member):
+    await member.do(rpc.CompactionRequest(revision=member.node.store.revision))
+    await asyncio.wait_for(member.node.sweeper.swept(), 60)
+
+
+async def check_caught_up(member, directory, leases=()):
+    """One snapshot was enough, and no revision is missing."""
+    member.store.open.set()
+    await member.archived()
+    revision = member.node.store.revision
+    assert len(member.store.paths("snapshot")) == 1
+    assert whole(member.store) == (1, revision)
+    assert restore(member.archive, Moment(), directory) == (revision, [*leases])
+
+
+@both_formats
+async def test_changes_during_the_first_snapshot_follow_it(tmp_path, held):
+    async with uploading(tmp_path, hold_level=held) as (member, _):
+        await put(member, 5)
+        await member.do(grant(1))
+        await pass_minutes(member, 3)
+        await check_caught_up(member, tmp_path, [1])
+
+
+@both_formats
+@pytest.mark.parametrize("kind", ["snapshot", "log"])
+async def test_compactions_during_an_upload_leave_no_gap(tmp_path, held, kind):
+    async with uploading(tmp_path, hold_level=held) as (member, store):
+        if kind == "log":
+            await check_caught_up(member, tmp_path)
+            store.open.clear()
+        for lease in (1, 2, 3):
+            await put(member, 20)
+            await member.do(grant(lease))
+            await compact(member)
+        assert member.node.store.compacted_records == 50
+        await check_caught_up(member, tmp_path, [1, 2, 3])
+
+
+@pytest.mark.parametrize("limit", ["STEPS_MAX", "TABLE_CHANGES_MAX"])
+async def test_more_changes_than_the_journal_may_hold(tmp_path, monkeypatch, limit):
+    monkeypatch.setattr(change_journal, limit, 10)
+    async with uploading(tmp_path) as (member, _):
+        for lease in range(1, 40):
+            await member.do(grant(lease))
+            await eventually(lambda: len(member.archiver._journal.tables(0, 1000)) < 8)
+        await check_caught_up(member, tmp_path, range(1, 40))
+
+
+async def test_a_slow_snapshot_does_not_make_the_store_grow(tmp_path):
+    """Each commit takes new pages while a reader has the old ones."""
+    quota = 2 << 20
+    async with uploading(tmp_path, quota_backend_bytes=quota) as (member, _):
+        for _ in range(150):
+            await put(member, 1)
+            await member.node.committer.flush()
+        assert member.node.store.backend.size < quota / 2
+        await check_caught_up(member, tmp_path)
+
+
+async def test_a_spilled_snapshot_is_whole_or_fails(tmp_path, monkeypatch):
+    monkeypatch.setattr(spool, "FILE_BYTES", 1 << 20)
+    async with Member(tmp_path, MemoryStore()) as member:
+        await put(member, 10, size=400_000)
+        await member.node.committer.flush()
+        backend = member.node.store.backend
+        for is_closed in (False, True):
+            async with backend.export() as export:
+                expected = export.open().read()
+                reader = spool.SnapshotReader(export, backend)
+                first = next(pieces := iter(reader))
+                await reader.spill(spool.Spool(backend, 0))
+                if is_closed:
+                    reader.close()
+                    with pytest.raises(spool.SpoolError):
+                        list(pieces)
+                else:
+                    assert b"".join([first, *pieces]) == expected
+
+
+async def test_without_room_on_the_disk_a_slow_snapshot_gives_way(tmp_path, monkeypatch):
+    monkeypatch.setattr(spool, "RESERVE_BYTES", 1 << 60)
+    async with uploading(tmp_path, quota_backend_bytes=2 << 20) as (member, _):
+        while not member.archiver.state.error:
+            await put(member, 1)
+            await member.node.committer.flush()
+        assert "the upload is too slow" in member.archiver.state.error
+
+
+@pytest.mark.parametrize("cause", ["disk", "limit", "damage"])
+async def test_a_snapshot_ends_the_gap_of_a_lost_backlog(tmp_path, monkeypatch, cause):
+    async with uploading(tmp_path) as (member, store):
+        if cause == "disk":
+            monkeypatch.setattr(spool, "RESERVE_BYTES", 1 << 60)
+        elif cause == "limit":
+            monkeypatch.setattr(backlog, "SLACK_BYTES", 0)
+        await put(member, 20)
+        await compact(member)
+        if cause == "damage":
+            os.pwrite(member.archiver._writer._backlog.first.content._file.descriptor, b"xx", 50)
+        await put(member, 1)
+        store.open.set()
+        await member.archived()
+        assert len(store.paths("snapshot")) == 2
+        assert restore(member.archive, Moment(), tmp_path).revision == 22
+
+
+async def test_changes_are_not_archived_without_their_snapshot(tmp_path):
+    async with uploading(tmp_path) as (member, store):
+        await put(member, 20)
+        await compact(member)
+        store.failure = StoreError("no answer")
+        store.open.set()
+        await eventually(lambda: member.archiver.state.failures)
+        store.failure = None
+        await member.archived()
+        assert whole(store) == (21, 21)
+        assert not member.archive.catalog().histories[0].orphans()
+
+
+async def test_a_stop_archives_the_backlog(tmp_path):
+    async with uploading(tmp_path) as (member, store):
+        await put(member, 20)
+        await compact(member)
+        store.open.set()
+        await member.archiver.finish()
+    assert whole(store) == (1, 21)
+
+
+async def test_a_backup_has_no_age_before_it_is_in_the_archive(tmp_path):
+    async with uploading(tmp_path) as (member, _):
+        state = member.archiver.state
+        await put(member, 20)
+        await compact(member)
+        assert min(state.restorable_age, state.snapshot_age, state.lag) > 50 * YEAR
+        await check_caught_up(member, tmp_path)
+        assert max(state.restorable_age, state.snapshot_age, state.lag) < YEAR
+
+
+async def test_a_new_leader_counts_only_what_can_be_restored(tmp_path, monkeypatch):
+    async with uploading(tmp_path) as (member, store):
+        await check_caught_up(member, tmp_path)
+        for _ in range(2):
+            member.skip(1000)
+            await put(member, 1)
+            await member.archived()
+        store.open.clear()
+        store.delete(store.paths("log")[:1])
+        monkeypatch.setattr(Inspector, "check", lambda *_: Verdict())  # it would correct the age
+        member.hand_over()
+        state = member.archiver.state
+        await eventually(lambda: state.last_snapshot)
+        assert state.restorable_age >= 2000
