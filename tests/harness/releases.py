@@ -11,8 +11,21 @@ import pytest
 from tests.harness.server import PYKVD, Kind
 
 REPOSITORY = Path(__file__).parents[2]
-RELEASES = {"0.1.0": "511c4d4", "0.2.0": "9d2c7df", "0.3.0": "94881fca", "0.4.0": "0b081b35"}
-HIGHEST_LEVELS = {"0.1.0": 1, "0.2.0": 1, "0.3.0": 2, "0.4.0": 3}
+RELEASES = {
+    "0.1.0": "511c4d4",
+    "0.2.0": "9d2c7df",
+    "0.3.0": "94881fca",
+    "0.4.0": "0b081b35",
+    "0.5.0": "5b8f239c",
+}
+HIGHEST_LEVELS = {"0.1.0": 1, "0.2.0": 1, "0.3.0": 2, "0.4.0": 3, "0.5.0": 3}
+LAST = list(RELEASES)[-1]
+
+
+def newest_in_ci(versions) -> list[object]:
+    """Releases to parametrize a costly test with; all but the newest are left to `make long`."""
+    *older, newest = versions
+    return [*(pytest.param(each, marks=pytest.mark.long) for each in older), newest]
 
 
 def released(version: str, directory: Path, paths=("pykvd", "pykvctl")) -> Kind:
