@@ -20,7 +20,7 @@ from tests.integration.cluster.cluster import QUICK, clustered
 TTL = 4
 
 
-@pytest.mark.parametrize("third", ["", pytest.param("0.4.0", marks=pytest.mark.interop)])
+@pytest.mark.parametrize("third", ["", pytest.param("0.4.0", marks=pytest.mark.long)])
 def test_after_a_failover(third, tmp_path):
     with clustered(flags=(*QUICK, *FLAGS, f"--auth-token-ttl={TTL}")) as cluster:
         first, second, last = cluster

@@ -2,10 +2,10 @@
 
 import pytest
 
-from tests.harness.releases import RELEASES, released
+from tests.harness.releases import RELEASES, newest_in_ci, released
 
 
-@pytest.fixture(scope="session", params=RELEASES)
+@pytest.fixture(scope="session", params=newest_in_ci(RELEASES))
 def old(request, tmp_path_factory):
     """A kind of server for each release."""
     return released(request.param, tmp_path_factory.mktemp(request.param))

@@ -18,7 +18,7 @@ from pykvd.common.version import VERSION, build
 from pykvd.pb import rpc_pb2
 from tests.harness import PYKVD, wait_until
 from tests.harness.models import seeds
-from tests.harness.releases import HIGHEST_LEVELS
+from tests.harness.releases import HIGHEST_LEVELS, newest_in_ci
 from tests.integration.cluster.cluster import QUICK, clustered
 from tests.integration.cluster.load import Load
 
@@ -63,6 +63,7 @@ def mix(cluster, old):
     cluster.start()
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("old", ["0.1.0", "0.2.0"], indirect=True)
 def test_a_new_comparison_is_refused_with_the_member_that_holds_it_back(old):
     with clustered() as cluster:
@@ -90,6 +91,7 @@ def test_a_new_comparison_is_refused_with_the_member_that_holds_it_back(old):
         assert cluster.wait_equal() == 2
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("old", ["0.3.0"], indirect=True)
 def test_the_level_stays_at_that_of_the_oldest_member(old):
     with clustered() as cluster:
@@ -105,7 +107,7 @@ def test_the_level_stays_at_that_of_the_oldest_member(old):
         assert cluster.wait_equal() == 3
 
 
-@pytest.mark.parametrize("old", BELOW_HIGHEST, indirect=True)
+@pytest.mark.parametrize("old", newest_in_ci(BELOW_HIGHEST), indirect=True)
 def test_a_member_that_is_too_old_is_refused_when_it_starts_or_joins(old):
     with clustered(("n1", "n2")) as cluster:
         cluster.start()

@@ -23,6 +23,7 @@ def move_by_snapshot(server, pykvctl):
     subprocess.run([*pykvctl, "snapshot", "restore", file, *flags], check=True)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("old", ["0.1.0"], indirect=True)
 def test_the_advice_gives_all_its_data(old):
     *python, start = old.command

@@ -25,8 +25,8 @@ def recorded(release):
 @pytest.mark.parametrize("release", RELEASES)
 def test_no_name_signature_default_flag_or_route_is_missing(today, release):
     kinds = {line.split()[0] for line in recorded(release)}
-    assert {"parameter", "default", "flag", "route"} <= kinds
-    assert "name" in kinds or release == "0.4.0"  # which added none
+    added_none = {"0.4.0": {"name"}, "0.5.0": {"route"}}.get(release, set())
+    assert {"name", "parameter", "default", "flag", "route"} - kinds == added_none
     assert [line for line in recorded(release) if line not in today] == []
 
 

@@ -11,7 +11,7 @@ import pykvd
 from pykvd.client import EtcdError
 from tests.harness import PYKVD, Server
 from tests.harness.damage import change_in_place, store_file
-from tests.harness.releases import RELEASES, released
+from tests.harness.releases import RELEASES, newest_in_ci, released
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -30,9 +30,8 @@ def fill(client: pykvd.Client, *, compacted: bool) -> None:
     client.auth.add_user("alice")
 
 
-@pytest.mark.long
-@pytest.mark.parametrize("compacted", [False, True])
-@pytest.mark.parametrize("version", RELEASES)
+@pytest.mark.parametrize("compacted", [pytest.param(False, marks=pytest.mark.long), True])
+@pytest.mark.parametrize("version", newest_in_ci(RELEASES))
 def test_a_released_store(version: str, compacted: bool, tmp_path: Path) -> None:
     server = Server(released(version, tmp_path), tmp_path)
     try:

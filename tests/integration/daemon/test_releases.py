@@ -1,0 +1,84 @@
+"""A directory, its daemon and its callers may each be of another release."""
+
+import json
+import os
+import re
+import shutil
+import sys
+import time
+
+import pytest
+
+import pykvd
+from pykvd.client import EtcdError, put
+from pykvd.common.version import VERSION
+from tests.harness.releases import RELEASES, REPOSITORY, newest_in_ci, released
+from tests.integration.daemon.processes import output, python, running, starts
+
+RECORDED = REPOSITORY / "tests" / "data" / "daemon_1"
+WITH_DAEMON = list(RELEASES)[list(RELEASES).index("0.5.0") :]
+TTL = 3_000_000_000
+
+
+def facts(value, *keys):
+    """The leaves of a JSON value with their keys, but not which text, release or process it is."""
+    if isinstance(value, dict):
+        return {fact for key, each in value.items() for fact in facts(each, *keys, key)}
+    varies = keys[-1] in {"waiting", "refused", "failed", "launched", "release", "directory"}
+    return {(*keys, type(value) if varies and value else repr(value))}
+
+
+@pytest.mark.quick
+def test_it_says_and_writes_what_0_5_did(tmp_path):
+    output(sys.executable, RECORDED / "make.py", tmp_path)
+    for name in ("messages.json", "daemon/settings.json"):
+        old, new = (facts(json.loads((each / name).read_text())) for each in (RECORDED, tmp_path))
+        assert old <= new
+    for name in ("daemon/pid", "daemon/stopped"):
+        old, new = (re.sub(r"\d+", "0", (each / name).read_text()) for each in (RECORDED, tmp_path))
+        assert old == new
+
+
+@pytest.mark.quick
+def test_it_reads_the_files_of_0_5(path):
+    with pykvd.serve(data_dir=path, port=None) as server:
+        server.client().put("k", "v", ttl=TTL)
+    home = shutil.copytree(RECORDED / "daemon", path / "daemon")
+    text = (home / "settings.json").read_text()
+    (home / "settings.json").write_text(text.replace(json.loads(text)["directory"], str(path)))
+    downtime = time.time() - float((home / "stopped").read_text().split()[1])
+    with pykvd.open(path) as db:
+        assert db.existing_lease(db.get("k").lease).info().ttl <= TTL - downtime + 5
+        with pytest.raises(EtcdError, match="too many operations"):
+            db.txn().then(*(put(key, "") for key in "12345678")).commit()
+
+
+@pytest.mark.interop
+@pytest.mark.parametrize("release", newest_in_ci(WITH_DAEMON))
+@pytest.mark.parametrize("direction", ["up", "back"])
+def test_a_directory_passes_between_releases(path, tmp_path, release, direction):
+    released(release, tmp_path / release)
+    first, second = (release, VERSION) if direction == "up" else (VERSION, release)
+    of = {
+        VERSION: {},
+        release: {"cwd": tmp_path, "env": os.environ | {"PYTHONPATH": str(tmp_path / release)}},
+    }
+    holder = "db = pykvd.open(path, pykvd.Config(max_txn_ops=7)); print(flush=True); input()"
+    successor = """
+try:
+    pykvd.open(path)
+except pykvd.OpenError as error:
+    print(error, flush=True)
+    input()
+print(pykvd.open(path).get_text("k"))
+"""
+    with running(*python(holder, path), **of[first]) as user:
+        assert user.stdout.readline()
+        pykvctl = sys.executable, "-m", "pykvctl", f"--endpoints={path}", "--command-timeout=60s"
+        output(*pykvctl, "put", "k", "v", **of[second])
+        with running(*python(successor, path), **of[second]) as other:
+            assert f"in use with pykvd {first}, and this is {second}" in other.stdout.readline()
+            user.communicate("\n")
+            assert other.communicate("\n")[0] == "v\n"
+    stored = json.loads((path / "daemon" / "settings.json").read_text())
+    assert (starts(path), stored["release"], stored["settings"]) == (2, second, {"max_txn_ops": 7})
