@@ -16,6 +16,7 @@ buildah commit --quiet --rm "$base" localhost/base
 buildah build --quiet --pull-never "${limits[@]}" --build-arg BASE=localhost/base --tag pykvd .
 
 command=$(buildah inspect --type image --format '{{index .Docker.Config.Cmd 2}}' pykvd)
+# shellcheck disable=SC2016 # the shell in the image expands them
 unshare --net sh -ec 'ip link set lo up; exec "$@"' - \
   buildah run "$(buildah from --pull-never "${limits[@]}" pykvd)" sh -ec '
     [ "$(id -u)" = 2379 ]

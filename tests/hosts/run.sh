@@ -17,7 +17,7 @@ isolated --net true || skip "this machine allows no namespaces"
 grep -qw overlay /proc/filesystems || skip "the kernel has no overlay file system"
 
 export PYKVD_TEST_HOSTS=$PWD/.hosts
-mkdir -p -m 700 "$PYKVD_TEST_HOSTS"
+install -d -m 700 "$PYKVD_TEST_HOSTS"
 isolated bash tests/hosts/root.sh "$PYKVD_TEST_HOSTS"
 if [ "$1" = image ]; then
   isolated bash tests/hosts/image.sh "$PYKVD_TEST_HOSTS"
@@ -28,7 +28,8 @@ fi
 groups=()
 trap 'for group in "${groups[@]}"; do find "$group" -depth -type d -delete; done' EXIT
 add_group() {
-  local group=$1$(sed -n "s/^[0-9]*:$2://p" /proc/self/cgroup)/pykvd-hosts-$$
+  local group
+  group=$1$(sed -n "s/^[0-9]*:$2://p" /proc/self/cgroup)/pykvd-hosts-$$
   mkdir "$group" || skip "control groups cannot be made here"
   groups+=("$group")
 }

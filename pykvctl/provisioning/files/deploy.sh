@@ -9,8 +9,10 @@ fail() { echo "deploy.sh: $*" >&2; exit 1; }
 
 for host; do
   [ -d "$host" ] || fail "there is no folder $PWD/$host"
-  sed '1,/^ETCD_JOIN=/d; /^# END of the copy/,$d' "$host/pykvd.conf" | cmp -s - ../shared.conf &&
-    cmp -s "$host/backup.key" ../admin/backup.key || pykvctl init --refresh --dir ..
+  if ! sed '1,/^ETCD_JOIN=/d; /^# END of the copy/,$d' "$host/pykvd.conf" | cmp -s - ../shared.conf ||
+    ! cmp -s "$host/backup.key" ../admin/backup.key; then
+    pykvctl init --refresh --dir ..
+  fi
 done
 
 failed=

@@ -65,6 +65,7 @@ if [ -n "$backups" ]; then
   case $backups in /usr/* | /etc/*) echo "ReadWritePaths=-$backups" >>backups.conf ;; esac
   share=$backups
   until [ "$share" = / ] || findmnt --fstab --mountpoint "$share" >/dev/null 2>&1; do share=$(dirname "$share"); done
+  # shellcheck disable=SC2016 # the inner shell expands $0
   if ! timeout 10 mountpoint -q "$share"; then
     echo "Warning: no backups are made here until $share is mounted." >&2
   elif ! timeout 10 sh -c '[ -d "$0" ] || install -d -o pykvd -g pykvd -m 2770 "$0"

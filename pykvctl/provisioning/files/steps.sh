@@ -7,6 +7,7 @@ fail() { echo "$*" >&2; exit 1; }
 releases=/opt/pykvd-releases
 unit=/etc/systemd/system/pykvd.service
 if [ -e env ]; then
+  # shellcheck source=/dev/null # written for each host
   . ./env
   data=${ETCD_DATA_DIR:-}
   case $data in /*) ;; *) fail "ETCD_DATA_DIR must be an absolute path" ;; esac
@@ -75,7 +76,7 @@ build() {
   # Before 0.3.0 there was one level.
   level=$("$home/bin/python" -Ic 'from pykvd.common.levels import HIGHEST; print(+HIGHEST)' || echo 1)
   version=$("$home/bin/pykvd" --version)
-  echo "$level" $(echo "$version" | sed -n 's/^pykvd Version: //p; s/^Build: \(.*\)/(\1)/p')
+  echo "$level $(echo "$version" | sed -n 's/^pykvd Version: //p; s/^Build: \(.*\)/(\1)/p' | paste -sd ' ')"
 }
 
 # switch RELEASE
@@ -135,9 +136,9 @@ prepare_archive() {
 
 # prepare_snapshot LABEL BUMP
 prepare_snapshot() {
-  /opt/pykvd/bin/pykvctl snapshot status snapshot >status
+  /opt/pykvd/bin/pykvctl snapshot status snapshot >summary
   prepare "$1" /opt/pykvd/bin/pykvctl snapshot restore snapshot --bump-revision "$2" --mark-compacted
-  IFS=', ' read -r _ revision keys _ <status
+  IFS=', ' read -r _ revision keys _ <summary
   echo "the snapshot has $keys keys at revision $revision"
 }
 
