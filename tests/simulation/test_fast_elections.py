@@ -254,6 +254,23 @@ def test_no_lease_ends_early(event, previous):
             script.until(lambda: 1 in script.world.checks.truth.lease_ends)
 
 
+@pytest.mark.quick
+@pytest.mark.parametrize("phase", range(4))
+def test_answers_to_heartbeats_of_a_timeout_ago_allow_no_renewal(phase):
+    with cluster(delay=HEARTBEAT_SECONDS) as script:
+        leader = settled(script)
+        script.do(leader, Method.GRANT, rpc.LeaseGrantRequest(ID=1, TTL=60))
+        script.run(2 * ELECTION_SECONDS + phase * HEARTBEAT_SECONDS)
+        leader.pause(ELECTION_SECONDS)
+        script.run(ELECTION_SECONDS / 2)  # the answers arrive, and wait for the leader
+        rejected(script, leader)
+        script.run(ELECTION_SECONDS / 2)
+        renewal = script.ask(leader, Method.KEEP_ALIVE, RENEWAL)
+        script.run(3 * HEARTBEAT_SECONDS)
+        assert leader.node.local.is_leader
+        assert renewal.outcome is not Outcome.ANSWERED
+
+
 def test_a_confirmed_leader_renews_without_a_round_trip():
     with cluster() as script:
         leader = settled(script)

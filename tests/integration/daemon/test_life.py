@@ -31,6 +31,7 @@ USER = (
 )
 
 
+@pytest.mark.quick
 def test_processes_that_open_at_once_share_one_server(path):
     with ExitStack() as stack:
         command = python(f"pykvd.open; print(flush=True); input(); {USER}", path)
@@ -45,6 +46,7 @@ def test_processes_that_open_at_once_share_one_server(path):
         assert (starts(path), daemons(path)) == (1, [daemon(path)])
 
 
+@pytest.mark.quick
 def test_it_outlives_ctrl_c_and_ends_cleanly_after_a_killed_last_user(path):
     with running(*python(USER, path)) as first:
         first.stdout.readline()
@@ -147,6 +149,7 @@ def test_everything_goes_on_after_its_death(path, number):
     assert starts(path) == 2
 
 
+@pytest.mark.quick
 def test_a_user_of_the_dead_server_keeps_the_next_one_running(path):
     with pykvd.open(path) as db:
         db.put("k", "v")
@@ -200,6 +203,7 @@ async def test_a_long_path_with_odd_characters(path, has_proc, monkeypatch):
             assert await other.get_text("k") == "v"
 
 
+@pytest.mark.quick
 def test_it_has_no_port_and_only_its_owner_reaches_the_sockets(path):
     (path / "daemon").mkdir(parents=True)
     (path / "daemon").chmod(0o777)

@@ -10,7 +10,7 @@ from pykvd.common.errors import Failure
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.store.apply.commands import REQUEST_TYPES, Command
 from pykvd.store.auth.identity import ITSELF
-from tests.unit.api.v3.secured import DENIED, NO_LOGIN, OK, READ, secured, verdict
+from tests.unit.api.v3.secured import DENIED, NO_LOGIN, OK, READ, WRITE, secured, verdict
 from tests.unit.cluster.node.running import turn
 
 INVALID, OLD = Failure.INVALID_TOKEN.text, Failure.AUTH_OLD_REVISION.text
@@ -83,6 +83,29 @@ async def test_a_put_in_the_entry_of_the_revocation(member, state):
     assert member.node.hub.watchers == 1
     stream.send(rpc.WatchRequest(progress_request={}))
     assert (await stream.response()).watch_id == -1
+
+
+@pytest.mark.parametrize("end", [b"e", b"\0"])
+@pytest.mark.parametrize("lost", [b"b", b"c", b"d"])
+async def test_a_watch_ends_with_any_part_of_its_range(member, lost, end):
+    parts = {b"b": b"c", b"c": b"d", b"d": end}
+    await member.grant([(READ, *each) for each in parts.items()] + [(WRITE, b"b", end)])
+    stream, whole = Stream(member), {"key": b"b", "range_end": end}
+    await stream.watch(**whole)
+    kept = min(parts.keys() - {lost})
+    await stream.watch(key=kept, range_end=parts[kept])
+    await member.root("Auth.RoleRevokePermission", role=f"r{READ}", key=lost, range_end=parts[lost])
+    for key in (lost, kept):
+        await member.root("KV.Put", key=key)
+    ended = await stream.response()
+    assert (ended.watch_id, verdict(ended), ended.events) == (0, DENIED, [])
+    assert [event.kv.key for event in (await stream.response()).events] == [kept]
+
+    # Nor does the login of a stream with an allowed watch open the whole range.
+    stream = Stream(member)
+    await stream.watch(key=kept)
+    stream.send(rpc.WatchRequest(create_request=whole))
+    assert verdict(await stream.response()) == DENIED
 
 
 async def test_a_watch_from_the_past_ends_before_its_history(member):

@@ -131,6 +131,35 @@ def test_beside_a_dead_host_four_restart(home):
     assert five.did("restart") == "cdea"
 
 
+def remove_first(model: Model) -> None:
+    model.rollout().remove("a")
+
+
+#: For clusters of each size, the most dead hosts beside which a command goes on.
+MOST_DEAD = {
+    install: {2: 0, 3: 0, 4: 0, 5: 1, 6: 1},
+    remove_first: {2: 0, 3: 0, 4: 1, 5: 1, 6: 2},
+    restore_latest: {2: 0, 3: 1, 4: 1, 5: 2, 6: 2},
+}
+
+
+@pytest.mark.parametrize("size", range(2, 7))
+@pytest.mark.parametrize("command", MOST_DEAD)
+def test_a_command_needs_more_than_half_of_the_members(home, command, size):
+    def cluster(dead):
+        model = Model(home / str(dead), "abcdef"[:size])
+        for name in "bcdef"[:dead]:
+            model.lose(name)
+        return model
+
+    command(cluster(MOST_DEAD[command][size]))
+    too_few = cluster(MOST_DEAD[command][size] + 1)
+    before = too_few.health()
+    with pytest.raises(CommandError, match=r"no majority would be left|needs most hosts"):
+        command(too_few)
+    assert (too_few.health(), too_few.did("restart")) == (before, "")
+
+
 def test_an_edit_on_a_host_is_replaced_only_on_request(three):
     three.hosts["b"].present[KEEP] = "9d"
     for command in (Model.apply, install, restore_latest):
