@@ -407,6 +407,8 @@ class Backend:
 
         def switch(successor: Environment) -> None:
             # On the loop's thread, the only one that reads outside of jobs.
+            if self._closing.is_set():
+                return
             self.environment = successor
             self._attach(successor)
             self.size, self.size_in_use = successor.sizes()

@@ -7,6 +7,7 @@ import sys
 import threading
 from collections.abc import Iterator
 from pathlib import Path
+from queue import SimpleQueue
 
 import lmdb
 import pytest
@@ -211,18 +212,20 @@ def test_closing_while_a_defragmentation_waits_for_its_switch(disk: Disk) -> Non
     """The loop that would run the switch is the one that closes: neither may wait for the other."""
     put(disk, b"k")
     disk.commit()
-    posted = threading.Event()
+    posted = SimpleQueue()
     environment = Environment.open_latest(disk.directory / "other", sync=False)
-    backend = Backend(environment, post=lambda _: posted.set(), on_failure=disk.failures.append)
+    backend = Backend(environment, post=posted.put, on_failure=disk.failures.append)
 
     async def defragment() -> None:
         task = asyncio.ensure_future(backend.defragment())
         await asyncio.sleep(0)
-        assert posted.wait(DEADLINE_S)
+        switch = posted.get(timeout=DEADLINE_S)
         closing = threading.Thread(target=backend.close, daemon=True)
         closing.start()
         closing.join(DEADLINE_S)
         assert not closing.is_alive()
+        switch()
+        assert backend.environment is environment
         task.cancel()
 
     disk.run(defragment())
