@@ -40,9 +40,13 @@ def publish(part: Path | str, target: Path | str) -> None:
 def rename(source: Path | str, target: Path | str) -> None:
     """Rename what needs no sync itself, replacing `target`, and sync both directories."""
     os.replace(source, target)
-    sync(Path(target).parent)
-    if Path(source).parent != Path(target).parent:
-        sync(Path(source).parent)
+    sync(_parent(target))
+    if _parent(source) != _parent(target):
+        sync(_parent(source))
+
+
+def _parent(path: Path | str) -> Path:
+    return (Path(path) if isinstance(path, str) else path).parent  # a held path stays one
 
 
 @contextmanager
@@ -60,7 +64,7 @@ def publishing(part: Path | str, target: Path | str) -> Iterator[None]:
 @contextmanager
 def atomic_write(target: Path, mode: int = 0o666, part: Path | None = None) -> Iterator[BinaryIO]:
     """Yield the new file `part`, by default TARGET.tmp, within `publishing`."""
-    part = part or Path(f"{target}.tmp")
+    part = part or target.parent / f"{target.name}.tmp"
     part.unlink(missing_ok=True)  # a killed writer left it
     flags = os.O_WRONLY | os.O_CREAT | os.O_EXCL
     with publishing(part, target), open(os.open(part, flags, mode), "wb") as file:

@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Any, Self, TextIO
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
+    from pathlib import Path
     from types import TracebackType
 
     from pykvd.common.logs.rotation import RotationConfig
@@ -186,7 +187,7 @@ class Log:
 def open_log(
     level: str = "info",
     line_format: str = "json",
-    outputs: Sequence[str] = ("default",),
+    outputs: Sequence[str | Path] = ("default",),
     rotation: RotationConfig | None = None,
 ) -> Log:
     """Write pykvd's records to `outputs`: `default`, `stderr`, `stdout` or paths of files.
@@ -216,7 +217,7 @@ class _StreamHandler(logging.StreamHandler[TextIO]):
             super().handleError(record)
 
 
-def _open_handler(output: str, rotation: RotationConfig | None) -> logging.Handler:
+def _open_handler(output: str | Path, rotation: RotationConfig | None) -> logging.Handler:
     if output in STREAMS:
         # Under systemd stderr is the journal.
         return _StreamHandler(sys.stdout if output == "stdout" else sys.stderr)
@@ -224,9 +225,9 @@ def _open_handler(output: str, rotation: RotationConfig | None) -> logging.Handl
         from pykvd.common.logs.rotation import RotatingFile  # noqa: PLC0415 - few ask for it
 
         return RotatingFile(output, rotation)
-    from logging.handlers import WatchedFileHandler  # noqa: PLC0415
+    from pykvd.common.logs.file import LogFile  # noqa: PLC0415
 
-    return WatchedFileHandler(output, encoding="utf-8")
+    return LogFile(output)
 
 
 def _printable(text: str) -> str:

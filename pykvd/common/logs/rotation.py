@@ -14,14 +14,14 @@ import threading
 import time
 from contextlib import suppress
 from dataclasses import dataclass
-from logging.handlers import WatchedFileHandler
-from pathlib import Path
 from typing import TYPE_CHECKING
 
 from pykvd.common import durable
+from pykvd.common.logs.file import LogFile
 
 if TYPE_CHECKING:
     from logging import LogRecord
+    from pathlib import Path
 
 #: Mebibytes of a file, unless the settings say otherwise.
 DEFAULT_SIZE = 100
@@ -64,15 +64,14 @@ class RotationConfig:
         )
 
 
-class RotatingFile(WatchedFileHandler):
+class RotatingFile(LogFile):
     """The handler of such a file."""
 
-    def __init__(self, path: str, config: RotationConfig) -> None:
+    def __init__(self, path: str | Path, config: RotationConfig) -> None:
         """Open the file. Raises OSError."""
         self._config = config
-        self._path = Path(path)
         self._tidying: threading.Thread | None = None
-        super().__init__(path, encoding="utf-8")
+        super().__init__(path)
 
     def emit(self, record: LogRecord) -> None:
         """Write the line, into a new file when the old one is full."""

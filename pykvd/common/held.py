@@ -1,0 +1,199 @@
+"""Paths that stay with their files, whatever gets their names later.
+
+A `Holder` keeps descriptors of some directories and files. Its paths print as their names, but the
+system gets them as `/proc/self/fd/N/rest`, from the nearest held one. Unlike `dir_fd`, that also
+works for LMDB. Without /proc the system gets the name, right after a check that it still fits.
+
+Derive paths with `/`, `parent` or `with_name`: `str(path)` and `Path(path)` are only the name.
+The functions do nothing for other paths, so that offline tools can share a member's code.
+"""
+
+from __future__ import annotations
+
+import errno
+import os
+import stat
+from contextlib import contextmanager, suppress
+from pathlib import Path, PosixPath
+from threading import Event, Thread
+from typing import TYPE_CHECKING, Any, ClassVar, NamedTuple, Self
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Generator, Iterator
+
+#: Seconds between two checks of `Holder.watching`.
+CHECK_S = 0.25
+DESCRIPTORS = "/proc/self/fd"
+#: Other errors, such as a missing permission, do not show that a file is gone.
+_GONE = {errno.ENOENT, errno.ENOTDIR, errno.ELOOP, errno.ESTALE}
+
+
+class LostError(OSError):
+    """A name no longer leads to the file or directory that is held."""
+
+    def __str__(self) -> str:
+        return str(self.args[0])  # also after `shutil` has set a `filename`
+
+
+class _Held(NamedTuple):
+    status: os.stat_result
+    descriptor: int
+    """Keeps the inode's number from being used again; -1 if the file cannot be opened."""
+    alias: str
+    """Its path by descriptor; empty without /proc."""
+
+    @classmethod
+    def open(cls, path: str) -> Self:
+        status, descriptor, alias = os.stat(path), -1, ""
+        with suppress(OSError):
+            descriptor = os.open(path, getattr(os, "O_PATH", os.O_NONBLOCK))
+            status = os.fstat(descriptor)
+            link = f"{DESCRIPTORS}/{descriptor}{'/.' if stat.S_ISDIR(status.st_mode) else ''}"
+            alias = link if os.path.samestat(os.stat(link), status) else ""
+        return cls(status, descriptor, alias)
+
+    def loss(self, name: Path) -> LostError | None:
+        """What has happened to it; None if it still has this name."""
+        try:
+            found = os.stat(name)
+        except OSError as error:
+            if error.errno not in _GONE:
+                return None
+            change = "moved" if self._present().st_nlink else "removed"
+        else:
+            # An overlay file system may give a file another number at its first change.
+            if os.path.samestat(found, self.status) or os.path.samestat(found, self._present()):
+                return None
+            change = "replaced"
+        return LostError(f"{name} was {change} while it was in use")
+
+    def _present(self) -> os.stat_result:
+        with suppress(OSError):
+            return os.fstat(self.descriptor)
+        return self.status
+
+
+class Holder:
+    """Holds files and directories until `close`. Any thread may use its paths."""
+
+    def __init__(self) -> None:
+        #: None for what does not exist yet.
+        self._held: dict[Path, _Held | None] = {}
+        self._closed = False
+        #: Makes paths in what is held. A class, as derived paths keep nothing else in Python 3.11.
+        self.path: type[Path] = type("HeldPath", (HeldPath,), {"holder": self})
+
+    def hold(self, path: Path | str) -> Path:
+        """Hold what has this name, now or at its first use; returns a path that stays with it."""
+        self._held.setdefault(name := Path(path), None)
+        self._locate(name)
+        return self.path(name)
+
+    def loss(self, top: Path | None = None) -> LostError | None:
+        """The error for the outermost thing that has lost its name, of all or from `top` down."""
+        for name, held in self._below(top):
+            # Another thread may release and delete it meanwhile.
+            if held and (error := held.loss(name)) and self._held.get(name) is held:
+                return error
+        return None
+
+    @contextmanager
+    def watching(self, on_loss: Callable[[LostError], object]) -> Iterator[None]:
+        """Report the first loss within the block, from a thread, because a disk may hang."""
+        ended = Event()
+
+        def watch() -> None:
+            while not ended.wait(CHECK_S):
+                if error := self.loss():
+                    on_loss(error)
+                    return
+
+        thread = Thread(target=watch, name="pykvd-directory", daemon=True)
+        thread.start()
+        try:
+            yield
+        finally:
+            ended.set()
+            thread.join()
+
+    def close(self) -> None:
+        """Release everything; a thread that still uses one of the paths gets LostError."""
+        self._closed = True
+        self._release(None)
+
+    def _below(self, top: Path | None) -> list[tuple[Path, _Held | None]]:
+        items = self._held.copy().items()
+        return sorted(each for each in items if not top or each[0].is_relative_to(top))
+
+    def _release(self, top: Path | None) -> None:
+        for name, _ in self._below(top):
+            if (held := self._held.pop(name, None)) and held.descriptor >= 0:
+                os.close(held.descriptor)
+
+    def _locate(self, name: Path) -> str:
+        """The path for the system. Raises LostError."""
+        if not (held := self._held.get(name)):
+            if self._closed:
+                raise LostError(f"{name} is no longer in use")
+            path = str(Path(self._locate(name.parent), name.name) if name.name else name)
+            if name not in self._held:
+                return path
+            try:
+                held = self._held[name] = _Held.open(path)
+            except OSError:
+                return path
+        if not held.alias and (error := held.loss(name)):
+            raise error
+        return held.alias or str(name)
+
+
+class _SystemPath(str):  # noqa: SLOT000
+    """What the system gets. It becomes the `filename` of an OSError, where it shows the name."""
+
+    name: str
+
+    def __repr__(self) -> str:
+        return repr(self.name)
+
+    def __format__(self, spec: str) -> str:
+        return format(self.name, spec)
+
+
+class HeldPath(PosixPath):
+    """A path of a `Holder`."""
+
+    holder: ClassVar[Holder]
+
+    def __fspath__(self) -> str:
+        path = _SystemPath(self.holder._locate(Path(self)))
+        path.name = str(self)
+        return path
+
+    def iterdir(self) -> Generator[Self]:
+        """As in `Path`, which from Python 3.13 on would list by `str`."""
+        return (self / name for name in os.listdir(self))
+
+    def glob(self, pattern: str, **options: Any) -> Generator[Self]:
+        """As in `Path`; see `iterdir`."""
+        top = Path(os.fspath(self))
+        return (self / each.relative_to(top) for each in top.glob(pattern, **options))
+
+
+def hold(*paths: Path) -> None:
+    """Have the holder of these paths hold them too. Raises LostError."""
+    for path in paths:
+        if isinstance(path, HeldPath):
+            path.holder.hold(path)
+
+
+def verify(top: Path) -> None:
+    """Raise LostError unless all that is held from `top` down still has its name."""
+    if isinstance(top, HeldPath) and (error := top.holder.loss(top)):
+        raise error
+
+
+def release(top: Path) -> None:
+    """`verify`, and stop holding from `top` down; needed before it is renamed or deleted."""
+    verify(top)
+    if isinstance(top, HeldPath):
+        top.holder._release(top)
