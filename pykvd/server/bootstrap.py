@@ -101,17 +101,19 @@ async def bootstrap_member(
     tls: TlsClient | None = None,
     answering: Answering | None = None,
     on_wait: Callable[[str], None] = lambda _: None,
+    member: Path | None = None,
 ) -> Bootstrap | None:
     """Decide what a member without data starts from; returns None if there is data.
 
     `answering` is a context that serves calls on the peer port, which --join needs; `on_wait` is
-    called with what the join is waiting for. Raises BootstrapError, or RpcError if the cluster to
-    join does not answer.
+    called with what the join is waiting for; `member` is the held path of that directory. Raises
+    BootstrapError, or RpcError if the cluster to join does not answer.
     """
+    member = member or directory_of(config).member
     if advice := conversion_advice(config):
         raise BootstrapError(advice)
     if has_data(config):
-        (directory_of(config).member / PROMISES).unlink(missing_ok=True)
+        (member / PROMISES).unlink(missing_ok=True)
         if config.discovery_endpoints or config.discovery:
             _log.warn(IGNORED, wal_dir=directory_of(config).wal)
         return None
@@ -122,7 +124,7 @@ async def bootstrap_member(
         )
     if config.join:
         assert answering
-        return await _join_or_bootstrap(config, tls, answering, on_wait)
+        return await _join_or_bootstrap(config, tls, answering, on_wait, member)
     initial = await _initial(config)
     named = initial.named
     own = named.get(config.name, ())
@@ -133,7 +135,7 @@ async def bootstrap_member(
     if config.initial_cluster_state == "existing":
         return await _join(config, named, tls)
     bootstrap = new_cluster(config.name, named, initial.token)
-    memory = KnownCluster(directory_of(config).member)
+    memory = KnownCluster(member)
     decision = await ask_others(bootstrap, tls, memory.refusal())
     if isinstance(decision, startup_policy.Stop):
         raise refusal_of(decision, memory)
@@ -141,7 +143,11 @@ async def bootstrap_member(
 
 
 async def _join_or_bootstrap(
-    config: Config, tls: TlsClient | None, answering: Answering, on_wait: Callable[[str], None]
+    config: Config,
+    tls: TlsClient | None,
+    answering: Answering,
+    on_wait: Callable[[str], None],
+    member: Path,
 ) -> Bootstrap:
     """Join the cluster that --join leads to, or bootstrap one with others."""
     from pykvd.cluster.discovery.acceptor import BootstrapAcceptor  # noqa: PLC0415
@@ -149,9 +155,7 @@ async def _join_or_bootstrap(
     from pykvd.cluster.peer import wire  # noqa: PLC0415
 
     own = BootstrapMember(config.name, _texts(config.initial_advertise_peer_urls))
-    acceptor = BootstrapAcceptor(
-        own, config.initial_cluster_token, directory_of(config).member / PROMISES, config.join
-    )
+    acceptor = BootstrapAcceptor(own, config.initial_cluster_token, member / PROMISES, config.join)
     if was_set_aside(config):
         acceptor.known_cluster.note("it was a member, and has set its data aside")
     unary: dict[str, UnaryHandler] = {
