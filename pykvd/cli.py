@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any, NoReturn
 import click
 
 from pykvd.common.flags.commands import HELP, Group, Line
+from pykvd.common.held import Holder
 from pykvd.common.interpreter import GC_THRESHOLDS
 from pykvd.common.logs import STREAMS, get_logger, open_log
 from pykvd.common.optional import remedy
@@ -27,6 +28,7 @@ from pykvd.config import (
 )
 from pykvd.config.commandline import ServerCommand
 from pykvd.config.config import configure
+from pykvd.config.paths import held_log_outputs
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -134,8 +136,10 @@ def _serve(config: Config) -> int:
         from pykvd.common.logs.rotation import RotationConfig  # noqa: PLC0415 - few ask for it
 
         rotation = RotationConfig.parse(config.log_rotation_config_json)
+    holder = Holder()
     try:
-        log = open_log(config.log_level, config.log_format, config.log_outputs, rotation)
+        outputs = held_log_outputs(config, holder)
+        log = open_log(config.log_level, config.log_format, outputs, rotation)
     except OSError as error:
         sys.stderr.write(f"{opening(error)}\n")
         return 1
@@ -150,7 +154,7 @@ def _serve(config: Config) -> int:
         # Import only now: --help and errors should not wait for the server's modules.
         from pykvd.server import process  # noqa: PLC0415
 
-        return process.run(config, on_hangup=log.reopen if to_files else None)
+        return process.run(config, on_hangup=log.reopen if to_files else None, holder=holder)
 
 
 def _report(error: ConfigError) -> None:

@@ -6,6 +6,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
+from pykvd.common.held import Holder
 from pykvd.common.logs import STREAMS
 from pykvd.config.catalog import OPTIONS
 from pykvd.config.config import Config
@@ -24,6 +25,17 @@ def with_absolute_paths(config: Config) -> Config:
     changes["log_outputs"] = [o if o in STREAMS else _absolute(o) for o in config.log_outputs]
     changes["auth_token"] = re.sub("(?<=-key=)[^,]+", _absolute_key, config.auth_token)
     return replace(config, **{k: v for k, v in changes.items() if v != getattr(config, k)})
+
+
+def held_log_outputs(config: Config, holder: Holder) -> list[str | Path]:
+    """The log's outputs; files in the data directory stay with it."""
+
+    def place(output: str) -> str | Path:
+        path, top = Path(os.path.realpath(output)), os.path.realpath(config.data_dir)
+        inside = path.is_relative_to(top)
+        return holder.hold(config.data_dir) / path.relative_to(top) if inside else output
+
+    return [each if each in STREAMS else place(each) for each in config.log_outputs]
 
 
 def _absolute(path: str) -> str:

@@ -4,19 +4,22 @@ from __future__ import annotations
 
 import asyncio
 import os
+from contextlib import ExitStack, suppress
 from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, TypeAlias
 
-from pykvd.common import durable
+from pykvd.common import durable, held
 from pykvd.common.corruption import DamagedError
 from pykvd.common.errors import RpcError
 from pykvd.common.logs import get_logger
 from pykvd.common.logs.repeats import Repeats
 from pykvd.common.shield import shield
 from pykvd.raft import InvariantError
-from pykvd.server.rejoining import left_file, may_rejoin, set_aside, stay_out
+from pykvd.server.bootstrap import directory_of
+from pykvd.server.rejoining import may_rejoin, set_aside, stay_out
 from pykvd.server.running import RemovedError, RunningMember
+from pykvd.store.datadir.directory import LEFT, Directory
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Coroutine
@@ -38,14 +41,16 @@ _log = get_logger()
 class Lifecycle:
     """Starts a member on the running loop, and replaces it if it may rejoin. `end` closes it.
 
-    `on_failure` gets the error that ends the member, unless its first start raised that.
+    `on_failure` gets the error that ends the member, unless its first start raised that. The member
+    fails when something that `holder` has is lost; by default that is only its own directory.
     """
 
     def __init__(
         self,
         config: Config,
-        make: Callable[[Config, OnFailure], RunningMember],
+        make: Callable[[Config, Directory, OnFailure], RunningMember],
         on_failure: OnFailure,
+        holder: held.Holder | None = None,
     ) -> None:
         self._has_force_flag = config.force_new_cluster
         if (forces := _forces_new_cluster(config)) != config.force_new_cluster:
@@ -56,8 +61,14 @@ class Lifecycle:
         self._make = make
         self._on_failure = on_failure
         self._closing: asyncio.Task[None] | None = None
+        #: Without its files a member has nothing to finish, so its stop waits for nobody.
+        self._is_lost = False
         self._ending: asyncio.Task[None] | None = None
+        self._holder, self._holding = holder or held.Holder(), ExitStack()
+        if not holder:
+            self._holding.callback(self._holder.close)
         self._renew()
+        self._watch()
         #: Done when the member listens for the first time.
         self.up: asyncio.Future[None] = asyncio.Future()
         #: Returns the error that ended the member; `end` cancels it.
@@ -68,8 +79,19 @@ class Lifecycle:
         self._failed = failed
         self.serving = False
         self.member = self._make(
-            self._config, lambda error: None if failed.done() else failed.set_result(error)
+            self._config,
+            directory_of(self._config).held_by(self._holder),
+            lambda error: None if failed.done() else failed.set_result(error),
         )
+
+    def _watch(self) -> None:
+        loop = asyncio.get_running_loop()
+
+        def report(error: held.LostError) -> None:
+            with suppress(RuntimeError):  # the loop was closed without a stop
+                loop.call_soon_threadsafe(lambda: self.member.fail(error))
+
+        self._holding.enter_context(self._holder.watching(report))
 
     @property
     def damage(self) -> DamagedError | None:
@@ -83,7 +105,9 @@ class Lifecycle:
                 await self._replace(error)
         except Exception as raised:  # noqa: BLE001 - the owner reports it
             error = raised
-        self.serving = False
+        if isinstance(error, OSError) and error.filename:
+            error.filename = format(error.filename)  # the name of a held path
+        self.serving, self._is_lost = False, isinstance(error, held.LostError)
         if self.up.done() or self._failed.done():
             self._on_failure(error)
         return error
@@ -91,6 +115,8 @@ class Lifecycle:
     async def _run(self) -> BaseException:
         """Start the member and wait until it fails; returns why."""
         error = await self._unless_failed(self._serve())
+        # A loss may first show as another error, even as corruption.
+        error = self._holder.loss() or error
         if isinstance(error, InvariantError):
             error = DamagedError(f"the log does not fit what the other members have: {error}")
         if isinstance(error, DamagedError):
@@ -116,8 +142,10 @@ class Lifecycle:
     async def _serve(self) -> None:
         config = self._config
         await self.member.start()
+        member = self.member.directory.member
+        held.verify(member.parent)
         self._record_forcing()
-        left_file(config).unlink(missing_ok=True)  # still a member, so a request to leave failed
+        (member / LEFT).unlink(missing_ok=True)  # still a member, so a request to leave failed
         self.serving = True
         if not self.up.done():
             self.up.set_result(None)
@@ -125,7 +153,7 @@ class Lifecycle:
 
     def _record_forcing(self) -> None:
         """Keep the next start from expelling the members that join from now on."""
-        directory = Path(self._config.data_dir)
+        directory = self.member.directory.member.parent
         if not self._has_force_flag:
             (directory / FLAG_USED).unlink(missing_ok=True)
         elif self._config.force_new_cluster:
@@ -143,10 +171,11 @@ class Lifecycle:
         self.serving = False
         self._closing = asyncio.create_task(self.member.stop(None))
         await shield(self._closing)
+        directory = self.member.directory
         if isinstance(error, RemovedError):
-            self.member.waiting_for = f"it has left its cluster; delete {left_file(self._config)}"
-            await stay_out(self._config)
-        set_aside(self._config, error)
+            self.member.waiting_for = f"it has left its cluster; delete {directory.member / LEFT}"
+            await stay_out(directory)
+        set_aside(directory, error)
         self._renew()
 
     async def _leave_when_corrupt(self) -> None:
@@ -181,7 +210,8 @@ class Lifecycle:
                 await asyncio.wait([self._failed], timeout=self._config.election_timeout / 1000)
                 if not (self._failed.done() and isinstance(self._failed.result(), RemovedError)):
                     _log.warn("stopping without leaving the cluster", error=error.message)
-        await (self.member.kill() if kill else self.member.stop(grace))
+        with self._holding:
+            await (self.member.kill() if kill or self._is_lost else self.member.stop(grace))
 
 
 def _forces_new_cluster(config: Config) -> bool:

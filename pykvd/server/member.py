@@ -27,8 +27,10 @@ if TYPE_CHECKING:
     from pykvd.cluster.node.node import Node
     from pykvd.cluster.peer import PeerNetwork
     from pykvd.common.corruption import DamagedError
+    from pykvd.common.held import Holder
     from pykvd.config import Config
     from pykvd.server.workers.processes import Workers
+    from pykvd.store.datadir.directory import Directory
 
 #: Seconds between checks of whether a learner has been promoted.
 PROMOTION_INTERVAL = 0.05
@@ -45,6 +47,7 @@ class Server:
     """
 
     _embedded = True
+    _holder: Holder | None = None
 
     def __init__(
         self,
@@ -195,7 +198,7 @@ class Server:
         embedding.warn_of_frozen_loop()
         self.config.validate()
         self.failure = None
-        self._life = life = Lifecycle(self.config, self._make_member, self._failed)
+        self._life = life = Lifecycle(self.config, self._make_member, self._failed, self._holder)
         limit = asyncio.timeout(self.timeout)
         try:
             async with limit:
@@ -230,8 +233,10 @@ class Server:
             )
         raise life.task.result() if life and not life.task.cancelled() else RuntimeError(STOPPED)
 
-    def _make_member(self, config: Config, on_failure: OnFailure) -> RunningMember:
-        return RunningMember(config, on_failure, self.network_type, self.workers_type)
+    def _make_member(
+        self, config: Config, directory: Directory, on_failure: OnFailure
+    ) -> RunningMember:
+        return RunningMember(config, directory, on_failure, self.network_type, self.workers_type)
 
     def _failed(self, error: BaseException) -> None:
         self.failure = error

@@ -13,6 +13,7 @@ from pathlib import Path
 from pykvd.common.corruption import DamagedError
 from pykvd.common.errors import RpcError
 from pykvd.common.formats import NewerFormatError
+from pykvd.common.held import Holder
 from pykvd.common.levels import HIGHEST
 from pykvd.common.logs import get_logger
 from pykvd.common.logs.unhandled import new_event_loop
@@ -20,7 +21,7 @@ from pykvd.common.oserrors import opening
 from pykvd.common.systemd import STOPPING, notify, notify_ready
 from pykvd.common.version import API_VERSION, VERSION, build
 from pykvd.config import Config, ConfigError
-from pykvd.server.bootstrap import BootstrapError, FullClusterError, directory_of
+from pykvd.server.bootstrap import BootstrapError, FullClusterError
 from pykvd.server.descriptors import raise_limit
 from pykvd.server.member import Server
 from pykvd.server.running import RemovedError, RemovedWhileConnectedError
@@ -56,6 +57,10 @@ _log = get_logger()
 class _ProcessServer(Server):
     _embedded = False
 
+    def __init__(self, config: Config, holder: Holder | None) -> None:
+        super().__init__(config)
+        self._holder = holder
+
 
 def run(
     config: Config,
@@ -63,11 +68,13 @@ def run(
     *,
     beside: Beside | None = None,
     on_failure: Callable[[str], object] = lambda _: None,
+    holder: Holder | None = None,
 ) -> int:
     """Serve until SIGTERM or SIGINT; returns the exit code.
 
     These run on the loop: `on_hangup` at SIGHUP; `beside` from the server's start on; `on_failure`
-    with the reason that ends the member or keeps it from starting.
+    with the reason that ends the member or keeps it from starting. `holder` has what the process
+    already uses of the data directory.
     """
     if sys.__stderr__:
         # Reading a part of the store that its disk no longer has ends the process with SIGBUS.
@@ -84,12 +91,11 @@ def run(
     with asyncio.Runner(loop_factory=new_event_loop) as runner:
         if on_hangup:
             runner.get_loop().add_signal_handler(signal.SIGHUP, on_hangup)
-        return runner.run(_serve(config, beside, on_failure))
+        return runner.run(_serve(_ProcessServer(config, holder), beside, on_failure))
 
 
-async def _serve(config: Config, beside: Beside | None, on_failure: Callable[[str], object]) -> int:
-    server = _ProcessServer(config)
-    if config.workers:
+async def _serve(server: Server, beside: Beside | None, on_failure: Callable[[str], object]) -> int:
+    if server.config.workers:
         from pykvd.server.workers.processes import Workers  # noqa: PLC0415 - few ask for them
 
         server.workers_type = Workers
@@ -104,8 +110,8 @@ async def _serve(config: Config, beside: Beside | None, on_failure: Callable[[st
         notify(STOPPING)
     except Exception as error:
         on_failure(_describe(error))
-        if isinstance(error, RemovedWhileConnectedError):
-            _stay_out(config)
+        if isinstance(error, RemovedWhileConnectedError) and server._running:
+            _stay_out(server._running.directory.member)
         if isinstance(error, RemovedError):
             _log.warn(GONE, error=str(error))
             return 0
@@ -120,10 +126,10 @@ async def _serve(config: Config, beside: Beside | None, on_failure: Callable[[st
     return 0
 
 
-def _stay_out(config: Config) -> None:
+def _stay_out(member: Path) -> None:
     """Keep a removed member from joining again when its machine boots."""
     try:
-        record_leaving(directory_of(config).member)
+        record_leaving(member)
     except OSError as error:
         _log.warn("with --join this member joins again at its next start", error=opening(error))
 

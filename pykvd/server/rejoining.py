@@ -10,7 +10,7 @@ import asyncio
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from pykvd.common import durable
+from pykvd.common import durable, held
 from pykvd.common.corruption import DamagedError
 from pykvd.common.logs import get_logger
 from pykvd.store.datadir.directory import ASIDE, LEFT, Directory
@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from pykvd.config import Config
 
 #: Seconds between checks of whether a member that has left may return.
-LOOK_INTERVAL = 1.0
+LOOK_INTERVAL = 0.5
 
 _log = get_logger("server")
 
@@ -35,33 +35,32 @@ def may_rejoin(config: Config, reason: BaseException) -> bool:
     return bool(config.join)
 
 
-def left_file(config: Config) -> Path:
-    """The file that a member has if it was asked to remove itself."""
-    return Directory.of(Path(config.data_dir)).member / LEFT
-
-
-async def stay_out(config: Config) -> None:
-    """Wait until a member that has left may return."""
-    path = left_file(config)
+async def stay_out(directory: Directory) -> None:
+    """Wait until a member that has left may return. Raises LostError."""
+    path = directory.member / LEFT
     if path.exists():
         _log.warn(
             "this member has left its cluster and stays out; to let it join, delete the file",
             file=path,
         )
-    while path.exists():  # noqa: ASYNC110 - another process deletes it
+    while path.exists():
+        held.verify(directory.member)
         await asyncio.sleep(LOOK_INTERVAL)
 
 
-def set_aside(config: Config, reason: BaseException) -> None:
+def set_aside(directory: Directory, reason: BaseException) -> None:
     """Rename the member's directory, and move its log if that is elsewhere. Raises OSError."""
-    wal = Path(config.wal_dir) if config.wal_dir else None
-    directory = Directory.of(Path(config.data_dir), wal)
+    held.verify(directory.member.parent)
+    held.verify(directory.wal)
     kept, kept_log = directory.paths_aside()
     with DataDirLock(directory.member):
         segments = segment_paths(directory.wal) if directory.has_own_log_directory else ()
         for segment in segments:
             durable.make_directory(kept_log, 0o700)
+            held.release(segment)
             durable.rename(segment, kept_log / segment.name)
+        held.release(directory.wal)
+        held.release(directory.member)
         durable.rename(directory.member, kept)
     _log.warn(
         "set the data of this member aside; joining the cluster as a new one",

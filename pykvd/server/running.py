@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from pathlib import Path
 from typing import TYPE_CHECKING
 
 from pykvd.api.v3.in_process import InProcessServices
@@ -14,6 +13,7 @@ from pykvd.cluster.node.feature_level import random_identity
 from pykvd.cluster.node.force_new_cluster import RemovedMemberError, expel_others
 from pykvd.cluster.node.machine import THIS_MACHINE
 from pykvd.cluster.node.node import Node
+from pykvd.common import held
 from pykvd.common.corruption import DamagedError
 from pykvd.common.logs import get_logger
 from pykvd.common.optional import warn_of_fallbacks
@@ -27,7 +27,6 @@ from pykvd.raft import InvariantError
 from pykvd.server.bootstrap import (
     BootstrapError,
     bootstrap_member,
-    directory_of,
     has_data,
 )
 from pykvd.server.descriptors import connections
@@ -54,6 +53,7 @@ if TYPE_CHECKING:
     from pykvd.server.split_brain_guard import SplitBrainGuard
     from pykvd.server.workers.processes import Workers
     from pykvd.store.auth.tokens import Tokens
+    from pykvd.store.datadir.directory import Directory
 
 #: The default of --connection-memory-bytes is the memory divided by this.
 MEMORY_SHARE = 4
@@ -87,12 +87,17 @@ class RunningMember:
     def __init__(
         self,
         config: Config,
+        directory: Directory,
         on_failure: Callable[[BaseException], None],
         network_type: Callable[..., PeerNetwork] | None,
         workers_type: type[Workers] | None,
     ) -> None:
         self._config = config
+        #: Held paths (`common.held`): the member reaches its files only through these.
+        self.directory = directory
         self._on_failure = on_failure
+        #: Stops serving at once, also during a stop, and reports the error.
+        self.fail = on_failure
         self._network_type = network_type
         self._workers_type = workers_type
         self._budget = MemoryBudget(
@@ -122,10 +127,11 @@ class RunningMember:
         warn_of_fallbacks()
         # First the steps that can reject the configuration without leaving anything behind.
         archive = open_archive(config)
-        self._tls = None if config.needs_no_tls else _member_tls(config)
+        self._tls = None if config.needs_no_tls else _member_tls(config, self.directory)
         tokens = _tokens(config)
         storage, names = await self._open_storage()
         self.node = node = self._make_node(storage, tokens, names)
+        self.fail = node.failed
         self.maintenance = maintenance = MaintenanceTasks(
             node, config, self._tls and self._tls.dialler, archive
         )
@@ -177,14 +183,18 @@ class RunningMember:
             # A failed start must leave neither a directory nor a registration for discovery.
             check_free((*config.listen_peer_urls, *config.listen_client_urls))
         dialler = self._tls and self._tls.dialler
-        bootstrap = await bootstrap_member(config, dialler, self._answering, self._note_wait)
+        member = self.directory.member
+        bootstrap = await bootstrap_member(
+            config, dialler, self._answering, self._note_wait, member
+        )
+        held.verify(member.parent)
 
         def failed(error: BaseException) -> None:
             loop.call_soon_threadsafe(self._on_failure, error)
 
         storage = open_storage(
-            Path(config.data_dir),
-            directory_of(config).wal,
+            member.parent,
+            self.directory.wal,
             bootstrap=bootstrap,
             sync=not config.unsafe_no_fsync,
             post=loop.call_soon_threadsafe,
@@ -338,7 +348,7 @@ class RunningMember:
             handler=handler,
             scratch=local.directory / "incoming",
             limits=PeerLimits(max_connections=connections().peers),
-            tls=(self._tls or _member_tls(self._config)).dialler,
+            tls=(self._tls or _member_tls(self._config, self.directory)).dialler,
         )
         self._closing.push_async_callback(self._network.close)
         return self._network
@@ -373,6 +383,7 @@ class RunningMember:
     async def _listen_for_clients(
         self, listener: Listener, urls: list[URL]
     ) -> list[tuple[str, int]]:
+        held.verify(self.directory.member.parent)  # a unix socket in it is bound by name
         return await listen(self._config, listener, urls, self._tls and self._tls.clients)
 
 
@@ -408,10 +419,10 @@ def _tokens(config: Config) -> Tokens:
         raise ConfigError(str(error)) from None
 
 
-def _member_tls(config: Config) -> MemberTls:
+def _member_tls(config: Config, directory: Directory) -> MemberTls:
     from pykvd.net.tls.configured import member_tls  # noqa: PLC0415
 
-    return member_tls(config)
+    return member_tls(config, directory.member.parent)
 
 
 def _force_new_cluster(storage: Storage) -> None:

@@ -32,7 +32,7 @@ async def etcd_database(
     with tempfile.TemporaryFile(dir=scratch) as database:
         async with lock:
             with tempfile.TemporaryDirectory(SCRATCH_SUFFIX, "snapshot-", scratch) as folder:
-                copy = Path(folder) / "data.mdb"
+                copy = scratch / Path(folder).name / "data.mdb"
                 with copy.open("wb") as file:
                     await _copy_store(backend, file.write, scratch)
                 # If the call is cancelled, the thread fails at its next write to the closed file.

@@ -31,19 +31,22 @@ class MemberTls(NamedTuple):
     dialler: TlsClient
 
 
-def member_tls(config: Config) -> MemberTls:
-    """Set up TLS from the options.
+def member_tls(config: Config, data_dir: Path | None = None) -> MemberTls:
+    """Set up TLS from the options; `data_dir` is the held path of --data-dir.
 
     Raises TlsError if a file cannot be read or generated, or a URL needs one that is missing.
     """
     check_strength(member_files(config))
-    peers = _peer_settings(config)
+    fixtures = (data_dir or Path(config.data_dir)) / "fixtures"
+    peers = _peer_settings(config, fixtures)
     return MemberTls(
-        peers=_peer_server(config, peers), clients=_client_server(config), dialler=TlsClient(peers)
+        peers=_peer_server(config, peers),
+        clients=_client_server(config, fixtures),
+        dialler=TlsClient(peers),
     )
 
 
-def _client_server(config: Config) -> TlsServer | None:
+def _client_server(config: Config, fixtures: Path) -> TlsServer | None:
     settings = TlsSettings(
         cert_file=config.cert_file,
         key_file=config.key_file,
@@ -59,7 +62,7 @@ def _client_server(config: Config) -> TlsServer | None:
     )
     urls = config.listen_client_urls + config.listen_client_http_urls
     if config.auto_tls:
-        settings = _with_own_certificate(settings, config, "client", urls)
+        settings = _with_own_certificate(settings, config, fixtures / "client", urls)
     _warn_of_plain("client", settings, urls)
     _check_urls(settings, urls, config.listen_metrics_urls)
     if settings.client_cert_file:
@@ -68,7 +71,7 @@ def _client_server(config: Config) -> TlsServer | None:
     return _server(settings, "client")
 
 
-def _peer_settings(config: Config) -> TlsSettings:
+def _peer_settings(config: Config, fixtures: Path) -> TlsSettings:
     settings = TlsSettings(
         cert_file=config.peer_cert_file,
         key_file=config.peer_key_file,
@@ -87,7 +90,9 @@ def _peer_settings(config: Config) -> TlsSettings:
         max_version=config.tls_max_version,
     )
     if config.peer_auto_tls:
-        settings = _with_own_certificate(settings, config, "peer", config.listen_peer_urls)
+        settings = _with_own_certificate(
+            settings, config, fixtures / "peer", config.listen_peer_urls
+        )
     return settings
 
 
@@ -130,13 +135,12 @@ def _describe(settings: TlsSettings) -> str:
 
 
 def _with_own_certificate(
-    settings: TlsSettings, config: Config, side: str, urls: Iterable[URL]
+    settings: TlsSettings, config: Config, directory: Path, urls: Iterable[URL]
 ) -> TlsSettings:
     """Add a generated certificate, unless one is given."""
     if settings.cert_file:
-        _log.warn(f"ignoring {side} auto TLS since certs given")
+        _log.warn(f"ignoring {directory.name} auto TLS since certs given")
         return settings
-    directory = Path(config.data_dir) / "fixtures" / side
     from pykvd.net.tls.self_signed import self_signed  # noqa: PLC0415 - few ask for it
 
     pair = self_signed(directory, [url.host for url in urls], config.self_signed_cert_validity)

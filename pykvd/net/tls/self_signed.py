@@ -7,7 +7,6 @@ import os
 import re
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
-from pathlib import Path
 from typing import TYPE_CHECKING
 
 from pykvd.common import durable
@@ -16,6 +15,7 @@ from pykvd.net.tls.errors import TlsError
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
+    from pathlib import Path
 
 _DAYS_A_YEAR = 365
 _END = re.compile(rb"-----END [A-Z ]+-----")
@@ -38,22 +38,23 @@ def self_signed(directory: Path, hosts: Sequence[str], years: int) -> KeyPair:
     """
     if years == 0:
         raise TlsError("selfSignedCertValidity is invalid,it should be greater than 0")
-    pair = KeyPair(str(directory.absolute() / "cert.pem"), str(directory.absolute() / "key.pem"))
+    certificate, key = directory / "cert.pem", directory / "key.pem"
+    pair = KeyPair(str(certificate.absolute()), str(key.absolute()))
     try:
-        if _is_complete(pair.certificate) and _is_complete(pair.key):
+        if _is_complete(certificate) and _is_complete(key):
             return pair
-        durable.make_directory(directory.absolute(), 0o700, 0o700)
+        durable.make_directory(directory, 0o700, 0o700)
         with contextlib.suppress(FileNotFoundError):
-            os.unlink(pair.certificate)
+            os.unlink(certificate)
             _log.warn("the generated certificate or its key is incomplete", path=str(directory))
             durable.sync(directory)
-        _make(pair, hosts, years)
+        _make(certificate, key, hosts, years)
     except (OSError, OverflowError, ValueError) as error:
         raise TlsError(f"cannot generate cert: {error}") from error
     return pair
 
 
-def _is_complete(path: str) -> bool:
+def _is_complete(path: Path) -> bool:
     try:
         with open(path, "rb") as file:
             return _END.search(file.read()) is not None
@@ -61,7 +62,7 @@ def _is_complete(path: str) -> bool:
         return False
 
 
-def _make(pair: KeyPair, hosts: Sequence[str], years: int) -> None:
+def _make(certificate_file: Path, key_file: Path, hosts: Sequence[str], years: int) -> None:
     from cryptography import x509  # noqa: PLC0415 - heavy
     from cryptography.hazmat.primitives import hashes  # noqa: PLC0415
 
@@ -77,7 +78,7 @@ def _make(pair: KeyPair, hosts: Sequence[str], years: int) -> None:
         certificate_validity_bound_not_after=certificate.not_valid_after_utc.isoformat(),
     )
     # Write the key first, so that an existing certificate implies an existing key.
-    durable.write_file(Path(pair.key), key_pem(key), 0o600)
-    _log.info("created key file", path=pair.key)
-    durable.write_file(Path(pair.certificate), certificate_pem(certificate), 0o644)
-    _log.info("created cert file", path=pair.certificate)
+    durable.write_file(key_file, key_pem(key), 0o600)
+    _log.info("created key file", path=str(key_file.absolute()))
+    durable.write_file(certificate_file, certificate_pem(certificate), 0o644)
+    _log.info("created cert file", path=str(certificate_file.absolute()))

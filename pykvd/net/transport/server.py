@@ -81,7 +81,7 @@ class Server:
         #: iteration: a deadline that is counted from an earlier time would end before the client's.
         self.time: Callable[[], float] = clocks.monotonic
         self._listeners: list[asyncio.Server] = []
-        self._unix_paths: list[str] = []
+        self._unix_paths: dict[str, os.stat_result] = {}
         self._handshakes: Handshakes | None = None
         # A dict as ordered set: the order of iteration must not depend on memory addresses.
         self._protocols: dict[Http2Protocol, None] = {}
@@ -150,7 +150,7 @@ class Server:
             listener = await self._loop.create_unix_server(factory, address, backlog=BACKLOG)
         self._listeners.append(listener)
         close_in_forks(listener)
-        self._unix_paths.append(os.path.abspath(path))  # noqa: ASYNC240 - reads no disk
+        self._unix_paths[os.path.abspath(path)] = os.stat(path)  # noqa: ASYNC240 - just made
 
     def _start(self) -> None:
         if self._tick_timer is None:
@@ -225,15 +225,17 @@ class Server:
         self._deadline_timer = self._tick_timer = None
 
     async def _stop_listening(self) -> None:
+        # First, while the open sockets keep a successor's from getting the same inodes.
+        for path, own in self._unix_paths.items():
+            with contextlib.suppress(OSError):
+                if os.path.samestat(os.stat(path), own):
+                    os.unlink(path)
+        self._unix_paths.clear()
         listeners, self._listeners = self._listeners, []
         for listener in listeners:
             _close_listener(listener)
         if self._handshakes:
             self._handshakes.close()
-        for path in self._unix_paths:
-            with contextlib.suppress(OSError):
-                os.unlink(path)
-        self._unix_paths.clear()
         if listeners:
             await asyncio.sleep(0)
 

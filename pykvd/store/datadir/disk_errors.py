@@ -27,7 +27,10 @@ def explained(error: BaseException, member: Path) -> BaseException:
     """
     if not isinstance(error, lmdb.Error):
         return error
-    reason = _limit(member) or _room(member)
+    try:
+        reason = _limit(member) or _room(member)
+    except OSError:  # the store is gone
+        return error
     return StoreFailedError(f"{reason} ({error})") if reason else error
 
 

@@ -27,7 +27,7 @@ class StoreDamagedError(DamagedError):
     def __init__(self, file: Path, offset: int, reason: str) -> None:
         where = f"{file} at byte {offset}" if offset >= 0 else str(file)
         super().__init__(f"store damaged: {where}: {reason}")
-        self.file = file
+        self.file = Path(file)
         self.offset = offset
         self.reason = reason
 

@@ -7,13 +7,10 @@ mistakes.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from pathlib import Path
 
 from pykvd.common.corruption import DamagedError
 from pykvd.common.formats import NewerFormatError
-
-if TYPE_CHECKING:
-    from pathlib import Path
 
 __all__ = [
     "DataDirLocked",
@@ -37,7 +34,7 @@ class WalDamaged(WalError, DamagedError):  # noqa: N818
 
     def __init__(self, file: Path, offset: int, reason: str) -> None:
         super().__init__(f"WAL damaged: {file} at byte {offset}: {reason}")
-        self.file = file
+        self.file = Path(file)
         self.offset = offset
         self.reason = reason
 
@@ -72,7 +69,7 @@ class DataDirLockedError(WalError):
 
     def __init__(self, path: Path) -> None:
         super().__init__(f"data directory is in use by another process: cannot lock {path}")
-        self.path = path
+        self.path = Path(path)
 
 
 #: Its name up to 0.4.0.

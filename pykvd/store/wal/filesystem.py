@@ -11,6 +11,7 @@ import os
 from pathlib import Path
 from typing import TYPE_CHECKING, Protocol
 
+from pykvd.common import held
 from pykvd.common.durable import make_directory
 from pykvd.common.system import sync_data, sync_path
 
@@ -86,7 +87,7 @@ def kind_of_file_system(path: Path) -> str:
 
 
 class OsFileSystem:
-    """The real disk."""
+    """The real disk. In a held directory (`common.held`) the segments are held too."""
 
     def __init__(self) -> None:
         self._heeds_flag = bool(_RWF_DSYNC)
@@ -106,7 +107,10 @@ class OsFileSystem:
             self._kind = kind_of_file_system(path.parent)
             self._heeds_flag = self._heeds_flag and self._kind in HEEDING
         flags = os.O_RDWR | os.O_CLOEXEC | ((os.O_CREAT | os.O_TRUNC) if create else 0)
-        return os.open(path, flags, 0o600)
+        held.verify(path.parent)  # another log may have been put into this very directory
+        descriptor = os.open(path, flags, 0o600)
+        held.hold(path)
+        return descriptor
 
     def read(self, fd: int) -> bytes:
         """See `FileSystem`."""
@@ -144,10 +148,14 @@ class OsFileSystem:
 
     def rename(self, source: Path, target: Path) -> None:
         """See `FileSystem`."""
+        held.verify(source.parent)
+        held.release(source)
         os.rename(source, target)
+        held.hold(target)
 
     def unlink(self, path: Path) -> None:
         """See `FileSystem`."""
+        held.release(path)
         os.unlink(path)
 
     def fsync_dir(self, path: Path) -> None:

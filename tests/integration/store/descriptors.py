@@ -4,6 +4,7 @@
 what a dying disk do, without a line of the server's code replaced.
 """
 
+import fcntl
 import os
 from pathlib import Path
 
@@ -27,6 +28,8 @@ def redirect(pattern: str, data_dir: Path, device: str) -> int:
     count = 0
     for number, name in open_files().items():
         if name.startswith(f"{data_dir}/") and name.endswith(pattern):
+            if fcntl.fcntl(number, fcntl.F_GETFL) & os.O_PATH:
+                continue  # nothing is written through it
             os.dup2(target, number, inheritable=False)
             count += 1
     os.close(target)

@@ -10,6 +10,7 @@ import pytest
 import pykvd
 from pykvd.cluster.peer import snapshot_receiver
 from pykvd.config import Config
+from pykvd.server.bootstrap import directory_of
 from pykvd.server.rejoining import set_aside
 from pykvd.store.datadir.directory import Directory
 from pykvd.store.datadir.storage import fill
@@ -123,7 +124,7 @@ def test_data_that_was_set_aside_does_not_return(disk, wal_dir):
         pass
     synced = []
     disk.before_sync = lambda path: synced.append(path.name)
-    set_aside(config, ValueError("it was damaged"))
+    set_aside(directory_of(config), ValueError("it was damaged"))
     assert disk.unsynced() == []
     assert disk.names(Path("data")) == {"member.set-aside-1"}
     if wal_dir:

@@ -2,16 +2,19 @@
 
 from __future__ import annotations
 
+from contextlib import closing
 from dataclasses import replace
 from typing import TYPE_CHECKING
 
 import pytest
 
+from pykvd.common.held import Holder, LostError
 from pykvd.config import Config
 from pykvd.server.bootstrap import directory_of
-from pykvd.server.rejoining import set_aside, was_set_aside
-from pykvd.store.datadir.directory import State
+from pykvd.server.rejoining import set_aside, stay_out, was_set_aside
+from pykvd.store.datadir.directory import State, record_leaving
 from pykvd.store.datadir.storage import fill
+from tests.harness.files import contents, swap_for_copy
 from tests.unit.store.datadir.test_directory import BOOTSTRAP
 
 if TYPE_CHECKING:
@@ -29,7 +32,7 @@ def test_directories_stay_and_nothing_is_lost(tmp_path: Path, wal: str) -> None:
         disks = [path.stat().st_ino for path in kept]
         (segment,) = log.glob("*.wal")
         content = segment.read_bytes()
-        set_aside(config, ValueError("it was damaged"))
+        set_aside(directory_of(config), ValueError("it was damaged"))
         assert directory_of(config).examine().state is State.EMPTY
         assert [path.stat().st_ino for path in kept] == disks
         aside = data / f"member.set-aside-{number}"
@@ -37,3 +40,18 @@ def test_directories_stay_and_nothing_is_lost(tmp_path: Path, wal: str) -> None:
         moved = log / f"set-aside-{number}" if wal else aside / "wal"
         assert (moved / segment.name).read_bytes() == content
     assert was_set_aside(config)
+
+
+async def test_a_successor_is_neither_marked_nor_set_aside(tmp_path: Path) -> None:
+    named = directory_of(Config(data_dir=str(tmp_path)))
+    fill(named, BOOTSTRAP, sync=False)
+    with closing(Holder()) as holder:
+        directory = named.held_by(holder)
+        swap_for_copy(named.member)
+        successor = contents(named.member)
+        record_leaving(directory.member)
+        with pytest.raises(LostError):
+            await stay_out(directory)
+        with pytest.raises(LostError):
+            set_aside(directory, ValueError("it was damaged"))
+    assert contents(named.member) == successor

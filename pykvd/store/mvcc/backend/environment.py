@@ -19,7 +19,7 @@ from typing import Any, BinaryIO
 
 import lmdb
 
-from pykvd.common import durable
+from pykvd.common import durable, held
 from pykvd.common.system import check_machine
 from pykvd.store.mvcc.backend.contents import BAD_PAGES, Contents, Records
 from pykvd.store.mvcc.backend.export import SYNC_BYTES, Export, corrupt, measure
@@ -104,6 +104,9 @@ def _open(path: Path, **options: Any) -> lmdb.Environment:
                 text = "not enough address space for the store: raise `ulimit -v`"
                 raise OSError(errno.ENOMEM, text, str(file)) from None
             wanted //= 2
+        except lmdb.Error as error:
+            error.args = (str(error).replace(os.fspath(path), str(path)),)  # of a held path
+            raise
 
 
 def _limited() -> bool:
@@ -190,6 +193,7 @@ class Environment:
         for path in leftovers(newest):
             shutil.rmtree(path)
         environment = cls(newest, sync=sync)
+        held.hold(newest, data_file(newest))
         if sync:
             durable.sync(directory)
         return environment
@@ -325,7 +329,11 @@ class Environment:
             self._exports -= 1
             last = self._removed and not self._exports
         if last:
-            Thread(target=self._remove, name="pykvd-remove", daemon=True).start()
+            Thread(target=self._remove_late, name="pykvd-remove", daemon=True).start()
+
+    def _remove_late(self) -> None:
+        with suppress(held.LostError, FileNotFoundError):  # the next start removes leftovers
+            self._remove()
 
     def copy_to(self, path: Path) -> None:
         """Write a compacted copy to the new directory `path`, synced and checked.
@@ -379,6 +387,7 @@ class Environment:
         parent = self.path.parent
         target = parent / str(int(self.path.name) + 1)
         temporary = parent / f"{target.name}.tmp"
+        held.verify(parent)
         shutil.rmtree(temporary, ignore_errors=True)
         try:
             fill(temporary)
@@ -390,14 +399,16 @@ class Environment:
             shutil.rmtree(temporary, ignore_errors=True)
             raise
         try:
+            held.verify(parent)  # or it would supersede a store that was put there meanwhile
             durable.publish(temporary, target)
-        except OSError:
+        except OSError as error:
             # The next start would use it as the newest one, without later changes.
             successor.close()
-            if target.exists():
+            if not isinstance(error, held.LostError) and target.exists():
                 durable.rename(target, temporary)
             shutil.rmtree(temporary, ignore_errors=True)
             raise
+        held.hold(target, data_file(target))
         successor.path = target
         successor.scanning.file = successor.contents.file = data_file(target)
         return successor
@@ -419,6 +430,7 @@ class Environment:
         self.close()
         # Renamed first: an unused successor is the newest, and a start must not find a part of it.
         leftover = self.path.with_suffix(".tmp")
+        held.release(self.path)
         durable.rename(self.path, leftover)
         file = data_file(leftover).open("r+b")
         size = os.fstat(file.fileno()).st_size

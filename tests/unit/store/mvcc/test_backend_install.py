@@ -6,14 +6,17 @@ import asyncio
 import mmap
 import os
 import shutil
+from contextlib import closing
 from pathlib import Path
 from typing import TYPE_CHECKING
 from unittest.mock import ANY
 
 import pytest
 
+from pykvd.common.held import Holder, LostError
 from pykvd.store.mvcc.backend.environment import Environment
 from pykvd.store.mvcc.errors import StoreDamagedError
+from tests.harness.files import contents, swap_for_copy
 from tests.unit.store.mvcc.disk import Disk, put_alone, since
 
 if TYPE_CHECKING:
@@ -35,6 +38,23 @@ def foreign_file(disk: Disk) -> Path:
     environment.write([(1 << 40, b"theirs")], [], {("meta", b"applied"): b"new"})
     environment.close()
     return directory / "data.mdb"
+
+
+@pytest.mark.parametrize("part", ["1", "1/data.mdb"])
+def test_a_store_that_is_restored_during_a_copy_stays_the_newest(tmp_path: Path, part: str) -> None:
+    def fill(path: Path) -> None:
+        environment.copy_to(path)
+        swap_for_copy(tmp_path / part)
+        restored.update(contents(tmp_path / part))
+
+    restored = {}
+    with closing(Holder()) as holder:
+        environment = Environment.open_latest(holder.hold(tmp_path), sync=False)
+        for work in (lambda: environment.successor(fill), environment.remove):
+            with pytest.raises(LostError):
+                work()
+    assert contents(tmp_path / part) == restored
+    assert not list(tmp_path.glob("2*"))
 
 
 def test_no_commit_begins_while_the_file_is_replaced(disk: Disk) -> None:

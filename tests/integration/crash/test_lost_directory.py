@@ -1,0 +1,195 @@
+"""A member whose files are removed, moved or replaced while it runs."""
+
+import os
+import shutil
+from contextlib import closing, contextmanager, suppress
+from pathlib import Path
+
+import pytest
+
+import pykvd
+from pykvd.client import EtcdError
+from pykvd.common.levels import HIGHEST
+from pykvd.store.datadir.storage import open_storage
+from tests.harness import free_port, wait_until
+from tests.harness.files import contents, swap_for_copy
+from tests.harness.server import PYKVD, Server
+
+PARTS = [
+    "data",
+    "data/member",
+    "data/member/db",
+    "data/member/db/1",
+    "data/member/db/1/data.mdb",
+    "data/member/wal",
+    "data/member/wal/*.wal",
+    "log",
+    "log/*.wal",
+]
+
+
+@pytest.fixture(autouse=True)
+def _quickly(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setitem(open_storage.__kwdefaults__, "segment_bytes", 4096)
+    monkeypatch.setattr("pykvd.common.held.CHECK_S", 0.01)
+
+
+@pytest.fixture(params=["with /proc", "without"])
+def _unnoticed(request, monkeypatch):
+    """The time between two checks lasts for the whole test."""
+    monkeypatch.setattr("pykvd.common.held.CHECK_S", 1000)
+    if request.param == "without":
+        monkeypatch.setattr("pykvd.common.held.DESCRIPTORS", "/nowhere")
+
+
+def member(part="", **options):
+    options = {"listen_peer_urls": (), "wal_dir": "log" * part.startswith("log"), **options}
+    config = pykvd.Config(data_dir="data", unsafe_no_fsync=True, **options)
+    return pykvd.serve(config, port=... if "listen_client_urls" in options else None)
+
+
+@contextmanager
+def settled(part="", **options):
+    """A member and its client, once it changes no file by itself."""
+    with member(part, **options) as server, server.client() as client:
+        wait_until(lambda: server._server._node.applier.cluster.level == HIGHEST, "its level")
+        client.put("before", "v")
+        client.maintenance.hash_kv()  # commits the store
+        yield server, client
+
+
+def find(part):
+    return max(Path.cwd().glob(part))
+
+
+def remove(path):
+    shutil.rmtree(path) if path.is_dir() else path.unlink()
+
+
+@pytest.mark.parametrize("change", [remove, lambda path: path.rename("moved"), swap_for_copy])
+@pytest.mark.parametrize("part", [*PARTS, "data/member/LOCK"])
+def test_an_idle_member_stops_and_names_the_part(part, change):
+    with settled(part) as (server, _):
+        change(path := find(part))
+        assert str(server.wait_failed(10)).startswith(str(path))
+        assert "while it was in use" in str(server.failure)
+    assert path.exists() == (change is swap_for_copy)
+
+
+@pytest.mark.usefixtures("_unnoticed")
+@pytest.mark.parametrize("part", PARTS)
+def test_the_successor_is_left_alone_and_both_start(part):
+    written = []
+    with settled(part, snapshot_format="etcd") as (server, client):
+        moved = swap_for_copy(path := find(part))
+        successor = contents(path)
+        with suppress(EtcdError):
+            client.maintenance.defragment(timeout=0.1)
+        with suppress(EtcdError):
+            list(client.maintenance.snapshot(timeout=0.1))
+        with suppress(EtcdError):
+            for key in "abcdefgh":
+                client.put(key, bytes(2000), timeout=0.1)
+                written.append(key)
+        assert server.failure is None or "while it was in use" in str(server.failure)
+    assert contents(path) == successor
+    if part in {"data", "data/member"}:
+        with member(part) as server, server.client() as client:
+            assert (client.get_text("before"), client.get("a")) == ("v", None)
+    remove(path)
+    moved.rename(path)
+    with member(part) as server, server.client() as client:
+        assert all(map(client.get, ["before", *written]))
+
+
+@pytest.mark.parametrize("part", ["data/member/db/*/data.mdb", "data/member/wal/*.wal"])
+def test_its_own_changes_are_no_loss_and_its_new_files_are_watched(part):
+    with settled(snapshot_count=1) as (server, client):
+        for _ in range(5):
+            client.put("k", bytes(5000))
+            client.maintenance.defragment()
+        assert not list(Path("data/member/wal").glob(f"{0:016}-*"))
+        (path := find(part)).unlink()
+        assert str(server.wait_failed(10)).startswith(f"{path} was removed")
+
+
+def test_it_follows_a_link_and_no_chdir_until_the_link_changes(tmp_path):
+    for name in ("one", "two"):
+        os.mkdir(name)
+    os.symlink("one", "data")
+    os.symlink("two", "next")
+    with member() as server, server.client() as client:
+        os.chdir("two")
+        client.maintenance.defragment()
+        (tmp_path / "next").replace(tmp_path / "data")
+        assert "data was replaced" in str(server.wait_failed(10))
+    assert os.listdir() == []
+
+
+@pytest.mark.usefixtures("_unnoticed")
+def test_a_stop_leaves_the_socket_of_a_successor(tmp_path):
+    os.mkdir("data")
+    url = f"unix://{tmp_path}/data/socket"
+    with member(listen_client_urls=url, advertise_client_urls=url) as old:
+        os.rename("data", "moved")
+        with member(listen_client_urls=url, advertise_client_urls=url):
+            old.stop()
+            assert Path("data/socket").is_socket()
+
+
+def test_a_member_that_waits_for_others_stops_too():
+    own, other = (f"https://127.0.0.1:{free_port()}" for _ in range(2))
+    server = member(
+        join=[other], listen_peer_urls=own, initial_advertise_peer_urls=own, peer_auto_tls=True
+    )
+    server.begin()
+    with closing(server):
+        wait_until(Path("data/fixtures/peer/cert.pem").exists, "its certificate")
+        os.rename("data", "moved")
+        assert "data was moved" in str(server.wait_failed(10))
+    assert os.listdir() == ["moved"]
+
+
+def test_a_received_snapshot_does_not_go_to_the_successor(monkeypatch):
+    monkeypatch.setattr("pykvd.common.held.CHECK_S", 1000)
+    own, other = (f"http://127.0.0.1:{free_port()}" for _ in range(2))
+
+    def open_and_move(*arguments, **options):
+        storage = open_storage(*arguments, **options)
+        os.rename("data", "moved")
+        os.makedirs("data/member/db")
+        return storage
+
+    first = pykvd.Config(listen_peer_urls=other, initial_advertise_peer_urls=other, name="first")
+    with pykvd.serve(first, port=None):
+        monkeypatch.setattr("pykvd.server.running.open_storage", open_and_move)
+        monkeypatch.setattr("pykvd.common.held.verify", lambda _: None)  # each check comes too soon
+        server = member(join=[other], listen_peer_urls=own, initial_advertise_peer_urls=own)
+        server.begin()
+        with closing(server):
+            wait_until(Path("moved/member/db/2").exists, "the snapshot")
+    assert {each.name for each in Path("data").rglob("*")} == {"member", "db"}
+
+
+@pytest.mark.quick
+async def test_a_server_on_the_programs_loop_refuses_writes_before_it_is_stopped():
+    async with pykvd.Server(data_dir="data") as server, server.client() as client:
+        shutil.rmtree("data")
+        assert "was removed" in str(await server.wait_failed())
+        with pytest.raises(EtcdError):
+            await client.put("k", "v", timeout=0.1)
+
+
+def test_the_command_exits_with_the_reason_in_its_own_log(tmp_path):
+    server = Server(PYKVD, tmp_path, [f"--log-outputs=stderr,{tmp_path}/data/server.log"])
+    server.data.mkdir()
+    server.start()
+    try:
+        moved = server.data.rename("moved")
+        server.data.mkdir()
+        assert server.process.wait(10) == 1
+    finally:
+        server.kill()
+    assert "while it was in use" in (moved / "server.log").read_text().splitlines()[-1]
+    assert os.listdir(server.data) == []
