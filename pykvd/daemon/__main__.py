@@ -9,6 +9,7 @@ import os
 import socket
 import sys
 from contextlib import suppress
+from os.path import basename
 
 from pykvd.daemon.protocol import Files, Hello, send
 
@@ -24,6 +25,7 @@ def main(files: Files) -> int:
     try:
         with caller.makefile("rb") as lines:
             hello = Hello.parse(lines.readline())
+        os.chdir(files.home)  # short names stay with this folder if it is moved
         lock = _lock(files)
         if lock is None:
             send(caller, launched=0)
@@ -55,8 +57,8 @@ def _close_inherited() -> None:
 
 def _lock(files: Files) -> int | None:
     """A descriptor that holds the lock until the process ends; None if another daemon has it."""
-    os.chmod(files.home, 0o700)  # copies and volumes come with other modes
-    lock = os.open(files.lock, os.O_RDWR | os.O_CREAT, 0o600)
+    os.chmod(os.curdir, 0o700)  # copies and volumes come with other modes
+    lock = os.open(basename(files.lock), os.O_RDWR | os.O_CREAT, 0o600)
     try:
         fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
     except BlockingIOError:
@@ -65,17 +67,16 @@ def _lock(files: Files) -> int | None:
 
 
 def _listen(files: Files) -> socket.socket:
-    os.chdir(files.home)
     with suppress(FileNotFoundError):
-        os.unlink(files.control)
+        os.unlink(basename(files.control))
     listener = socket.socket(socket.AF_UNIX)
-    listener.bind(os.path.basename(files.control))
+    listener.bind(basename(files.control))
     listener.listen(socket.SOMAXCONN)
     return listener
 
 
 def _redirect(files: Files) -> None:
-    with open(os.devnull, "rb") as nothing, open(files.stderr, "ab") as output:
+    with open(os.devnull, "rb") as nothing, open(basename(files.stderr), "ab") as output:
         if output.tell() >= STDERR_BYTES:
             output.truncate(0)
         for number, file in enumerate((nothing, output, output)):

@@ -16,6 +16,7 @@ from pykvd.client import arguments
 from pykvd.client.log import logger
 from pykvd.client.threads import make_thread
 from pykvd.common import clocks, durable
+from pykvd.common.held import Holder
 from pykvd.common.unix_sockets import connect_unix
 from pykvd.common.version import VERSION
 from pykvd.daemon import spawning
@@ -54,6 +55,8 @@ class Attachment:
         self._backoff = (-math.inf, "")
         self._supervisor_pid = 0
         weakref.finalize(self, _close_all, self._connections).atexit = False
+        self._holder = Holder()
+        weakref.finalize(self, self._holder.close).atexit = False
 
     @classmethod
     def of(cls, path: str | os.PathLike[str], config: Config | None) -> Attachment:
@@ -82,16 +85,30 @@ class Attachment:
                 durable.make_directory(Path(self.files.directory), 0o700)
                 durable.make_directory(Path(self.files.home), 0o700)
             self._attach(deadline)
+            self._hold_store()
         except OSError as error:
             kind = TimeoutError if isinstance(error, TimeoutError) else OpenError
             reason = "it is no directory" if isinstance(error, FileExistsError) else error
             raise kind(f"cannot open {self.files.directory}: {reason}") from None
+
+    def _hold_store(self) -> None:
+        self._holder.hold(self.files.directory)
+        with suppress(OSError, ValueError, LookupError, TypeError):
+            if json.loads(Path(self.files.settings).read_bytes())["settings"]["join"]:
+                return  # it may set its store aside, and gets the same keys from the others
+        self._holder.hold(Path(self.files.directory, "member", "db"))
+
+    def _check_store(self) -> None:
+        """Keys, revisions and leases that the client knows mean nothing in another store."""
+        if loss := self._holder.loss():
+            raise OpenError(f"{loss}: open the directory again")
 
     def ensure(self, deadline: float) -> None:
         """Attach again if the daemon has ended; raises OSError."""
         if self._supervisor_pid:
             self._supervise()
         if any(map(_is_open, self._connections.copy())):
+            self._check_store()
             return
         until, reason = self._backoff
         if clocks.monotonic() < until:
@@ -109,6 +126,7 @@ class Attachment:
         """Stop being a user; forks of this process stay users."""
         self._closed = True
         _close_all(self._connections)
+        self._holder.close()
 
     def wait_stopped(self, timeout: float) -> None:
         """Wait until no daemon runs; raises TimeoutError."""
@@ -141,6 +159,7 @@ class Attachment:
                     f"the server died {STARTS} times at its start: see {self.files.home}"
                 )
             time.sleep(RETRY_S)
+        self._check_store()
         if answer["ready"] or self._hello.role == "tool":
             self._supervise()
 
@@ -148,6 +167,7 @@ class Attachment:
         """Ask the running daemon, or a new one; returns all that it said."""
         if not os.path.isdir(self.files.home):
             raise OpenError("the directory was removed or renamed")
+        self._check_store()
         if os.geteuid():
             _check_owner(self.files.home)
         answer = self._connect(deadline)

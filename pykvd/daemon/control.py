@@ -11,13 +11,13 @@ import time
 from contextlib import suppress
 from typing import cast
 
-from pykvd.common import clocks
+from pykvd.common import clocks, held
 from pykvd.common.logs import get_logger
 from pykvd.common.version import VERSION
 from pykvd.daemon.protocol import Files, Hello, Settings, send
 from pykvd.daemon.users import Users
 
-#: Seconds between checks for idleness and for a removed directory.
+#: Seconds between checks for idleness.
 TICK_S = 0.5
 MAX_HELLO_BYTES = 1 << 20
 
@@ -28,11 +28,16 @@ class Control:
     """Answers callers, and sends this process SIGTERM when it has to end."""
 
     def __init__(
-        self, files: Files, listener: socket.socket, starter: socket.socket, settings: Settings
+        self,
+        files: Files,
+        holder: held.Holder,
+        listener: socket.socket,
+        starter: socket.socket,
+        settings: Settings,
     ) -> None:
-        self._files = files
+        self._holder = holder
+        self._path = holder.hold(files.control)
         self._listener = listener
-        self._identity = _identity(files)
         self._lock = threading.Lock()
         self._users: Users[socket.socket] = Users(VERSION, settings, clocks.monotonic())
         self._users.admitted.add(starter)
@@ -59,9 +64,8 @@ class Control:
     def close(self) -> None:
         """Remove the socket's file. The connections end with the process, as does its lock."""
         with self._lock, suppress(OSError):
-            self._check_directory()
-            os.unlink(self._files.control)
-            self._identity = None
+            held.release(self._path)
+            self._path.unlink()
 
     def _register(self, connection: socket.socket) -> None:
         connection.setblocking(False)
@@ -71,7 +75,6 @@ class Control:
         while True:
             events = self._selector.select(TICK_S)
             with self._lock:
-                self._check_directory()
                 was_ending = self._users.ending
                 for key, _ in events:
                     if key.fileobj is self._listener:
@@ -82,11 +85,6 @@ class Control:
                 if self._users.ending and not was_ending:
                     _log.info("stopping, as no process uses the directory")
                     os.kill(os.getpid(), signal.SIGTERM)
-
-    def _check_directory(self) -> None:
-        if _identity(self._files) != self._identity:
-            # An orderly stop would write into whatever directory has this name now.
-            os._exit(1)
 
     def _accept(self) -> None:
         try:
@@ -107,15 +105,9 @@ class Control:
         caller.close()
 
     def _greet(self, caller: socket.socket, hello: Hello) -> None:
-        if "failed" in self._state:
+        if "failed" in self._state or self._holder.loss():
             return  # the cause may be gone: the caller sees this daemon end, and starts another
         if reason := self._users.arrive(caller, hello):
             send(caller, refused=reason)
         elif caller in self._users.admitted:
             send(caller, **self._state)
-
-
-def _identity(files: Files) -> tuple[int, int] | None:
-    with suppress(OSError):
-        return os.stat(files.lock).st_ino, os.stat(files.control).st_ino
-    return None

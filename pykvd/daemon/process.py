@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import gc
+import os
 import signal
 import time
 from contextlib import suppress
@@ -11,11 +12,13 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from pykvd.common import durable
+from pykvd.common.held import Holder
 from pykvd.common.interpreter import GC_THRESHOLDS
 from pykvd.common.logs import get_logger, open_log
 from pykvd.common.logs.rotation import RotationConfig
 from pykvd.common.version import VERSION
 from pykvd.config.checks import check
+from pykvd.config.paths import held_log_outputs
 from pykvd.daemon.control import Control
 from pykvd.daemon.protocol import OpenError, compatible
 from pykvd.daemon.settings import remember, remembered, server_config
@@ -41,28 +44,43 @@ def run(files: Files, listener: socket.socket, starter: socket.socket, hello: He
         raise OpenError(
             f"pykvd {VERSION} is installed, and this process has {hello.release}: restart it"
         )
+    holder = _hold(files)
     settings = remembered(files, hello) if hello.settings is None else hello.settings
     config = server_config(files, settings)
     check(config)
     if config.listen_peer_urls and not Path(files.directory, "member").exists():
-        remember(files, settings)  # or a caller without a Config would found a store of its own
+        # Or a caller without a Config would found a store of its own.
+        remember(files, settings, holder)
     rotation = None
     if config.enable_log_rotation:
         rotation = RotationConfig.parse(config.log_rotation_config_json)
-    with open_log(config.log_level, config.log_format, config.log_outputs, rotation):
-        control = Control(files, listener, starter, settings)
-        return _Daemon(files, settings, config, control).serve()
+    with open_log(config.log_level, config.log_format, held_log_outputs(config, holder), rotation):
+        control = Control(files, holder, listener, starter, settings)
+        return _Daemon(files, holder, settings, config, control).serve()
+
+
+def _hold(files: Files) -> Holder:
+    """Hold the directory that the launcher has locked, until the process ends."""
+    holder = Holder()
+    holder.hold(files.directory)
+    home = holder.hold(files.home)
+    if not (holder.hold(files.lock).exists() and home.samefile(os.curdir)):
+        raise OpenError("the directory was removed or renamed")
+    return holder
 
 
 class _Daemon:
-    def __init__(self, files: Files, settings: Settings, config: Config, control: Control) -> None:
+    def __init__(
+        self, files: Files, holder: Holder, settings: Settings, config: Config, control: Control
+    ) -> None:
         self._files = files
+        self._holder = holder
         self._settings = settings
         self._config = config
         self._control = control
         self._is_public = len(config.listen_urls) > 1
         #: The Raft term and the time of the last stop for want of users.
-        self._stopped = Path(files.stopped)
+        self._stopped = holder.path(files.stopped)
         self._term = 0
 
     def serve(self) -> int:
@@ -73,6 +91,7 @@ class _Daemon:
                 self._config,
                 beside=self._follow_start,
                 on_failure=lambda reason: self._control.announce(failed=reason),
+                holder=self._holder,
             )
             if self._term and self._control.was_idle and not code:
                 with suppress(OSError):  # a full disk: leases then last longer
@@ -102,7 +121,7 @@ class _Daemon:
     def _finish_start(self) -> None:
         try:
             # Only now, so that a Config that fails does not fail the callers without one.
-            remember(self._files, self._settings)
+            remember(self._files, self._settings, self._holder)
         except OSError as error:
             self._control.announce(failed=str(error))
         else:

@@ -22,6 +22,7 @@ from pykvd.config.urls import parse_address
 from pykvd.daemon.protocol import OpenError, compatible
 
 if TYPE_CHECKING:
+    from pykvd.common.held import Holder
     from pykvd.daemon.protocol import Files, Hello, Settings
 
 RETENTIONS = {"periodic": "1h", "revision": "10000"}
@@ -56,7 +57,7 @@ def _to_json(value: object) -> object:
     return sorted(map(str, value)) if isinstance(value, tuple) else value
 
 
-def remember(files: Files, settings: Settings) -> None:
+def remember(files: Files, settings: Settings, holder: Holder) -> None:
     """Store the settings for callers that bring none."""
     record = {
         "format": formats.DAEMON_SETTINGS,
@@ -64,7 +65,7 @@ def remember(files: Files, settings: Settings) -> None:
         "directory": files.directory,
         "settings": settings,
     }
-    path, data = Path(files.settings), json.dumps(record, indent=2).encode() + b"\n"
+    path, data = holder.path(files.settings), json.dumps(record, indent=2).encode() + b"\n"
     if not (path.exists() and path.read_bytes() == data):
         durable.write_file(path, data, 0o600)
 

@@ -14,6 +14,7 @@ import pykvd
 from pykvd.client import Unavailable, put
 from pykvd.common.dialling import accepts_connections
 from tests.harness import free_port, freeze, wait_until
+from tests.harness.files import contents
 from tests.integration.daemon.processes import (
     daemon,
     daemons,
@@ -228,3 +229,30 @@ def test_a_removed_directory_is_not_made_again_and_its_successor_is_left_alone(p
         error = wait_for_reason(lambda: db.get("k", timeout=0.5), "the directory was removed")
         assert isinstance(error, Unavailable)
     assert not path.exists()
+
+
+def test_a_moved_daemon_logs_why_it_ends_and_its_client_refuses_the_successor(path):
+    with pykvd.open(path) as db:
+        db.put("k", "old")
+        old = daemon(path)
+        freeze(old.pid)
+        moved = path.rename(path.with_name("moved"))
+        with pykvd.open(path) as new:
+            successor = contents(path / "daemon")
+            old.resume()
+            wait_until(lambda: has_ended(old), "the old daemon's end")
+            wait_for_reason(lambda: db.put("k", "v", timeout=0.2), f"{path} was replaced")
+            assert contents(path / "daemon") == successor
+            assert new.get("k") is None
+    assert f"{path} was replaced" in (moved / "daemon" / "server.log").read_text()
+    with pykvd.open(moved) as db:
+        assert db.get_text("k") == "old"
+
+
+def test_a_client_starts_no_empty_store_in_place_of_its_own(path):
+    with pykvd.open(path) as db:
+        old = daemon(path)
+        shutil.rmtree(path / "member")
+        wait_until(lambda: has_ended(old), "the daemon's end", 10)
+        wait_for_reason(lambda: db.get("k", timeout=0.2), "member/db was removed")
+    assert os.listdir(path) == ["daemon"]
