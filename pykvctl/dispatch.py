@@ -45,6 +45,8 @@ def _dispatch(words: Sequence[str], streams: Streams, environ: Mapping[str, str]
         words = ["version"]
     try:
         line = ROOT.read(list(words))
+        if isinstance(line.command, Group) and line.args:  # an empty word, or one behind `--`
+            raise line.command.unknown_command(line, line.args[0])
     except CommandError as error:
         streams.error_line(f"Error: {error}")
         return error.exit_code

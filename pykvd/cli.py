@@ -50,10 +50,12 @@ def discovery(**given: object) -> int:
 
 
 class _Program(Group):
-    def find(self, line: Line, words: list[str]) -> tuple[click.Command, list[str]]:  # noqa: ARG002
+    def find(self, line: Line, words: list[str]) -> tuple[click.Command, list[str]]:
         """Only the first word can name a command; without one the line is the server's."""
         if words and words[0] in self.names():
             return self.load(words[0]), words[1:]
+        if words and not words[0].startswith("-") and self.similar(words[0]):
+            raise self.unknown_command(line, words[0])
         return server, words
 
 

@@ -1,13 +1,13 @@
 """What declares pykvctl's commands: click's decorators, with a synopsis and a session."""
 
 from collections.abc import Callable
-from typing import Any
+from typing import Any, cast
 
 import click
 
+from pykvctl.options.pasted import refuse_pasted_flags
 from pykvd.common.flags import commands
 from pykvd.common.flags.values import DURATION, Option
-from pykvd.common.gotext.quoting import quote
 
 
 class Command(commands.Command):
@@ -22,6 +22,13 @@ class Command(commands.Command):
     def __init__(self, name: str, *, usage: str = "", **attributes: Any) -> None:
         super().__init__(name, **attributes)
         self.usage = usage
+
+    def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
+        """Also raises BadArgumentsError, for a flag behind a typographic dash."""
+        arguments = super().parse_args(ctx, args)
+        if not ctx.resilient_parsing:
+            refuse_pasted_flags(cast("commands.Line", ctx))
+        return arguments
 
     def invoke(self, ctx: click.Context) -> None:
         """Call the function with the session in `ctx.obj`; the global flags are in that."""
@@ -42,21 +49,6 @@ class Group(commands.Group):
         """The synopsis."""
         return f"{self.name} <subcommand>"
 
-    def no_such_command(self, line: commands.Line, word: str) -> None:
-        """Refuse the first word of a command line, with the names that are like it."""
-        if line.parent or line.resilient_parsing:
-            return
-        text = f'unknown command {quote(word)} for "{self.name}"'
-        typed = word.lower().encode("utf-8", "surrogateescape")
-        similar = [
-            name
-            for name in self.lazy
-            if _distance(typed, name.encode()) <= 2 or name.encode().startswith(typed)
-        ]
-        if similar:
-            text += "\n\nDid you mean this?\n" + "".join(f"\t{name}\n" for name in similar)
-        raise commands.FlagError(text, line)
-
 
 def command(name: str, **attributes: Any) -> Callable[[Callable[..., Any]], Command]:
     """Decorator: a function becomes a command outside any group."""
@@ -72,13 +64,3 @@ def flag(*names: str, **attributes: Any) -> Callable[[Any], Any]:
 lock_timeout = flag(
     "--timeout", type=DURATION, default=0, expose_value=False, help="Accepted, without effect"
 )
-
-
-def _distance(left: bytes, right: bytes) -> int:
-    """Levenshtein distance in bytes, so that a typographic dash counts thrice."""
-    row = list(range(len(right) + 1))
-    for i, a in enumerate(left, 1):
-        previous, row = row, [i]
-        for j, b in enumerate(right, 1):
-            row.append(min(previous[j] + 1, row[j - 1] + 1, previous[j - 1] + (a != b)))
-    return row[-1]

@@ -11,13 +11,13 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any
 
 from pykvctl.options.command import Command, Group
-from pykvctl.options.global_flags import given_globally
+from pykvctl.options.global_flags import FORMATS, given_globally
 from pykvd.common.flags.commands import FlagError, Line
 from pykvd.common.flags.values import Option
 
 _LOADS = ("s", "m", "l", "xl")
 _VALUES = {
-    "write_out": ("fields", "json", "protobuf", "simple", "table"),
+    "write_out": FORMATS,
     "consistency": ("l", "s"),
     "order": ("ASCEND", "DESCEND"),
     "sort_by": ("CREATE", "KEY", "MODIFY", "VALUE", "VERSION"),

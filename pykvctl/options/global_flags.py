@@ -8,6 +8,7 @@ from pykvd.common.flags.values import BOOL, DURATION, INT, LIST, STRING, FlagTyp
 from pykvd.common.gotext.durations import SECOND
 
 PREFIX = "ETCDCTL_"
+FORMATS = ("fields", "json", "protobuf", "simple", "table")
 
 
 class GlobalFlags(NamedTuple):
@@ -72,12 +73,7 @@ GLOBAL_OPTIONS: list[Option] = [
     _flag("--password", STRING, "", "password (--user then holds the name only)"),
     _flag("--proxy", STRING, "auto", "use HTTPS_PROXY: always, never, or auto (unless it fails)"),
     _flag("--user", STRING, "", "username[:password] (prompts if there is no password)"),
-    _flag(
-        "-w --write-out",
-        STRING,
-        "simple",
-        "set the output format (fields, json, protobuf, simple, table)",
-    ),
+    _flag("-w --write-out", STRING, "simple", f"set the output format ({', '.join(FORMATS)})"),
 ]
 
 

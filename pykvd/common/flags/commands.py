@@ -152,7 +152,7 @@ class Group(Command, click.Group):
 
     A unique beginning of a command's name is enough. `lazy` maps names to `module:attribute`, which
     is imported when it is needed. `extra` is the same for commands that etcd does not have: they
-    never change what a shortened name means.
+    never change what a shortened name means. `epilog` is advice for a word that is like no command.
     """
 
     allow_interspersed_args = True
@@ -200,17 +200,33 @@ class Group(Command, click.Group):
             if word and not word.startswith("-"):
                 if command := self.get_command(line, word):
                     return command, words[:position] + words[position + 1 :]
-                self.no_such_command(line, word)
-                break
+                if line.resilient_parsing:
+                    break
+                raise self.unknown_command(line, word)
             # A flag that is unknown here may be one of the command, with a value.
             option = line.flags.get(word)
             is_open = "=" not in word and (word.startswith("--") or len(word) == 2)
             position += 2 if is_open and not (option and option.type.switch) else 1
         return None, words
 
-    def no_such_command(self, line: Line, word: str) -> None:
-        """Raise FlagError for a word that names no command, or return to make it an argument."""
-        raise FlagError(f"unknown command {quote(word)} for {quote(line.command_path)}", line)
+    def similar(self, word: str) -> list[str]:
+        """The nearest names, if they are within two letters of `word`, and those that begin so."""
+        typed = word.lower().encode("utf-8", "surrogateescape")
+        distances = {name: _distance(typed, name.encode()) for name in self.names() if word}
+        least = min([2, *distances.values()])
+        return [
+            name for name, n in distances.items() if n == least or name.startswith(word.lower())
+        ]
+
+    def unknown_command(self, line: Line, word: str) -> FlagError:
+        """The error for a word that names no command, with the names that may be meant."""
+        text = f"unknown command {quote(word)} for {quote(line.command_path)}"
+        if similar := self.similar(word):
+            text += "\n\t".join(["\n\nDid you mean this?", *similar]) + "\n"
+        elif line.parent:
+            text += "\n\t".join(["\n\nIts commands are:", *self.names()]) + "\n"
+            text += f"\n{self.epilog}" if self.epilog else ""
+        return FlagError(text, line)
 
     def make_context(
         self,
@@ -234,3 +250,13 @@ class Group(Command, click.Group):
         if isinstance(ctx.command, Group):
             raise click.exceptions.NoArgsIsHelpError(ctx)
         return ctx.command.invoke(ctx)
+
+
+def _distance(left: bytes, right: bytes) -> int:
+    """Levenshtein distance in bytes, so that a typographic dash counts thrice."""
+    row = list(range(len(right) + 1))
+    for i, a in enumerate(left, 1):
+        previous, row = row, [i]
+        for j, b in enumerate(right, 1):
+            row.append(min(previous[j] + 1, row[j - 1] + 1, previous[j - 1] + (a != b)))
+    return row[-1]

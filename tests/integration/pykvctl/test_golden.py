@@ -60,6 +60,8 @@ NOT_OURS = {
     r"etcdctl version|etcdctl -w json version": "tells its own version",
     r"^printf 'lease\(": "etcdctl dies of it; here leases can be compared",
     r"^etcdctl (--version|-C )": "flags here, as people type them",
+    r"etcdctl (endpoint|member|user|auth) bogus$": "fails here: in test_typing_mistakes.py",
+    r"etcd_name \u2013peer-urls": "the error names the dash: in test_typing_mistakes.py",
     r"--debug": "3.6 has more global flags",
     r"^head -c 1048576": "replaced by `fill_quota`",
     r"--user alice:apw endpoint status": "any user may ask since 3.6",

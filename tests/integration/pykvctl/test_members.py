@@ -31,6 +31,7 @@ LEFT_OUT = {
     r"^timeout": "ends by a signal, which test_process.py tests",
     r"\| od -An -v": "IDs cannot be told in a dump of bytes",
     r"endpoint health --command-timeout=1s": "3.6 does not repeat what a learner has refused",
+    r"member bogus$": "fails here: in test_typing_mistakes.py",
     r"alarm list": "no deadline of 3.5 is told so",
     r"fields --hex": "3.6 prints other IDs in hexadecimal than 3.5",
 }

@@ -121,7 +121,6 @@ def test_the_first_mistake_is_named(later: str) -> None:
         ("--hex=true mem li", "member list", {"hex": True}, []),
         ("endpoint --cluster status", "endpoint status", {"cluster": True}, []),
         ("compact 5", "compaction", {}, ["5"]),
-        ("endpoint bogus", "endpoint", {}, ["bogus"]),
         ("", "", {}, []),
         ("-- get", "", {}, ["get"]),
         ("-w get get get", "get", {"write_out": "get"}, ["get"]),
@@ -164,7 +163,7 @@ def test_the_version_is_a_command_and_a_flag(word: str) -> None:
     assert status == 0
 
 
-@pytest.mark.parametrize("words", [[], ["member"], ["member", "bogus"], ["get", "-h"], ["help"]])
+@pytest.mark.parametrize("words", [[], ["member"], ["get", "-h"], ["help"]])
 def test_usage_is_no_error(words: list[str]) -> None:
     out, err, status = cli(*words)
     assert out.startswith("NAME:\n")

@@ -1,0 +1,107 @@
+"""Unknown subcommands, and flags behind typographic dashes, in the whole tree of commands."""
+
+import io
+
+import pytest
+
+import pykvd
+import pykvd.cli
+from pykvctl.commands import ROOT
+from pykvctl.commands.retired import Retired
+from pykvctl.dispatch import run
+from pykvctl.errors import BadArgumentsError
+from pykvctl.options.usage import leaves
+from pykvctl.terminal.streams import Streams
+from pykvd.common.flags.commands import FlagError
+from tests.unit.pykvctl.test_command_line import cli
+
+PATHS = [name.split() for name, _ in leaves(ROOT)]
+GROUPS = sorted({" ".join(path[:-1]) for path in PATHS})
+EN = "\N{EN DASH}"
+DASHES = "\xad\u02d7\u2010\u2011\u2012\u2013\u2014\u2015\u2043\u2212\u2500\u30fc\ufe58\ufe63\uff0d"
+
+
+@pytest.mark.parametrize("group", GROUPS)
+def test_a_group_takes_no_argument(group):
+    for words in (["nightly.db"], ["--hex", "nightly.db"], ["--", "nightly.db"], [""], ["-"]):
+        out, err, status = cli(*group.split(), *words)
+        assert (out, status) == ("", 1)
+        path = f"pykvctl {group}".strip()
+        assert err.startswith(f'Error: unknown command "{words[-1]}" for "{path}"\n')
+    assert cli(*group.split())[1:] == ("", 0)
+
+
+@pytest.mark.parametrize("group", GROUPS)
+def test_the_nearest_command_is_named(group):
+    for name in ROOT.read(group.split()).command.names():
+        _, err, status = cli(*group.split(), name + "q", "argument")
+        assert status == 1
+        assert f"Did you mean this?\n\t{name}\n" in err
+
+
+def test_all_subcommands_are_named_if_none_is_near():
+    _, err, _ = cli("backup", "nightly.db")
+    assert all(f"\t{name}\n" in err for name in ROOT.load("backup").names())
+    assert "pykvctl snapshot save" in err
+
+
+@pytest.mark.parametrize(
+    "path", ["discovery", "gateway", "grpc-proxy", "gateway start", "grpc-proxy start"]
+)
+def test_pykvd_refuses_both_mistakes(path, capfd):
+    assert pykvd.cli.run(f"{path}q".split()) == 1
+    assert f"Did you mean this?\n\t{path.split()[-1]}\n" in capfd.readouterr().err
+    assert pykvd.cli.run([*path.split(), f"{EN}help"]) == 1
+
+
+def test_every_flag_of_every_command_is_refused_behind_a_dash():
+    for path in PATHS:
+        line = ROOT.read(path)
+        for flag in () if isinstance(line.command, Retired) else line.flags:
+            with pytest.raises(BadArgumentsError, match=f"type {flag},"):
+                ROOT.read([*path, "k", EN + flag.lstrip("-")])
+
+
+@pytest.mark.parametrize(
+    "rest",
+    [
+        *("prefix", "prefix=true", "prefix\xa0", "from-key", f"from{EN}key", "user=a:b c"),
+        *("w", "w=json", "wjson", "hw", "C127.0.0.1:1", "dexample.com"),
+    ],
+)
+def test_every_dash_and_spelling(rest):
+    for dash in DASHES:
+        for start in (dash, dash * 2, f"{dash}-", f"-{dash}"):
+            with pytest.raises((BadArgumentsError, FlagError)):
+                ROOT.read(["del", "k", start + rest, "--"])
+            assert ROOT.read(["del", "k", "--", start + rest]).args == ["k", start + rest]
+
+
+@pytest.mark.parametrize("rest", ["", "5", "prefix", "what", "done.", "user said", " help", "=x"])
+def test_other_text_behind_a_dash_is_an_argument(rest):
+    assert ROOT.read(["put", "lease", EN + rest]).args == ["lease", EN + rest]
+
+
+def test_the_value_of_a_flag_is_no_argument():
+    assert ROOT.read(["get", "--password", f"{EN}hex"]).given == {"password": f"{EN}hex"}
+
+
+def test_a_pasted_password_is_not_repeated():
+    _, err, status = cli("version", f"{EN}password=secret")
+    assert status == 128
+    assert "secret" not in err
+
+
+def test_no_entrance_deletes_other_keys():
+    with pykvd.serve() as server, server.client() as client:
+        client.put("/later", "stays")
+        for flag in ("prefix", "hex"):
+            for words, text in [
+                (f"del /app/ {EN}{flag}", ""),
+                ("txn", f"\ndel /app/ {EN}{flag}\n\n\n"),
+                ("watch -i", f"watch /app/ {EN}{flag}\n"),
+            ]:
+                streams = Streams(io.BytesIO(text.encode()), io.BytesIO(), err := io.BytesIO())
+                assert run(words.split(), streams, {"ETCDCTL_ENDPOINTS": server.endpoint}) == 128
+                assert f"type --{flag}," in err.getvalue().decode()
+        assert client.get("/later")
