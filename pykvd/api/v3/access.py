@@ -165,6 +165,12 @@ class Access:
         """Return the caller, who must be a user but needs no permission. Raises RpcError."""
         return self.permit(call, action, self._auth.check_user)
 
+    def require_user_or_certificate(self, call: Asking, action: str) -> Caller:
+        """As `require_user`, but the name of a certificate need not be a user."""
+        if _token(call.metadata) is None and self._certified(call):
+            return self.permit(call, action)
+        return self.require_user(call, action)
+
     def require_admin(self, call: Asking, action: str) -> Caller:
         """Return the caller, who needs the root role. Raises RpcError."""
         return self.permit(call, action, self._auth.check_admin)

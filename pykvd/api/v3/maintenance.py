@@ -106,7 +106,8 @@ class MaintenanceService:
         """Get, activate or deactivate alarms, through the log."""
         request = decode(rpc.AlarmRequest, payload)
         if request.action == rpc.AlarmRequest.GET:
-            caller = self._access.require_user(call, "alarm")
+            # Probes run `endpoint health` with the server's certificate; /health shows alarms too.
+            caller = self._access.require_user_or_certificate(call, "alarm")
         else:
             caller = self._access.require_admin(call, "alarm")
         self._proposals.admission.check_size(payload, caller)

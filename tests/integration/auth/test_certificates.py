@@ -18,6 +18,7 @@ from tests.harness import Client, Failure, methods
 from tests.harness.certificates import CertificateAuthority, Pair
 from tests.harness.rpc import OPTIONS
 from tests.integration.auth.accounts import ANN, FLAGS, OWN, as_ann, enable_auth, grant_role
+from tests.integration.pykvctl.runner import run_cli
 from tests.integration.tls.processes import SecureServer, key_flags, secure
 
 DENIED = Failure("PERMISSION_DENIED", "etcdserver: permission denied")
@@ -54,7 +55,7 @@ def certified(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Certified]:
     names = ("root", ANN, WITHOUT_PASSWORD, "stranger")
     pairs = {name: ca.issue(name, common_name=name) for name in names}
     pairs["nameless"] = ca.issue("nameless", common_name="")
-    flags = [*FLAGS, *key_flags(ca.issue("server")), "--client-cert-auth"]
+    flags = [*FLAGS, *key_flags(ca.issue("server")), "--client-cert-auth", "--auto-disarm=false"]
     with secure(*flags, f"--trusted-ca-file={ca.file}") as server:
         certified = Certified(server, ca, pairs)
         with certified.client("root") as client:
@@ -90,11 +91,33 @@ def test_a_name_that_is_no_user(certified: Certified) -> None:
         assert put(client, OWN) == DENIED
         assert client.attempt(methods.USER_LIST) == NO_USER
         assert client.attempt(methods.STATUS) == DENIED
+        assert client.attempt(methods.MEMBER_LIST) == DENIED
+        assert client.attempt(methods.GRANT, rpc.LeaseGrantRequest(TTL=60)) == DENIED
+
+
+def test_a_probe_needs_no_user_and_sees_alarms(certified: Certified) -> None:
+    pair = certified.pairs["stranger"]
+    probe = ["endpoint", "health", f"--endpoints=https://{certified.server.endpoint}"]
+    probe += [f"--cacert={certified.ca.file}", f"--cert={pair.cert}", f"--key={pair.key}"]
+    assert run_cli(probe, {})[2] == 0
+    on, off = (
+        rpc.AlarmRequest(action=action, memberID=1, alarm=rpc.NOSPACE)
+        for action in ("ACTIVATE", "DEACTIVATE")
+    )
+    with certified.client("root") as root, certified.client("stranger") as stranger:
+        root.call(methods.ALARM, on)
+        refusals = [stranger.attempt(methods.ALARM, each) for each in (on, off)]
+        _, errors, status = run_cli(probe, {})
+        root.call(methods.ALARM, off)
+    assert refusals == [NO_USER, NO_USER]
+    assert status == 1
+    assert b"NOSPACE" in errors
 
 
 def test_a_certificate_without_a_name(certified: Certified) -> None:
     with certified.client("nameless") as client:
         assert put(client, OWN) == USER_EMPTY
+        assert client.attempt(methods.ALARM) == USER_EMPTY
 
 
 def test_a_token_wins(certified: Certified) -> None:

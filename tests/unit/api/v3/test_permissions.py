@@ -183,6 +183,11 @@ async def test_calls_that_need_a_login(empty):
             await expect(empty, caller, [call], expected)
 
 
+async def test_a_token_that_outlives_its_user_lists_no_alarms(empty):
+    del empty.node.applier.auth.users["user"]  # which leaves its token valid, as a JWT stays
+    await expect(empty, "user", calls("Maintenance", "Alarm"), DENIED)
+
+
 @pytest.mark.parametrize("names_at_once", [1, 1000])
 async def test_calls_that_need_root(empty, monkeypatch, names_at_once):
     monkeypatch.setattr(auth, "STEP", names_at_once)
