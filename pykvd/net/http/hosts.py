@@ -71,10 +71,16 @@ def _is_from_browser(head: Head) -> bool:
     # Some browsers let a page replace User-Agent. None lets it remove the headers below.
     if "origin" in headers and "upgrade" not in headers:  # WebSocket libraries send Origin too
         return True
-    # A GET of the page's own origin has no Origin. Node's fetch also sends Accept-Language, but
-    # with Sec-Fetch-Mode, which browsers send only with TLS or to localhost.
-    is_read = head.method in {"GET", "HEAD"}
-    return is_read and "accept-language" in headers and "sec-fetch-mode" not in headers
+    # A GET of the page's own origin has no Origin.
+    if head.method not in {"GET", "HEAD"} or "accept-language" not in headers:
+        return False
+    # Programs' fetch sends Accept-Language too, but Node's with Sec-Fetch-Mode and Deno's with
+    # Brotli. Browsers send those only with TLS or to localhost, and no page can set them.
+    encodings = headers.get("accept-encoding", "identity")
+    if "sec-fetch-mode" in headers or "br" in encodings:
+        return False
+    # A page can call itself Deno, but it turns compression off only by asking for a range.
+    return not (agent.startswith("Deno/") and encodings == "identity" and "range" not in headers)
 
 
 def _misdirected(host: str, whitelist: str) -> Response:

@@ -11,11 +11,14 @@ from tests.integration.console.browser import console
 REQUESTS = """async () => {
   const status = async (path, options) => (await fetch(path, options)).status;
   const headers = { "User-Agent": "curl", "Accept-Language": "", "Sec-Fetch-Mode": "cors" };
+  const deno = { "Accept-Language": "*", "Accept-Encoding": "gzip,br" };
   const socket = new WebSocket(`ws://${location.host}/v3/watch`);
   return Promise.all([
     new Promise((resolve) => (socket.onopen = socket.onerror = (event) => resolve(event.type))),
     status("/v3/kv/put", { method: "POST", body: `{"key": "${btoa(location.hostname)}"}` }),
     status("/v2/keys/", { headers, referrerPolicy: "no-referrer" }),
+    status("/v2/keys/", { headers: deno }),
+    status("/v2/keys/", { headers: { ...deno, Range: "bytes=0-" } }),
     ...["/v2/keys/", "/metrics", "/debug/vars", "/ui/"].map((path) => status(path)),
   ]);
 }"""
@@ -33,17 +36,17 @@ def test_a_page_under_a_foreign_name_reaches_nothing(browser, workers):
         port = server.endpoint.rpartition(":")[2]
         for host in ("127.0.0.1", "localhost", "listed.test"):
             page.goto(f"http://{host}:{port}/version")
-            assert page.evaluate(REQUESTS) == ["open", *[200] * 6]
+            assert page.evaluate(REQUESTS) == ["open", *[200] * 8]
         assert page.goto(f"http://foreign.test:{port}/version").status == 421
         assert "--host-whitelist '*,foreign.test'" in page.content()
-        assert page.evaluate(REQUESTS) == ["error", *[421] * 6]
+        assert page.evaluate(REQUESTS) == ["error", *[421] * 8]
         for other in (str(metrics), str(server.peer_port), proxy):
             url = f"http://foreign.test:{other.rpartition(':')[2]}/metrics"
             assert page.goto(url).status == 421
         # Other browsers let a page replace User-Agent.
-        with browser.new_page(user_agent="curl") as disguised:
+        with browser.new_page(user_agent="Deno/2.8.0") as disguised:
             disguised.goto(f"http://foreign.test:{port}/version")
-            assert disguised.evaluate(REQUESTS) == ["error", *[421] * 6]
+            assert disguised.evaluate(REQUESTS) == ["error", *[421] * 8]
         with pykvd.Client(server.endpoint) as client:
             assert client.get("listed.test")
             assert not client.get("foreign.test")

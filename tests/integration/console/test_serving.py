@@ -18,6 +18,7 @@ if TYPE_CHECKING:
 
 #: Bytes over the wire, all pages together.
 SIZE_MAX = 300_000
+DENO = {"User_Agent": "Deno/2.8.0", "Accept_Language": "*"}
 
 
 def get(endpoint: str, path: str, host: str = "127.0.0.1", **headers: str) -> Answer:
@@ -129,6 +130,13 @@ def test_it_can_be_asked_for_everywhere() -> None:
         ({"Origin": "http://any.example", "Upgrade": "websocket"}, 200),
         ({"Origin": "http://any.example"}, 421),
         ({"User_Agent": "node", "Accept_Language": "*"}, 421),
+        (DENO, 200),
+        (DENO | {"Accept_Encoding": "identity"}, 200),
+        (DENO | {"Accept_Encoding": "gzip,br"}, 200),
+        ({"User_Agent": "shop", "Accept_Language": "de", "Accept_Encoding": "gzip,br"}, 200),
+        # What Firefox sends for a page that sets Deno's headers.
+        (DENO | {"Accept_Encoding": "gzip, deflate"}, 421),
+        (DENO | {"Accept_Encoding": "identity", "Range": "bytes=0-"}, 421),
     ],
 )
 def test_only_programs_may_use_any_name(
