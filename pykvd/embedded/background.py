@@ -284,7 +284,8 @@ def serve(
         port: The port of 127.0.0.1 to listen on; 0 for a free one; None for none, so that only
             `server.client()` can connect.
         timeout: Seconds that a start may wait for other members. Then it stops the server and
-            raises TimeoutError, which names them.
+            raises TimeoutError, which names them. A member that has come by `join` also gets
+            the time for which the leader may put off its promotion.
 
     Raises:
         TypeError, ValueError: an argument cannot be used; the text names it.

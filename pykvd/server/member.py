@@ -8,6 +8,7 @@ import os
 import warnings
 from typing import TYPE_CHECKING, Self
 
+from pykvd.cluster.autopilot.changes import PAIRING_WAIT_PERIODS
 from pykvd.common.hostport import join_host_port
 from pykvd.common.shield import shield
 from pykvd.config.paths import with_absolute_paths
@@ -43,7 +44,8 @@ class Server:
     Use `async with`, or `start` and `stop` any number of times and finally `close`. Without a
     `config` it is a lone member that listens on a free loopback port, with a temporary directory;
     `data_dir` and `port` override that, or the values in `config` (`pykvd.server.settings`).
-    `timeout` is how many seconds a start may wait for other members.
+    `timeout` is how many seconds a start may wait for other members; a member that has come by
+    `join` also gets the time for which the leader may put off its promotion.
     """
 
     _embedded = True
@@ -199,10 +201,15 @@ class Server:
         self.config.validate()
         self.failure = None
         self._life = life = Lifecycle(self.config, self._make_member, self._failed, self._holder)
-        limit = asyncio.timeout(self.timeout)
+        limit, allowed = asyncio.timeout(self.timeout), self.timeout or 0.0
         try:
             async with limit:
                 await asyncio.wait((life.up, life.task), return_when=asyncio.FIRST_COMPLETED)
+                if self._awaits_promotion and (deadline := limit.when()):
+                    # The leader waits on purpose, which is no failure of the other members.
+                    delay = (PAIRING_WAIT_PERIODS + 1) * self.config.stabilization_time
+                    limit.reschedule(deadline + delay)
+                    allowed += delay
                 if not (as_learner and life.up.done()):
                     await self.wait_ready()
         except BaseException as error:
@@ -214,7 +221,7 @@ class Server:
                 with contextlib.suppress(asyncio.CancelledError):
                     await self.stop()
             if late:
-                text = f"the server is not serving after {self.timeout:g} s: {late}"
+                text = f"the server is not serving after {allowed:g} s: {late}"
                 raise TimeoutError(text) from None
             raise
 

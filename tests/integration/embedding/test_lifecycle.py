@@ -2,7 +2,7 @@
 
 import asyncio
 import shutil
-from contextlib import ExitStack
+from contextlib import ExitStack, contextmanager
 from dataclasses import replace
 from pathlib import Path
 
@@ -64,6 +64,36 @@ def test_a_replacement_has_its_vote_when_the_start_returns(three):
         assert own.get("k").value == b"v"
     assert sorted(voters(client)) == ["a", "b"]
     assert server.failure is None
+
+
+@contextmanager
+def second_member(home, stabilization_time):
+    """The options to join a running cluster of one."""
+    first, second, _ = (
+        replace(each, bootstrap_expect=0, stabilization_time=stabilization_time)
+        for each in configs(home)
+    )
+    with pykvd.serve(replace(first, join=()), port=None):
+        yield second
+
+
+def test_the_timeout_leaves_time_for_the_promotion(tmp_path):
+    with (
+        second_member(tmp_path, stabilization_time=4) as config,
+        pykvd.serve(config, port=None, timeout=4) as server,
+        server.client() as client,
+    ):
+        assert server.in_process
+        assert sorted(voters(client)) == ["a", "b"]
+
+
+def test_a_promotion_that_does_not_come_ends_the_start(tmp_path):
+    with (
+        second_member(tmp_path, stabilization_time=3600) as config,
+        pytest.raises(TimeoutError, match="waiting to be promoted"),
+        pykvd.serve(replace(config, stabilization_time=0.01), port=None, timeout=4),
+    ):
+        pass
 
 
 async def test_a_damaged_member_rejoins_on_the_programs_loop(three):
