@@ -21,7 +21,7 @@ from pykvd.store.datadir.known_cluster import KnownCluster, OldCopy
 from pykvd.store.datadir.storage import BOOTSTRAP_ENTRY
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Sequence
 
     from pykvd.cluster.discovery.survey import Survey
     from pykvd.cluster.node.event_log import EventLog
@@ -100,6 +100,23 @@ class SplitBrainGuard:
         self._at_start = self._present()
         peers.serve("meet", self._serve)
 
+    async def has_lost_others(self, logged_urls: Sequence[str]) -> bool:
+        """Whether there are other members, and none answers or calls; ask before `confirm`."""
+        if not (logged_urls or self._recorded_urls()):
+            return False
+        # Members that restart together do not listen at the same moment.
+        patience = self._local.config.request_timeout
+        _log.warn("forcing a new cluster unless another member answers", within=f"{patience:g}s")
+        deadline, own = self._now() + patience, self._standing()
+        while True:
+            await self._ask(logged_urls)
+            self._heard = None  # so that `start` still waits for a round of its own
+            if any(startup_policy.would_expel(own, each) for each in self._known.values()):
+                return False
+            if self._now() >= deadline:
+                return True
+            await asyncio.sleep(INTERVAL)
+
     async def confirm(self) -> None:
         """Wait until the member may vote. Raises ForgottenError, BootstrapError, RpcError."""
         self._begun, silence = self._now(), 1.0
@@ -172,8 +189,8 @@ class SplitBrainGuard:
         )
         return [url for each in others for url in each.peer_urls]
 
-    async def _ask(self) -> None:
-        further = [] if self._local.leader else self._recorded_urls()
+    async def _ask(self, logged_urls: Sequence[str] = ()) -> None:
+        further = [] if self._local.leader else [*self._recorded_urls(), *logged_urls]
         if not (self._config.join or further):
             self._heard = startup_policy.PeerReports({})
             return

@@ -318,6 +318,12 @@ def _knows_more(one: MemberState, other: MemberState) -> bool:
     return any(stage > stages.get(each, 0) for each, stage in _stages(one).items())
 
 
+def would_expel(own: MemberState, other: MemberState) -> bool:
+    """Whether --force-new-cluster here would cut off `other` and its data."""
+    is_ours = other.cluster_id == own.cluster_id and other.identity not in own.former
+    return is_ours and other.has_data and other.member_id not in {own.member_id, *own.removed}
+
+
 def is_another_cluster(own: MemberState, other: MemberState) -> bool:
     """Whether two members have different histories, even if their clusters began as one."""
     if own.cluster_id != other.cluster_id:

@@ -63,6 +63,13 @@ def expel_others(storage: Storage, identity: str) -> None:
     storage.hard_state = HardState(mark.term, mark.vote, mark.commit)
 
 
+def logged_peer_urls(storage: Storage) -> list[str]:
+    """The peer URLs in changes of the membership that the log has and the store does not."""
+    entries = (each for each in storage.replay.entries if each.kind == EntryKind.CONF_CHANGE)
+    contexts = (ConfChange.decode(each.data).context for each in entries if each.data)
+    return [url for each in contexts if each for url in MemberChange.decode(each).member.peer_urls]
+
+
 def _member_ids(storage: Storage) -> list[int]:
     """Members as of the last entry of the log; may include some whose addition was refused."""
     members = set(storage.conf_state.members())

@@ -20,6 +20,7 @@ from pykvd.cluster.autopilot.startup_policy import (
     Wait,
     decide,
     is_another_cluster,
+    would_expel,
 )
 from pykvd.store.membership import Member, cluster_id, member_id
 
@@ -168,3 +169,21 @@ def test_the_table(disk, news, expected):
 )
 def test_what_counts_as_another_cluster(other, expected):
     assert is_another_cluster(running("a"), other) == expected
+
+
+@pytest.mark.parametrize(
+    ("other", "expected"),
+    [
+        (running("b"), True),
+        (running("d", "abd"), True),  # added while this member was down
+        (running("b")._replace(member_id=0, identity=""), True),  # a release before 0.4.0
+        (running("a"), False),
+        (running("c"), False),
+        (running("b")._replace(cluster_id=1), False),
+        (running("d", "cd")._replace(identity="before"), False),
+        (running("b")._replace(identity="", members=()), False),
+    ],
+)
+def test_who_keeps_a_leftover_flag_from_forcing_a_new_cluster(other, expected):
+    own = running("a", "ab", removed="c")._replace(former=("before",))
+    assert would_expel(own, other) == expected
