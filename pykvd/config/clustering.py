@@ -94,7 +94,8 @@ class ClusterOptions(Options):
     force_new_cluster: Bool = option(
         False,
         BOOL,
-        "Restart as a cluster of one out of the local data. Ignored if the last start had it too.",
+        "Restart as a cluster of one out of the local data. Ignored if the last start had it too "
+        "and another member answers.",
     )
 
 

@@ -18,7 +18,7 @@ from pykvd.common.shield import shield
 from pykvd.raft import InvariantError
 from pykvd.server.bootstrap import directory_of
 from pykvd.server.rejoining import may_rejoin, set_aside, stay_out
-from pykvd.server.running import RemovedError, RunningMember
+from pykvd.server.running import FORCE_ONCE, OthersLostError, RemovedError, RunningMember
 from pykvd.store.datadir.directory import LEFT, Directory
 
 if TYPE_CHECKING:
@@ -28,9 +28,7 @@ if TYPE_CHECKING:
 
 OnFailure: TypeAlias = "Callable[[BaseException], None]"
 
-#: A file of this name in --data-dir stands for --force-new-cluster at the next start only.
-FORCE_ONCE = "force-new-cluster"
-#: This file in --data-dir says that the last start had the flag, which therefore has done its work.
+#: This file in --data-dir says that the last start had the flag, which may therefore be left over.
 FLAG_USED = "force-flag-used"
 #: Seconds between checks for corruption that the running member has detected.
 CORRUPTION_INTERVAL = 1.0
@@ -101,7 +99,7 @@ class Lifecycle:
 
     async def _live(self) -> BaseException:
         try:
-            while self._rejoins(error := await self._run()):
+            while isinstance(error := await self._run(), OthersLostError) or self._rejoins(error):
                 await self._replace(error)
         except Exception as raised:  # noqa: BLE001 - the owner reports it
             error = raised
@@ -141,7 +139,8 @@ class Lifecycle:
 
     async def _serve(self) -> None:
         config = self._config
-        await self.member.start()
+        is_leftover = self._has_force_flag and not config.force_new_cluster
+        await self.member.start(has_leftover_force=is_leftover)
         member = self.member.directory.member
         held.verify(member.parent)
         self._record_forcing()
@@ -175,7 +174,10 @@ class Lifecycle:
         if isinstance(error, RemovedError):
             self.member.waiting_for = f"it has left its cluster; delete {directory.member / LEFT}"
             await stay_out(directory)
-        set_aside(directory, error)
+        if isinstance(error, OthersLostError):
+            self._config = replace(self._config, force_new_cluster=True)
+        else:
+            set_aside(directory, error)
         self._renew()
 
     async def _leave_when_corrupt(self) -> None:
@@ -215,15 +217,7 @@ class Lifecycle:
 
 
 def _forces_new_cluster(config: Config) -> bool:
-    """Whether this start expels the other members; a flag left in the settings does so once."""
-    once = Path(config.data_dir) / FORCE_ONCE
-    if os.path.exists(once):
-        return True
-    if config.force_new_cluster and os.path.exists(once.with_name(FLAG_USED)):
-        _log.warn(
-            "ignoring --force-new-cluster, which the last start had too: remove it from the "
-            "settings. To force a new cluster again, make this empty file and restart",
-            file=once,
-        )
-        return False
-    return config.force_new_cluster
+    """Whether this start expels the other members without asking if they run."""
+    directory = Path(config.data_dir)
+    is_new_flag = config.force_new_cluster and not os.path.exists(directory / FLAG_USED)
+    return is_new_flag or os.path.exists(directory / FORCE_ONCE)

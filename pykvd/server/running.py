@@ -10,7 +10,7 @@ from pykvd.api.v3.in_process import InProcessServices
 from pykvd.api.v3.services import make_services
 from pykvd.cluster.node.config import NodeConfig
 from pykvd.cluster.node.feature_level import random_identity
-from pykvd.cluster.node.force_new_cluster import RemovedMemberError, expel_others
+from pykvd.cluster.node.force_new_cluster import RemovedMemberError, expel_others, logged_peer_urls
 from pykvd.cluster.node.machine import THIS_MACHINE
 from pykvd.cluster.node.node import Node
 from pykvd.common import held
@@ -59,6 +59,8 @@ if TYPE_CHECKING:
 MEMORY_SHARE = 4
 #: Seconds that a stop may spend on progress notifications.
 LAST_PROGRESS_S = 2.0
+#: A file of this name in --data-dir stands for --force-new-cluster at the next start only.
+FORCE_ONCE = "force-new-cluster"
 #: The error of a removed member, in etcd's words.
 REMOVED = (
     "the member has been permanently removed from the cluster; "
@@ -74,6 +76,10 @@ class RemovedError(Exception):
 
 class RemovedWhileConnectedError(RemovedError):
     """It had a leader then, or applied the change itself: it was not removed for being dead."""
+
+
+class OthersLostError(Exception):
+    """None of the other members answers."""
 
 
 class RunningMember:
@@ -120,8 +126,11 @@ class RunningMember:
         self._draining: list[Callable[[float], Awaitable[None]]] = []
         self._closing = contextlib.AsyncExitStack()
 
-    async def start(self) -> None:
-        """Run the phases of a start; raises what `Server.start` lists."""
+    async def start(self, *, has_leftover_force: bool = False) -> None:
+        """Run the phases of a start; raises what `Server.start` lists.
+
+        Raises OthersLostError if a --force-new-cluster that the last start had too should act.
+        """
         config = self._config
         _warn_of_large_requests(config)
         warn_of_fallbacks()
@@ -130,6 +139,7 @@ class RunningMember:
         self._tls = None if config.needs_no_tls else _member_tls(config, self.directory)
         tokens = _tokens(config)
         storage, names = await self._open_storage()
+        logged_urls = logged_peer_urls(storage) if has_leftover_force else []
         self.node = node = self._make_node(storage, tokens, names)
         self.fail = node.failed
         self.maintenance = maintenance = MaintenanceTasks(
@@ -141,6 +151,15 @@ class RunningMember:
         )
         self._refusing.callback(guard.stop)
         await self._listen_to_peers()
+        # It answers while it asks, because the others may have the flag too.
+        if has_leftover_force:
+            if not storage.fresh and await guard.has_lost_others(logged_urls):
+                raise OthersLostError
+            _log.warn(
+                "ignoring --force-new-cluster, which the last start had too: remove it from the "
+                "settings. To expel members that answer, make this empty file and restart",
+                file=self.directory.member.parent / FORCE_ONCE,
+            )
         await self._join(node, maintenance, guard)
         await self._listen_to_clients(node, maintenance)
         _log.info("enabled capabilities for version", cluster_version=API_VERSION[:3])
