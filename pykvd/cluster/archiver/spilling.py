@@ -26,7 +26,7 @@ class Spiller:
         self._journal, self._clock = parts.journal, parts.state.clock
         self._backend = parts.source.applier.store.backend
         self._quota = quota if quota > 0 else math.inf
-        self._spool = Spool(self._backend, quota)
+        self._spool = Spool(parts.source.local.directory, self._backend, quota)
         self._in_the_way_since = math.inf
 
     def check_changes(self, writer: Writer, *, is_failing: bool) -> bool:

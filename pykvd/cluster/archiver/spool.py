@@ -90,8 +90,8 @@ class Chunk:
 class Spool:
     """Writes chunks while the disk keeps room for the store to reach `quota`, or to be copied."""
 
-    def __init__(self, backend: Backend, quota: int) -> None:
-        self._backend, self._quota = backend, quota
+    def __init__(self, directory: Path, backend: Backend, quota: int) -> None:
+        self._directory, self._backend, self._quota = directory, backend, quota
         self._newest: Callable[[], _File | None] = lambda: None
 
     def take(self, chunk: Chunk, following: int = 0) -> None:
@@ -99,14 +99,13 @@ class Spool:
 
         Raises SpoolError, and the chunk stays in memory.
         """
-        directory = self._backend.environment.path
         reserve = max(self._quota, self._backend.size) + RESERVE_BYTES
         try:
-            if shutil.disk_usage(directory).free - chunk.size - following < reserve:
+            if shutil.disk_usage(self._directory).free - chunk.size - following < reserve:
                 raise SpoolError(f"the data directory's disk must keep {human_bytes(reserve)} free")
             file = self._newest()
             if file is None or file.size >= FILE_BYTES:
-                file = _File(directory)
+                file = _File(self._directory)
                 self._newest = weakref.ref(file)
             chunk.move_to(file)
         except OSError as error:

@@ -132,7 +132,7 @@ async def test_a_spilled_snapshot_is_whole_or_fails(tmp_path, monkeypatch):
                 expected = export.open().read()
                 reader = spool.SnapshotReader(export, backend)
                 first = next(pieces := iter(reader))
-                await reader.spill(spool.Spool(backend, 0))
+                await reader.spill(spool.Spool(tmp_path, backend, 0))
                 if is_closed:
                     reader.close()
                     with pytest.raises(spool.SpoolError):
