@@ -15,7 +15,7 @@ import os
 import stat
 from contextlib import contextmanager, suppress
 from pathlib import Path, PosixPath
-from threading import Event, Thread
+from threading import Lock, Thread
 from typing import TYPE_CHECKING, Any, ClassVar, NamedTuple, Self
 
 if TYPE_CHECKING:
@@ -100,10 +100,12 @@ class Holder:
     @contextmanager
     def watching(self, on_loss: Callable[[LostError], object]) -> Iterator[None]:
         """Report the first loss within the block, from a thread, because a disk may hang."""
-        ended = Event()
+        # An Event makes a lock at each wait, and one of gevent would crash the exit.
+        running = Lock()
+        running.acquire()
 
         def watch() -> None:
-            while not ended.wait(CHECK_S):
+            while not running.acquire(timeout=CHECK_S):
                 if error := self.loss():
                     on_loss(error)
                     return
@@ -113,7 +115,7 @@ class Holder:
         try:
             yield
         finally:
-            ended.set()
+            running.release()
             thread.join()
 
     def close(self) -> None:

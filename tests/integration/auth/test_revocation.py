@@ -231,6 +231,10 @@ def assert_all_refused(scene, who):
         has_route = way not in {Way.JSON, Way.WEBSOCKET} or row.path in PATHS
         if needs_login and has_route and not is_outside(way, row):
             refusal = row.act(scene.client, who)
+            lists_alarms = row.path == methods.ALARM.path and row.expected is None
+            if lists_alarms and scene.credential == "certificate":  # as a probe's does
+                assert refusal is None
+                continue
             assert refusal, row.path
             assert refusal.text.endswith(REFUSALS), row.path
 

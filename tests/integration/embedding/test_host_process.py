@@ -124,6 +124,25 @@ def test_gevent_is_refused(patches):
     assert all("gevent" in line and "pykvd.open(path)" in line for line in lines)
 
 
+def test_gevent_after_the_start_gets_no_hub_in_the_servers_threads():
+    """One there may crash the interpreter at its exit."""
+    program = """
+        import gc
+        from gevent import hub, monkey
+        from pykvd.common.held import Holder
+        server = pykvd.serve()
+        server.start()
+        sleep, checks = time.sleep, []
+        monkey.patch_all(ssl=False)
+        Holder.loss = lambda *_: checks.append(1)
+        while len(checks) < 2:
+            sleep(0.05)
+        hubs = (each for each in gc.get_objects() if type(each) is hub.Hub)
+        print(sum(not each.main_hub for each in hubs))
+    """
+    assert host(program) == ["0"]
+
+
 def test_gevent_after_the_start_is_refused_at_the_next_use():
     program = """
         from gevent import monkey
