@@ -10,12 +10,13 @@ The functions do nothing for other paths, so that offline tools can share a memb
 
 from __future__ import annotations
 
+import atexit
 import errno
 import os
 import stat
 from contextlib import contextmanager, suppress
 from pathlib import Path, PosixPath
-from threading import Lock, Thread
+from threading import Event, Lock, Thread
 from typing import TYPE_CHECKING, Any, ClassVar, NamedTuple, Self
 
 if TYPE_CHECKING:
@@ -103,10 +104,13 @@ class Holder:
         # An Event makes a lock at each wait, and one of gevent would crash the exit.
         running = Lock()
         running.acquire()
+        # The exit removes the temporary directory of a server that was not closed.
+        exiting = Event()
+        atexit.register(exiting.set)
 
         def watch() -> None:
             while not running.acquire(timeout=CHECK_S):
-                if error := self.loss():
+                if (error := self.loss()) and not exiting.is_set():
                     on_loss(error)
                     return
 
@@ -115,6 +119,7 @@ class Holder:
         try:
             yield
         finally:
+            atexit.unregister(exiting.set)
             running.release()
             thread.join()
 

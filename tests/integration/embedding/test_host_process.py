@@ -124,6 +124,17 @@ def test_gevent_is_refused(patches):
     assert all("gevent" in line and "pykvd.open(path)" in line for line in lines)
 
 
+def test_the_removal_of_a_temporary_directory_at_the_exit_is_no_failure():
+    program = """
+        import atexit
+        atexit.register(lambda: print(server.wait_failed(1), os.path.exists(directory)))
+        server = pykvd.serve()
+        server.start()
+        directory = server.config.data_dir
+    """
+    assert host(program) == ["None False"]
+
+
 def test_gevent_after_the_start_gets_no_hub_in_the_servers_threads():
     """One there may crash the interpreter at its exit."""
     program = """
