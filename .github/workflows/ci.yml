@@ -68,6 +68,22 @@ jobs:
       - run: .ci/programs
       - run: make long PART=${{ matrix.part }}/4 BUILD=${{ matrix.build }}
 
+  whole:
+    if: *nightly
+    runs-on: ubuntu-24.04
+    timeout-minutes: 90
+    container: *debian
+    strategy:
+      fail-fast: false
+      matrix:
+        target: [compiled, released]
+    steps:
+      - *checkout
+      - *trust
+      - *micromamba
+      - run: .ci/programs
+      - run: make ${{ matrix.target }}
+
   hosts:
     if: *nightly
     runs-on: ubuntu-24.04

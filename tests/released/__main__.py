@@ -16,7 +16,7 @@ from pathlib import Path
 import pytest
 
 from tests.harness.releases import LAST, REPOSITORY, released
-from tests.released.differences import RENAMED
+from tests.released.differences import INSERTED, RENAMED
 
 #: Of the unit tests, those about what a user sees.
 TESTS = """
@@ -43,6 +43,10 @@ def unpack(tree: Path) -> None:
         print(f"In the tests of {LAST}, {old} becomes {new}")
         for file in (tree / "tests").rglob("*.py"):
             file.write_text(re.sub(rf"\b{re.escape(old)}\b", new, file.read_text()))
+    for name, anchor, text in INSERTED:
+        print(f"In {name} of {LAST}, {anchor} is followed by {text}")
+        before, after = (tree / name).read_text().split(anchor)
+        (tree / name).write_text(before + anchor + text + after)
     for each in todays:
         (tree / each).symlink_to(REPOSITORY / each)
 

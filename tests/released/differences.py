@@ -6,4 +6,27 @@ RENAMED: dict[str, str] = {}
 
 #: Tests that must fail, each with its reason: `FILE::TEST`, `FILE::TEST[CASE]`, or a `FILE` that
 #: cannot be imported. If a program can notice the difference, docs/compatibility.md names it too.
-ACCEPTED: dict[str, str] = {}
+ACCEPTED = {
+    f"tests/unit/pykvctl/test_command_line.py::{name}": "an unknown subcommand fails"
+    for name in (
+        "test_commands_are_found[endpoint bogus-endpoint-given8-args8]",
+        "test_usage_is_no_error[words2]",
+    )
+}
+
+#: For a difference in one step of a test whose other steps should run: a file, a text in it, and
+#: what to put behind that text.
+INSERTED = [
+    (
+        "tests/integration/pykvctl/test_golden.py",
+        "NOT_OURS = {",
+        '"(endpoint|member|user|auth) bogus$": "fails", "\u2013peer-urls": "names the dash",',
+    ),
+    ("tests/integration/pykvctl/test_members.py", "LEFT_OUT = {", '"member bogus$": "fails",'),
+    # It counts the log's descriptors; the further ones only hold the files, and cannot write.
+    (
+        "tests/integration/store/descriptors.py",
+        "name.endswith(pattern)",
+        ' and os.lstat(f"/proc/self/fd/{number}").st_mode & 0o600',
+    ),
+]
