@@ -78,7 +78,7 @@ def test_every_change_is_archived_within_the_lag() -> None:
         assert archived - version.applied <= LAG_SECONDS * 10**9
 
 
-@pytest.mark.parametrize("seed", seeds(20, short=2))
+@pytest.mark.parametrize("seed", seeds(20, short=1))
 def test_the_archive_catches_up_with_a_slow_bucket(seed: int) -> None:
     assert run_slow(seed).caught_up
 

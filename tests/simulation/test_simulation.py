@@ -20,7 +20,7 @@ SEEDS_FOR_RARE_PATHS = 1000
 @pytest.mark.parametrize(
     "first",
     [
-        pytest.param(first, marks=[pytest.mark.quick] if first < QUICK_SEEDS else [])
+        pytest.param(first, marks=pytest.mark.quick if first < QUICK_SEEDS else pytest.mark.long)
         for first in range(0, SEEDS, CHUNK)
     ],
 )

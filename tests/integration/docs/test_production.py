@@ -187,6 +187,7 @@ def test_the_guide_leads_to_a_protected_cluster_with_backups(hosts: Hosts, tmp_p
         assert root.get_text("/shop/greeting") == "hello"
 
 
+@pytest.mark.long
 def test_the_cluster_serves_while_its_ca_is_rotated(hosts: Hosts, tmp_path: Path) -> None:
     hosts.run(START + APPLICATION)
     shop, held, written = folder(hosts, "users/shop"), tmp_path / "held", []

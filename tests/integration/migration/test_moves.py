@@ -187,6 +187,7 @@ def test_a_destination_at_the_first_feature_level_is_written_to_by_transactions(
 
 
 @pytest.mark.etcd
+@pytest.mark.long
 def test_the_way_back_outlasts_a_pause_only_while_etcd_is_stopped() -> None:
     with moving(PYKVD, ETCD) as move:
         lease, scattered = move.old.lease(TTL), scattered_lease(move.old)

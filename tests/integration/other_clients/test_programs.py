@@ -48,6 +48,7 @@ def test_traefik_follows_its_routes(tmp_path):
 
 
 @needs("weed", "seaweedfs")
+@pytest.mark.long
 def test_the_filer_of_seaweedfs_keeps_its_directories(tmp_path):
     parts = ("master", "volume", "filer")
     ports = {f"{part}.port{kind}": free_port() for part in parts for kind in ("", ".grpc")}

@@ -37,7 +37,8 @@ def test_endpoints(tmp_path, monkeypatch):
 def test_no_endpoint(text):
     with pytest.raises(ValueError, match="endpoint"):
         pykvd.Client(text)
-    _, err, status = run_cli(["get", "k", "--endpoints", text, "--dial-timeout=50ms"], environ={})
+    limits = ["--dial-timeout=50ms", "--command-timeout=200ms"]
+    _, err, status = run_cli(["get", "k", "--endpoints", text, *limits], environ={})
     assert (bool(status), b"Error: " in err, b"internal" in err) == (True, True, False)
 
 
