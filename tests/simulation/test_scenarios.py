@@ -211,6 +211,28 @@ def test_a_leader_that_removes_itself_hands_over() -> None:
         assert script.get(new, b"k1").count == 1
 
 
+@pytest.mark.parametrize("event", ["crash", "cut"])
+def test_a_removed_leader_stays_until_the_other_member_knows(event: str) -> None:
+    """That member still counts two voters, and could never lead (archive seed 9800993)."""
+    with Script(size=2) as script:
+        old, (other,) = script.leader, script.followers
+        script.run(1.0)
+        last = other.node.raft.status().last_index
+        script.world.operator.ask(old, Action.REMOVE, Member(old.id, "", ()))
+        script.until_exactly(lambda: other.node.raft.status().last_index > last)
+        script.world.network.cut([old.id], [other.id])
+        script.until_exactly(lambda: old.node.local.removed)
+        if event == "crash":
+            script.run(0.03)  # the log has the commit, and the store lacks the removal
+            old.crash()
+            old.start()
+        script.run(5.0)
+        assert old.id in other.node.local.membership.members
+        script.reconnect()
+        script.until(lambda: old.gone and other.node.local.is_leader)
+        script.put(other, b"k1")
+
+
 def test_a_crash_between_an_installed_snapshot_and_its_mark_in_a_longer_log() -> None:
     """The log still holds entries of a deposed leader beyond the snapshot; none may count."""
     with Script(snapshot_count=5, snapshot_catchup=0) as script:

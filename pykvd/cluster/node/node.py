@@ -158,7 +158,9 @@ class Node:
             timeout=config.request_timeout,
             retry=config.heartbeat_interval,
         )
-        self.membership_follower = MembershipFollower(local, peers, event_log, leave=self.leave)
+        self.membership_follower = MembershipFollower(
+            local, raft, peers, event_log, leave=self.leave
+        )
         self.feature_level = FeatureLevel(local, peers, applier.cluster, driver, storage.wal)
         self.snapshot_transfer = SnapshotTransfer(storage, committer, driver, event_log.name)
 

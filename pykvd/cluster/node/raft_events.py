@@ -75,7 +75,7 @@ class RaftEvents:
         before, local.leader = local.leader, state.leader
         if before != local.leader:
             self._leader_changed(before)
-        self.membership_follower.role_changed(before, state.role)
+        self.membership_follower.role_changed(before)
         if state.role is Role.LEADER and not lessor.primary:
             local.leads_from = self.raft.status().last_index
             lessor.promote(asyncio.get_running_loop().time(), self.confirmation.grace())

@@ -17,7 +17,7 @@ from pykvd.raft import (
     ConfChangeSingle,
     ConfState,
     ProposalDropped,
-    Role,
+    RawNode,
 )
 from pykvd.store.apply.applier import Applier
 from pykvd.store.membership import Action, Member, MemberChange
@@ -157,12 +157,13 @@ class Reconfigurer:
 class MembershipFollower:
     """Reacts to applied changes of the membership: connects, disconnects, or leaves the cluster.
 
-    `leave` is called when this member was removed and no longer leads.
+    `leave` is called when this member was removed and the others do not need it to learn that.
     """
 
     def __init__(
         self,
         local: LocalMember,
+        raft: RawNode,
         peers: Peers,
         event_log: EventLog,
         *,
@@ -173,7 +174,10 @@ class MembershipFollower:
         self._membership = local.membership
         self._event_log = event_log
         self._peers = peers
+        self._raft = raft
         self._leave = leave
+        #: The entry whose commit shows a removed leader that a majority knows of its removal.
+        self._farewell = math.inf
         #: Learners that became voters while this member led.
         self.promotions = 0
 
@@ -202,18 +206,28 @@ class MembershipFollower:
         if member is not None:
             self._reach(member)
         elif member_id == self._member_id:
-            # A removed leader stays until a majority of the others knows (thesis 4.2.2).
             self._local.removed = True
-            if leader != self._member_id:
-                self._leave()
+            if leader == self._member_id:
+                self._farewell = self._raft.status().last_index
+            self._leave_unless_needed()
         elif member_id != leader:
             self._disconnect(member_id)
 
-    def role_changed(self, leader_before: int, role: Role) -> None:
+    def role_changed(self, leader_before: int) -> None:
         """Disconnect a removed leader, which led until a majority knew of its removal."""
         if leader_before in self._membership.removed and leader_before != self._member_id:
             self._disconnect(leader_before)
-        if self._local.removed and role is not Role.LEADER:
+        if self._local.removed:
+            self._leave_unless_needed()
+
+    def _leave_unless_needed(self) -> None:
+        """A removed leader stays until a majority of the others knows (thesis 4.2.2).
+
+        If it crashes or steps down before that, they may need its answer to their votes. A member
+        that knows of the removal then refuses it, which ends it.
+        """
+        leader = self._local.leader
+        if leader != self._member_id and (leader or self._raft.status().commit >= self._farewell):
             self._leave()
 
 
