@@ -29,10 +29,9 @@ async def test_probes_log_and_metrics_name_the_file(
             return f"{answer.status} {answer.body.decode()}"
 
         async def handed_over() -> bool:
-            return (
-                not cluster.node(sick).local.is_leader
-                and cluster.node(sick).leadership.disks.stalled
-            )
+            node = cluster.node(sick)
+            follows = node.local.leader not in (0, node.local.member_id)
+            return follows and node.leadership.disks.stalled
 
         with cluster.node(sick).log._owner:  # its thread cannot write without this lock
             await cluster.clients[healthy].put(b"key")
