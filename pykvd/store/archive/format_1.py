@@ -195,6 +195,10 @@ class ReplayOfFormat1(Replay):
         revision = max(at, min(self._plan.revision or name.last, name.last))
         is_last = loose or revision < name.last
         tables, complete = self._news(name, changes)
+        if not complete:
+            # The snapshot has earlier changes, and a deposed leader's log may lack what undid them.
+            base = self._plan.snapshot.last
+            tables = [each for each in tables if each.revision >= base or each.table == TIME_TABLE]
         cleared: Entries = {key: None for key in self._tables if complete and key[0] in TABLES}
         if complete and is_last and self._hides_changes(cleared, tables, at):
             if revision == at and not loose:

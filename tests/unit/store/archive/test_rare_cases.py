@@ -271,3 +271,22 @@ async def test_labels_do_not_go_back_when_a_new_leader_has_no_majority(tmp_path)
         writer.drop()
         assert later.since
         assert later.until >= earlier.until
+
+
+async def test_a_late_log_does_not_repeat_what_preceded_the_snapshot(tmp_path):
+    """Format 1. A deposed leader's clock sorts its log behind its successor's snapshot."""
+    store = MemoryStore()
+    async with Member(tmp_path / "member", store, hold_level=True) as member:
+        await archive(member, grant(1))
+        await archive(member, put())
+        with mock.patch.object(Writer, "has_news", new=False):
+            await member.do(rpc.LeaseRevokeRequest(ID=1))
+            await member.do(grant(2))
+            async with member.archiver._writer.exporting() as write:
+                await write()
+            member.archiver.stop()
+    log = Name.parse(store.paths("log")[-1])
+    changes = read_log(member.archive, log)
+    store.delete([str(log)])
+    member.archive.write(log._replace(since=0, until=log.until + HOUR), changes.encode(1))
+    assert restore(member.archive, Moment(revision=2), tmp_path) == (2, [2])
