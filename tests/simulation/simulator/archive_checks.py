@@ -228,7 +228,11 @@ class Restores:
 
     def _check_covered_times(self, catalog: Catalog, lineage: Lineage) -> None:
         """With right clocks, a time between any two objects restores if whole ones lead there."""
+        # As for revisions: between simultaneous histories of format 1 the operator has to choose.
+        old = [each for each in lineage if each.id.format == 1]
+        is_forked = any(later.oldest.last < each.newest.last for each, later in pairwise(old))
         for history in lineage:
+            chosen = catalog.only(history.id.short) if is_forked and history in old else catalog
             covered = [self._covered(*each) for each in self._reach(history)]
             edges = {edge for each in covered for edge in (each.start, each.stop)}
             edges |= {name.until for name, _ in history.objects}
@@ -239,7 +243,7 @@ class Restores:
                 if any(at in each for each in self._undatable(history)):
                     self._world.count("covered time that its writer could not date")
                 else:
-                    self._must_restore(catalog, at, exact=history.id.format > 1)
+                    self._must_restore(chosen, at, exact=history.id.format > 1)
 
     def _undatable(self, history: RestorableHistory) -> Iterator[range]:
         """The times around marks that right clocks allow.
