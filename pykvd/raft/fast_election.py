@@ -18,6 +18,8 @@ if TYPE_CHECKING:
 
 #: Ticks that a member with a majority waits for the other connected voters, which may rank higher.
 WAIT_TICKS: Final = 2
+#: Ticks of silence after which a leader whose connection has ended counts as gone.
+VANISHED_TICKS: Final = 3
 
 
 class Poll:
@@ -101,6 +103,13 @@ class FastElection:
         # The first tick may have come just after the leader's last message.
         if self.may_replace and raft.election_elapsed > raft.config.election_ticks:
             self._leader_is_silent()
+        elif self.may_replace and self._has_leader_vanished():
+            self._leader_is_gone("has closed its connection, and is silent")
+
+    def _has_leader_vanished(self) -> bool:
+        """A container's network may go with its process, and then nothing refuses a dial."""
+        raft = self._raft
+        return raft.leader not in self._connected and raft.election_elapsed >= VANISHED_TICKS
 
     def _leader_is_silent(self) -> None:
         if self._raft.promotable:
