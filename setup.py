@@ -74,6 +74,7 @@ COMPILED = [
     "pykvd/raft/core.py",
     "pykvd/raft/fast_election.py",
     "pykvd/raft/follower.py",
+    "pykvd/raft/forwarding.py",
     "pykvd/raft/inflights.py",
     "pykvd/raft/leader.py",
     "pykvd/raft/log.py",

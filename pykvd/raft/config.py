@@ -31,6 +31,8 @@ class RaftConfig:
     fast_elections: bool = False
     """Elect without the random timeout where possible (`fast_election`). The driver must report
     links and a priority, and must not rely on a leader staying one for any time."""
+    forward_ticks: int = 70
+    """Ticks for which a follower repeats a proposal that was lost on its way to the leader."""
     max_inflight_messages: int = 256
     """Appends with entries that may be in flight to one follower (thesis 10.2.1)."""
     max_inflight_bytes: int = 64 << 20

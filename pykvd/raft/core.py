@@ -17,6 +17,7 @@ from pykvd.raft.candidate import Candidate
 from pykvd.raft.errors import InvariantError
 from pykvd.raft.fast_election import FastElection
 from pykvd.raft.follower import Follower
+from pykvd.raft.forwarding import Outbox
 from pykvd.raft.leader import Leader
 from pykvd.raft.message import CAMPAIGN_TRANSFER, Message, MessageKind
 from pykvd.raft.read_only import ReadOnly
@@ -79,6 +80,7 @@ class Raft:
         self.randomized_election_timeout = 0
         self.campaign_delay = 0
         self.may_campaign = True
+        self.outbox = Outbox(self)
         self.fast = FastElection(self)
         self.role: RoleState = Follower(self)
         self._reset_election_timer()
@@ -120,6 +122,7 @@ class Raft:
         if term != self.term:
             self.term = term
             self.vote = NONE
+            self.outbox = Outbox(self)
             self.fast.term_changed()
         self.leader = leader
         self.fast.may_replace = False

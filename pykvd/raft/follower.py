@@ -42,6 +42,7 @@ class Follower(RoleState):
     def _handle_append(self, message: Message) -> None:
         raft, log = self.raft, self.raft.log
         raft.follow(message.sender)
+        raft.outbox.appended(message.entries)
         if message.index < log.commit:
             # A delayed append: our log already has all its entries.
             self._accept(log.commit)
@@ -151,43 +152,29 @@ class Follower(RoleState):
     # To the leader
 
     def propose(self, kind: EntryKind, data: bytes, /) -> None:
-        """Forward to the leader; it may still be dropped there or on the way."""
-        entry = Entry(0, 0, kind, data)
-        self._forward(MessageKind.PROPOSE, term=self.raft.term, entries=(entry,))
+        """Forward to the leader, which may still drop it."""
+        self._require_leader()
+        self.raft.outbox.forward(Entry(0, 0, kind, data))
 
-    def _forward(
-        self,
-        kind: MessageKind,
-        *,
-        term: int = 0,
-        index: int = 0,
-        entries: tuple[Entry, ...] = (),
-        context: bytes = b"",
-    ) -> None:
-        raft = self.raft
-        if raft.leader == NONE:
+    def _handle_propose_response(self, message: Message) -> None:
+        self.raft.follow(message.sender)
+        self.raft.outbox.answered(message)
+
+    def _require_leader(self) -> int:
+        if self.raft.leader == NONE:
             raise ProposalDropped("no leader")
-        raft.send(
-            Message(
-                kind,
-                to=raft.leader,
-                sender=raft.id,
-                term=term,
-                index=index,
-                entries=entries,
-                context=context,
-            )
-        )
+        return self.raft.leader
 
     def transfer_leader(self, target: int, /) -> None:
         """Forward the request to the leader."""
-        self._forward(MessageKind.TRANSFER_LEADER, term=self.raft.term, index=target)
+        raft, leader = self.raft, self._require_leader()
+        raft.send(Message(MessageKind.TRANSFER_LEADER, leader, raft.id, raft.term, index=target))
 
     # Reads
 
     def has_work(self) -> bool:
         """Whether reads wait and there is a leader to ask."""
-        return bool(self.raft.reads.waiting) and self.raft.leader != NONE
+        return self.raft.reads.can_start() and self.raft.leader != NONE
 
     def prepare_ready(self) -> None:
         """Ask the leader once for all waiting reads."""
@@ -197,7 +184,8 @@ class Follower(RoleState):
 
     def _ask_for_read_index(self) -> None:
         self._read_retry_elapsed = 0
-        self._forward(MessageKind.READ_INDEX, context=self.raft.reads.context)
+        raft = self.raft
+        raft.send(Message(MessageKind.READ_INDEX, raft.leader, raft.id, context=raft.reads.context))
 
     def _handle_read_index_response(self, message: Message) -> None:
         raft = self.raft
@@ -214,5 +202,6 @@ _HANDLERS = {
     MessageKind.HEARTBEAT: Follower._handle_heartbeat,
     MessageKind.SNAPSHOT: Follower._handle_snapshot,
     MessageKind.TIMEOUT_NOW: Follower._handle_timeout_now,
+    MessageKind.PROPOSE_RESPONSE: Follower._handle_propose_response,
     MessageKind.READ_INDEX_RESPONSE: Follower._handle_read_index_response,
 }

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Final
 
 from pykvd.raft import confchange, quorum
 from pykvd.raft.errors import ConfChangeError, MessageDecodeError, ProposalDropped
+from pykvd.raft.forwarding import Inbox
 from pykvd.raft.log import entry_size
 from pykvd.raft.membership import ConfChange
 from pykvd.raft.message import Message, MessageKind
@@ -54,6 +55,7 @@ class Leader(RoleState):
         self._heartbeat_elapsed = 0
         self._append_due = False
         self._early_changes: deque[tuple[int, Entry]] = deque()
+        self._inbox = Inbox(raft)
         self._held: list[Message] = []
 
     def begin_term(self) -> None:
@@ -89,7 +91,7 @@ class Leader(RoleState):
 
     def _heartbeat(self) -> None:
         self._heartbeat_elapsed = 0
-        self.peers.broadcast_heartbeat(self.raft.reads.context)
+        self.peers.broadcast_heartbeat(for_reads=False)
 
     def step(self, message: Message) -> None:
         """Dispatch by kind; no other member can lead this term (5.2)."""
@@ -174,8 +176,11 @@ class Leader(RoleState):
         confchange.apply_change(self.raft.conf, ConfChange.decode(data))
 
     def _handle_propose(self, message: Message) -> None:
-        if message.term not in (self.raft.term, 0):  # 0 is what version 0.1 sends
-            return
+        # Version 0.1 sends the term 0.
+        if message.term in (self.raft.term, 0) and self._inbox.admit(message):
+            self._take_proposal(message)
+
+    def _take_proposal(self, message: Message) -> None:
         if self.transferee:
             self._hold(message)
             return
@@ -201,7 +206,7 @@ class Leader(RoleState):
         self.transferee = NONE
         held, self._held = self._held, []
         for message in held:
-            self._handle_propose(message)
+            self._take_proposal(message)
 
     def _propose_for(self, sender: int, entry: Entry) -> None:
         try:
@@ -287,7 +292,7 @@ class Leader(RoleState):
 
     def _can_start_reads(self) -> bool:
         """Whether reads wait, and the commit index includes all earlier terms (step 1)."""
-        return bool(self.raft.reads.waiting) and self.raft.log.commit >= self.term_start
+        return self.raft.reads.can_start() and self.raft.log.commit >= self.term_start
 
     def _start_reads(self) -> None:
         """Start one confirmation round for all waiting reads (steps 2 and 3)."""
@@ -296,7 +301,7 @@ class Leader(RoleState):
         raft.reads.acknowledge(raft.id, number)
         self._confirm_reads()
         if raft.reads.context:
-            self._heartbeat()
+            self.peers.broadcast_heartbeat(for_reads=True)
 
     def _handle_heartbeat_response(self, message: Message) -> None:
         self.peers.handle_heartbeat_response(message.sender, for_reads=bool(message.context))
@@ -309,14 +314,18 @@ class Leader(RoleState):
         raft = self.raft
         number = quorum.committed_index(raft.conf, raft.reads.acknowledged)
         for confirmed in raft.reads.confirm(number):
-            for request in confirmed.requests:
-                self._answer_read(request.sender, request.context, confirmed.index)
+            # The answer to a follower's latest request also confirms its earlier ones.
+            latest: dict[int, bytes] = {}
+            for sender, context in confirmed.requests:
+                if sender == raft.id:
+                    raft.read_states.append(ReadState(confirmed.index, context))
+                else:
+                    latest[sender] = max(context, latest.get(sender, context))
+            for sender, context in latest.items():
+                self._answer_read(sender, context, confirmed.index)
 
     def _answer_read(self, sender: int, context: bytes, index: int) -> None:
         raft = self.raft
-        if sender == raft.id:
-            raft.read_states.append(ReadState(index, context))
-            return
         raft.send(
             Message(
                 MessageKind.READ_INDEX_RESPONSE,

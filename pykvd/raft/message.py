@@ -16,7 +16,9 @@ class MessageKind(IntEnum):
 
     PROPOSE = 0
     """Client data that is forwarded to the leader: `entries` with term and index 0. Only the leader
-    of this `term` takes it, so once a later term has begun it cannot take effect any more."""
+    of this `term` takes it, so once a later term has begun it cannot take effect any more.
+    `index` is its number in the sender's run `context`, `log_term` the lowest number that the
+    sender can repeat, and `hint` its attempt. Without entries it is a probe (`forwarding`)."""
     APPEND = 1
     """AppendEntries (figure 2): `entries` follow the entry (`index`, `log_term`); `commit`."""
     APPEND_RESPONSE = 2
@@ -60,6 +62,9 @@ class MessageKind(IntEnum):
     COMMIT = 14
     """An APPEND without entries, only for the new `commit`. It is answered only if it is refused
     (`APPEND_RESPONSE` with `reject`)."""
+    PROPOSE_RESPONSE = 15
+    """The leader expects the proposal `index`; with `reject` that one was lost. `hint` and
+    `context` as received. Only a PROPOSE with a number gets this answer."""
 
 
 CAMPAIGN_TRANSFER = b"transfer"

@@ -78,6 +78,7 @@ class RawNode:
 
     def tick(self) -> None:
         """Let one tick pass: elections, heartbeats, retries."""
+        self._raft.outbox.tick()
         self._raft.role.tick()
 
     def step(self, message: Message) -> None:
@@ -150,6 +151,8 @@ class RawNode:
         role = self._raft.role
         if link is Link.UP and isinstance(role, Leader):
             role.greet()
+        elif link is Link.UP and peer == self._raft.leader:
+            self._raft.outbox.probe()
 
     def report_snapshot(self, peer: int, ok: bool) -> None:
         """Report that `peer` has got the snapshot of a SNAPSHOT message, or that sending it failed.
@@ -276,6 +279,10 @@ class RawNode:
     def term(self) -> int:
         """The current term."""
         return self._raft.term
+
+    def reads_overlap(self) -> bool:
+        """Whether several rounds of reads are in flight: fewer Readys would make larger rounds."""
+        return self._raft.reads.overlap()
 
     def has_unapplied_conf_change(self) -> bool:
         """Whether a committed membership change is not applied, which prevents campaigns."""

@@ -11,7 +11,11 @@ from __future__ import annotations
 
 import struct
 from collections import deque
-from typing import NamedTuple
+from typing import Final, NamedTuple
+
+#: Rounds in flight. Without a bound a slow member falls ever further behind; with a low one, reads
+#: on distant links wait for a round before their own.
+MAX_ROUNDS: Final = 32
 
 _CONTEXT = struct.Struct(">QQ")
 
@@ -42,6 +46,8 @@ class ReadOnly:
         self._node = node
         self.nonce = nonce
         self._last_round = 0
+        #: The last round before the present leader.
+        self._base = 0
         self.waiting: list[ReadRequest] = []
         self._rounds: deque[ReadRound] = deque()
         self._acknowledged: dict[int, int] = {}
@@ -55,6 +61,14 @@ class ReadOnly:
         """Add a read to the next round."""
         self.waiting.append(ReadRequest(sender, context))
 
+    def can_start(self) -> bool:
+        """Whether reads wait, and there is room for their round."""
+        return bool(self.waiting) and len(self._rounds) < MAX_ROUNDS
+
+    def overlap(self) -> bool:
+        """Whether several rounds are in flight."""
+        return len(self._rounds) > 1
+
     def start_round(self, index: int) -> int:
         """Make a round of the waiting reads, to be served at `index`; returns its number."""
         self._last_round += 1
@@ -67,6 +81,15 @@ class ReadOnly:
         """The context for messages of the latest unconfirmed round; empty if there is none."""
         return _CONTEXT.pack(self.nonce, self._last_round) if self._rounds else b""
 
+    def context_for(self, peer: int) -> bytes:
+        """The context of the latest round; empty if `peer` has answered it."""
+        is_open = self.acknowledged(peer) < self._last_round
+        return _CONTEXT.pack(self.nonce, self._last_round) if is_open else b""
+
+    def lags(self, peer: int) -> bool:
+        """Whether `peer` has left more rounds unanswered than can be in flight."""
+        return self._last_round - self.acknowledged(peer) > MAX_ROUNDS
+
     def round_of(self, context: bytes) -> int:
         """The number of the round in `context`; 0 if that is from another process."""
         if len(context) != _CONTEXT.size:
@@ -76,12 +99,12 @@ class ReadOnly:
 
     def acknowledge(self, peer: int, number: int) -> None:
         """Record that `peer` has answered a heartbeat of round `number`."""
-        if number > self._acknowledged.get(peer, 0):
+        if number > self.acknowledged(peer):
             self._acknowledged[peer] = number
 
     def acknowledged(self, peer: int) -> int:
         """The last round that `peer` answered."""
-        return self._acknowledged.get(peer, 0)
+        return self._acknowledged.get(peer, self._base)
 
     def confirm(self, number: int) -> list[ReadRound]:
         """End the rounds up to `number`, oldest first."""
@@ -99,3 +122,4 @@ class ReadOnly:
         self.waiting = [request for request in requests if request.sender == self._node]
         self._rounds.clear()
         self._acknowledged.clear()
+        self._base = self._last_round

@@ -238,11 +238,11 @@ class Replication:
 
     # Heartbeats
 
-    def broadcast_heartbeat(self, context: bytes) -> None:
-        """Send heartbeats to all; the answers confirm the round of reads `context`."""
+    def broadcast_heartbeat(self, *, for_reads: bool) -> None:
+        """Send heartbeats, whose answers confirm reads; extra ones only to peers that keep up."""
         raft = self.raft
         for peer, progress in self.progress.items():
-            if peer == raft.id:
+            if peer == raft.id or (for_reads and raft.reads.lags(peer)):
                 continue
             raft.send(
                 Message(
@@ -253,7 +253,7 @@ class Replication:
                     # After `match` the follower may have other entries than this log.
                     commit=min(progress.match, raft.log.commit),
                     hint=int(raft.config.fast_elections),
-                    context=context,
+                    context=raft.reads.context_for(peer),
                 )
             )
 

@@ -103,7 +103,7 @@ class RaftDriver:
         #: Readys that have not been reported to Raft as durable yet.
         self._unconfirmed: deque[Ready] = deque()
         self._installing: asyncio.Task[None] | None = None
-        self._stopped = False
+        self._stopped = self._armed = False
 
     @property
     def installing(self) -> bool:
@@ -130,6 +130,16 @@ class RaftDriver:
                 self._take(ready)
         if not self._stopped:
             self.owner.iteration_done()
+
+    def process_soon(self) -> None:
+        """The same, after the other input of this loop iteration."""
+        if not self._armed:
+            self._armed = True
+            self._loop.call_soon(self._process_later)
+
+    def _process_later(self) -> None:
+        self._armed = False
+        self.process()
 
     def _syncs_commit_first(self, ready: Ready) -> bool:
         """Hold back a Ready that commits a change of the membership until the disk knows that.

@@ -31,6 +31,7 @@ def make_raft(
         RaftConfig(
             id=storage.identity.member_id,
             election_ticks=ticks,
+            forward_ticks=round(config.request_timeout / config.heartbeat_interval),
             pre_vote=config.pre_vote,
             fast_elections=config.pre_vote,
         ),

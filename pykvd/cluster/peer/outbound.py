@@ -31,6 +31,8 @@ REFUSALS = frozenset({Code.FAILED_PRECONDITION, Code.PERMISSION_DENIED, Code.INV
 """Refusals that another attempt will not change soon."""
 REMOVED = Code.PERMISSION_DENIED
 """The code that only a removed member gets."""
+BACKOFF_SHARE = 0.05
+"""The part of an outage by which a pause between two attempts may prolong it."""
 COMMIT_DELAY_S = 0.001
 """Seconds that a COMMIT waits for an append, which includes the commit index."""
 BUSY_COMMIT_DELAY_S = 0.003
@@ -195,7 +197,7 @@ class Peer:
 
     async def _keep_connected(self) -> None:
         limits = self._context.limits
-        pause = limits.backoff_min
+        pause, lost_at = limits.backoff_min, self._loop.time()
         while True:
             self._dialling = True
             self._settled.clear()
@@ -205,12 +207,14 @@ class Peer:
             self._settled.set()
             if link is Link.UP:
                 pause, link = await self._stay_connected(), Link.DOWN
+                lost_at = self._loop.time()
             self._hang_up()
             self._context.link_changed(self.member_id, link)
             if self.totals.rejected:
                 pause = limits.backoff_max
             await self._wait(pause * self._context.rng.uniform(0.5, 1.0))
-            pause = min(2 * pause, limits.backoff_max)
+            longest = max(limits.backoff_min, BACKOFF_SHARE * (self._loop.time() - lost_at))
+            pause = min(2 * pause, longest, limits.backoff_max)
 
     async def _stay_connected(self) -> float:
         """Wait for the end of the connection; returns the pause before the next one."""

@@ -18,7 +18,7 @@ from pykvd.raft import (
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
 
-_APPENDS = (MessageKind.APPEND, MessageKind.PROPOSE)
+_FORWARDING = (MessageKind.PROPOSE, MessageKind.PROPOSE_RESPONSE)
 _AFTER = (MessageKind.APPEND, MessageKind.COMMIT, MessageKind.VOTE, MessageKind.PRE_VOTE)
 
 
@@ -59,9 +59,9 @@ def message(value: Message) -> str:
         parts.append(f"snapshot={snapshot.term}/{snapshot.index} {snapshot.conf_state}")
     if value.reject:
         parts.append("reject")
-        if value.hint or kind is MessageKind.APPEND_RESPONSE:
+        if (value.hint and kind not in _FORWARDING) or kind is MessageKind.APPEND_RESPONSE:
             parts.append(f"hint={value.log_term}/{value.hint}")
-    if value.context:
+    if value.context and kind not in _FORWARDING:
         text = value.context
         parts.append("transfer" if text == b"transfer" else f"round={text[-1]}")
     return " ".join(parts)

@@ -7,7 +7,15 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from pykvd.raft import ConfChange, EntryKind, InvariantError, Message, RaftError, confchange
+from pykvd.raft import (
+    ConfChange,
+    EntryKind,
+    InvariantError,
+    Message,
+    RaftError,
+    ReadState,
+    confchange,
+)
 from pykvd.raft.core import Raft
 from pykvd.raft.leader import Leader
 from pykvd.raft.log import RaftLog
@@ -114,7 +122,7 @@ def test_reads_without_a_quorum_are_stale(monkeypatch: pytest.MonkeyPatch) -> No
         reads = self.raft.reads
         for confirmed in reads.confirm(reads.start_round(self.raft.log.commit)):
             for request in confirmed.requests:
-                self._answer_read(request.sender, request.context, confirmed.index)
+                self.raft.read_states.append(ReadState(confirmed.index, request.context))
 
     monkeypatch.setattr(Leader, "_start_reads", answer_at_once)
     with pytest.raises(SafetyViolation, match="stale read"):

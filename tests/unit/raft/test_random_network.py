@@ -290,7 +290,8 @@ class World:
             if status.transferee or status.conf_state.is_joint:
                 continue
             level = all(m.applied == leader.applied == status.last_index for m in crowd)
-            if level and all(m.node.leader == status.id for m in crowd):
+            repeats = any(m.node._raft.outbox._kept for m in crowd)
+            if level and not repeats and all(m.node.leader == status.id for m in crowd):
                 return leader
         return None
 
