@@ -58,7 +58,16 @@ def test_a_killed_leader_is_replaced_at_once(size):
         assert (seconds < AT_ONCE, winner) == (True, 2)
 
 
-def test_so_is_its_successor():
+@sizes
+def test_a_leader_whose_network_goes_with_its_process_takes_three_heartbeats(size):
+    with cluster(size) as script:
+        leader = settled(script)
+        leader.kill()
+        leader.refuses = False
+        assert next_election(script)[0] < 3 * HEARTBEAT_SECONDS + AT_ONCE
+
+
+def test_a_killed_successor_is_replaced_at_once():
     with cluster(5) as script:
         for _ in range(2):
             script.put(script.leader, b"k1")
@@ -176,7 +185,9 @@ def reset_all(script):
 
 
 def reject_a_minority(script):
+    """Until just before the leader would hand over to a member that reaches all."""
     script.world.faults.reject([script.leader], script.followers[: len(script.members) // 2])
+    script.world.scheduler.after(1.9 * ELECTION_SECONDS, script.reconnect)
 
 
 def restart_a_shared_proxy(script):

@@ -1,4 +1,4 @@
-"""Decides when a leader hands over, and to which voter: for its disk, or by --leader-priority.
+"""Decides when a leader hands over, and to which voter: for its disk, its links or its priority.
 
 Raft keeps a leader for as long as it sends heartbeats, which needs no disk. But a leader applies
 only what its own log has, and leases are renewed and expired by what it has applied.
@@ -17,6 +17,8 @@ if TYPE_CHECKING:
 DEFAULT_PRIORITY = 1
 #: Election timeouts for which a slow disk or a higher priority must last before a move.
 PAUSE = 10
+#: The same for a broken link: meanwhile the member at its other end cannot serve.
+LINK_PAUSE = 2
 #: A log is much slower than another one if its syncs take this many times as long,
 SLOWER = 5
 #: and at least this part of an election timeout.
@@ -60,6 +62,7 @@ class Reason(Enum):
 
     STALLED = "a write to its disk does not finish"
     CORRUPT = "its store is corrupt"
+    CUT_OFF = "the other member reaches more members"
     SLOW = "its disk is much slower"
     PRIORITY = "the other member has a higher --leader-priority"
 
@@ -89,7 +92,7 @@ class Succession:
         """The transfer to begin now, if any; `voters` counts all. Call it regularly."""
         candidates = sorted(self._electable(own, others, voters), key=_preference, reverse=True)
         fastest = self._fastest([own, *(each.report for each in candidates)])
-        reasons = ((each.id, self._reason(own, each.report, fastest)) for each in candidates)
+        reasons = ((each.id, self._reason(own, each, fastest)) for each in candidates)
         moves = [Move(to, reason) for to, reason in reasons if reason]
         self._since = {move: self._since.get(move, now) for move in moves}
         for move in moves:
@@ -102,7 +105,13 @@ class Succession:
         # Writes wait during a transfer, so one that failed is not repeated at once.
         if move.reason is Reason.STALLED:
             return now - self._tried >= self._timeout
-        urgent = own.corrupt or not (own.priority or move.to in self._failed)
+        if move.reason is Reason.CUT_OFF and now - self._since[move] < LINK_PAUSE * self._timeout:
+            return False
+        urgent = (
+            move.reason is Reason.CUT_OFF
+            or own.corrupt
+            or not (own.priority or move.to in self._failed)
+        )
         begun = self._tried if urgent else max(self._since[move], self._tried)
         return now - begun >= PAUSE * self._timeout
 
@@ -118,19 +127,29 @@ class Succession:
         ready = (each for each in others if each.is_fit)
         return [each for each in ready if each.id in voting and votes(each) >= majority(voters)]
 
-    def _reason(self, own: Report, other: Report, fastest: float) -> Reason | None:
-        wait = max(own.log_wait, own.store_wait)
+    def _reason(self, own: Report, voter: Voter, fastest: float) -> Reason | None:
+        other, wait = voter.report, max(own.log_wait, own.store_wait)
         if wait >= self._timeout:
             return Reason.STALLED if other.slowest <= wait / 2 else None
         if own.corrupt:
             return Reason.CORRUPT if other.slowest < self._timeout else None
         # Half the limit, so that a disk near it does not move leadership back and forth.
         limit = max(SLOWER * fastest, SLOW_SHARE * self._timeout)
-        if not self._is_wanted(other) or (other.sync or 0.0) >= limit / 2:
+        ours, theirs = self._reach(own, voter)
+        if ours < theirs and self._is_wanted(other):
+            return Reason.CUT_OFF
+        if theirs < ours or not self._is_wanted(other) or (other.sync or 0.0) >= limit / 2:
             return None
         if other.sync is not None and (own.sync or 0.0) >= limit:
             return Reason.SLOW
         return Reason.PRIORITY if other.priority > own.priority else None
+
+    def _reach(self, own: Report, voter: Voter) -> tuple[set[int], set[int]]:
+        """The third members that this leader reaches, and those that `voter` does."""
+        if own.reaches is None or voter.report.reaches is None:
+            return set(), set()
+        both = {self._id, voter.id}
+        return set(own.reaches) - both, set(voter.report.reaches) - both
 
     def _is_wanted(self, report: Report) -> bool:
         """Whether a member may be given leadership when there is no emergency."""

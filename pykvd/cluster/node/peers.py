@@ -69,6 +69,10 @@ class Peers:
         """The loop's time since when another member has been reachable; None if it is not."""
         return self.network.connected_since(member_id) if self.network else None
 
+    def is_connected(self, member_id: int) -> bool:
+        """Whether messages pass to another member, and from it."""
+        return self.network is not None and self.network.announced(member_id) is not None
+
     def failure(self, member_id: int) -> str:
         """Why the last attempt to reach a member failed, or an empty text."""
         return self.network.failure(member_id) if self.network else ""

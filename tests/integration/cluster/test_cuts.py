@@ -8,8 +8,9 @@ from typing import TYPE_CHECKING
 
 import pytest
 
+from pykvd.pb.rpc_pb2 import PutRequest
 from tests.harness import wait_until
-from tests.harness.methods import STATUS
+from tests.harness.methods import PUT, STATUS
 from tests.harness.models import new_seed
 from tests.integration.cluster.load import Load
 from tests.integration.cluster.namespaces import available, namespaced
@@ -76,3 +77,11 @@ def test_random_cuts_lose_nothing(cluster: NamespacedCluster) -> None:
             cluster.leader()
             load.wait_progress(50)
         load.check()
+
+
+def test_both_ends_of_a_cut_between_the_leader_and_a_follower_serve(cluster) -> None:
+    leader, (middle, far) = cluster.leader(), cluster.followers()
+    leader.mute_towards(far)
+    wait_until(lambda: cluster.find_leader() is middle, "the third member to lead")
+    for member in cluster:
+        member.call(PUT, PutRequest(key=b"key"))

@@ -166,7 +166,7 @@ class Leadership:
             store_wait=disks.store.wait,
             slowest=disks.slowest,
             sync=disks.sync,
-            reaches=[each for each in members if self._peers.connected_since(each) is not None],
+            reaches=[each for each in members if self._peers.is_connected(each)],
             stopping=self.stopping,
             corrupt=bool(self._backend.altered),
         )
