@@ -4,6 +4,9 @@ Pure: the time (seconds of a monotonic clock) is passed in. The leases and their
 state, changed only by applied commands. Only the leader knows when a lease expires: `promote`
 starts the clocks, `demote` stops them, and an expired lease is removed by a revoke that goes
 through the log like any other.
+
+Once the log has a lease's remaining time, its next renewal goes through the log too. So every
+member knows for how long such a lease has gone without one, and a new leader deducts that.
 """
 
 from collections.abc import Iterable, Iterator
@@ -22,6 +25,8 @@ MAX_TTL = 9_000_000_000
 LEFTOVERS = 100
 #: From this many keys on, a lease also keeps them in order.
 SORTED_FROM = 4096
+#: Seconds after `Lessor.awake_at` from which the process must have stood still.
+STALL_S = 1.0
 TTL_BOUNDS = exponential(1, 2, 24)
 
 
@@ -45,6 +50,7 @@ class Lease:
         "keys",
         "last",
         "ordered",
+        "recorded_at",
         "recording",
         "remaining",
         "ttl",
@@ -54,6 +60,8 @@ class Lease:
         self.id = lease_id
         self.ttl = ttl
         self.remaining = remaining
+        #: When this member learnt `remaining`, in seconds with a leader.
+        self.recorded_at = 0.0
         self.recording = 0
         self.expiry = inf
         self.due = inf
@@ -94,6 +102,11 @@ class Lessor:
         #: from.
         self._unstarted: list[Lease] = []
         self._promoted = 0.0
+        #: Seconds with a leader up to the last change, and since when the present one is known.
+        self._led = 0.0
+        self._led_since = inf
+        #: When renewals were last being read. After a stall they count as of that time.
+        self.awake_at = inf
         self.granted = self.revoked = self.renewed = 0
         self.ttls = Histogram(TTL_BOUNDS)
         """The TTLs granted since the start, in seconds."""
@@ -101,12 +114,26 @@ class Lessor:
     def grant(self, lease_id: int, ttl: int, now: float, remaining: int = 0) -> Lease:
         """Add a lease; on the leader its clock starts at once."""
         lease = self.leases[lease_id] = Lease(lease_id, ttl, remaining)
+        if remaining:
+            lease.recorded_at = self._time_with_leader(now)
         if self.primary:
             self._start(lease, now)
         return lease
 
     def _start(self, lease: Lease, now: float) -> None:
-        self._run_until(lease, now + (lease.remaining or lease.ttl))
+        passed = min(max(0.0, self._led - lease.recorded_at), lease.remaining)
+        self._run_until(lease, now + (lease.remaining or lease.ttl) - passed)
+
+    def leader_changed(self, now: float, *, known: bool) -> None:
+        """Count only the time with a leader: without one, no holder can renew."""
+        self._led, self._led_since = self._time_with_leader(now), now if known else inf
+
+    def _time_with_leader(self, now: float) -> float:
+        return self._led + max(0.0, now - self._led_since)
+
+    def time(self, now: float) -> float:
+        """The time by which leases expire: `now`, or the start of a stall that has just ended."""
+        return now if now - self.awake_at < STALL_S else self.awake_at
 
     def _restart(self, lease: Lease, now: float) -> None:
         """Keep the grace period: the last leader may still answer a later renewal."""
@@ -168,7 +195,7 @@ class Lessor:
         The recorded remaining time stays, and the next leader would use that shorter time.
         """
         lease = self.leases.get(lease_id)
-        if lease is None or lease.expiry <= now:
+        if lease is None or (lease.expiry <= now and lease.expiry <= self.time(now)):
             return 0
         self._restart(lease, now)
         self.renewed += 1
@@ -185,6 +212,7 @@ class Lessor:
             return
         lease.remaining = remaining
         if remaining:
+            lease.recorded_at = self._time_with_leader(now)
             lease.recording = max(0, lease.recording - 1)
         elif self.primary:
             self._restart(lease, now)
@@ -270,7 +298,7 @@ class Lessor:
         lease = self.leases[lease_id]
         if lease.expiry == inf:
             return lease.remaining or lease.ttl
-        return int((lease.expiry - now) // 1)
+        return int((lease.expiry - self.time(now)) // 1)
 
     def by_expiry(self, step: int) -> Iterator[list[int]]:
         """Ids of the present leases, in the order of expiry, in bounded steps.

@@ -250,6 +250,7 @@ class Node:
             applying=self.applying,
             read_queue=self.read_queue,
             confirmation=self.confirmation,
+            lease_keeper=self.lease_keeper,
             large_writes=self.large_writes,
             feature_level=self.feature_level,
             membership_follower=self.membership_follower,
@@ -279,7 +280,7 @@ class Node:
         self.membership_follower.reach_members()
         self.local.started = True
         self.ticker.start()
-        self.ticker.every(EXPIRY_INTERVAL, self.lease_keeper.expire)
+        self.ticker.every(EXPIRY_INTERVAL, self.lease_keeper.tick)
         checkpoint_interval = self.local.config.checkpoint_interval
         self.ticker.every(checkpoint_interval, self.lease_keeper.checkpoint, exact=True)
         self.ticker.every(LOOK_INTERVAL, self._look)

@@ -8,6 +8,7 @@ from typing import Protocol
 from pykvd.cluster.node.event_log import EventLog
 from pykvd.cluster.node.feature_level import FeatureLevel
 from pykvd.cluster.node.leader.confirmation import Confirmation
+from pykvd.cluster.node.leader.leases import LeaseKeeper
 from pykvd.cluster.node.local_member import LocalMember
 from pykvd.cluster.node.observation.statistics_history import StatisticsHistory
 from pykvd.cluster.node.observation.write_audit import WriteAudit
@@ -55,6 +56,7 @@ class RaftEvents:
     applying: ApplyQueue
     read_queue: ReadQueue
     confirmation: Confirmation
+    lease_keeper: LeaseKeeper
     large_writes: LargeWrites
     feature_level: FeatureLevel
     membership_follower: MembershipFollower
@@ -78,7 +80,7 @@ class RaftEvents:
         self.membership_follower.role_changed(before)
         if state.role is Role.LEADER and not lessor.primary:
             local.leads_from = self.raft.status().last_index
-            lessor.promote(asyncio.get_running_loop().time(), self.confirmation.grace())
+            self.lease_keeper.promote(self.confirmation.grace())
         elif state.role is not Role.LEADER and lessor.primary:
             lessor.demote()
             self.proposals.drop_leader_proposals()
@@ -92,6 +94,8 @@ class RaftEvents:
         local.leader_since = local.machine.time_ns()
         self.event_log.leader_changed(before, local.leader, term)
         self.statistics_history.leader_changed(local.leader, term)
+        now = asyncio.get_running_loop().time()
+        self.applier.lessor.leader_changed(now, known=bool(local.leader))
         self.proposals.leader_changed()
         self.read_queue.leader_changed()
         self.peers.leader_changed()

@@ -155,7 +155,7 @@ class Applier:
         self.membership.members.clear()
         for key, value in backend.table(LEASE_TABLE):
             ttl, remaining = LEASE.unpack(value)
-            self.lessor.grant(LEASE_ID.unpack(key)[0], ttl, 0.0, remaining)
+            self.lessor.grant(LEASE_ID.unpack(key)[0], ttl, self._clock(), remaining)
         for name, lease_id in self.store.lease_of.items():
             if lease_id in self.lessor.leases:
                 self.lessor.attach(lease_id, name)

@@ -69,7 +69,9 @@ class LeaderTransfer:
                 # Once this is applied, so is everything that was proposed before it.
                 with suppress(RpcError):  # the alarm CORRUPT refuses it
                     checkpoint = self._lease_keeper.last_checkpoint()
-                    await self._proposals.execute(Command.LEASE_CHECKPOINT, checkpoint)
+                    await self._proposals.execute(
+                        Command.LEASE_CHECKPOINT, checkpoint, as_leader=True
+                    )
                 if target := self._leadership.best_successor():
                     await self.move_leader(target)
         except (RpcError, TimeoutError) as error:

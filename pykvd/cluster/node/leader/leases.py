@@ -2,6 +2,7 @@
 
 import asyncio
 from collections.abc import Callable
+from math import inf
 from typing import Protocol
 
 from google.protobuf.message import Message
@@ -20,6 +21,8 @@ EXPIRY_BATCH = 500
 #: Seconds between two checks for expired leases (etcd's figure).
 EXPIRY_INTERVAL = 0.5
 CHECKPOINT_BATCH = 1000
+#: Leases of earlier leaders that are recorded in one such interval.
+INHERITED_BATCH = 5000
 
 
 class Propose(Protocol):
@@ -63,16 +66,47 @@ class LeaseKeeper:
         self._now = self._loop.time
         self._overdue = Overdue()
         self._revoking = 0
-        self._continuing = self._stopped = False
+        self._continuing = self._stopped = self._resuming = False
+        #: The leases of earlier leaders, whose remaining time is recorded from `_record_at` on.
+        self._inherited: list[Lease] = []
+        self._record_at = inf
         #: Leases that this member found expired.
         self.expired = 0
+
+    def promote(self, grace: float) -> None:
+        """Take the leases over as the new leader, and add `grace` seconds to each."""
+        now = self._lessor.awake_at = self._now()
+        self._lessor.promote(now, grace)
+        # The log has whole seconds, so an earlier record would show no progress.
+        self._inherited, self._record_at = list(self._lessor.leases.values()), now + grace + 1
+
+    def tick(self) -> None:
+        """Do the work of one EXPIRY_INTERVAL."""
+        now = self._now()
+        # After a stall, first read the renewals that have arrived meanwhile.
+        self._resuming = self._lessor.time(now) < now and not self._resuming
+        if self._resuming:
+            return
+        self._lessor.awake_at = now
+        self.expire()
+        if now >= self._record_at:
+            self._record_inherited()
+
+    def _record_inherited(self) -> None:
+        """Record soon after an election, or leases never end while leaders keep changing."""
+        if not self._lessor.primary:
+            self._inherited = []
+        elif self._inherited and self._keeps():
+            some = self._inherited[-INHERITED_BATCH:]
+            del self._inherited[-INHERITED_BATCH:]
+            self._checkpoint_some(some, 0, len(some), early=True)
 
     def expire(self) -> None:
         """Propose to revoke each expired lease; each gets its own revision.
 
         This is one step; more follow in later loop iterations, and when revokes are applied.
         """
-        lessor, now = self._lessor, self._now()
+        lessor, now = self._lessor, self._lessor.time(self._now())
         if lessor.start_clocks():
             self._continue_soon()
         if self._stopped or not self._keeps():
@@ -125,27 +159,35 @@ class LeaseKeeper:
     def checkpoint(self) -> None:
         """Propose to record the remaining time of leases that were not renewed for a while."""
         if self._keeps():
-            self._checkpoint_some(list(self._lessor.leases.values()), 0, CHECKPOINT_BATCH)
+            self._checkpoint_some(
+                list(self._lessor.leases.values()), 0, CHECKPOINT_BATCH, early=False
+            )
 
-    def _checkpoint_some(self, leases: list[Lease], start: int, most: int) -> None:
+    def _checkpoint_some(self, leases: list[Lease], start: int, most: int, early: bool) -> None:
         """Examine a step of leases now, and the others later, until `most` are recorded."""
         if self._stopped or not self._keeps():
             return
         present = self._lessor.leases
         some = [each for each in leases[start : start + STEP] if present.get(each.id) is each]
-        left = self._lessor.to_checkpoint(self._now(), self._checkpoint_interval, some)
-        due = [pair for pair in left if self._has_lost_a_tenth(*pair)][:most]
+        left = self._lessor.to_checkpoint(
+            self._now(), 0 if early else self._checkpoint_interval, some
+        )
+        due = [pair for pair in left if self._has_lost_enough(*pair, early)][:most]
         if due:
             request = self._checkpoint_request(due)
             payload = request.SerializeToString()
             self._propose(Command.LEASE_CHECKPOINT, payload, request, IGNORED, as_leader=True)
         if len(due) < most and start + STEP < len(leases):
-            self._loop.call_soon(self._checkpoint_some, leases, start + STEP, most - len(due))
+            self._loop.call_soon(
+                self._checkpoint_some, leases, start + STEP, most - len(due), early
+            )
 
-    def _has_lost_a_tenth(self, lease_id: int, remaining: int) -> bool:
+    def _has_lost_enough(self, lease_id: int, remaining: int, early: bool) -> bool:
         lease = self._lessor.leases[lease_id]
         recorded = lease.remaining or lease.ttl
-        return recorded - remaining >= max(self._checkpoint_interval, lease.ttl / 10)
+        return recorded - remaining >= (
+            1 if early else max(self._checkpoint_interval, lease.ttl / 10)
+        )
 
     def last_checkpoint(self) -> rpc.LeaseCheckpointRequest:
         """The remaining time of every lease, for a graceful stop."""

@@ -131,6 +131,8 @@ class Proposals:
         request: Message,
         caller: Identity | None = None,
         call: Waiting | None = None,
+        *,
+        as_leader: bool = False,
     ) -> bytes:
         """Propose and wait; returns the serialized response. Raises RpcError.
 
@@ -138,7 +140,7 @@ class Proposals:
         that is not proposed yet is dropped.
         """
         responder = FutureResponder(call)
-        self.propose(command, request.SerializeToString(), request, responder, caller=caller)
+        self.propose(command, request.SerializeToString(), request, responder, caller, as_leader)
         return await responder.future
 
     def arm(self) -> None:
