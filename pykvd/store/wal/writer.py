@@ -31,6 +31,9 @@ __all__ = ["WalWriter"]
 
 QUICK_S = 0.0005
 """`commit_now` syncs on the caller's thread only if the average latency is below this."""
+BURST_S = 0.005
+"""And only so soon after the last write, where the handover would limit the rate. A sync that hangs
+on the caller's thread stops reads too."""
 _SMOOTHING = 0.1
 STALL_S = 1.0
 """The writer thread logs a sync on the caller's thread that takes this long."""
@@ -67,7 +70,7 @@ class WalWriter:
         self._on_failure = on_failure
         self._tasks: SimpleQueue[_Task] = SimpleQueue()
         self._owner = threading.Lock()
-        self._average_s = 0.0
+        self._average_s = self._written_at = 0.0
         #: When the caller's thread began the write that it waits for; 0 if there is none.
         self._caller_since = 0.0
         self.sync_seconds = Histogram(DISK_BOUNDS)
@@ -84,13 +87,14 @@ class WalWriter:
         self._tasks.put(_Submission(records, done))
 
     def commit_now(self, records: Sequence[Record]) -> bool:
-        """Make the records durable on the caller's thread, if the disk is fast and idle.
+        """Make the records durable on the caller's thread, in a burst on a fast and idle disk.
 
         Passing a single small batch to the thread and back takes as long as its sync. If it returns
         False, `submit` the records. Call it only when all earlier submissions with entries or a
         hard state are done.
         """
-        if self._average_s > QUICK_S or not self._owner.acquire(blocking=False):
+        pays = self._average_s <= QUICK_S and perf_counter() - self._written_at < BURST_S
+        if not pays or not self._owner.acquire(blocking=False):
             return False
         self._caller_since = perf_counter()
         try:
@@ -106,7 +110,8 @@ class WalWriter:
     def _write(self, records: Sequence[Record]) -> None:
         started = perf_counter()
         self._wal.commit(records)
-        taken = perf_counter() - started
+        self._written_at = perf_counter()
+        taken = self._written_at - started
         self.sync_seconds.observe(taken)
         # A single slow sync counts only as a few fast ones, unless it was a stall.
         weight = _SMOOTHING if taken < STALL_S else 1.0

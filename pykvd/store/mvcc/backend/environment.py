@@ -24,6 +24,7 @@ from pykvd.common.system import check_machine
 from pykvd.store.mvcc.backend.contents import BAD_PAGES, Contents, Records
 from pykvd.store.mvcc.backend.export import SYNC_BYTES, Export, corrupt, measure
 from pykvd.store.mvcc.backend.read_ahead import ReadAhead
+from pykvd.store.mvcc.backend.reader_table import readers_in_memory
 from pykvd.store.mvcc.errors import StoreDamagedError
 from pykvd.store.mvcc.integrity.scrub import Scrub
 from pykvd.store.mvcc.integrity.verify import (
@@ -98,14 +99,17 @@ def _open(path: Path, **options: Any) -> lmdb.Environment:
         wanted *= 2
     while True:
         try:
-            return lmdb.open(os.fsencode(path), map_size=wanted, subdir=path.is_dir(), **options)
+            with readers_in_memory(path) if options["lock"] else nullcontext(path) as name:
+                return lmdb.open(
+                    os.fsencode(name), map_size=wanted, subdir=path.is_dir(), **options
+                )
         except (MemoryError, lmdb.MemoryError):
             if wanted // 2 < max(size, MAP_BYTES_MIN):
                 text = "not enough address space for the store: raise `ulimit -v`"
                 raise OSError(errno.ENOMEM, text, str(file)) from None
             wanted //= 2
         except lmdb.Error as error:
-            error.args = (str(error).replace(os.fspath(path), str(path)),)  # of a held path
+            error.args = (str(error).replace(os.fspath(name), str(path)),)
             raise
 
 

@@ -20,6 +20,11 @@ if TYPE_CHECKING:
 DEADLINE_S = 60
 
 
+@pytest.fixture(autouse=True)
+def in_a_burst(monkeypatch):
+    monkeypatch.setattr("pykvd.store.wal.writer.BURST_S", float("inf"))
+
+
 class GatedFileSystem(MemoryFileSystem):
     """A disk whose durable writes wait until they are let through, and are counted."""
 
@@ -138,6 +143,19 @@ def test_a_lone_batch_may_be_committed_by_its_caller() -> None:
     files.crash(random.Random(0))
     _, replay = Wal.open(DIRECTORY, filesystem=files)
     assert [entry.index for entry in replay.entries] == [1, 2]
+
+
+def test_only_a_write_that_closely_follows_another_holds_up_its_caller(monkeypatch) -> None:
+    now = 100
+    monkeypatch.setattr("pykvd.store.wal.writer.BURST_S", 1)
+    monkeypatch.setattr("pykvd.store.wal.writer.perf_counter", lambda: now)
+    writer = WalWriter(create(MemoryFileSystem()), no_failure)
+    assert not writer.commit_now(entries(1, 1))
+    writer.submit(entries(1, 1), lambda: None)
+    wait_until(lambda: writer.commit_now(entries(2, 2)), "the thread to be done")
+    now += 1
+    assert not writer.commit_now(entries(3, 3))
+    writer.stop()
 
 
 def test_nobody_commits_beside_the_thread() -> None:
