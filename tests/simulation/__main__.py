@@ -9,12 +9,18 @@ import argparse
 import sys
 import time
 from collections import Counter
+from functools import partial
 from multiprocessing import get_context
+from typing import TYPE_CHECKING
 
 from tests.simulation.simulator.archive_world import archive_world, attempt_archive
+from tests.simulation.simulator.liveness import LivenessWorld
 from tests.simulation.simulator.rare import never_reached
-from tests.simulation.simulator.run import SeedFailed, attempt, run_world
+from tests.simulation.simulator.run import Result, SeedFailed, attempt, run_world
 from tests.simulation.simulator.world import World
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
 
 SHOWN_FAILURES = 5
 
@@ -32,11 +38,10 @@ def show(world: World, *, messages: bool) -> int:
     return 1 if failure else 0
 
 
-def run_many(first: int, count: int, processes: int | None, *, archive: bool = False) -> int:
+def run_many(first: int, count: int, processes: int | None, run: Callable[[int], Result]) -> int:
     """Run many seeds, on all cores unless told otherwise; returns the exit status."""
     began, counts, failures = time.monotonic(), Counter[str](), []
     with get_context("spawn").Pool(processes) as pool:
-        run = attempt_archive if archive else attempt
         for result in pool.imap_unordered(run, range(first, first + count), chunksize=8):
             counts += result.counts
             if result.failure:
@@ -46,7 +51,7 @@ def run_many(first: int, count: int, processes: int | None, *, archive: bool = F
     seconds = time.monotonic() - began
     for what, number in counts.most_common():
         print(f"{number:10} {what}")
-    if not archive:
+    if run is attempt:
         print(f"rare paths never reached: {never_reached(counts) or 'none'}")
     seeds = sorted(result.seed for result in failures)
     print(f"{count} seeds in {seconds:.0f}s, {count / seconds:.1f}/s; failed: {seeds or 'none'}")
@@ -76,6 +81,7 @@ def main() -> int:
     parser.add_argument("--processes", type=int, help="how many at a time (all cores)")
     parser.add_argument("--planted", action="store_true", help="plant faults and find them")
     parser.add_argument("--archive", action="store_true", help="archive and restore, too")
+    parser.add_argument("--liveness", action="store_true", help="heal only a majority")
     options = parser.parse_args()
     if options.planted:
         return show_planted(options.first)
@@ -83,8 +89,12 @@ def main() -> int:
         with archive_world(options.seed) as world:
             return show(world, messages=options.messages)
     if options.seed is not None:
-        return show(World(options.seed), messages=options.messages)
-    return run_many(options.first, options.many, options.processes, archive=options.archive)
+        kind = LivenessWorld if options.liveness else World
+        return show(kind(options.seed), messages=options.messages)
+    run = attempt_archive if options.archive else attempt
+    if options.liveness:
+        run = partial(attempt, kind=LivenessWorld)
+    return run_many(options.first, options.many, options.processes, run)
 
 
 if __name__ == "__main__":

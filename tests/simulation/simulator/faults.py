@@ -77,16 +77,20 @@ class Faults:
         """Something has just gone wrong."""
         self.over_at = max(self.over_at, self._world.scheduler.now + LONGEST_SECONDS)
 
-    def heal(self) -> None:
-        """No more faults; what is broken is mended."""
+    def heal(self, some: list[Process] | None = None) -> None:
+        """No more faults; all members are mended, or only `some` and the links between them."""
         self._stopped = True
         world = self._world
-        world.note("healed")
-        world.network.heal()
+        if some:
+            world.note("healed %s", [each.id for each in some])
+            self.reconnect(some)
+        else:
+            world.note("healed")
+            world.network.heal()
         conditions = world.network.conditions
         conditions.loss = conditions.duplication = conditions.straggler = 0.0
         conditions.jitter = min(conditions.jitter, 0.01)
-        for process in world.members.values():
+        for process in some or world.members.values():
             if process.running and process.stopping:
                 process.crash()
             process.disk.speed = world.plan.disk
@@ -95,7 +99,7 @@ class Faults:
             process.steps_to_error = 0
             process.clock_error = 0.0
             if process.running:
-                process.loop.paused_until = 0.0
+                process.loop.resume()
             process.start()
 
     def _later(self, work: Callable[[], None], *, longest: float = 3.0) -> None:
@@ -193,6 +197,13 @@ class Faults:
         self._world.note("a firewall rejects m%d and %s", one.id, [each.id for each in others])
         self.reject([one], others)
         self._later(self._mend)
+
+    def reconnect(self, some: list[Process]) -> None:
+        """Mend the links between these members, and have them dial."""
+        for one, other in product(some, some):
+            self._world.network.mend(one.id, other.id)
+            if one.running:
+                one.links.dial(other)
 
     def _mend(self) -> None:
         self._world.note("network mended")
@@ -329,12 +340,12 @@ class Faults:
 
     # Requests
 
-    def transfer(self) -> None:
+    def transfer(self, target: int = 0) -> None:
         """Ask the leader to hand over."""
         leader = self._world.leader()
         if leader is None:
             return
-        target = self._rng.choice(list(self._world.members))
+        target = target or self._rng.choice(list(self._world.members))
         self._world.note("m%d is asked to hand over to m%d", leader.id, target)
 
         def ask() -> None:

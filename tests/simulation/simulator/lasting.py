@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from math import inf
 from typing import TYPE_CHECKING
 
 from pykvd.pb import rpc_pb2 as rpc
@@ -23,6 +24,30 @@ ANSWER_SECONDS = 4.0
 """within this time."""
 SLOW = DiskSpeed(sync=(0.5, 0.8))
 TTL_SECONDS = 3
+
+
+def break_for_good(process: Process, kind: str) -> None:
+    """Break a member until `Faults.heal`."""
+    network = process.world.network
+    others = [each for each in process.world.members if each != process.id]
+    match kind:
+        case "hung log" | "hung store":
+            process.disk.hung.add(kind.split()[1])
+        case "slow disk":
+            process.disk.speed = SLOW
+        case "failing disk":
+            process.disk.fail()
+        case "deaf":
+            network.cut(others, [process.id])
+        case "mute":
+            network.cut([process.id], others)
+        case "half cut off":
+            network.cut([process.id], others[:1])
+            network.cut(others[:1], [process.id])
+        case "frozen":
+            process.pause(inf)
+        case "dead":
+            process.crash()
 
 
 class Lasting(Client):
@@ -65,25 +90,8 @@ class Lasting(Client):
             kind = self.broken[process] = rng.choice(world.plan.lasting)
             world.note("m%d is broken for good: %s", process.id, kind)
             world.count(f"lasting: {kind}")
-            self._break(process, kind)
+            break_for_good(process, kind)
         self._next()
-
-    def _break(self, process: Process, kind: str) -> None:
-        network = self._world.network
-        others = [each for each in self._world.members if each != process.id]
-        match kind:
-            case "hung log" | "hung store":
-                process.disk.hung.add(kind.split()[1])
-            case "slow disk":
-                process.disk.speed = SLOW
-            case "failing disk":
-                process.disk.fail()
-            case "deaf":
-                network.cut(others, [process.id])
-            case "mute":
-                network.cut([process.id], others)
-            case "dead":
-                process.crash()
 
     def _choose_member(self) -> Process:
         return self._rng.choice(

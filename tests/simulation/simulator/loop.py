@@ -94,6 +94,7 @@ class ProcessLoop(asyncio.BaseEventLoop):
         #: How many of its calls were answered by members with data.
         self.answered = 0
         self.paused_until = 0.0
+        self._held: list[Callable[[], object]] = []
         self._busy_until = 0.0
         self._scheduler = scheduler
         self._rate = rate
@@ -111,9 +112,13 @@ class ProcessLoop(asyncio.BaseEventLoop):
         if not self.alive:
             return
         if self._scheduler.now < self.paused_until:
-            self._scheduler.at(self.paused_until, lambda: self.run(work))
+            if not self._held:
+                self._scheduler.at(self.paused_until, self._release)
+            self._held.append(work)
             return
         if self._busy:
+            if not self._ready:
+                self._scheduler.at(self._busy_until, self._wake)
             self._ready.append(asyncio.Handle(work, (), self))
             return
         self._turn(work)
@@ -121,6 +126,24 @@ class ProcessLoop(asyncio.BaseEventLoop):
     def pause(self, seconds: float) -> None:
         """Do nothing for a while, beyond what is begun."""
         self.paused_until = max(self.paused_until, self._scheduler.now + seconds)
+
+    def resume(self) -> None:
+        """End a pause early."""
+        self.paused_until = 0.0
+        self._scheduler.after(0.0, self._release)
+
+    def _release(self) -> None:
+        held, self._held = self._held, []
+        for work in held:
+            self.run(work)
+
+    def _wake(self) -> None:
+        self.run(lambda: None)
+
+    @property
+    def backlog(self) -> int:
+        """How much waits because the process is busy."""
+        return len(self._ready)
 
     def work(self, seconds: float) -> None:
         """What runs now takes so long; all else waits for it, and then has its turn."""
@@ -166,7 +189,7 @@ class ProcessLoop(asyncio.BaseEventLoop):
             raise self._error
         if self.alive:
             if self._ready:
-                self._scheduler.at(self._busy_until, lambda: self.run(lambda: None))
+                self._scheduler.at(self._busy_until, self._wake)
             self._stepped()
 
     # What asyncio code asks of its loop
@@ -190,7 +213,7 @@ class ProcessLoop(asyncio.BaseEventLoop):
         if self.alive:
             self._ready.append(handle)
             if not self._in_turn:
-                self._scheduler.at(self._scheduler.now, lambda: self.run(lambda: None))
+                self._scheduler.at(self._scheduler.now, self._wake)
         return handle
 
     def call_soon_threadsafe(

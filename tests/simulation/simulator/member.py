@@ -56,6 +56,7 @@ class Inspector:
         """Have it checked."""
         self._world.note("m%d installed a snapshot at %d", self._process.id, snapshot.index)
         self._world.count("snapshot installed")
+        self._process.installed_at = self._world.scheduler.now
         for operation in self._world.history:
             if operation.member == self._process.id and operation.returned == float("inf"):
                 # What a read had pinned may be gone.
@@ -166,6 +167,10 @@ class Process:
         """Whether that has happened in this life."""
         self.failed_as_leader: list[float] = []
         """When an error has ended its leadership."""
+        self.installed_at = 0.0
+        """When it last installed a snapshot."""
+        self.message_seconds = 0.0
+        """The CPU time that it takes to send or receive a message."""
         self.loop: ProcessLoop
         self.peers: SimulatedPeers
         self.links: Links

@@ -49,6 +49,11 @@ class Network:
         self._cut.clear()
         self.rejected.clear()
 
+    def mend(self, source: int, target: int) -> None:
+        """This way passes again."""
+        self._cut.discard((source, target))
+        self.rejected.discard((source, target))
+
     def passes(self, source: int, target: int) -> bool:
         """Whether the way is not cut."""
         return (source, target) not in self._cut

@@ -24,6 +24,7 @@ ENOUGH_LOG_BYTES = 1 << 20
 """More than a run writes."""
 SNAPSHOT_TIMEOUT_SECONDS = 3.0
 """After which a transfer without an answer has failed."""
+RESET_SECONDS = 0.05
 HANDSHAKE_SECONDS = 1.0
 """Who has heard nothing for so long connects anew, and is told if it was removed meanwhile."""
 
@@ -109,6 +110,7 @@ class SimulatedPeers:
     def _send(self, message: Message) -> None:
         world, source, loop = self._world, self._process, self._process.loop
         target = world.members[message.to]
+        loop.work(source.message_seconds)
         data, announcement = encode_message(message), self.announcement(target.id)
         if message.to in self._sent and message.kind is MessageKind.APPEND:
             last = source.node.raft.status().last_index
@@ -125,15 +127,13 @@ class SimulatedPeers:
 
         # Whether the sender learns of a loss is a matter of luck: connections break late.
         told = lost if world.rng.random() < 0.5 else None
-        # A stream delivers nothing twice. Raft does not depend on that, but for proposals: they
-        # carry no identity, and each copy would be an entry of its own.
-        once = message.kind is MessageKind.PROPOSE
         transfer = world.network.occupy(source.id, message.to, len(data))
-        world.network.send(source.id, message.to, arrive, told, transfer=transfer, once=once)
+        world.network.send(source.id, message.to, arrive, told, transfer=transfer)
 
     def receive(self, data: bytes) -> None:
         """A message of another member arrives."""
         message = decode_message(data)
+        self._process.loop.work(self._process.message_seconds)
         self._heard = True
         # Its greeting says how to reach it, should we not have heard of it yet.
         self._peers.add(message.sender)
@@ -229,7 +229,16 @@ class SimulatedPeers:
                     if kind == PING:
                         self.probed.add(peer_id)
 
-            world.network.send(target.id, source.id, lambda: loop.run(settle), once=True)
+            world.network.send(target.id, source.id, lambda: loop.run(settle), broken, once=True)
+
+        def broken() -> None:
+            # TCP loses nothing in silence: at the latest, a link that is back resets the call.
+            if answer.done() or not loop.alive:
+                return
+            if self.connected_since(peer_id) is None:
+                world.scheduler.after(RESET_SECONDS, broken)
+            else:
+                loop.run(lambda: answer.done() or answer.set_exception(Failure.TIMEOUT.error()))
 
         async def serve() -> None:
             try:
@@ -244,8 +253,10 @@ class SimulatedPeers:
         def arrive() -> None:
             if target.running and not refusal(target.peers.announcement(source.id), announcement):
                 target.loop.run(lambda: target.loop.create_task(serve()))
+            else:
+                broken()
 
-        world.network.send(source.id, peer_id, arrive, once=True)
+        world.network.send(source.id, peer_id, arrive, broken, once=True)
         try:
             async with asyncio.timeout(timeout):
                 return await answer

@@ -66,10 +66,10 @@ class Result(NamedTuple):
     failure: str
 
 
-def attempt(seed: int) -> Result:
+def attempt(seed: int, kind: type[World] = World) -> Result:
     """Run a seed, in whichever process."""
     try:
-        world = World(seed)
+        world = kind(seed)
         run_world(world, count_logs=True)
         return Result(seed, world.counts, "")
     except SeedFailed as failure:
