@@ -1,4 +1,4 @@
-"""How long writes pause when the leader fails or stops, and when all members restart."""
+"""How long calls wait when the leader fails or stops, all members restart, or a minority ails."""
 
 import asyncio
 import signal
@@ -11,6 +11,7 @@ from itertools import cycle, pairwise
 import click
 import uvloop
 
+from benchmarks import troubles
 from benchmarks.closed_loop import close_all
 from benchmarks.command import Measurement, only
 from benchmarks.connection import Connection, call, connect
@@ -43,7 +44,7 @@ _SIGNALS = {"killed": signal.SIGKILL, "frozen": signal.SIGSTOP, "stopped": signa
 
 
 @click.command("outages", Measurement, help=__doc__)
-@only(ROWS)
+@only([*ROWS, *troubles.ROWS])
 def command(name: str, rows: list[str]) -> Readings:
     def restart() -> None:
         for server in cluster:
@@ -52,7 +53,7 @@ def command(name: str, rows: list[str]) -> Readings:
             server.spawn()
 
     with fresh_cluster(name) as cluster:
-        for row in rows:
+        for row in filter(ROWS.__contains__, rows):
             cluster.start()
             servers = cluster.leader_first()
             leader, ports = servers[0], [each.client_port for each in servers]
@@ -62,6 +63,8 @@ def command(name: str, rows: list[str]) -> Readings:
                 pause = _time_to_next_put(ports, restart if row == "restarted" else leader.kill)
             yield ROWS[row], {"pause of writes, s": uvloop.run(pause)}
             leader.kill()
+    for row in filter(troubles.ROWS.__contains__, rows):
+        yield troubles.measure(name, row)
 
 
 async def _longest_pause(port: int, event: Callable[[], None]) -> float:

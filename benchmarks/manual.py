@@ -37,7 +37,7 @@ class Part(NamedTuple):
 
 PARTS = {
     "etcd-tool": Part("etcd-tool --only 'put|put-10k|stm|cluster-(put-1|put|get)'", "--scale 0.02"),
-    "outages": Part("outages --only 'killed|frozen|stopped|restarted'", "--only killed"),
+    "outages": Part("outages --only '(?!failover).*'", "--only killed"),
     "neighbours": Part("neighbours --only 'lists|delete'", "--only lists", "worst (Put|Get)"),
     "embedded": Part("embedded"),
     "slow-links": Part("slow-links --only leader --seconds 2", "--seconds 0.5", "mean latency, "),

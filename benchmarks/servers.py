@@ -84,6 +84,16 @@ class Server(harness.Member):
         lines = (line for _, text in _read(self.pid, files) for line in text.splitlines())
         return sum(int(line.split()[1]) for line in lines if line.startswith(f"{name}:"))
 
+    def has_port(self, port: int) -> bool:
+        """Whether one of its TCP sockets has this local port."""
+        rows = (line.split() for line in Path("/proc/net/tcp").read_text().splitlines())
+        sockets = {f"socket:[{row[9]}]" for row in rows if row[1].endswith(f":{port:04X}")}
+        for descriptor in Path(f"/proc/{self.pid}/fd").glob("*"):
+            with suppress(FileNotFoundError):
+                if str(descriptor.readlink()) in sockets:
+                    return True
+        return False
+
     def megabytes(self, *, mapped_files: bool = False) -> float:
         """Its resident memory."""
         return self.counter("VmRSS" if mapped_files else "RssAnon") * 1024 / 1e6

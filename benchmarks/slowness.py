@@ -7,7 +7,7 @@ import socket
 import subprocess
 import threading
 import time
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager, suppress
 
 from benchmarks.servers import Server
@@ -38,6 +38,8 @@ class Links:
 
     def __init__(self) -> None:
         self.round_trip = 0.0
+        #: Whether the connection from one local port to another ends at its next byte.
+        self.is_broken: Callable[[int, int], bool] = lambda _source, _target: False
 
     @contextmanager
     def relaying(self, ports: Mapping[int, int]) -> Iterator[None]:
@@ -61,13 +63,17 @@ class Links:
         self, listening: list[socket.socket], ports: Mapping[int, int], over: threading.Event
     ) -> None:
         async def connected(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-            with suppress(OSError, asyncio.CancelledError):
+            with suppress(OSError, asyncio.CancelledError), ExitStack() as stack:
                 writer.get_extra_info("socket").setsockopt(
                     socket.IPPROTO_TCP, socket.TCP_NODELAY, 1
                 )
                 port = ports[writer.get_extra_info("sockname")[1]]
                 far_reader, far_writer = await asyncio.open_connection("127.0.0.1", port)
-                await asyncio.gather(self._copy(reader, far_writer), self._copy(far_reader, writer))
+                stack.callback(far_writer.close)
+                ends = writer.get_extra_info("peername")[1], port
+                await asyncio.gather(
+                    self._copy(reader, far_writer, ends), self._copy(far_reader, writer, ends)
+                )
             writer.close()
 
         listeners = [await asyncio.start_server(connected, sock=each) for each in listening]
@@ -75,7 +81,9 @@ class Links:
         for listener in listeners:
             listener.close()
 
-    async def _copy(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+    async def _copy(
+        self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter, ends: tuple[int, int]
+    ) -> None:
         pieces: asyncio.Queue[tuple[float, bytes]] = asyncio.Queue()
 
         async def deliver() -> None:
@@ -86,7 +94,7 @@ class Links:
 
         delivering = asyncio.create_task(deliver())
         with suppress(OSError):
-            while data := await reader.read(1 << 20):
+            while (data := await reader.read(1 << 20)) and not self.is_broken(*ends):
                 pieces.put_nowait((time.monotonic() + self.round_trip / 2, data))
         pieces.put_nowait((0.0, b""))
         await delivering
