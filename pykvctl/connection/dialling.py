@@ -14,6 +14,7 @@ _HANDSHAKE = "transport: authentication handshake failed: "
 _UNTRUSTED = _HANDSHAKE + "tls: failed to verify certificate: x509: "
 #: Patterns for the reasons of both transports, and etcd's texts; the first that matches counts.
 _TEXTS = (
+    (r"^lookup \S+: (?!no such host)", _DIAL + ": {reason}"),
     ("Connection refused", _DIAL + " {address}: connect: connection refused"),
     ("No such file or directory", _DIAL + " {address}: connect: no such file or directory"),
     ("^address ", _DIAL + ": {reason}"),

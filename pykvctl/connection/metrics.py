@@ -13,6 +13,7 @@ from pykvctl.connection.transport import uses_tls
 from pykvctl.options.global_flags import GlobalFlags
 from pykvd.client.wire.proxy import URL_PATTERN, Router
 from pykvd.common.dialling import accepts_connections
+from pykvd.common.racing import connect_tcp
 from pykvd.common.unix_sockets import connect_unix
 from pykvd.doctor.samples import Samples
 from pykvd.doctor.windows import Snapshots
@@ -106,6 +107,7 @@ def _connect(endpoint: Endpoint, flags: GlobalFlags, url: str, timeout_s: float)
     connection = HTTPConnection(host, port, timeout_s)
     if context:
         connection = HTTPSConnection(host, port, timeout=timeout_s, context=context)
+    vars(connection)["_create_connection"] = lambda *_: connect_tcp(host, port, timeout_s)
     if proxy.hostname:
         login = b64encode(unquote(f"{proxy.username}:{proxy.password or ''}").encode()).decode()
         headers = {"Proxy-Authorization": f"Basic {login}"} if proxy.username else {}

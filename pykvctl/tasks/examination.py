@@ -29,6 +29,7 @@ from pykvd.common.methods import (
     Req,
     Resp,
 )
+from pykvd.common.resolving import blames_dns
 from pykvd.doctor.checks.clients import USAGE_REQUESTS, is_busy
 from pykvd.doctor.facts import Facts, MemberFacts, member_id, with_peers
 from pykvd.doctor.samples import Samples
@@ -137,6 +138,8 @@ class Examination:
             status = self._ask(endpoint, STATUS, rpc.StatusRequest())
         except RequestError as failure:
             error = reason_of(failure.details).rpartition("connect: ")[2]
+            if blames_dns(error):
+                return MemberFacts(rpc.Member(name=endpoint.text), error=error)
             if failure.code == "DeadlineExceeded":
                 error = f"silent for {self._timeout_s:g}s"
                 frozen = is_listening(endpoint, self._flags, self._timeout_s)

@@ -1,66 +1,109 @@
-"""Connects a protocol to a socket, and tells whether a port is open."""
+"""Dials from an event loop: looks the host up (`resolving`), and races its addresses (`racing`)."""
 
 import asyncio
 import socket
-from collections.abc import Awaitable, Callable
-from contextlib import suppress
-from typing import Any, TypeVar
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager, closing
+from functools import partial
+from math import inf
+from typing import Any
 
 from pykvd.common.forks import close_in_forks
-from pykvd.common.threads import in_thread
+from pykvd.common.racing import Race, connect_tcp
+from pykvd.common.resolving import LOOKUP_S, Name, forward
 from pykvd.common.unix_sockets import connect_unix, short_path
 
-T = TypeVar("T")
 
-
-async def resolve(host: str) -> list[str]:
-    """The IP addresses of a host. Raises OSError.
+async def resolve(name: Name, limit_s: float = LOOKUP_S) -> list[str]:
+    """Look a name up, and wait at most `limit_s`. Raises DnsError.
 
     No name is given to uvloop: it would start libuv's threads, and from then on every fork of the
     process dies of SIGSEGV at its exit, where libuv joins them.
     """
-    with suppress(OSError, ValueError):
-        socket.inet_pton(socket.AF_INET6 if ":" in host else socket.AF_INET, host)
-        return [host]
-    found = await in_thread(lambda: socket.getaddrinfo(host or None, 0, type=socket.SOCK_STREAM))
-    # Unlike the address's first field, this text has the zone of a link-local address.
-    numeric = socket.NI_NUMERICHOST | socket.NI_NUMERICSERV
-    return [*dict.fromkeys(socket.getnameinfo(each[4], numeric)[0] for each in found)]
+    answered = asyncio.Event()
+    wake = partial(asyncio.get_running_loop().call_soon_threadsafe, answered.set)
+    with name.asking(wake, limit_s) as seconds:
+        if seconds:
+            await _wait(answered, seconds)
+    return name.answer()
 
 
-async def dial(host: str, connect: Callable[[str], Awaitable[T]]) -> T:
-    """Call `connect` with each address of a host until one answers. Raises OSError."""
-    *others, last = await resolve(host)
-    for address in others:
-        try:
-            return await connect(address)
-        except OSError as error:
-            if type(error).__module__ == "ssl":  # it has answered; a Python may lack the module
-                raise
-    return await connect(last)
-
-
-async def open_socket(protocol: asyncio.Protocol, place: str | tuple[str, int], **tls: Any) -> None:
+@asynccontextmanager
+async def dial(
+    protocol: asyncio.Protocol,
+    place: str | tuple[str, int],
+    timeout_s: float | None,
+    lookup_s: float = LOOKUP_S,
+    **tls: Any,
+) -> AsyncIterator[asyncio.Transport]:
     """Connect to the path of a unix socket, or a host and a port. Raises OSError.
+
+    `timeout_s` begins after the look-up, and also limits the block, which is for handshakes. A
+    caller that will try again, and has other places to try meanwhile, gives a short `lookup_s`.
 
     If the caller is cancelled just after `connection_made`, uvloop closes the socket and never
     calls `connection_lost`, so the protocol's timers would go on. It is called here, and must
     bear a second call, and one without `connection_made`.
     """
-    loop = asyncio.get_running_loop()
-    try:
-        if isinstance(place, str):
-            with short_path(place) as address:
-                transport, _ = await loop.create_unix_connection(lambda: protocol, address, **tls)
-        else:
-            host, port = place
-            transport, _ = await dial(
-                host, lambda address: loop.create_connection(lambda: protocol, address, port, **tls)
-            )
+    addresses = [] if isinstance(place, str) else await resolve(forward(place[0]), lookup_s)
+    deadline = None if timeout_s is None else asyncio.get_running_loop().time() + timeout_s
+    if isinstance(place, str):
+        opening = _open_unix(protocol, place, tls)
+    else:
+        sock = await _race(Race(*place, addresses, inf if timeout_s is None else timeout_s))
+        opening = _adopt(protocol, sock, tls)
+    async with asyncio.timeout_at(deadline):
+        try:
+            transport = await opening
+        except asyncio.CancelledError:
+            protocol.connection_lost(None)
+            raise
         if not tls.get("ssl"):  # only clients use the loop's TLS, which has no weak references
             close_in_forks(transport)
-    except asyncio.CancelledError:
-        protocol.connection_lost(None)
+        yield transport
+
+
+async def _wait(event: asyncio.Event, seconds: float) -> None:
+    timer = asyncio.get_running_loop().call_later(seconds, event.set)
+    try:
+        await event.wait()
+    finally:
+        timer.cancel()
+
+
+async def _race(race: Race) -> socket.socket:
+    loop = asyncio.get_running_loop()
+    with closing(race):
+        while (sock := race.step()) is None:
+            writable = asyncio.Event()
+            try:
+                for number in race.pending:
+                    loop.add_writer(number, writable.set)
+                await _wait(writable, race.pause)
+            finally:
+                for number in race.pending:
+                    loop.remove_writer(number)
+        return sock
+
+
+async def _open_unix(
+    protocol: asyncio.Protocol, path: str, tls: dict[str, Any]
+) -> asyncio.Transport:
+    loop = asyncio.get_running_loop()
+    with short_path(path) as address:
+        return (await loop.create_unix_connection(lambda: protocol, address, **tls))[0]
+
+
+async def _adopt(
+    protocol: asyncio.Protocol, sock: socket.socket, tls: dict[str, Any]
+) -> asyncio.Transport:
+    loop = asyncio.get_running_loop()
+    try:
+        return (await loop.create_connection(lambda: protocol, sock=sock, **tls))[0]
+    except (OSError, asyncio.CancelledError):
+        if not isinstance(loop, asyncio.BaseEventLoop):
+            # uvloop closes the descriptor without telling `sock`, which would close its next user.
+            sock.detach()
         raise
 
 
@@ -70,7 +113,7 @@ def accepts_connections(place: str | tuple[str, int], timeout_s: float) -> bool:
         if isinstance(place, str):
             connect_unix(place, timeout_s).close()
         else:
-            socket.create_connection(place, timeout_s).close()
-    except (OSError, UnicodeError):  # the resolver raises the second for a malformed name
+            connect_tcp(*place, timeout_s).close()
+    except OSError:
         return False
     return True

@@ -3,7 +3,7 @@
 Go ignores `keyUsage` of a leaf certificate, and lets `anyExtendedKeyUsage` stand for every purpose.
 OpenSSL refuses both, and the `ssl` module cannot change that. So OpenSSL's check of the purpose is
 turned off through ctypes, and ours runs on the verified chain after the handshake, before any data
-(docs/adr/0006-tls.md). OpenSSL still verifies chain, CA constraints, dates and names.
+(docs/adr/0006-tls.md). OpenSSL still verifies chain, CA constraints and dates.
 
 This must not be a verification callback: if a signal handler raises inside a ctypes callback,
 ctypes returns an undefined value, which OpenSSL reads as "accept".
@@ -14,6 +14,8 @@ import ssl
 import sys
 from functools import cache, lru_cache
 from typing import Any, Final
+
+from pykvd.common.tls_checks import Connection, add_check, refusal
 
 try:
     from ctypes import CDLL, POINTER, byref, c_char_p, c_int, c_long, c_uint32, c_ulong, c_void_p
@@ -42,13 +44,11 @@ def accept_usage_like_go(context: ssl.SSLContext) -> None:
     # The SSL_CTX is the first field of CPython's PySSLContext.
     pointer = c_void_p.from_address(id(context) + object.__basicsize__)
     if openssl.SSL_CTX_get_options(pointer) == context.options:
-        context.sslobject_class, context.sslsocket_class = _CheckedObject, _CheckedSocket
-        # A second handshake could bring another certificate, which we would not see.
-        context.options |= ssl.OP_NO_RENEGOTIATION
+        add_check(context, _check_usage)
         openssl.SSL_CTX_set_purpose(pointer, _PURPOSE_ANY)
 
 
-def verified_chain(connection: ssl.SSLObject | ssl.SSLSocket) -> tuple[bytes, ...]:
+def verified_chain(connection: Connection) -> tuple[bytes, ...]:
     """DER of the other end's certificate and its issuers; a resumed session has only the first."""
     # The public method is new in Python 3.13.
     chain = connection._sslobj.get_verified_chain()  # type: ignore[union-attr]
@@ -57,55 +57,13 @@ def verified_chain(connection: ssl.SSLObject | ssl.SSLSocket) -> tuple[bytes, ..
     return (connection.getpeercert(binary_form=True) or b"",)
 
 
-class _Checked:
-    """A connection that passes no data until the other end's chain is checked.
-
-    OpenSSL starts a handshake by itself at the first read or write, and a caller may go on after an
-    exception, so each of these asks for the check.
-    """
-
-    _usable = False
-
-    def do_handshake(self: Any, *arguments: Any, **options: Any) -> None:
-        super().do_handshake(*arguments, **options)  # type: ignore[misc] # of the other base
-        if self.context.verify_mode != ssl.CERT_NONE:
-            _check_usage(verified_chain(self), _XKU_CLIENT if self.server_side else _XKU_SERVER)
-        self._usable = True
-
-    def read(self: Any, len: int = 1024, buffer: Any = None) -> Any:  # noqa: A002 - as in `ssl`
-        if not self._usable:
-            self.do_handshake()
-        return super().read(len, buffer)  # type: ignore[misc] # of the other base
-
-    def write(self: Any, data: Any) -> Any:
-        if not self._usable:
-            self.do_handshake()
-        return super().write(data)  # type: ignore[misc] # of the other base
-
-
-class _CheckedObject(_Checked, ssl.SSLObject):
-    pass
-
-
-class _CheckedSocket(_Checked, ssl.SSLSocket):
-    def send(self, data: Any, flags: int = 0) -> int:
-        # Unlike `recv`, it does not call the method that `_Checked` guards.
-        if not self._usable:
-            self.do_handshake()
-        return super().send(data, flags)
-
-
-def _check_usage(chain: tuple[bytes, ...], purpose: int) -> None:
+def _check_usage(connection: Connection) -> None:
     """Raise OpenSSL's own error unless every certificate of the chain allows the purpose."""
-    if all(_extended_usage(each) & (purpose | _XKU_ANY) for each in chain):
+    if connection.context.verify_mode == ssl.CERT_NONE:
         return
-    text = "unsuitable certificate purpose"
-    error = ssl.SSLCertVerificationError(
-        ssl.SSL_ERROR_SSL, f"[SSL: CERTIFICATE_VERIFY_FAILED] certificate verify failed: {text}"
-    )
-    error.library, error.reason = "SSL", "CERTIFICATE_VERIFY_FAILED"
-    error.verify_code, error.verify_message = _INVALID_PURPOSE, text
-    raise error
+    purpose = _XKU_CLIENT if connection.server_side else _XKU_SERVER
+    if not all(_extended_usage(each) & (purpose | _XKU_ANY) for each in verified_chain(connection)):
+        raise refusal(_INVALID_PURPOSE, "unsuitable certificate purpose")
 
 
 @lru_cache(maxsize=64)  # parsing a certificate costs a good part of a handshake

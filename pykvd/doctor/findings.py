@@ -8,6 +8,7 @@ from pykvd.doctor.facts import MemberFacts
 from pykvd.doctor.windows import Window
 
 DAY_S = 86400
+CHECK_DNS = "check the name's DNS records, and that each name server in /etc/resolv.conf answers"
 
 
 class Severity(IntEnum):

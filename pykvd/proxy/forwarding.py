@@ -6,7 +6,7 @@ import asyncio
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
-from pykvd.common.dialling import open_socket
+from pykvd.common.dialling import dial
 from pykvd.common.hostport import join_host_port
 from pykvd.common.logs import get_logger
 from pykvd.config.values import format_duration
@@ -120,10 +120,9 @@ class Forwarder:
         return sorted(order, key=lambda remote: not remote.active)
 
     async def _dial(self, remote: Remote) -> SplicedSocket:
-        async with asyncio.timeout(DIAL_TIMEOUT):
-            made = SplicedSocket(self._sockets.add, self.forget)
-            await open_socket(made, (remote.host, remote.port))
-        return made
+        made = SplicedSocket(self._sockets.add, self.forget)
+        async with dial(made, (remote.host, remote.port), DIAL_TIMEOUT):
+            return made
 
     def _deactivate(self, remote: Remote, error: OSError) -> None:
         if remote.active:

@@ -4,15 +4,16 @@ from __future__ import annotations
 
 import asyncio
 import re
-import socket
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
 from pykvd.client.wire.endpoint import Endpoint
 from pykvd.cluster.discovery.srv import Host, LookupFailed, lookup_clients
+from pykvd.common.dialling import dial, resolve
 from pykvd.common.hostport import split_host_port
 from pykvd.common.logs import get_logger
 from pykvd.common.oserrors import reason
+from pykvd.common.resolving import forward
 from pykvd.common.systemd import notify_ready
 from pykvd.proxy.forwarding import DIAL_TIMEOUT, Forwarder
 
@@ -101,14 +102,13 @@ async def _is_trusted(host: Host, domain: str, ca: str) -> bool:
 
     context = verifying_context(ca or None)
     try:
-        async with asyncio.timeout(DIAL_TIMEOUT):
-            _, writer = await asyncio.open_connection(
-                host.name, host.port, ssl=context, server_hostname=domain
-            )
+        async with dial(
+            asyncio.Protocol(), host, DIAL_TIMEOUT, ssl=context, server_hostname=domain
+        ) as transport:
+            transport.close()
     except OSError as error:  # also TimeoutError and ssl.SSLError
         _log.warn("left out an endpoint that is not trusted", address=host, error=error)
         return False
-    writer.close()
     return True
 
 
@@ -126,9 +126,7 @@ async def _check_loop(endpoints: Iterable[Host], host: str, port: int, listen: s
 
 
 async def _addresses(host: str, kind: str) -> set[str]:
-    loop = asyncio.get_running_loop()
     try:
-        found = await loop.getaddrinfo(host, None, type=socket.SOCK_STREAM)
+        return set(await resolve(forward(host)))
     except OSError:
         raise GatewayError(f"failed to resolve {kind} host: {host}") from None
-    return {str(address[0]) for *_, address in found}

@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING, cast
 
 from pykvd.api.metrics.exposition import Family, counters, gauges, histogram, histograms, labels
 from pykvd.common.histogram import DISK_BOUNDS, Histogram, exponential
+from pykvd.common.resolving import blames_dns
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -110,6 +111,11 @@ def _connections(member_id: int, event_log: EventLog, network: PeerNetwork) -> I
         "pykvd_peer_unreachable_seconds",
         "For how long a member has been unreachable.",
         ((labels(To=f"{peer:x}"), 0 if up[peer] else away.get(peer, 0)) for peer in peers),
+    )
+    yield gauges(
+        "pykvd_peer_unresolved",
+        "Whether a member is unreachable, and DNS fails for its name.",
+        ((labels(To=f"{peer:x}"), int(blames_dns(each.error))) for peer, each in peers.items()),
     )
     yield counters(
         "etcd_network_disconnected_peers_total",

@@ -7,7 +7,6 @@ import ssl
 from typing import TYPE_CHECKING
 
 from pykvd.client.transport import CallError
-from pykvd.client.wire.endpoint import nothing_listens
 from pykvd.client.wire.limits import (
     CLOSED,
     DEADLINE,
@@ -17,9 +16,9 @@ from pykvd.client.wire.limits import (
     SILENT,
     Times,
 )
-from pykvd.client.wire.reasons import dial_reason, reason
-from pykvd.common import clocks
-from pykvd.common.dialling import open_socket
+from pykvd.client.wire.reasons import dial_failure, reason
+from pykvd.common import clocks, dialling
+from pykvd.common.resolving import forward
 from pykvd.common.shield import shield
 from pykvd.common.status import Code
 from pykvd.net.transport.client_call import Call, no_listener, timeout_text
@@ -113,12 +112,10 @@ class AsyncioTransport:
             async with asyncio.timeout(max(0.0, deadline - clocks.monotonic())):
                 connection = await shield(self._dialling)
         except OSError as error:  # also TimeoutError and ssl.SSLError
-            why = dial_reason(error, secure=self._tls is not None)
-            text = f"cannot connect to {self._endpoint.text}: {why}"
-            # A timeout at the caller's deadline is less informative than an earlier failure.
-            late = isinstance(error, TimeoutError) and clocks.monotonic() >= deadline
-            code = Code.DEADLINE_EXCEEDED if late else Code.UNAVAILABLE
-            raise CallError(code, text, sent=False, absent=nothing_listens(error)) from None
+            # The caller's deadline may have come during the look-up.
+            dns = None if self._dialling.done() else forward(self._endpoint.host).error
+            secure = self._tls is not None
+            raise dial_failure(dns or error, self._endpoint, deadline, secure=secure) from None
         except asyncio.CancelledError:
             if self._closed:
                 raise CallError(Code.CANCELLED, CLOSED, sent=False) from None
@@ -216,8 +213,9 @@ async def dial(
         explain_loss=_explain_loss,
     )
     place = endpoint.path or (endpoint.host, endpoint.port)
-    async with asyncio.timeout(times.dial):
-        await open_socket(connection, place, ssl=context, server_hostname=name)
+    async with dialling.dial(
+        connection, place, times.dial, times.dial, ssl=context, server_hostname=name
+    ):
         try:
             await shield(connection.handshake)
         except BaseException:

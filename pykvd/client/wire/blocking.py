@@ -2,21 +2,22 @@
 
 from __future__ import annotations
 
-import socket
 import threading
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from pykvd.client.transport import CallError
-from pykvd.client.wire.endpoint import nothing_listens
 from pykvd.client.wire.limits import CLOSED, DEADLINE, READ_BYTES, Times
-from pykvd.client.wire.reasons import dial_reason
+from pykvd.client.wire.reasons import dial_failure
 from pykvd.client.wire.shared import Connection, opened, over
 from pykvd.common import clocks
+from pykvd.common.racing import race
+from pykvd.common.resolving import forward
 from pykvd.common.status import Code
-from pykvd.common.tcp import set_tcp_options
 from pykvd.common.unix_sockets import connect_unix
 
 if TYPE_CHECKING:
+    import socket
+
     from pykvd.client.transport import Metadata
     from pykvd.client.wire.endpoint import Endpoint
     from pykvd.client.wire.tls import TLS, TlsSession
@@ -106,12 +107,8 @@ class BlockingTransport:
                 connection.close(CLOSED)
             return connection
         except OSError as error:  # also TimeoutError and ssl.SSLError
-            why = dial_reason(error, secure=self._tls is not None)
-            text = f"cannot connect to {self._endpoint.text}: {why}"
-            # A timeout at the caller's deadline is less informative than an earlier failure.
-            late = isinstance(error, TimeoutError) and clocks.monotonic() >= deadline
-            code = Code.DEADLINE_EXCEEDED if late else Code.UNAVAILABLE
-            raise CallError(code, text, sent=False, absent=nothing_listens(error)) from None
+            secure = self._tls is not None
+            raise dial_failure(error, self._endpoint, deadline, secure=secure) from None
         finally:
             self._dialling.release()
 
@@ -159,9 +156,15 @@ class BlockingStream:
 
 def dial(endpoint: Endpoint, tls: TLS | None, times: Times, deadline: float) -> Connection:
     """Connect and await the handshake; raises OSError (also TimeoutError, ssl.SSLError)."""
+    lookup_s = min(times.dial, deadline - clocks.monotonic())
+    addresses = [] if endpoint.path else forward(endpoint.host).resolve(lookup_s)
     now = clocks.monotonic()
     until = min(deadline, now + times.dial)
-    sock = _connect(endpoint, max(0.001, until - now))
+    seconds = max(0.001, until - now)
+    if endpoint.path:
+        sock = connect_unix(endpoint.path, seconds)
+    else:
+        sock = race(endpoint.host, endpoint.port, addresses, seconds)
     try:
         session = _secure(sock, endpoint, tls, until) if tls is not None else None
         connection = Connection(sock, session, endpoint.authority, times.keepalive())
@@ -174,16 +177,6 @@ def dial(endpoint: Endpoint, tls: TLS | None, times: Times, deadline: float) -> 
         connection.close("the server sent no HTTP/2 preface")
         raise
     return connection
-
-
-def _connect(endpoint: Endpoint, seconds: float) -> socket.socket:
-    if not endpoint.path:
-        # As bytes, since a text makes Python import its codec for international names.
-        host: Any = endpoint.host.encode() if endpoint.host.isascii() else endpoint.host
-        sock = socket.create_connection((host, endpoint.port), seconds)
-        set_tcp_options(sock)
-        return sock
-    return connect_unix(endpoint.path, seconds)
 
 
 def _secure(sock: socket.socket, endpoint: Endpoint, tls: TLS, deadline: float) -> TlsSession:

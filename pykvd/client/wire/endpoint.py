@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import re
-from errno import ECONNREFUSED
 from typing import NamedTuple
 
 from pykvd.common.hostport import MissingPortError, join_host_port, split_host_port
@@ -34,15 +33,6 @@ def split_scheme(text: str) -> tuple[str, str]:
     if scheme in {"http", "https"} and rest.startswith("//"):
         return scheme, re.split("[/?#]", rest[2:], maxsplit=1)[0]
     return "", text.rstrip("/")
-
-
-def nothing_listens(error: BaseException) -> bool:
-    """Whether a connection failed because no server is there."""
-    if isinstance(error, FileNotFoundError):
-        return error.filename is None  # a unix socket, not a certificate
-    # asyncio joins the errors of several addresses in one text.
-    refused = f"{error}".count(f"[Errno {ECONNREFUSED}]")
-    return isinstance(error, ConnectionRefusedError) or 0 < refused == f"{error}".count("[Errno ")
 
 
 class Endpoint(NamedTuple):

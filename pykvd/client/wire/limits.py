@@ -24,7 +24,10 @@ class Times(NamedTuple):
     """The timeouts of a connection, in seconds."""
 
     dial: float = 3.0
-    """Timeout for connecting to one server, with the handshake; then another one is tried."""
+    """Timeout for connecting to one server, with the handshake; then another one is tried.
+
+    A look-up of its name is awaited as long before that, and then goes on for the next attempt.
+    """
     keepalive_interval: float = 10.0
     """Silence, while calls are open, after which a PING asks whether the server is still there.
 

@@ -2,9 +2,16 @@
 
 from __future__ import annotations
 
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
+from pykvd.client.transport import CallError
 from pykvd.client.wire.limits import GONE
+from pykvd.common import clocks
+from pykvd.common.racing import PartlyRefusedError
+from pykvd.common.status import Code
+
+if TYPE_CHECKING:
+    from pykvd.client.wire.endpoint import Endpoint
 
 _REFUSALS: Final = {
     "CERTIFICATE_EXPIRED": "it has expired",
@@ -44,3 +51,18 @@ def dial_reason(error: BaseException, *, secure: bool) -> str:
     if not secure and str(error).startswith(GONE):
         return f"{GONE} at once; if this is a TLS port, use https:// or tls=TLS(...)"
     return reason(error)
+
+
+def dial_failure(error: OSError, endpoint: Endpoint, deadline: float, *, secure: bool) -> CallError:
+    """The error of a call that got no connection."""
+    text = f"cannot connect to {endpoint.text}: {dial_reason(error, secure=secure)}"
+    # A timeout at the caller's deadline is less informative than an earlier failure.
+    late = isinstance(error, TimeoutError) and clocks.monotonic() >= deadline
+    code = Code.DEADLINE_EXCEEDED if late else Code.UNAVAILABLE
+    return CallError(code, text, sent=False, absent=_nothing_listens(error))
+
+
+def _nothing_listens(error: OSError) -> bool:
+    if isinstance(error, FileNotFoundError):
+        return error.filename is None  # a unix socket, not a certificate
+    return isinstance(error, ConnectionRefusedError) and not isinstance(error, PartlyRefusedError)

@@ -15,7 +15,8 @@ def verifying_context(ca: str | Path | None = None) -> ssl.SSLContext:
     """A client's context that trusts the CAs in a PEM file, or else the system's.
 
     As in Go an intermediate CA may be trusted by itself, and certificates need not have all
-    fields of RFC 5280; Python 3.13 is stricter by default. Raises OSError, PemError.
+    fields of RFC 5280; Python 3.13 is stricter by default. Unlike in Go the Common Name counts if
+    there is no DNS name, as programs may rely on that. Raises OSError, PemError.
     """
     if ca:
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
@@ -24,9 +25,11 @@ def verifying_context(ca: str | Path | None = None) -> ssl.SSLContext:
         context = ssl.create_default_context()
     context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
     context.verify_flags &= ~ssl.VERIFY_X509_STRICT
+    from pykvd.common.certificate_names import accept_names_like_go  # noqa: PLC0415
     from pykvd.common.keyusage import accept_usage_like_go  # noqa: PLC0415 - only with TLS
 
     accept_usage_like_go(context)
+    accept_names_like_go(context)
     return context
 
 

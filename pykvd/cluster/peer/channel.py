@@ -5,9 +5,10 @@ from __future__ import annotations
 import asyncio
 from typing import TYPE_CHECKING, Self
 
-from pykvd.common.dialling import open_socket
+from pykvd.common.dialling import dial
 from pykvd.common.errors import Code, RpcError
 from pykvd.common.logs import get_logger
+from pykvd.common.resolving import LOOKUP_S
 from pykvd.config.urls import URL
 from pykvd.net.tls import Dialler
 from pykvd.net.transport.client_call import timeout_text
@@ -47,27 +48,34 @@ class Channel(ClientDriver):
 
     @classmethod
     async def connect(
-        cls, url: str, limits: PeerLimits, tls: TlsClient | None = None, server_name: str = ""
+        cls,
+        url: str,
+        limits: PeerLimits,
+        tls: TlsClient | None = None,
+        server_name: str = "",
+        lookup_s: float = LOOKUP_S,
     ) -> Self:
         """Connect to a peer URL; the certificate must be for `server_name`, or else the URL's host.
 
         Raises:
             ValueError: the URL is invalid, or needs TLS and there is no `tls`.
-            OSError: no answer within `connect_timeout`, or the wrong server (TlsError).
+            OSError: no address within `lookup_s`, then no answer within `connect_timeout`, or the
+                wrong server (TlsError).
 
         """
         address = URL.parse(url)
         place = address.socket_path if address.is_unix else (address.host, address.port or 0)
         channel = cls(limits, address)
-        async with asyncio.timeout(limits.connect_timeout):
-            if not address.is_secure:
-                await open_socket(channel, place)
-            elif tls is None:
+        dialler = None
+        if address.is_secure:
+            if tls is None:
                 raise ValueError(f"peer URL {url} needs TLS, which is not configured")
-            else:
-                name = server_name or ("localhost" if address.is_unix else address.host)
-                dialler = Dialler(tls, name)
-                await open_socket(dialler.layer, place)
+            dialler = Dialler(
+                tls, server_name or ("localhost" if address.is_unix else address.host)
+            )
+        protocol: asyncio.Protocol = dialler.layer if dialler else channel
+        async with dial(protocol, place, limits.connect_timeout, lookup_s):
+            if dialler:
                 await dialler.handshake(channel)
         return channel
 

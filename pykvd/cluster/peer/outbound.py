@@ -238,7 +238,9 @@ class Peer:
         for url in self.all_urls:
             try:
                 context = self._context
-                self._channel = await Channel.connect(url, context.limits, context.tls)
+                self._channel = await Channel.connect(
+                    url, context.limits, context.tls, lookup_s=context.limits.connect_timeout
+                )
                 await self._open_stream(self._channel)
             except RpcError as status:
                 self._failed(status.message, refused=status.code in REFUSALS)

@@ -3,8 +3,9 @@
 from collections.abc import Iterator
 
 from pykvd.common.corruption import TWO_CLUSTERS
+from pykvd.common.resolving import blames_dns
 from pykvd.doctor.facts import Facts, MemberFacts
-from pykvd.doctor.findings import Finding, Severity, lately, names, span
+from pykvd.doctor.findings import CHECK_DNS, Finding, Severity, lately, names, span
 from pykvd.doctor.windows import ELECTION_WINDOWS
 
 #: Changes of the leader that are too many, not counting handovers.
@@ -27,6 +28,8 @@ def leader(facts: Facts) -> Iterator[Finding]:
     asked = facts.answering
     if not asked:
         advice = "check that the servers run, and `--endpoints` and the TLS flags"
+        if facts.silent and all(blames_dns(each.error) for each in facts.silent):
+            advice = CHECK_DNS
         yield Finding(Severity.CRITICAL, "no member answers", advice)
         return
     lost = [each for each in asked if not each.has_leader]
@@ -57,12 +60,15 @@ def members(facts: Facts) -> Iterator[Finding]:
                 yield Finding(Severity.NOTE, f"{each.name} is up; only its own host can examine it")
             elif each.error:
                 text = f"{each.name} is up for its peers but was not examined{why}"
-                yield Finding(Severity.WARNING, text, "check its advertised URLs and the firewall")
+                advice = "check its advertised URLs and the firewall"
+                yield Finding(Severity.WARNING, text, CHECK_DNS if blames_dns(why) else advice)
             continue
         state = "is down" if each.member.clientURLs or not facts.listed else "was never started"
         advice = "start it"
         if each.frozen:
             state, advice = "is frozen: it accepts connections but does not answer", THAW
+        elif blames_dns(why) or any(facts.seen(each, "pykvd_peer_unresolved", "To")):
+            state, advice = f"{state}, or DNS fails for its name", f"{CHECK_DNS}; else start it"
         if seconds := max(facts.seen(each, "pykvd_peer_unreachable_seconds", "To"), default=0):
             state += f" (unreachable for {span(seconds)})"
         if any(other.has_leader for other in facts.answering):

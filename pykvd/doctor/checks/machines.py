@@ -5,7 +5,7 @@ from statistics import median_high
 
 from pykvd.common.gotext.numbers import human_bytes
 from pykvd.doctor.facts import Facts, MemberFacts
-from pykvd.doctor.findings import Finding, Severity, lately, names, span
+from pykvd.doctor.findings import CHECK_DNS, Finding, Severity, lately, names, span
 from pykvd.doctor.windows import Window
 
 #: Fewer slow observations are no finding: anything may stall once.
@@ -139,8 +139,13 @@ def links(facts: Facts) -> Iterator[Finding]:
     for each in facts.members:
         active = each.metrics.each("etcd_network_active_peers")
         cut = {labels.get("Remote") for labels, connected in active if not connected}
+        lookups = each.metrics.each("pykvd_peer_unresolved")
+        unresolved = {labels.get("To") for labels, fails in lookups if fails}
         for other in filter(facts.is_up, facts.members):
-            if other.id in cut:
+            if other.id in unresolved:
+                text = f"{each.name} cannot reach {other.name}: DNS fails for its name"
+                yield Finding(Severity.WARNING, text, CHECK_DNS)
+            elif other.id in cut:
                 text = f"{each.name} cannot reach {other.name}"
                 yield Finding(Severity.WARNING, text, "check the peer URLs and the firewall")
             elif slow := next(_slow_trips(each, other, facts.window_s), ""):

@@ -10,7 +10,6 @@ from urllib.parse import SplitResult, urlencode, urljoin, urlsplit
 import h11
 
 from pykvd.common.dialling import dial
-from pykvd.common.tcp import set_tcp_options
 
 if TYPE_CHECKING:
     import ssl
@@ -96,11 +95,11 @@ async def _connected(
     port = first.port or _PORTS.get(first.scheme, 80)
     secure = tls if first.scheme == "https" else None
     name = first.hostname if secure else None
-    reader, writer = await dial(
-        first.hostname,
-        lambda address: asyncio.open_connection(address, port, ssl=secure, server_hostname=name),
-    )
-    set_tcp_options(writer.get_extra_info("socket"))
+    reader = asyncio.StreamReader()
+    protocol = asyncio.StreamReaderProtocol(reader)
+    place = first.hostname, port
+    async with dial(protocol, place, None, ssl=secure, server_hostname=name) as transport:
+        writer = asyncio.StreamWriter(transport, protocol, reader, asyncio.get_running_loop())
     try:
         if proxy.hostname and url.scheme == "https":
             address = f"{url.hostname}:{url.port or 443}"

@@ -3,17 +3,23 @@
 from __future__ import annotations
 
 import asyncio
-import socket
 from typing import TYPE_CHECKING
 
+from pykvd.common.certificate_names import parse_address
+from pykvd.common.dialling import resolve
+from pykvd.common.resolving import DnsError, Name, forward, reverse
 from pykvd.config.values import quote
-from pykvd.net.tls.certificate import parse_address
 from pykvd.net.tls.errors import TlsError
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
     from pykvd.net.tls.certificate import PeerCertificate
+
+#: Seconds after which the reverse look-up begins even if a forward one has not ended.
+FORWARD_FIRST_S = 0.5
+#: Seconds for a look-up: less than for the handshake, whose timeout would not name DNS.
+LOOKUP_S = 8.0
 
 
 def names_to_look_up(certificate: PeerCertificate, address: str) -> tuple[str, ...]:
@@ -33,37 +39,56 @@ def names_to_look_up(certificate: PeerCertificate, address: str) -> tuple[str, .
 
 
 async def check_names(names: Iterable[str], address: str) -> None:
-    """Raise TlsError unless the address resolves to one of the names, or a name to the address.
+    """Raise TlsError unless one of the names resolves to the address, or the address to a name.
 
     A wildcard can only be compared with the names of the address.
     """
     names = [name.lower().removesuffix(".") for name in names]
-    if address and await _leads_back(names, address):
+    errors: list[DnsError] = []
+    if address and await _any_matches(names, address, errors):
         return
-    for name in names:
-        if address and not name.startswith("*.") and address in await _addresses_of(name):
-            return
     listed = " ".join(quote(name) for name in names)
-    raise TlsError(f"tls: {quote(address)} does not match any of DNSNames [{listed}]")
+    why = f" ({'; '.join(map(str, errors))})" if errors else ""
+    raise TlsError(f"tls: {quote(address)} does not match any of DNSNames [{listed}]{why}")
 
 
-async def _leads_back(names: list[str], address: str) -> bool:
-    loop = asyncio.get_running_loop()
+async def _any_matches(names: list[str], address: str, errors: list[DnsError]) -> bool:
+    """Look all names up at once, so that one without an answer delays no other."""
+    exact = (name for name in names if name and not name.startswith("*."))
+    forwards = [asyncio.create_task(_leads_to(name, address, errors)) for name in exact]
+    checks = [*forwards, asyncio.create_task(_leads_back(names, address, errors, forwards))]
     try:
-        found, aliases, _ = await loop.run_in_executor(None, socket.gethostbyaddr, address)
-    except (OSError, UnicodeError):
+        pending = set(checks)
+        while pending:
+            done, pending = await asyncio.wait(pending, return_when=asyncio.FIRST_COMPLETED)
+            if any(each.result() for each in done):
+                return True
         return False
-    for name in (each.lower().removesuffix(".") for each in (found, *aliases)):
-        if name in names:
-            return True
-        if any(each.startswith("*.") and name.endswith(each[1:]) for each in names):
-            return True
-    return False
+    finally:
+        for each in checks:
+            each.cancel()
 
 
-async def _addresses_of(name: str) -> set[str]:
+async def _leads_to(name: str, address: str, errors: list[DnsError]) -> bool:
+    found = await _answers(forward(name), errors)
+    return parse_address(address) in {parse_address(each.partition("%")[0]) for each in found}
+
+
+async def _leads_back(
+    names: list[str], address: str, errors: list[DnsError], forwards: list[asyncio.Task[bool]]
+) -> bool:
+    if forwards:
+        done, _ = await asyncio.wait(forwards, timeout=FORWARD_FIRST_S)
+        if any(each.result() for each in done):
+            return True
+    suffixes = tuple(each[1:] for each in names if each.startswith("*."))
+    found = [each.lower().removesuffix(".") for each in await _answers(reverse(address), errors)]
+    return any(name in names or name.endswith(suffixes) for name in found)
+
+
+async def _answers(name: Name, errors: list[DnsError]) -> list[str]:
     try:
-        found = await asyncio.to_thread(socket.getaddrinfo, name, None, type=socket.SOCK_STREAM)
-    except (OSError, UnicodeError):
-        return set()
-    return {parse_address(str(each[4][0])) for each in found}
+        return await resolve(name, LOOKUP_S)
+    except DnsError as error:
+        errors.append(error)
+        return []

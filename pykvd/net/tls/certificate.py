@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-import ipaddress
 import ssl
 import time
 from typing import Any, NamedTuple
 
+from pykvd.common.certificate_names import is_valid_for, parse_address
 from pykvd.common.keyusage import verified_chain
 from pykvd.net.tls.errors import TlsError
 
@@ -28,15 +28,8 @@ class PeerCertificate(NamedTuple):
     expires: float = 0.0
 
     def is_valid_for(self, host: str) -> bool:
-        """Whether a SAN matches a host name or an IP address (RFC 6125 6.4).
-
-        `*` stands for exactly one whole label, the leftmost.
-        """
-        address = parse_address(host)
-        if address:
-            return address in self.ip_addresses
-        wanted = host.lower().removesuffix(".").split(".")
-        return all(wanted) and any(_matches(name, wanted) for name in self.dns_names)
+        """Whether an alternative name matches a host name or an IP address, as in Go."""
+        return is_valid_for(host, self.dns_names, self.ip_addresses)
 
 
 def peer_certificate(connection: ssl.SSLObject) -> PeerCertificate | None:
@@ -72,24 +65,6 @@ def _read(fields: Any, chain: tuple[bytes, ...]) -> PeerCertificate:
         chain,
         ssl.cert_time_to_seconds(fields["notAfter"]),
     )
-
-
-def parse_address(text: str) -> str:
-    """The shortest form of an IP address, with or without brackets; "" for anything else."""
-    try:
-        address = ipaddress.ip_address(text.removeprefix("[").removesuffix("]"))
-    except ValueError:
-        return ""
-    mapped = getattr(address, "ipv4_mapped", None)
-    return str(mapped or address)
-
-
-def _matches(pattern: str, wanted: list[str]) -> bool:
-    labels = pattern.lower().removesuffix(".").split(".")
-    if len(labels) != len(wanted) or not all(labels):
-        return False
-    first_matches = labels[0] in {"*", wanted[0]}
-    return first_matches and labels[1:] == wanted[1:]
 
 
 def _check_dates(connection: ssl.SSLObject, fields: Any) -> None:

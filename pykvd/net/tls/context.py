@@ -6,6 +6,7 @@ import ssl
 from typing import TYPE_CHECKING
 
 from pykvd.common import pem
+from pykvd.common.certificate_names import accept_names_like_go
 from pykvd.common.keyusage import accept_usage_like_go
 from pykvd.net.tls.ciphers import openssl_names
 from pykvd.net.tls.errors import TlsError
@@ -51,6 +52,7 @@ def client_context(settings: TlsSettings) -> ssl.SSLContext:
         context.verify_mode = ssl.CERT_NONE
     else:
         _trust(context, settings.trusted_ca_file, ssl.Purpose.SERVER_AUTH)
+        accept_names_like_go(context)
     context.set_alpn_protocols(["h2"])
     return context
 

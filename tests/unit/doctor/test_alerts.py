@@ -22,6 +22,7 @@ FOR_TEXTS = {
     "etcd_server_version",
     "pykvd_backup_lag_seconds",  # stands in for the restorable age of 0.2.0
     "pykvd_peer_unreachable_seconds",
+    "pykvd_peer_unresolved",
     "pykvd_store_keys_with_history",
 }
 #: A difference raises the alarm CORRUPT, which is what the doctor looks at.

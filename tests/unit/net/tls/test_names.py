@@ -62,3 +62,22 @@ def test_addresses_that_only_dns_can_explain() -> None:
 def test_addresses_that_nothing_can_explain() -> None:
     with pytest.raises(TlsError, match=r"valid for 10\.0\.0\.1, not 10\.9\.9\.9"):
         names_to_look_up(PeerCertificate(ip_addresses=("10.0.0.1",)), "10.9.9.9")
+
+
+@pytest.mark.parametrize(
+    ("name", "host", "valid"),
+    [
+        ("*.kv", "n_1.kv.", True),
+        ("a.kv.", "a.kv.", True),
+        ("*.kv", "*.kv", True),
+        ("a.kv.", "a.kv", False),
+        ("*.kv.", "a.kv.", False),
+        ("*", "kv", False),
+        ("*.kv", "-a.kv", False),
+        ("*.kv", "a b.kv", False),
+        ("kv", "\N{KELVIN SIGN}v", False),
+        ("10.0.0.1", "10.0.0.1", False),
+    ],
+)
+def test_the_answers_of_go(name: str, host: str, valid: bool) -> None:
+    assert PeerCertificate(dns_names=(name,)).is_valid_for(host) is valid

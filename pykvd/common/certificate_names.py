@@ -1,0 +1,95 @@
+"""Matches a host with a certificate's names as `VerifyHostname` of Go's crypto/x509 does.
+
+OpenSSL refuses `pod.service` for `*.service`, a final dot, and an underscore under a wildcard.
+"""
+
+import ipaddress
+import re
+import ssl
+from collections.abc import Iterable
+from typing import Any, Final
+
+from pykvd.common.tls_checks import Connection, add_check, refusal
+
+#: From OpenSSL's x509_vfy.h.
+_HOSTNAME_MISMATCH, _IP_ADDRESS_MISMATCH = 62, 64
+_HOST: Final = re.compile(rb"\w[\w-]*(\.\w[\w-]*)*\.?")
+
+
+def is_valid_for(host: str, dns_names: Iterable[str], ip_addresses: Iterable[str]) -> bool:
+    """Whether one of these alternative names matches; `*` is one whole label, the leftmost."""
+    if "%" not in host and (address := parse_address(host)):
+        return address in map(parse_address, ip_addresses)
+    wanted = _lower(host)
+    matching = {wanted} - {b"", b"."}
+    if _HOST.fullmatch(wanted):
+        bare = wanted.removesuffix(b".")
+        matching.add(bare)
+        if parent := bare.partition(b".")[2]:
+            matching.add(b"*." + parent)
+    return not matching.isdisjoint(map(_lower, dns_names))
+
+
+def parse_address(text: str) -> str:
+    """The shortest form of an IP address, with or without brackets; "" for anything else."""
+    if ":" not in text and text.strip("[].0123456789"):
+        return ""
+    try:
+        address = ipaddress.ip_address(text[1:-1] if text[:1] + text[-1:] == "[]" else text)
+    except ValueError:
+        return ""
+    mapped = getattr(address, "ipv4_mapped", None)
+    return str(mapped or address)
+
+
+def _lower(name: str) -> bytes:
+    """Only ASCII letters change: `str.lower` would turn the Kelvin sign into a k."""
+    return name.encode(errors="surrogatepass").lower()
+
+
+def accept_names_like_go(context: ssl.SSLContext) -> None:
+    """Replace OpenSSL's check of the server's name with Go's, in a client's context.
+
+    `check_hostname` and `hostname_checks_common_name` keep their meaning.
+    """
+    add_check(context, _check_name)
+    context.check_hostname = False
+    context.__class__ = _Context
+
+
+class _Context(ssl.SSLContext):
+    #: Hides OpenSSL's switch, which stays off.
+    check_hostname = True
+
+    def wrap_bio(
+        self,
+        incoming: ssl.MemoryBIO,
+        outgoing: ssl.MemoryBIO,
+        server_side: bool = False,
+        server_hostname: Any = None,
+        session: ssl.SSLSession | None = None,
+    ) -> ssl.SSLObject:
+        # Go's servers refuse a handshake that names them with a final dot (RFC 6066, section 3).
+        has_dot = isinstance(server_hostname, str) and server_hostname.endswith(".")
+        name = server_hostname[:-1] if has_dot else server_hostname
+        connection = super().wrap_bio(incoming, outgoing, server_side, name, session)
+        vars(connection)["final_dot"] = "." if has_dot else ""
+        return connection
+
+
+def _check_name(connection: Connection) -> None:
+    if not connection.context.check_hostname:
+        return
+    host = (connection.server_hostname or "") + getattr(connection, "final_dot", "")
+    fields: Any = connection.getpeercert() or {}
+    alternatives = fields.get("subjectAltName", ())
+    names = [value for kind, value in alternatives if kind == "DNS"]
+    if not names and connection.context.hostname_checks_common_name:
+        subject = (pair for part in fields.get("subject", ()) for pair in part)
+        names = [value for key, value in subject if key == "commonName"]
+    if is_valid_for(host, names, (value for kind, value in alternatives if kind == "IP Address")):
+        return
+    text = f"mismatch, certificate is not valid for '{host}'."
+    if parse_address(host):
+        raise refusal(_IP_ADDRESS_MISMATCH, f"IP address {text}")
+    raise refusal(_HOSTNAME_MISMATCH, f"Hostname {text}")

@@ -1,0 +1,63 @@
+"""Runs our own checks of a certificate after OpenSSL's handshake, before any data."""
+
+import ssl
+from collections.abc import Callable
+from typing import Any
+
+Connection = ssl.SSLObject | ssl.SSLSocket
+
+
+def add_check(context: ssl.SSLContext, check: Callable[[Connection], None]) -> None:
+    """Call `check` for every connection of the context; it raises a `refusal`."""
+    vars(context).setdefault("checks", []).append(check)
+    context.sslobject_class, context.sslsocket_class = _CheckedObject, _CheckedSocket
+    # A second handshake could bring another certificate, which we would not see.
+    context.options |= ssl.OP_NO_RENEGOTIATION
+
+
+def refusal(code: int, text: str) -> ssl.SSLCertVerificationError:
+    """OpenSSL's own error for one of its codes X509_V_ERR_..."""
+    error = ssl.SSLCertVerificationError(
+        ssl.SSL_ERROR_SSL, f"[SSL: CERTIFICATE_VERIFY_FAILED] certificate verify failed: {text}"
+    )
+    error.library, error.reason = "SSL", "CERTIFICATE_VERIFY_FAILED"
+    error.verify_code, error.verify_message = code, text
+    return error
+
+
+class _Checked:
+    """A connection that passes no data until the other end's chain is checked.
+
+    OpenSSL starts a handshake by itself at the first read or write, and a caller may go on after an
+    exception, so each of these asks for the check.
+    """
+
+    _usable = False
+
+    def do_handshake(self: Any, *arguments: Any, **options: Any) -> None:
+        super().do_handshake(*arguments, **options)  # type: ignore[misc] # of the other base
+        for check in self.context.checks:
+            check(self)
+        self._usable = True
+
+    def read(self: Any, len: int = 1024, buffer: Any = None) -> Any:  # noqa: A002 - as in `ssl`
+        if not self._usable:
+            self.do_handshake()
+        return super().read(len, buffer)  # type: ignore[misc] # of the other base
+
+    def write(self: Any, data: Any) -> Any:
+        if not self._usable:
+            self.do_handshake()
+        return super().write(data)  # type: ignore[misc] # of the other base
+
+
+class _CheckedObject(_Checked, ssl.SSLObject):
+    pass
+
+
+class _CheckedSocket(_Checked, ssl.SSLSocket):
+    def send(self, data: Any, flags: int = 0) -> int:
+        # Unlike `recv`, it does not call the method that `_Checked` guards.
+        if not self._usable:
+            self.do_handshake()
+        return super().send(data, flags)

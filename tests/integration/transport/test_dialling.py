@@ -1,0 +1,232 @@
+"""Everything that dials copes with silent addresses and with DNS that is slow or down."""
+
+import asyncio
+import json
+import os
+import socket
+import threading
+import uuid
+from contextlib import contextmanager
+
+import pytest
+import uvloop
+
+from pykvd.client import TLS, AsyncClient, Client, Times
+from pykvd.client.errors import EtcdError
+from pykvd.cluster.peer.channel import Channel
+from pykvd.cluster.peer.limits import PeerLimits
+from pykvd.net.http.client import fetch
+from pykvd.net.tls import TlsError
+from pykvd.net.tls.addresses import check_names
+from pykvd.proxy.forwarding import Forwarder
+from tests.harness import PYKVD, running
+from tests.harness.certificates import CertificateAuthority
+from tests.harness.ports import free_port
+from tests.harness.server import SecureServer
+from tests.integration.pykvctl.runner import run_cli
+
+GOOD, SILENT = "127.0.0.1", "127.0.0.2"
+#: The kernel refuses TCP to a multicast address by itself, as if there were no route.
+UNROUTABLE = "224.0.0.1"
+
+
+class Dns:
+    """The resolver of names below `.test`. `answer` has addresses, or is an error code."""
+
+    def __init__(self):
+        self.name = f"n{uuid.uuid4().hex}.test"
+        self.answer = [GOOD]
+        self.answering, self.ended = threading.Event(), threading.Event()
+        self.answering.set()
+        self.asked = []
+        self._real = socket.getaddrinfo
+
+    def forward(self, host, *more, **options):
+        host = os.fsdecode(host or "")
+        if not host.endswith((".test", ".test.")):
+            return self._real(host, *more, **options)
+        self.asked.append(host)
+        (self.ended if host.startswith("hung") else self.answering).wait(60)
+        if isinstance(self.answer, int):
+            raise socket.gaierror(self.answer, "failure")
+        return [found for each in self.answer for found in self._real(each, *more, **options)]
+
+    def reverse(self, address):
+        self.asked.append(address)
+        return "pod.back.test", [], [address]
+
+
+@pytest.fixture
+def dns(monkeypatch):
+    made = Dns()
+    monkeypatch.setattr(socket, "getaddrinfo", made.forward)
+    monkeypatch.setattr(socket, "gethostbyaddr", made.reverse)
+    yield made
+    made.answering.set()
+    made.ended.set()
+
+
+@pytest.fixture(scope="module")
+def port():
+    with running(PYKVD) as server, silent(server.client_port):
+        yield server.client_port
+
+
+@contextmanager
+def silent(port):
+    """A listener with a full backlog drops connections as a firewall does."""
+    with socket.create_server((SILENT, port), backlog=0), socket.create_connection((SILENT, port)):
+        yield
+
+
+def run(work, runner=uvloop.run):
+    return runner(asyncio.wait_for(work, 20))
+
+
+def blocking(host, port, **options):
+    with Client(f"{host}:{port}", **options) as client:
+        client.put("k", "v")
+
+
+def asynchronous(host, port, **options):
+    async def put():
+        async with AsyncClient(f"{host}:{port}", **options) as client:
+            await client.put("k", "v")
+
+    run(put(), asyncio.run)
+
+
+def peer(host, port, timeout=10):
+    async def connect():
+        limits = PeerLimits(connect_timeout=timeout)
+        await (await Channel.connect(f"http://{host}:{port}", limits)).wait_closed()
+
+    run(connect())
+
+
+def http(host, port):
+    assert run(fetch("GET", f"http://{host}:{port}/version", tls=None)).status == 200
+
+
+def gateway(host, port):
+    async def forward():
+        forwarder = Forwarder([(host, port)])
+        try:
+            await fetch("GET", f"http://{GOOD}:{await forwarder.listen(GOOD, 0)}/version", tls=None)
+        finally:
+            await forwarder.close()
+
+    run(forward())
+
+
+def doctor(host, port):
+    out, _, _ = run_cli([f"--endpoints={host}:{port}", "--dial-timeout=10s", "doctor"], {})
+    assert b"leads" in out
+    assert b"no /metrics" not in out
+
+
+WAYS = [blocking, asynchronous, peer, http, gateway, doctor]
+
+
+@pytest.mark.parametrize("way", WAYS)
+def test_a_silent_first_address(dns, port, way):
+    dns.answer = [SILENT, GOOD]
+    way(dns.name, port)
+
+
+@pytest.mark.parametrize("way", WAYS)
+def test_the_last_good_addresses_serve_while_dns_fails_or_hangs(dns, port, way):
+    way(dns.name, port)
+    dns.answer = socket.EAI_AGAIN
+    way(dns.name, port)
+    dns.answering.clear()
+    way(dns.name, port)
+
+
+@pytest.mark.parametrize("way", [blocking, asynchronous, peer])
+def test_a_look_up_may_take_longer_than_connecting(dns, port, way):
+    dns.answering.clear()
+    threading.Timer(0.8, dns.answering.set).start()
+    way(dns.name, port, **({"timeout": 0.5} if way is peer else {"times": Times(dial=0.5)}))
+
+
+@pytest.mark.parametrize("way", [blocking, asynchronous])
+@pytest.mark.parametrize("dial", [0.05, 9])
+def test_a_call_ends_while_its_one_look_up_hangs(dns, port, way, dial):
+    dns.answering.clear()
+    with pytest.raises(EtcdError, match=f"lookup {dns.name}: no answer from DNS"):
+        way(dns.name, port, timeout=0.4, times=Times(dial=dial))
+    assert len(dns.asked) <= 1
+
+
+def test_a_name_that_has_moved_or_is_deleted(dns, port, monkeypatch):
+    monkeypatch.setattr("pykvd.common.resolving.FRESH_WAIT_S", 60)
+    peer(dns.name, port)
+    dns.answer = ["127.0.0.3"]
+    with pytest.raises(ConnectionRefusedError):
+        peer(dns.name, port)
+    dns.answer = socket.EAI_AGAIN
+    with pytest.raises(ConnectionRefusedError, match="DNS, and its last addresses fail"):
+        peer(dns.name, port)
+    dns.answer = socket.EAI_NONAME
+    with pytest.raises(OSError, match=r"no such host in DNS$"):
+        peer(dns.name, port)
+
+
+def test_no_error_hides_a_refusal(dns):
+    dns.answer, port = [GOOD, UNROUTABLE, SILENT], free_port()
+    every = "Connection refused.*unreachable.*no answer"
+    with silent(port), pytest.raises(ConnectionRefusedError, match=every):
+        peer(dns.name, port, timeout=0.5)
+
+
+def test_a_silent_address_does_not_hold_back_the_news_of_a_crash(dns):
+    dns.answer, port = [SILENT, GOOD], free_port()
+    with silent(port):
+        with socket.create_server((GOOD, port)):
+            peer(dns.name, port)
+        with pytest.raises(ConnectionRefusedError):
+            peer(dns.name, port, timeout=3600)
+
+
+def test_the_doctor_names_dns(dns, port):
+    dns.answering.clear()
+    flags = [f"--endpoints={dns.name}:{port}", "--dial-timeout=300ms"]
+    first, second = json.loads(run_cli([*flags, "doctor", "-w", "json"], {})[0])["findings"]
+    assert "resolv.conf" in first["advice"]
+    assert f"lookup {dns.name}: no answer from DNS" in second["text"]
+
+
+def test_pykvctl_names_dns(dns, port):
+    dns.answering.clear()
+    flags = [f"--endpoints={dns.name}:{port}", "--command-timeout=300ms"]
+    assert f"lookup {dns.name}: no answer from DNS" in run_cli([*flags, "get", "k"], {})[1].decode()
+
+
+def test_forward_names_come_first_and_none_waits_for_another(dns, monkeypatch):
+    monkeypatch.setattr("pykvd.net.tls.addresses.FORWARD_FIRST_S", 60)
+    run(check_names([f"hung.{dns.name}", dns.name], GOOD))
+    assert GOOD not in dns.asked
+
+
+def test_a_wildcard_needs_the_reverse_name(dns):
+    run(check_names([f"hung.{dns.name}", "*.back.test"], "127.0.0.9"))
+    dns.answer = socket.EAI_AGAIN
+    with pytest.raises(TlsError, match="no answer from DNS"):
+        run(check_names([dns.name, "*.other.test"], "127.0.0.9"))
+
+
+def test_clients_accept_the_certificate_names_of_go(dns, tmp_path):
+    ca = CertificateAuthority(tmp_path)
+    pair = ca.issue("cn.x.test", hosts=["*.test", "a*.x.test"])
+    server = SecureServer(PYKVD, tmp_path, [f"--cert-file={pair.cert}", f"--key-file={pair.key}"])
+    try:
+        server.start()
+        for way in (blocking, asynchronous):
+            for host in (dns.name, f"{dns.name}.", f"_{dns.name}"):
+                way(host, server.client_port, tls=TLS(ca=ca.file))
+            for host in ("cn.x.test", "ab.x.test"):
+                with pytest.raises(EtcdError, match="Hostname mismatch"):
+                    way(host, server.client_port, tls=TLS(ca=ca.file), timeout=1)
+    finally:
+        server.kill()
