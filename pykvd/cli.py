@@ -105,7 +105,7 @@ def run(arguments: Sequence[str]) -> int:
 def _start(given: dict[str, object], **fixed: Any) -> int:
     if given.get("version"):
         return _print(version_text())
-    with open_log():
+    with open_log(background=True):
         config = configure(Config, given, os.environ)
     return _serve(replace(config, **fixed) if fixed else config)
 
@@ -141,7 +141,7 @@ def _serve(config: Config) -> int:
     holder = Holder()
     try:
         outputs = held_log_outputs(config, holder)
-        log = open_log(config.log_level, config.log_format, outputs, rotation)
+        log = open_log(config.log_level, config.log_format, outputs, rotation, background=True)
     except OSError as error:
         sys.stderr.write(f"{opening(error)}\n")
         return 1

@@ -329,6 +329,15 @@ groups:
           summary: "{{ $labels.instance }} waits {{ $value }} s for member {{ $labels.To }}."
           description: The network is slow, unless one of the two lacks CPU (PykvdLacksCpu, PykvdLoopLate). Elections begin when answers come too late.
 
+      - alert: PykvdLogStalled
+        expr: pykvd_log_delay_seconds > 5 or increase(pykvd_log_dropped_lines_total[5m]) > 0
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          check: logs
+          summary: "{{ $labels.instance }} cannot write its log lines."
+          description: Nobody reads its stderr, or the disk of --log-outputs hangs or is full.
+
       - alert: PykvdFewDescriptors
         expr: process_open_fds / process_max_fds > 0.8
         for: 10m

@@ -22,6 +22,7 @@ COUNTED = frozenset(
         "etcd_server_slow_apply_total",
         "grpc_server_handled_total",
         "pykvd_leader_handovers_seen_total",
+        "pykvd_log_dropped_lines_total",
         "pykvd_loop_cpu_seconds_total",
         "pykvd_loop_cpu_wait_seconds_total",
         "pykvd_loop_lag_seconds",

@@ -46,7 +46,7 @@ def main(data_dir: str, ports: tuple[int, ...], log_level: str) -> None:
     cluster = BackgroundCluster(len(pairs), Config(), Path(data_dir), ports=pairs)
     try:
         # The log ends first: members that are ended together would complain of each other.
-        with open_log(log_level, "console"):
+        with open_log(log_level, "console", background=True):
             for handler in logging.getLogger(ROOT).handlers:
                 handler.addFilter(_name_member)
             cluster.start()

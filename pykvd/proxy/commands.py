@@ -74,12 +74,15 @@ def serve(
             asyncio.get_running_loop().add_signal_handler(number, stop.set)
         await work(stop)
 
-    with open_log(level), asyncio.Runner(loop_factory=new_event_loop) as runner:
-        try:
+    try:
+        with (
+            open_log(level, background=True),
+            asyncio.Runner(loop_factory=new_event_loop) as runner,
+        ):
             runner.run(main())
-        except (GatewayError, OSError, PemError) as error:
-            sys.stderr.write(f"{error}\n")
-            return 1
+    except (GatewayError, OSError, PemError) as error:
+        sys.stderr.write(f"{error}\n")
+        return 1
     return 0
 
 

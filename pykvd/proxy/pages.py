@@ -6,7 +6,7 @@ import asyncio
 import json
 from typing import TYPE_CHECKING
 
-from pykvd.api.metrics import certificates
+from pykvd.api.metrics import certificates, logs
 from pykvd.api.metrics.exposition import CONTENT_TYPE, counter, gauge, render
 from pykvd.client.wire.tls import verifying_context
 from pykvd.net.http import Application, Exchange, Handler, HttpServer, Response
@@ -93,6 +93,7 @@ class Pages:
                 watches.clients - watches.upstream_watches,
             ),
             *certificates.families(self.certificate_files),
+            *logs.families(),
         ]
         return Response(200, (("Content-Type", CONTENT_TYPE),), render(families))
 

@@ -72,7 +72,7 @@ class Metrics:
     def _counts(self) -> Iterator[Family]:
         """Yield the metrics that are cheap to read, with all that the history keeps."""
         # Import only when needed: a member starts sooner without them.
-        from pykvd.api.metrics import calls, network, server, storage  # noqa: PLC0415
+        from pykvd.api.metrics import calls, logs, network, server, storage  # noqa: PLC0415
 
         timed = self._config.metrics == "extensive"
         yield from calls.families(self.clients, timed=timed)
@@ -96,6 +96,7 @@ class Metrics:
             local.member_id, node.peers.network, node.event_log, self._prober
         )
         yield from quotas.counts(self._node.applier)
+        yield from logs.families(sum(each.log_lines_dropped for each in self.clients))
         yield from self._lag.families()
 
     def _families(self) -> Iterator[Family]:

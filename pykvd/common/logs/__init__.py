@@ -11,6 +11,7 @@ import json
 import logging
 import sys
 import time
+from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Self, TextIO
 
 if TYPE_CHECKING:
@@ -157,11 +158,9 @@ class Log:
 
         After a rename lines go to the new file even without this.
         """
-        from logging.handlers import WatchedFileHandler  # noqa: PLC0415 - brings pickle along
-
         for handler in self._handlers:
-            if isinstance(handler, WatchedFileHandler):
-                handler.reopenIfNeeded()
+            if hasattr(handler, "reopen"):
+                handler.reopen()
 
     def close(self) -> None:
         """Flush and remove the handlers."""
@@ -189,17 +188,20 @@ def open_log(
     line_format: str = "json",
     outputs: Sequence[str | Path] = ("default",),
     rotation: RotationConfig | None = None,
+    *,
+    background: bool = False,
 ) -> Log:
     """Write pykvd's records to `outputs`: `default`, `stderr`, `stdout` or paths of files.
 
-    With `rotation` the files rotate themselves. Raises KeyError for an unknown level, OSError for
-    a file that cannot be opened.
+    With `rotation` the files rotate themselves. With `background` threads write, and an output that
+    stalls loses lines instead of stopping the program; forks of the process then log nothing.
+    Raises KeyError for an unknown level, OSError for a file that cannot be opened.
     """
     formatter = JsonFormatter() if line_format == "json" else ConsoleFormatter()
     handlers: list[logging.Handler] = []
     try:
         for output in dict.fromkeys(outputs):
-            handlers.append(_open_handler(output, rotation))  # noqa: PERF401 - see the except clause
+            handlers.append(_open_handler(output, rotation, background))  # noqa: PERF401 - see the except clause
     except OSError:
         for handler in handlers:
             handler.close()
@@ -217,17 +219,26 @@ class _StreamHandler(logging.StreamHandler[TextIO]):
             super().handleError(record)
 
 
-def _open_handler(output: str | Path, rotation: RotationConfig | None) -> logging.Handler:
+def _open_handler(
+    output: str | Path, rotation: RotationConfig | None, background: bool
+) -> logging.Handler:
+    from pykvd.common.logs.background import BackgroundHandler, Stream  # noqa: PLC0415 - a cycle
+
     if output in STREAMS:
         # Under systemd stderr is the journal.
-        return _StreamHandler(sys.stdout if output == "stdout" else sys.stderr)
+        stream = sys.stdout if output == "stdout" else sys.stderr
+        if background:
+            with suppress(AttributeError, ValueError):  # it is closed, or in memory
+                return BackgroundHandler(Stream(stream.fileno()))
+        return _StreamHandler(stream)
+    from pykvd.common.logs.file import FileHandler, LogFile  # noqa: PLC0415 - few ask for it
+
+    handler = BackgroundHandler if background else FileHandler
     if rotation:
-        from pykvd.common.logs.rotation import RotatingFile  # noqa: PLC0415 - few ask for it
+        from pykvd.common.logs.rotation import RotatingFile  # noqa: PLC0415
 
-        return RotatingFile(output, rotation)
-    from pykvd.common.logs.file import LogFile  # noqa: PLC0415
-
-    return LogFile(output)
+        return handler(RotatingFile(output, rotation))
+    return handler(LogFile(output))
 
 
 def _printable(text: str) -> str:

@@ -1,27 +1,70 @@
 """A log file that other programs may rotate."""
 
+import logging
+import os
 from contextlib import suppress
-from logging.handlers import WatchedFileHandler
 from pathlib import Path
-from typing import cast
 
 from pykvd.common.held import HeldPath
 
 
-class LogFile(WatchedFileHandler):
-    """The handler of such a file. Unlike its base class it does not turn a held path into text."""
+class LogFile:
+    """Such a file. It has no buffer, whose lock a stalled disk would keep at the exit."""
+
+    #: Bytes of lines that are written together.
+    chunk_bytes = 1 << 16
 
     def __init__(self, path: str | Path) -> None:
         """Open the file. Raises OSError."""
         self._path = path if isinstance(path, HeldPath) else Path(path).absolute()
-        super().__init__(path, encoding="utf-8", delay=True)
-        self.baseFilename = cast(str, self._path)
-        self.stream = self._open()
-        self._statstream()
+        self._open()
 
-    def reopenIfNeeded(self) -> None:  # noqa: N802 - inherited
+    def _open(self) -> None:
+        self._file = self._path.open("ab", buffering=0)
+        self._opened = os.fstat(self._file.fileno())
+
+    def write(self, data: bytes) -> None:
+        """Append to the file that has the name now. Raises OSError."""
+        self._reopen()
+        while data:
+            data = data[self._file.write(data) :]
+
+    def _reopen(self) -> None:
         """Go on in the old file if no new one can be made, as when its directory is gone."""
         with suppress(OSError):
-            if not self._path.exists():
-                self._path.touch()
-            super().reopenIfNeeded()
+            if os.path.samestat(self._path.stat(), self._opened):
+                return
+        with suppress(OSError):
+            old = self._file
+            self._open()
+            old.close()
+
+    def close(self) -> None:
+        """Close the file."""
+        self._file.close()
+
+
+class FileHandler(logging.Handler):
+    """Writes each line to a file before it returns."""
+
+    def __init__(self, file: LogFile) -> None:
+        super().__init__()
+        self._file = file
+
+    def emit(self, record: logging.LogRecord) -> None:
+        """Write the line."""
+        try:
+            self._file.write(f"{self.format(record)}\n".encode())
+        except Exception:  # noqa: BLE001 - logging never raises
+            self.handleError(record)
+
+    def reopen(self) -> None:
+        """Make the file again if it was renamed."""
+        assert self.lock
+        with self.lock:
+            self._file.write(b"")
+
+    def close(self) -> None:
+        """Close the file."""
+        self._file.close()
+        super().close()

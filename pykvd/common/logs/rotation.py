@@ -20,7 +20,6 @@ from pykvd.common import durable
 from pykvd.common.logs.file import LogFile
 
 if TYPE_CHECKING:
-    from logging import LogRecord
     from pathlib import Path
 
 #: Mebibytes of a file, unless the settings say otherwise.
@@ -65,7 +64,7 @@ class RotationConfig:
 
 
 class RotatingFile(LogFile):
-    """The handler of such a file."""
+    """Such a file."""
 
     def __init__(self, path: str | Path, config: RotationConfig) -> None:
         """Open the file. Raises OSError."""
@@ -73,21 +72,19 @@ class RotatingFile(LogFile):
         self._tidying: threading.Thread | None = None
         super().__init__(path)
 
-    def emit(self, record: LogRecord) -> None:
-        """Write the line, into a new file when the old one is full."""
-        try:
-            if self.stream and self.stream.tell() >= self._config.max_size * _MEBIBYTE:
+    def write(self, data: bytes) -> None:
+        """Append, to a new file when the old one is full. Raises OSError."""
+        with suppress(OSError):  # a file that is too long is better than lost lines
+            if self._file.tell() >= self._config.max_size * _MEBIBYTE:
                 self._rotate()
-        except OSError:
-            self.handleError(record)
-        super().emit(record)
+        super().write(data)
 
     def _rotate(self) -> None:
         now = time.time()
         while (backup := self._backup(now)).exists():
             now += 0.001
         durable.rename(self._path, backup)
-        self.reopenIfNeeded()
+        self._reopen()
         self._tidy_up()
 
     def _backup(self, now: float) -> Path:

@@ -1,4 +1,4 @@
-"""Checks of what the members run on: CPU, memory, disks, network, descriptors and clocks."""
+"""Checks of what the members run on: CPU, memory, disks, network, logs, descriptors and clocks."""
 
 from collections.abc import Iterator
 from statistics import median_high
@@ -163,6 +163,20 @@ def _slow_trips(member: MemberFacts, other: MemberFacts, seconds: float) -> Iter
         p50 = window.counted.quantile(metric, 0.5, FEW, To=other.id)
         if p50 - explained >= SLOW_LINK_S:
             yield f"p50 of round trips was above {span(p50)} {lately(window)}"
+
+
+def logs(facts: Facts) -> Iterator[Finding]:
+    """Outputs of log lines that take none now, or have lost some."""
+    advice = "see that its stderr is read, and that the disk of `--log-outputs` works and has room"
+    for each in facts.members:
+        if (delay := each.metrics.value("pykvd_log_delay_seconds") or 0) >= HUNG_S:
+            text = f"log lines of {each.name} have waited for {span(delay)}"
+            yield Finding(Severity.WARNING, f"{text}; it refuses changes that it audits", advice)
+        for window in each.recent(facts.window_s):
+            if dropped := window.total("pykvd_log_dropped_lines_total"):
+                text = f"{each.name} dropped {dropped:.0f} log lines {lately(window)}"
+                yield Finding(Severity.WARNING, text, advice)
+                break
 
 
 def descriptors(facts: Facts) -> Iterator[Finding]:

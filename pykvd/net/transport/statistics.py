@@ -50,6 +50,7 @@ class Counters:
         "connections_accepted",
         "connections_refused",
         "cutoffs",
+        "log_lines_dropped",
         "methods",
     )
 
@@ -62,6 +63,8 @@ class Counters:
         self.certificates = ClientCertificates()
         self.cutoffs: dict[str, int] = {}
         """Connections of the process that a limit has ended, by limit."""
+        self.log_lines_dropped = 0
+        """Only workers set it."""
         self.methods: dict[str, dict[str, MethodCounters]] = {}
         """By path, then by version of the client API."""
 
@@ -74,6 +77,7 @@ class Counters:
         self.bytes_sent = other.bytes_sent
         self.cutoffs.update(other.cutoffs)
         self.certificates = other.certificates
+        self.log_lines_dropped = other.log_lines_dropped
         self.methods = other.methods
 
     def of_method(self, path: str, version: str = "unknown") -> MethodCounters:

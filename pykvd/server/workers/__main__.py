@@ -11,7 +11,7 @@ import socket
 import sys
 from typing import TYPE_CHECKING
 
-from pykvd.common.logs import open_log
+from pykvd.common.logs import background, open_log
 from pykvd.common.logs.unhandled import new_event_loop
 from pykvd.common.version import VERSION
 from pykvd.net.transport import Server
@@ -39,6 +39,7 @@ class Worker:
         self._begun: asyncio.Future[Setup] = self._loop.create_future()
         self._draining: asyncio.Future[float] = self._loop.create_future()
         self._scheduler = Scheduler()
+        self._dropped_before = 0
         self._front = Front(
             {
                 kind.SETUP: lambda _, __, payload: self._begun.set_result(pickle.loads(payload)),  # noqa: S301 - of our parent
@@ -57,7 +58,7 @@ class Worker:
         connection = socket.socket(fileno=descriptor)
         await self._loop.create_unix_connection(lambda: self._channel, sock=connection)
         setup = await self._begun
-        with open_log(*setup.log):
+        with open_log(*setup.log, background=True):
             server = self._make_server(setup)
             await _listen(server, setup)
             gc.freeze()
@@ -79,13 +80,15 @@ class Worker:
             scheduler=self._scheduler,
         )
         server.counters.copy_from(setup.counters)
+        self._dropped_before = setup.counters.log_lines_dropped
         server.counters.certificates.connections.clear()  # they ended with the last worker
         return server
 
     def _count(self, counters: Counters, sent: tuple[int, int] | None) -> None:
         """Send the counters to the main process if there was any traffic."""
         received = counters.bytes_received + counters.connections_accepted
-        received += sum(counters.cutoffs.values())
+        counters.log_lines_dropped = self._dropped_before + background.dropped_lines()
+        received += sum(counters.cutoffs.values()) + counters.log_lines_dropped
         state = received, len(counters.certificates.connections)
         if state != sent:
             self._channel.send(kind.COUNTERS, 0, 0, pickle.dumps(counters))

@@ -71,6 +71,8 @@ CONSTANT = {
 BY_DOCTOR = {
     "pykvd_cluster_info",
     "pykvd_cluster_voters",
+    "pykvd_log_delay_seconds",
+    "pykvd_log_dropped_lines_total",
     "pykvd_loop_cpu_wait_seconds_total",
     "pykvd_disk_available_bytes",
     "pykvd_memory_used_bytes",

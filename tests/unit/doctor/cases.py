@@ -129,6 +129,9 @@ SICK = {
         2, 'pykvd_join_other_cluster{address="http://n3:2380"} 1'
     ),
     "warning links n2 cannot reach n3": member(2, 'etcd_network_active_peers{Remote="3"} 0'),
+    "warning links n2 cannot reach n3: DNS fails": member(2, 'pykvd_peer_unresolved{To="3"} 1'),
+    "warning logs log lines of n2 have waited for 5s": member(2, "pykvd_log_delay_seconds 5"),
+    "warning logs n2 dropped 7 log lines": lately(2, "pykvd_log_dropped_lines_total 7"),
     "warning lag n2 lags by 1000 entries": member(2, raftAppliedIndex=4000),
     'warning prefixes the quota of "/a/" is full: bytes 990 B of 1.0 kB': member(2, prefix(990)),
     'warning prefixes the quota of "/a/" is nearly full: keys 8 of 10': member(2, prefix(1, 8)),

@@ -44,6 +44,7 @@ LIMITS = {
     "SlowApplies": [clients.SLOW_APPLIES],
     "Overloaded": [clients.OVERLOADED, round(clients.OVERLOADED / 10, 9), clients.WAITING],
     "DiskHangs": [machines.HUNG_S],
+    "LogStalled": [machines.HUNG_S],
     "SlowDisk": machines.SLOW_DISK[0][2:],
     "SlowSync": machines.SLOW_DISK[1][2:],
     "SlowCommit": machines.SLOW_DISK[2][2:],

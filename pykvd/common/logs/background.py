@@ -1,0 +1,244 @@
+"""Writes log lines in a thread, so that a full pipe or a stalled disk does not stop the process.
+
+Lines wait in memory meanwhile. Beyond a limit they are dropped, counted, and reported in the log.
+"""
+
+from __future__ import annotations
+
+import logging
+import os
+import select
+import threading
+from collections import deque
+from contextlib import suppress
+from typing import TYPE_CHECKING, NamedTuple
+
+from pykvd.common import clocks
+from pykvd.common.logs import ROOT, Event
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from pykvd.common.logs.file import LogFile
+
+#: Bytes of ordinary lines that may wait. The oldest are dropped: the last say why a process ends.
+ORDINARY_BYTES = 1 << 20
+#: Bytes of audit lines that may wait. Those of changes that a client asked for here always do.
+AUDIT_BYTES = 32 << 20
+#: Seconds of each second that callers wait for their lines, so that a crash does not lose them.
+WAIT_S = 0.05
+#: Closing gives up when nothing was written for the first of these times, or after the second.
+CLOSE_IDLE_S, CLOSE_S = 2.0, 20.0
+DROPPED = "log lines were dropped: the output did not take them"
+
+_AUDIT = f"{ROOT}.audit"
+_open: list[BackgroundHandler] = []
+os.register_at_fork(after_in_child=_open.clear)
+
+
+def dropped_lines() -> int:
+    """Lines that the outputs of this process have dropped."""
+    return sum(each.dropped for each in _open)
+
+
+def delay() -> float:
+    """Seconds for which the slowest output has been behind."""
+    return max((each.delay for each in _open), default=0.0)
+
+
+def behind() -> list[BackgroundHandler]:
+    """The outputs that have not written all their lines."""
+    return [each for each in _open if each.delay]
+
+
+class Stream:
+    """A standard stream, without the buffer whose lock Python needs at the exit."""
+
+    #: A pipe may mix a longer write with those of other processes.
+    chunk_bytes = select.PIPE_BUF
+
+    def __init__(self, descriptor: int) -> None:
+        self._descriptor = descriptor
+
+    def write(self, data: bytes) -> None:
+        """Block until all is written. Raises OSError."""
+        while data:
+            try:
+                data = data[os.write(self._descriptor, data) :]
+            except BlockingIOError:  # any process that shares it can make it non-blocking
+                select.select([], [self._descriptor], [])
+
+    def close(self) -> None:
+        """Leave it open."""
+
+
+class _Line(NamedTuple):
+    number: int
+    since: float
+    data: bytes
+    is_audit: bool
+
+
+class _Queue:
+    def __init__(self) -> None:
+        self.lines: deque[_Line] = deque()
+        self.size = 0
+
+    def push(self, line: _Line) -> None:
+        self.lines.append(line)
+        self.size += len(line.data)
+
+    def pop(self) -> _Line:
+        line = self.lines.popleft()
+        self.size -= len(line.data)
+        return line
+
+
+class BackgroundHandler(logging.Handler):
+    """One output and its thread. `_changed` guards the state, and is never held during I/O."""
+
+    def __init__(self, output: Stream | LogFile) -> None:
+        super().__init__()
+        self._output = output
+        self._changed = threading.Condition()
+        self._ordinary, self._audit = _Queue(), _Queue()
+        #: Numbers of the last line that was queued, and of the last that no longer waits.
+        self._queued = self._written = 0
+        #: When the oldest line that is not written was queued.
+        self._since: float | None = None
+        self._callbacks: deque[tuple[int, Callable[[], object]]] = deque()
+        self.dropped = self._dropped_audit = 0
+        self._reported = 0, 0
+        self._second, self._waited = 0, 0.0
+        self._closing = False
+        self._thread = threading.Thread(target=self._run, name="pykvd-log", daemon=True)
+        self._thread.start()
+        _open.append(self)
+
+    @property
+    def delay(self) -> float:
+        """Seconds for which the oldest line has waited; 0 only if none does."""
+        since = self._since
+        return 0.0 if since is None else max(clocks.monotonic() - since, 1e-9)
+
+    def emit(self, record: logging.LogRecord) -> None:
+        """Queue the line, and wait a moment for it unless the output is behind."""
+        try:
+            data = self._encode(record)
+        except Exception:  # noqa: BLE001 - logging never raises
+            self.handleError(record)
+            return
+        is_audit = record.name == _AUDIT
+        is_change = is_audit and record.levelno == logging.INFO
+        with self._changed:
+            if is_audit and self._audit.size > AUDIT_BYTES and not (is_change and _peer(record)):
+                self._drop(is_audit=True)
+                return
+            self._queue(data, is_audit=is_audit)
+            if not is_change:  # its client waits instead (`when_written`)
+                self._wait_briefly()
+
+    def when_written(self, callback: Callable[[], object]) -> None:
+        """Call back, in any thread, when none of the lines so far waits any more."""
+        with self._changed:
+            self._callbacks.append((self._queued, callback))
+            self._call_back()
+
+    def reopen(self) -> None:
+        """Make a file again if it was renamed."""
+        with self._changed:
+            self._queue(b"", is_audit=False)
+
+    def close(self) -> None:
+        """Write the remaining lines, for as long as the output takes some."""
+        if self in _open:
+            _open.remove(self)
+            with self._changed:
+                self._closing = True
+                self._changed.notify_all()
+            until, before = clocks.monotonic() + CLOSE_S, -1
+            while self._written != before and clocks.monotonic() < until:
+                before = self._written
+                self._thread.join(CLOSE_IDLE_S)
+        super().close()
+
+    def _encode(self, record: logging.LogRecord) -> bytes:
+        return f"{self.format(record)}\n".encode()
+
+    def _queue(self, data: bytes, *, is_audit: bool) -> None:
+        while self._ordinary.size > ORDINARY_BYTES:
+            self._ordinary.pop()
+            self._drop(is_audit=False)
+        self._queued += 1
+        line = _Line(self._queued, clocks.monotonic(), data, is_audit)
+        (self._audit if is_audit else self._ordinary).push(line)
+        if self._since is None:
+            self._since = line.since
+            self._changed.notify_all()
+
+    def _drop(self, *, is_audit: bool) -> None:
+        self.dropped += 1
+        self._dropped_audit += is_audit
+
+    def _wait_briefly(self) -> None:
+        now = clocks.monotonic()
+        if int(now) != self._second:
+            self._second, self._waited = int(now), 0.0
+        if (seconds := WAIT_S - max(self._waited, self.delay)) > 0:
+            self._changed.wait_for(lambda: self._since is None, seconds)
+            self._waited += clocks.monotonic() - now
+
+    def _call_back(self) -> None:
+        while self._callbacks and self._callbacks[0][0] <= self._written:
+            with suppress(RuntimeError):  # its loop is closed
+                self._callbacks.popleft()[1]()
+
+    def _run(self) -> None:
+        while lines := self._take():
+            try:
+                self._report_drops()
+                self._output.write(b"".join(each.data for each in lines))
+            except OSError:  # the reader is gone, or the disk is full
+                with self._changed:
+                    for each in lines:
+                        self._drop(is_audit=each.is_audit)
+            self._done(lines[-1].number)
+        with suppress(OSError):
+            self._output.close()
+
+    def _next(self) -> _Queue | None:
+        ordinary, audit = self._ordinary, self._audit
+        if ordinary.lines and audit.lines:
+            return ordinary if ordinary.lines[0].number < audit.lines[0].number else audit
+        return ordinary if ordinary.lines else audit if audit.lines else None
+
+    def _take(self) -> list[_Line]:
+        """Wait for the lines of one write; there are none at the end."""
+        lines: list[_Line] = []
+        room = self._output.chunk_bytes
+        with self._changed:
+            self._changed.wait_for(lambda: self._next() or self._closing)
+            while (queue := self._next()) and (not lines or len(queue.lines[0].data) <= room):
+                lines.append(queue.pop())
+                room -= len(lines[-1].data)
+        return lines
+
+    def _done(self, number: int) -> None:
+        with self._changed:
+            queue = self._next()
+            self._written, self._since = number, queue.lines[0].since if queue else None
+            self._call_back()
+            self._changed.notify_all()
+
+    def _report_drops(self) -> None:
+        counts = self.dropped, self._dropped_audit
+        if counts != self._reported:
+            lines, audit = counts[0] - self._reported[0], counts[1] - self._reported[1]
+            event = Event(DROPPED, {"lines": lines, "audit_lines": audit})
+            record = logging.LogRecord(ROOT, logging.WARNING, __file__, 0, event, None, None)
+            self._output.write(self._encode(record))
+            self._reported = counts
+
+
+def _peer(record: logging.LogRecord) -> object:
+    return isinstance(record.msg, Event) and record.msg.fields.get("peer")
