@@ -54,7 +54,8 @@ def run(files: Files, listener: socket.socket, starter: socket.socket, hello: He
     rotation = None
     if config.enable_log_rotation:
         rotation = RotationConfig.parse(config.log_rotation_config_json)
-    with open_log(config.log_level, config.log_format, held_log_outputs(config, holder), rotation):
+    outputs = held_log_outputs(config, holder)
+    with open_log(config.log_level, config.log_format, outputs, rotation, background=True):
         control = Control(files, holder, listener, starter, settings)
         return _Daemon(files, holder, settings, config, control).serve()
 
