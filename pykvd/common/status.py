@@ -2,6 +2,9 @@
 
 from enum import IntEnum
 
+#: Text of a refusal with UNAVAILABLE that has changed nothing; another member may take the call.
+AUDIT_STALLED = "pykvd: the audit log of this member cannot be written"
+
 
 class Code(IntEnum):
     """gRPC status codes (grpc/grpc doc/statuscodes.md)."""

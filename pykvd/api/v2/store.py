@@ -15,6 +15,7 @@ from pykvd.api.v2.nodes import to_bytes
 from pykvd.api.v2.state import Record, State
 from pykvd.api.v2.writing import Writer, delete, put
 from pykvd.api.v3.lease import TIME_TO_LIVE
+from pykvd.cluster.node.observation.audit import check_log, when_logged
 from pykvd.common.errors import RpcError
 from pykvd.common.fairqueue import client_of
 from pykvd.common.keyrange import prefix_end
@@ -245,15 +246,21 @@ class V2Store:
 
     async def change(self, request: KeyRequest, peer: str = "", user: str = "") -> Event:
         """Make a change for the client at `peer` and return its event. Raises V2Error."""
+        audited = peer and self.local.config.audit_writes
         try:
             self._quota.check(len(request.value))
+            if audited:
+                check_log()
         except RpcError as error:
             raise V2Error(RAFT_INTERNAL, error.message) from None
         event = await self._writer.change(request, client_of(peer, user))
-        if peer and self.local.config.audit_writes:
+        if audited:
             key = to_bytes(event.key)
             cause = {"method": "v2", "user": shown(user), "peer": peer}
             self._audit.wrote(event.action, key, event.index, **cause)
+            logged = asyncio.Event()
+            when_logged(logged.set)
+            await logged.wait()
         return event
 
     async def commit(self, guard: bytes, success: list[rpc.RequestOp], caller: Identity) -> bool:

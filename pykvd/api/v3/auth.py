@@ -15,7 +15,7 @@ from pykvd.api.v3.passwords import Passwords, check_length
 from pykvd.api.v3.read_scheduler import ReadScheduler
 from pykvd.api.v3.tasks import CallTasks
 from pykvd.cluster.node.machine import Machine
-from pykvd.cluster.node.observation.audit import Audit
+from pykvd.cluster.node.observation.audit import Audit, check_log, when_logged
 from pykvd.cluster.node.read.local_reads import LocalReads
 from pykvd.cluster.node.write.proposals import Proposals
 from pykvd.common.errors import Code, Failure, RpcError
@@ -108,6 +108,7 @@ class AuthService:
         caller = self._access.permit(call, action)
         payload = request.SerializeToString()
         self._proposals.admission.check_size(payload, caller)
+        check_log()
         change = _Change(self._audit, call, action, caller, request)
         self._proposals.propose(command, payload, request, change, caller=caller)
 
@@ -339,7 +340,7 @@ class _Change:
         """Log the change and answer the call."""
         fields = _audited(self._request)
         self._audit.changed(self._action, self._caller, self.peer, **fields)
-        self._call.reply(message)
+        when_logged(lambda: self._call.reply(message))
 
     def fail(self, code: int, message: str) -> None:
         """Log the refusal and fail the call."""

@@ -172,7 +172,7 @@ class Node:
             machine.time_ns,
             sequence=local.first_number,
             backlog=backlog,
-            admission=Admission(config.max_request_bytes, backend),
+            admission=Admission(config.max_request_bytes, backend, audited=config.audit_writes),
         )
         self.write_audit = WriteAudit(audit, store, peers.name_of) if config.audit_writes else None
         self.batches = Batches(

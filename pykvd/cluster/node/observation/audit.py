@@ -3,12 +3,17 @@
 Lines of the logger `audit`, on the member that the client talked to. They show names, permissions
 and kinds of requests, never passwords, hashes, tokens or values. With `--audit-log writes`
 every member also logs the changes of keys (`cluster/node/observation/write_audit.py`).
+
+A change is answered only when its lines are written, and none begins while the log is stalled.
 """
 
+import asyncio
+import logging
 from collections.abc import Callable
 
-from pykvd.common.errors import Failure, RpcError
-from pykvd.common.logs import get_logger
+from pykvd.common.errors import Code, Failure, RpcError
+from pykvd.common.logs import background, get_logger
+from pykvd.common.status import AUDIT_STALLED
 from pykvd.store.auth.identity import Identity, name_of
 
 #: Characters of a name, or bytes of a key, that are shown.
@@ -19,6 +24,8 @@ MAX_KEY_SHOWN = 4096
 GAVE_UP = "the client gave up waiting for the login"
 #: Refusals logged in one second; further ones are only counted.
 DENIALS_PER_SECOND = 50
+#: Seconds that the log may be behind before changes are refused.
+STALLED_S = 5.0
 _DENIALS = frozenset(
     failure.text
     for failure in (
@@ -32,6 +39,30 @@ _DENIALS = frozenset(
 ) | {GAVE_UP}
 
 _log = get_logger("audit")
+
+
+def check_log() -> None:
+    """Raise RpcError if the lines of a change could not be written now."""
+    if background.delay() > STALLED_S and _log.enabled(logging.INFO):
+        raise RpcError(Code.UNAVAILABLE, AUDIT_STALLED)
+
+
+def when_logged(callback: Callable[[], None]) -> None:
+    """Call back on the loop when all lines so far are written; at once if they are."""
+    outputs = background.behind() if _log.enabled(logging.INFO) else []
+    if not outputs:
+        callback()
+        return
+    loop, left = asyncio.get_running_loop(), len(outputs)
+
+    def written() -> None:
+        nonlocal left
+        left -= 1
+        if not left:
+            callback()
+
+    for each in outputs:
+        each.when_written(lambda: loop.call_soon_threadsafe(written))
 
 
 class Audit:

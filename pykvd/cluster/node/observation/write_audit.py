@@ -8,13 +8,15 @@ import asyncio
 from collections import deque
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack
+from functools import partial
 from itertools import islice
 from typing import NamedTuple
 
-from pykvd.cluster.node.observation.audit import Audit
+from pykvd.cluster.node.observation.audit import STALLED_S, Audit, when_logged
 from pykvd.cluster.node.responder import IGNORED, Responder, refuse
 from pykvd.cluster.node.write.proposal import Proposal
 from pykvd.common.errors import Failure
+from pykvd.common.logs import background
 from pykvd.store.apply.commands import Command
 from pykvd.store.auth.identity import Identity, name_of
 from pykvd.store.mvcc.record import TOMBSTONE
@@ -24,6 +26,8 @@ from pykvd.store.mvcc.store import Events, Store
 LINES_AT_ONCE = 100
 #: Long writes whose lines may be outstanding; beyond it applying waits for them.
 OUTSTANDING_MAX = 8
+#: Long writes pause this long for a log that is further behind, unless it is stalled.
+PAUSE_S = 0.05
 
 
 class Cause(NamedTuple):
@@ -34,14 +38,12 @@ class Cause(NamedTuple):
     proposal: Proposal | None
 
 
-class _LongWrite:
-    """The outstanding lines of a long write, as a responder that keeps its answer until `end`."""
+class _HeldAnswer:
+    """A responder that keeps its answer until `release`."""
 
     done = False
 
-    def __init__(self, lines: Iterator[None], responder: Responder) -> None:
-        self.lines = lines
-        self.resources = ExitStack()
+    def __init__(self, responder: Responder) -> None:
         self._responder = responder
         self._answer: bytes | None = None
 
@@ -55,12 +57,30 @@ class _LongWrite:
         """Pass an error on."""
         refuse(self._responder, code, message)
 
-    def end(self) -> None:
-        """Release the answer."""
+    def release(self) -> None:
+        """Let the answer go."""
         self.done = True
-        self.resources.close()
         if self._answer is not None:
             self.reply(self._answer)
+
+
+class _LongWrite(_HeldAnswer):
+    """The outstanding lines of a long write, and its answer."""
+
+    def __init__(self, lines: Iterator[None], responder: Responder) -> None:
+        super().__init__(responder)
+        self.lines = lines
+        self.resources = ExitStack()
+
+    def end(self) -> None:
+        """Release the answer when the last line is written."""
+        self.resources.close()
+        when_logged(self.release)
+
+
+def _release(answers: list[_HeldAnswer]) -> None:
+    for each in answers:
+        each.release()
 
 
 class WriteAudit:
@@ -87,6 +107,7 @@ class WriteAudit:
     def applied(self, origin: int) -> Iterator[None]:
         """Write or begin the lines of a batch of the member `origin`; yields now and then."""
         changes, self._changes = self._changes, []
+        held: list[_HeldAnswer] = []
         for (command, caller, proposal), revision, events in changes:
             fields = {
                 "method": command.name.lower(),
@@ -97,6 +118,9 @@ class WriteAudit:
             lines = self._lines(fields, revision, events)
             if isinstance(events, list):
                 yield from lines
+                if proposal and proposal.responder is not IGNORED:
+                    held.append(_HeldAnswer(proposal.responder))
+                    proposal.responder = held[-1]
                 continue
             self._audit.writes_many(revision, **fields)
             write = _LongWrite(lines, proposal.responder if proposal else IGNORED)
@@ -108,6 +132,8 @@ class WriteAudit:
             while len(self._long) > OUTSTANDING_MAX:
                 self._write_some()
                 yield
+        if held:
+            when_logged(partial(_release, held))
 
     def _lines(self, fields: dict[str, str], revision: int, events: Events) -> Iterator[None]:
         for event in events:
@@ -118,7 +144,10 @@ class WriteAudit:
     def _continue_soon(self) -> None:
         if self._long and not self._continuing:
             self._continuing = True
-            self._loop.call_soon(self._continue)
+            if PAUSE_S < background.delay() < STALLED_S:
+                self._loop.call_later(PAUSE_S, self._continue)
+            else:
+                self._loop.call_soon(self._continue)
 
     def _continue(self) -> None:
         self._continuing = False

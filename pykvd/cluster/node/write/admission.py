@@ -2,6 +2,7 @@
 
 from typing import Final
 
+from pykvd.cluster.node.observation.audit import check_log
 from pykvd.common.errors import Failure
 from pykvd.store.auth.identity import Identity
 from pykvd.store.mvcc.backend.backend import Backend
@@ -19,7 +20,8 @@ SIGNATURE_BYTES: Final = 4
 class Admission:
     """Limits the size of a request (`max_request_bytes`) and the bytes not yet in the store."""
 
-    def __init__(self, max_request_bytes: int, backend: Backend) -> None:
+    def __init__(self, max_request_bytes: int, backend: Backend, *, audited: bool = False) -> None:
+        self._audited = audited
         self.largest = max_request_bytes
         self._most = max_request_bytes - ENVELOPE_BYTES
         self._backend = backend
@@ -30,7 +32,7 @@ class Admission:
         return self._backend.uncommitted_bytes > UNCOMMITTED_BYTES_SLOW
 
     def check_size(self, payload: bytes, caller: Identity | None = None) -> None:
-        """Raise if a request is too large for the log, or too much is not in the store yet."""
+        """Raise if a request is too large for the log, or the store or the audit log lags."""
         size = len(payload)
         if caller is not None:
             size += len(caller.user) + SIGNATURE_BYTES
@@ -38,3 +40,5 @@ class Admission:
             raise Failure.REQUEST_TOO_LARGE.error()
         if self._backend.uncommitted_bytes > UNCOMMITTED_BYTES_MAX:
             raise Failure.TOO_MANY_REQUESTS.error()
+        if self._audited:
+            check_log()
