@@ -11,7 +11,7 @@ from enum import Enum, auto
 from typing import TYPE_CHECKING, Final
 
 from pykvd.client import errors
-from pykvd.common.status import Code
+from pykvd.common.status import AUDIT_STALLED, Code
 
 if TYPE_CHECKING:
     from pykvd.client.transport import CallError
@@ -20,7 +20,7 @@ PAUSE_MIN: Final = 0.025
 """The first pause after all endpoints have failed, in seconds; doubled with each round."""
 PAUSE_MAX: Final = 0.5
 
-_REFUSED: Final = frozenset({errors.NotSupportedForLearner.text})
+_REFUSED: Final = frozenset({errors.NotSupportedForLearner.text, AUDIT_STALLED})
 """Errors of one member that another member may not return."""
 NO_LOGIN: Final = frozenset(
     {errors.InvalidAuthToken.text, errors.AuthOldRevision.text, errors.UserEmpty.text}
