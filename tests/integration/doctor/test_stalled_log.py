@@ -1,5 +1,6 @@
 """A member whose log takes no lines serves, stops, and answers no change before its audit line."""
 
+import socket
 import subprocess
 from contextlib import contextmanager
 
@@ -7,10 +8,13 @@ import pytest
 
 from pykvd.client import Client
 from pykvd.client.errors import EtcdError
-from tests.harness import PYKVD, running
+from pykvd.doctor.samples import Samples
+from tests.harness import PYKVD, running, wait_until
 from tests.harness.pipe import Pipe
+from tests.harness.ports import free_port
 from tests.harness.server import Server
 from tests.integration.doctor.visits import Doctor
+from tests.integration.http.serving import get
 
 
 @contextmanager
@@ -57,3 +61,40 @@ def test_no_change_is_answered_before_its_line(tmp_path):
         Doctor(server).run("put again v")
         server.stop()
         assert "shutting down" in pipe.read()
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("proxy", ["gateway", "grpc-proxy"])
+def test_a_proxy_serves_and_stops(tmp_path, proxy):
+    with running(PYKVD) as server, Pipe(tmp_path / "pipe") as pipe, pipe.path.open("wb") as stderr:
+        address = f"127.0.0.1:{free_port()}"
+        flags = [f"--endpoints={server.endpoint}", f"--listen-addr={address}"]
+        with subprocess.Popen([*PYKVD.command, proxy, "start", *flags], stderr=stderr) as process:
+            try:
+                with Client(address, wait_for_server=True, timeout=30) as client:
+                    client.put("k", "v")
+                process.terminate()
+                assert process.wait(30) == 0
+            finally:
+                process.kill()
+
+
+@pytest.mark.long
+def test_lines_that_a_worker_drops_are_counted(tmp_path):
+    server, port = Server(PYKVD, tmp_path), free_port()
+    urls = f"--listen-client-urls={server.url},https://127.0.0.1:{port}"
+    server.flags = urls, "--auto-tls", "--workers=1", "--log-outputs=stderr,/dev/full"
+
+    def all_counted():
+        metrics = Samples(get(server.endpoint, "/metrics").body.decode())
+        return metrics.value("pykvd_log_dropped_lines_total") == len(server.log())
+
+    try:
+        server.start()
+        with socket.create_connection(("127.0.0.1", port)) as plain:
+            plain.sendall(b"GET / HTTP/1.1\r\n\r\n")
+            wait_until(lambda: "rejected connection" in server.log_text(), "the worker's line")
+        wait_until(all_counted, "the count")
+        Doctor(server).finds("logs", r"dropped \d+ log lines")
+    finally:
+        server.kill()

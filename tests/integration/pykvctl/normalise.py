@@ -216,6 +216,7 @@ def _log_line(line: str) -> str:
     error = entry.get("error", "")
     error = re.sub(r"latest balancer error: .*handshake failed: .*", "HANDSHAKE", error)
     error = re.sub(r" on [\d.]+:53: no such host", ": no such host", error)
+    error = error.replace(".invalid: no answer from DNS", ".invalid: no such host")  # when offline
     return " ".join([entry["level"], entry["msg"], variable, error]).strip()
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import re
 import socket
 import ssl
 from typing import TYPE_CHECKING
@@ -195,7 +196,10 @@ async def test_only_allowed_names_are_let_in(
             "named elsewhere",
             True,
             CLOSED,
-            'tls: "127.0.0.1" does not match any of DNSNames ["node.invalid"]',
+            (
+                'tls: "127.0.0.1" does not match any of DNSNames ["node.invalid"]'
+                " (lookup node.invalid)"
+            ),
         ),
     ],
 )
@@ -210,7 +214,9 @@ async def test_peers_dial_from_the_addresses_of_their_certificates(
     tls = settings(papers.server, trusted_ca_file=papers.ca.file, check_client_address=checked)
     async with serving(tls, "peer") as port:
         assert await visited(port, client_context(papers.ca.file, papers.clients[name])) == seen
-        assert rejections(caplog) == ([logged] if logged else [])
+        # Without a network DNS does not answer; with one it denies the name.
+        found = [re.sub(r": no [a-z ]+ DNS", "", each) for each in rejections(caplog)]
+        assert found == ([logged] if logged else [])
 
 
 @pytest.mark.parametrize("host", ["localhost", "127.0.0.1"])

@@ -39,6 +39,7 @@ class Dns:
         self.answering, self.ended = threading.Event(), threading.Event()
         self.answering.set()
         self.asked = []
+        self.delay = 60
         self._real = socket.getaddrinfo
 
     def forward(self, host, *more, **options):
@@ -46,7 +47,7 @@ class Dns:
         if not host.endswith((".test", ".test.")):
             return self._real(host, *more, **options)
         self.asked.append(host)
-        (self.ended if host.startswith("hung") else self.answering).wait(60)
+        (self.ended if host.startswith("hung") else self.answering).wait(self.delay)
         if isinstance(self.answer, int):
             raise socket.gaierror(self.answer, "failure")
         return [found for each in self.answer for found in self._real(each, *more, **options)]
@@ -146,7 +147,7 @@ def test_the_last_good_addresses_serve_while_dns_fails_or_hangs(dns, port, way):
 @pytest.mark.parametrize("way", [blocking, asynchronous, peer])
 def test_a_look_up_may_take_longer_than_connecting(dns, port, way):
     dns.answering.clear()
-    threading.Timer(0.8, dns.answering.set).start()
+    dns.delay = 0.8
     way(dns.name, port, **({"timeout": 0.5} if way is peer else {"times": Times(dial=0.5)}))
 
 
