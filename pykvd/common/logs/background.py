@@ -134,9 +134,15 @@ class BackgroundHandler(logging.Handler):
             if is_audit and self._audit.size > AUDIT_BYTES and not (is_change and _peer(record)):
                 self._drop(is_audit=True)
                 return
+            was_idle = self._since is None
             self._queue(data, is_audit=is_audit)
             if not is_change:  # its client waits instead (`when_written`)
+                self._wake()
                 self._wait_briefly()
+            elif was_idle:
+                self._wake_soon()
+            elif self._audit.size > ORDINARY_BYTES:
+                self._wake()
 
     def when_written(self, callback: Callable[[], object]) -> None:
         """Call back, in any thread, when none of the lines so far waits any more."""
@@ -148,6 +154,7 @@ class BackgroundHandler(logging.Handler):
         """Make a file again if it was renamed."""
         with self._changed:
             self._queue(b"", is_audit=False)
+            self._wake()
 
     def close(self) -> None:
         """Write the remaining lines, for as long as the output takes some."""
@@ -174,7 +181,19 @@ class BackgroundHandler(logging.Handler):
         (self._audit if is_audit else self._ordinary).push(line)
         if self._since is None:
             self._since = line.since
+
+    def _wake(self) -> None:
+        with self._changed:
             self._changed.notify_all()
+
+    def _wake_soon(self) -> None:
+        """Let the lines of a batch gather: each write takes the interpreter from the loop."""
+        import asyncio  # noqa: PLC0415 - only a running member gets here
+
+        try:
+            asyncio.get_running_loop().call_soon(self._wake)
+        except RuntimeError:
+            self._wake()
 
     def _drop(self, *, is_audit: bool) -> None:
         self.dropped += 1
