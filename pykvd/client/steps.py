@@ -20,7 +20,7 @@ T = TypeVar("T")
 U = TypeVar("U")
 
 REQUIRE_LEADER: Final[Metadata] = (("hasleader", "true"),)
-"""Asks a member to end a stream when it has lost its leader, so that another one is found."""
+"""Asks a member without a leader to refuse a call or end a stream, so that another is found."""
 
 
 class Signal(Protocol):
@@ -87,6 +87,8 @@ class Detach(NamedTuple):
     """Run a plan in the background. It has to end by itself; errors of the API are ignored."""
 
     plan: Plan[None]
+    expendable: bool = False
+    """Whether closing the client need not wait for it."""
 
 
 Step = Send | Open | Receive | Await | Pause | Finish | Detach

@@ -49,7 +49,7 @@ class Runner(PerProcess):
         self._unsettled: set[asyncio.Future[Any]] = set()
         """The tasks for which `close` waits: background plans, and those that may undo writes."""
         self._detached: set[asyncio.Task[None]] = set()
-        """The subset of those tasks that no caller waits for."""
+        """The tasks that no caller waits for."""
         self._ended = False
         """Whether the transports are closed."""
         self._spawned: dict[asyncio.Task[None], Callable[[], None]] = {}
@@ -117,7 +117,7 @@ class Runner(PerProcess):
             await transport.close()
         for task in (*self._detached, *self._spawned):
             task.cancel()
-        if waiting := {*self._unsettled, *self._spawned}:
+        if waiting := {*self._unsettled, *self._detached, *self._spawned}:
             await asyncio.wait(waiting)
 
     async def _do(self, step: Step) -> object:
@@ -143,6 +143,8 @@ class Runner(PerProcess):
             detached = self._start(self._ignore(step.plan))
             self._detached.add(detached)
             detached.add_done_callback(self._detached.discard)
+            if step.expendable:
+                self._unsettled.discard(detached)
             return None
         assert isinstance(step, Pause)
         await asyncio.sleep(step.seconds)

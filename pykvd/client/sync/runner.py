@@ -159,7 +159,7 @@ class Runner(PerProcess):
                 return self._drive(step.plan)
             return self._finish(step.plan, step.deadline)
         if isinstance(step, Detach):
-            self._detach(step.plan)
+            (self._start_expendable if step.expendable else self._detach)(step.plan)
             return None
         assert isinstance(step, Pause)
         if self._ended.wait(step.seconds):
@@ -184,6 +184,14 @@ class Runner(PerProcess):
             self._unsettled += 1
         make_thread(work).start()
         return done.result(max(0.0, deadline - clocks.monotonic()))
+
+    def _start_expendable(self, plan: Plan[None]) -> None:
+        def work() -> None:
+            with contextlib.suppress(EtcdError, TimeoutError):
+                self.run(plan)
+
+        with contextlib.suppress(RuntimeError):  # no thread can start, as when Python exits
+            make_thread(work).start()
 
     def _detach(self, plan: Plan[None]) -> None:
         with self._settled:
