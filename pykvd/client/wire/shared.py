@@ -90,7 +90,7 @@ class Connection:
         self._unsent = b""
         self._polling_out = False
         self._keepalive = keepalive
-        self._last_received = self._listening_since = clocks.monotonic()
+        self._last_received = self._expecting_since = clocks.monotonic()
         self._interrupt, self._interrupted = socket.socketpair()
         self._interrupt.setblocking(False)
         self._interrupted.setblocking(False)
@@ -120,6 +120,8 @@ class Connection:
             if core.lost:
                 self._settle()
                 return None
+            if not core.calls:  # silence says something about the server only while calls are open
+                self._expecting_since = clocks.monotonic()
             timeout = timeout_text(deadline - clocks.monotonic()) if request is not None else ""
             call = core.start(path, metadata, timeout)
             if request is not None:
@@ -210,8 +212,6 @@ class Connection:
             call.changed = waiter.set
             return waiter
         self._leading = True
-        # Silence says something about the server only while a thread reads.
-        self._listening_since = clocks.monotonic()
         return None
 
     def _follow(self, call: Call, waiter: _Waiter, deadline: float | None) -> None:
@@ -295,7 +295,7 @@ class Connection:
     def _tick(self) -> None:
         if not self._core.calls:
             return
-        heard = max(self._last_received, self._listening_since)
+        heard = max(self._last_received, self._expecting_since)
         action = self._keepalive.tick(clocks.monotonic(), heard)
         if action is Action.SEND_PING:
             self._core.ping()
