@@ -1,5 +1,6 @@
 """lease: grant, revoke, inspect, list and renew leases."""
 
+import math
 import time
 
 from pykvctl.errors import BadArgumentsError, CommandError, ExitCode, RequestError
@@ -96,9 +97,11 @@ def keep_alive(session: Session, args: list[str], once: bool) -> None:
     client = session.client
 
     if not once:
-        while (answer := client.renew(lease_id, None)).TTL > 0:
+        left_s = math.inf
+        while (answer := client.renew(lease_id, None, left_s)).TTL > 0:
             session.printer.lease_keep_alive(answer)
             time.sleep(answer.TTL / RENEWALS)
+            left_s = answer.TTL - answer.TTL / RENEWALS
         session.streams.line(f"lease {lease_id:016x} expired or revoked.")
         return
     try:

@@ -11,7 +11,7 @@ from pykvctl.connection.dialling import reason_of
 from pykvctl.connection.endpoints import parse_endpoint
 from pykvctl.connection.transport import FlagStream
 from pykvctl.errors import RequestError
-from pykvd.client.errors import EtcdError
+from pykvd.client.errors import EtcdError, NoLeader
 from pykvd.client.steps import Open, Plan, Receive, Send, Step
 from pykvd.client.transport import CallError
 from pykvd.common.status import Code
@@ -98,7 +98,9 @@ class Attempts:
                 result = yield step
             except BaseException as failure:  # noqa: BLE001 - the plan decides
                 if isinstance(failure, CallError):
-                    self.failure = self._unreported = failure
+                    self.failure = failure
+                    # A member without a leader has been reached.
+                    self._unreported = None if failure.message == NoLeader.text else failure
                 advance = partial(plan.throw, failure)
             else:
                 if isinstance(step, Send | Receive):

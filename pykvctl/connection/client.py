@@ -225,12 +225,14 @@ class Client:
         finally:
             stream.close()
 
-    def renew(self, lease_id: int, timeout_s: float | None) -> rpc.LeaseKeepAliveResponse:
-        """Renew a lease; the TTL of the answer is 0 if it is gone. Raises RequestError."""
+    def renew(
+        self, lease_id: int, timeout_s: float | None, left_s: float = math.inf
+    ) -> rpc.LeaseKeepAliveResponse:
+        """Renew a lease that ends in `left_s`; the TTL is 0 if it is gone. Raises RequestError."""
         from pykvd.client.leases import keep_alive  # noqa: PLC0415  # slow to import, and seldom used
 
         timeout = seconds(timeout_s)
-        renewed = keep_alive(self.engine, lease_id, timeout)
+        renewed = keep_alive(self.engine, lease_id, timeout, left_s)
         return self.run(renewed, self.engine.deadline(timeout))
 
     def run(self, plan: Plan[T], deadline: float = math.inf) -> T:

@@ -82,5 +82,6 @@ class Watch(BaseWatcher[WatchUpdate]):
         return [WatchUpdate(response)]
 
     def gives_up(self, failure: CallError, seconds: float) -> bool:
-        """End also when the member has lost its leader, as etcdctl's watches do."""
-        return failure.message == NO_LEADER or super().gives_up(failure, seconds)
+        """End also without a leader, as etcdctl's watches do, if there is no member to go to."""
+        stranded = failure.message == NO_LEADER and self._client.engine.pool.all_failed
+        return stranded or super().gives_up(failure, seconds)

@@ -9,13 +9,13 @@ from __future__ import annotations
 import contextlib
 import math
 import threading
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Final
 
-from pykvd.client import arguments, errors, methods, retry
+from pykvd.client import arguments, errors, health, methods, retry
+from pykvd.client.attempts import Attempts
 from pykvd.client.forking import PerProcess
 from pykvd.client.log import logger
-from pykvd.client.retry import Verdict
-from pykvd.client.steps import Open, Pause, Receive, Send, mapped
+from pykvd.client.steps import Detach, Open, Pause, Receive, Send, mapped
 from pykvd.client.threads import in_greenlet
 from pykvd.client.transport import CallError, decode
 from pykvd.client.watch_multiplexer import Watches
@@ -36,8 +36,6 @@ if TYPE_CHECKING:
 
 DEFAULT_TIMEOUT: Final = 10.0
 """Seconds for a call; servers time out after seven."""
-ATTEMPT_MIN: Final = 1.0
-"""Minimum seconds that each of several endpoints gets to answer a repeatable call."""
 SYNC_TIMEOUT: Final = 2.0
 """Seconds that a call may spend on updating the endpoints."""
 SHORTEST_TIMEOUT: Final = 0.001
@@ -119,35 +117,34 @@ class Engine(PerProcess):
             arguments.text("endpoint", endpoint)
         data = arguments.message(request, self._max_request_bytes)
         deadline = self.deadline(timeout)
-        if in_doubt is None:
-            return self._call(method, data, deadline, endpoint)
-        return self._call(method, data, deadline, endpoint, _Doubts(request, in_doubt))
+        attempts = Attempts(self, deadline, method, request, only=endpoint)
+        doubts = None if in_doubt is None else _Doubts(request, in_doubt)
+        return self._call(method, data, deadline, attempts, doubts)
 
     def _call(
         self,
         method: Method[Req, Resp],
         data: bytes,
         deadline: float,
-        only: str | None,
-        doubts: _Doubts | None = None,
+        attempts: Attempts,
+        doubts: _Doubts | None,
     ) -> Plan[Resp]:
         if self.clock() >= self._sync_due:
             yield from self._sync_when_due(deadline)
-        attempts = Attempts(self, deadline, method, only=only)
         while True:
             metadata = yield from self.metadata(deadline)
-            endpoint = attempts.begin()
+            endpoint, demand = yield from attempts.begin()
             try:
-                reply = yield Send(endpoint, method.path, data, attempts.until, metadata)
+                reply = yield Send(endpoint, method.path, data, attempts.until, metadata + demand)
                 answer = decode(method.response, reply)
             except BaseException as failure:
-                if doubts is not None:
+                if doubts is not None and not attempts.lacked_leader(failure):
                     data = doubts.after(failure, data)
                 if not isinstance(failure, CallError):
                     raise
                 yield from attempts.failed(endpoint, failure, metadata)
             else:
-                self.pool.answered(endpoint)
+                attempts.answered(endpoint)
                 return answer
 
     def download(
@@ -157,29 +154,45 @@ class Engine(PerProcess):
         timeout: float | None,
         only: str | None,
         reach: float | None = None,
+        patience: float = math.inf,
     ) -> Plan[tuple[Stream | AsyncStream, bytes | None]]:
         """A server stream and its first message; later ones come from `Receive`.
 
         `reach` bounds the search for a server, if a server may take longer for the first message.
+        For `patience` see `Attempts`.
         """
         deadline = self.deadline(timeout)
         search = deadline if reach is None else self.deadline(reach)
         data = arguments.message(request, self._max_request_bytes)
-        attempts = Attempts(self, search, method, only=only)
+        attempts = Attempts(self, search, method, request, only=only, patience=patience)
         while True:
             metadata = yield from self.metadata(search)
-            endpoint = attempts.begin()
+            endpoint, demand = yield from attempts.begin()
             try:
                 stream: Stream | AsyncStream
-                stream = yield Open(endpoint, method.path, attempts.until, metadata)
+                stream = yield Open(endpoint, method.path, attempts.until, metadata + demand)
                 stream.send(data, last=True)
                 until = attempts.until if reach is None else deadline
                 first: bytes | None = yield from _first(stream, until)
             except CallError as failure:
                 yield from attempts.failed(endpoint, failure, metadata)
             else:
-                self.pool.answered(endpoint)
+                attempts.answered(endpoint)
                 return stream, first
+
+    def probe(self, now: float) -> Plan[None]:
+        """Start the probes that are due, in the background; a lone endpoint needs none."""
+        for endpoint in self.pool.to_probe(now) if len(self.pool) > 1 else ():
+            token = (("token", self._token),) if self._token else ()
+            yield Detach(health.probe(self.pool, endpoint, self.clock, token), expendable=True)
+
+    def pick(self) -> Plan[str]:
+        """The endpoint for a stream of watches or renewals."""
+        now = self.clock()
+        yield from self.probe(now)
+        endpoint = self.pool.pick(now)
+        self.pool.asked(endpoint, now)
+        return endpoint
 
     def sync(self, timeout: float | None = None) -> Plan[list[str]]:
         """Switch to the client URLs that the members advertise, and return them."""
@@ -241,20 +254,20 @@ class Engine(PerProcess):
     def _log_in(self, login: tuple[str, str], deadline: float) -> Plan[None]:
         request = rpc.AuthenticateRequest(name=login[0], password=login[1])
         method = methods.AUTHENTICATE
-        attempts = Attempts(self, deadline, method, only=None)
+        attempts = Attempts(self, deadline, method, request, only=None)
         while True:
-            endpoint = attempts.begin()
+            endpoint, demand = yield from attempts.begin()
             data = request.SerializeToString()
             try:
-                reply: bytes = yield Send(endpoint, method.path, data, attempts.until, ())
+                reply: bytes = yield Send(endpoint, method.path, data, attempts.until, demand)
                 self._token = decode(method.response, reply).token
             except CallError as failure:
-                if failure.message == errors.AuthNotEnabled.text:
-                    self._token = ""
-                    return
-                yield from attempts.failed(endpoint, failure)
-            else:
-                return
+                if failure.message != errors.AuthNotEnabled.text:
+                    yield from attempts.failed(endpoint, failure)
+                    continue
+                self._token = ""
+            attempts.answered(endpoint)
+            return
 
 
 def _first(stream: Stream | AsyncStream, deadline: float) -> Plan[bytes | None]:
@@ -294,78 +307,3 @@ class _Doubts:
             return data
         self._tell()
         return self._request.SerializeToString()
-
-
-class Attempts:
-    """The attempts at one call: decides whether, where and until when to try again."""
-
-    def __init__(
-        self, engine: Engine, deadline: float, method: Method[Any, Any], *, only: str | None
-    ) -> None:
-        self._engine = engine
-        self._deadline = deadline
-        self._repeatable = method.repeatable
-        self._reads = method.repeatable and not method.changes
-        self._only = only
-        self._failures = 0
-        self._reason: errors.EtcdError | None = None
-        """The last error other than a timeout."""
-        self._logged_in = False
-        self._in_doubt = False
-        """Whether an attempt may have been carried out although it failed."""
-        self.until = deadline
-        """The deadline of the current attempt."""
-
-    def begin(self) -> str:
-        """The endpoint of the next attempt.
-
-        A call that can be repeated leaves some time for another endpoint, so that one member that
-        does not answer costs a part of the time, not all.
-        """
-        pool, now = self._engine.pool, self._engine.clock()
-        if self._repeatable and self._only is None and len(pool) > 1:
-            share = max((self._deadline - now) / 2, ATTEMPT_MIN)
-            self.until = min(self._deadline, now + share)
-        return self._only or pool.pick(now)
-
-    def failed(
-        self, endpoint: str, failure: CallError, metadata: Metadata | None = None
-    ) -> Plan[None]:
-        """Return when to make the next attempt; raises EtcdError if there is none.
-
-        `metadata` is what the failed attempt carried; None if it was a login itself.
-        """
-        engine = self._engine
-        verdict = retry.judge(
-            failure,
-            repeatable=self._repeatable,
-            has_login=metadata is not None and engine.has_login and not self._logged_in,
-            alone=self._only is not None or len(engine.pool) == 1,
-        )
-        error = retry.translate(failure, repeatable=self._reads)
-        error.repeated = self._in_doubt
-        self._in_doubt |= retry.may_be_applied(failure)
-        if verdict is Verdict.RAISE:
-            raise error from None
-        if verdict is Verdict.LOGIN and metadata is not None:
-            self._logged_in = True
-            engine.forget_token(metadata)
-            return
-        if failure.code != Code.DEADLINE_EXCEEDED:
-            self._reason = error
-        now = engine.clock()
-        engine.pool.failed(endpoint, now, absent=failure.absent, reason=failure.message)
-        if engine.pool.absent:
-            raise error from None
-        self._failures += 1
-        left = self._deadline - now
-        # The last pauses are shorter, so that a server that starts late is still found.
-        seconds = min(retry.pause(self._failures, 1 if self._only else len(engine.pool)), left / 2)
-        if left <= retry.PAUSE_MIN:
-            yield Pause(max(0.0, left))
-            last = self._reason or error
-            last.maybe_applied = self._in_doubt and not self._reads
-            last.timed_out = True
-            raise last from None
-        if seconds:
-            yield Pause(seconds)

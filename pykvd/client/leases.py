@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import math
 import os
+import sys
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
@@ -34,6 +35,8 @@ RENEWAL_SHARE: Final = 3
 RENEWAL_MIN: Final = 0.1
 """The minimum timeout of a renewal, in seconds."""
 RENEWAL_MAX: Final = 5.0
+REFUSED_RENEWALS: Final = 10
+"""How often a refused renewal is tried within the time to live: the permission may come back."""
 
 
 def grant(engine: Engine, ttl: int, lease_id: int, timeout: float | None) -> Plan[tuple[int, int]]:
@@ -183,12 +186,15 @@ def renew_once(engine: Engine, lease_id: int, timeout: float | None) -> Plan[int
 
 
 def keep_alive(
-    engine: Engine, lease_id: int, timeout: float | None
+    engine: Engine, lease_id: int, timeout: float | None, left: float = math.inf
 ) -> Plan[rpc.LeaseKeepAliveResponse]:
-    """Renew a lease and return the server's answer; its TTL is 0 if there is no such lease."""
+    """Renew a lease and return the server's answer; its TTL is 0 if there is no such lease.
+
+    `left` is how many seconds the lease still lives, if that is known.
+    """
     method = methods.KEEP_ALIVE
     request = rpc.LeaseKeepAliveRequest(ID=lease_id)
-    download = engine.download(method, request, timeout, None)
+    download = engine.download(method, request, timeout, None, patience=_patience(left))
 
     def result() -> Plan[rpc.LeaseKeepAliveResponse]:
         stream, data = yield from download
@@ -201,10 +207,15 @@ def keep_alive(
     return result()
 
 
+def _patience(left: float) -> float:
+    """Seconds that a member gets for a renewal, so that a silent one does not cost the lease."""
+    return min(max(left / RENEWAL_SHARE, RENEWAL_MIN), RENEWAL_MAX)
+
+
 class Renewal:
     """A renewed lease: its next renewal and its end. Times in seconds."""
 
-    __slots__ = ("confirmed", "due", "expires", "lease_id", "lost", "on_lost", "ttl")
+    __slots__ = ("batch", "confirmed", "due", "expires", "lease_id", "lost", "on_lost", "ttl")
 
     def __init__(self, lease_id: int, ttl: int, now: float, on_lost: Callable[[], None]) -> None:
         self.lease_id = lease_id
@@ -219,6 +230,14 @@ class Renewal:
         self.ttl, self.confirmed = ttl, True
         self.due = now + ttl / RENEWALS
         self.expires = now + ttl
+        #: The most renewals on its next stream; 0 if this one was refused.
+        self.batch = sys.maxsize
+
+    def refused(self, suspects: int, now: float) -> None:
+        """Record that one of so many renewals, among them this one, was not permitted."""
+        self.batch = suspects // 2
+        if not self.batch:
+            self.due = min(now + self.ttl / REFUSED_RENEWALS, self.expires)
 
     def lose(self, reason: str) -> None:
         """Record that the lease has ended."""
@@ -229,7 +248,11 @@ class Renewal:
 
 
 class Keeper:
-    """The leases that a client renews. All due renewals share one short-lived stream."""
+    """The leases that a client renews. All due renewals share one short-lived stream.
+
+    A renewal that is not permitted ends the stream, and the server does not say which one it was.
+    The unanswered ones are then tried in halves, until the refused one is alone.
+    """
 
     def __init__(self, engine: Engine) -> None:
         self._engine = engine
@@ -267,17 +290,17 @@ class Keeper:
         due = [renewal for renewal in list(self._renewals.values()) if renewal.due <= now]
         if not due:
             return
+        size = max(renewal.batch for renewal in due)
+        batch = [renewal for renewal in due if renewal.batch == size][: size or 1]
         metadata: Metadata | None = None
         try:
-            # Leave time for other members, so that one that does not answer does not cost the
-            # lease.
-            expires = min(renewal.expires for renewal in due)
+            expires = min(renewal.expires for renewal in batch)
             metadata = yield from self._engine.metadata(expires)
             now = self._engine.clock()
-            share = min(max((expires - now) / RENEWAL_SHARE, RENEWAL_MIN), RENEWAL_MAX)
-            yield from self._renew(due, metadata, now + share)
+            yield from self._renew(batch, metadata, now + _patience(expires - now))
         except (CallError, TimeoutError, errors.EtcdError) as failure:
-            if metadata and isinstance(failure, CallError) and failure.message in retry.NO_LOGIN:
+            stale = isinstance(failure, CallError) and failure.message in retry.NO_LOGIN
+            if stale and metadata is not None:
                 self._engine.forget_token(metadata)
             self._failures += 1
             seconds = retry.pause(self._failures, len(self._engine.pool))
@@ -289,21 +312,29 @@ class Keeper:
 
     def _renew(self, due: Iterable[Renewal], metadata: Metadata, deadline: float) -> Plan[None]:
         engine = self._engine
-        endpoint = engine.pool.pick(engine.clock())
+        endpoint = yield from engine.pick()
+        waiting = {renewal.lease_id: renewal for renewal in due}
         stream = None
         try:
             path = methods.KEEP_ALIVE.path
             stream = yield Open(endpoint, path, deadline, (*metadata, *REQUIRE_LEADER))
             sent = engine.clock()
-            waiting = {renewal.lease_id: renewal for renewal in due}
             for lease_id in waiting:
                 stream.send(rpc.LeaseKeepAliveRequest(ID=lease_id).SerializeToString())
             while waiting:
                 data = yield Receive(stream, deadline)
                 self._answered(data, waiting, sent)
-        except (CallError, TimeoutError) as failure:
-            engine.pool.failed(endpoint, engine.clock(), reason=str(failure))
+        except TimeoutError:
+            engine.pool.failed(endpoint, engine.clock())
             raise
+        except CallError as failure:
+            now = engine.clock()
+            if retry.blames_member(failure):
+                engine.pool.failed(endpoint, now, absent=failure.absent, reason=failure.message)
+            if failure.code != Code.PERMISSION_DENIED:
+                raise
+            for renewal in waiting.values():
+                renewal.refused(len(waiting), now)
         finally:
             if stream is not None:
                 stream.close()
@@ -326,4 +357,5 @@ class Keeper:
         now = self._engine.clock()
         for renewal in renewals:
             if renewal.expires <= now and self._renewals.pop(renewal.lease_id, None) is not None:
-                renewal.lose(f"no server has renewed it for {renewal.ttl} s")
+                silence = f"no server has renewed it for {renewal.ttl} s"
+                renewal.lose(silence if renewal.batch else "the user may not write all of its keys")

@@ -1,29 +1,48 @@
-"""Chooses the next endpoint of a cluster. Times are arguments, in seconds."""
+"""Keeps the health of a cluster's endpoints, and chooses the next one. Times are in seconds.
+
+An endpoint that has failed rests. A client calls `to_probe` before each `pick`, which prolongs the
+rest until the probe has ended; so while another endpoint works, no caller tries a failed one.
+"""
 
 from __future__ import annotations
 
+import math
 from typing import TYPE_CHECKING, Final
 
+from pykvd.client.errors import NoLeader
 from pykvd.client.log import logger
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable
+    from collections.abc import Collection, Iterable
 
 REST_MIN: Final = 0.1
 """Seconds that an endpoint is skipped after a failure; doubled with each further one."""
 REST_MAX: Final = 5.0
+OVERDUE: Final = 1.0
+"""Seconds without any answer after which an endpoint is probed, though no call has failed yet."""
+PROBE_TIMEOUT: Final = 3.0
+"""Seconds for a probe; more than an election takes."""
 
 
 class _State:
     """The state of one endpoint."""
 
-    __slots__ = ("absent", "failures", "rests_until")
-
     def __init__(self) -> None:
         self.failures = 0
+        self.failing_since = math.inf
         self.rests_until = 0.0
+        self.probed_until = 0.0
+        """A time instead of a flag, since a probe does not survive a fork."""
+        self.overdue_at = math.inf
         self.absent = False
         """Whether nothing listened there at the last attempt."""
+        self.refuses = False
+        """Whether it was absent or had no leader, so that another attempt costs little time."""
+        self.hangs = False
+        """Whether its last probe has timed out."""
+
+    def skipped_until(self) -> float:
+        return max(self.rests_until, self.probed_until)
 
 
 class Pool:
@@ -49,7 +68,7 @@ class Pool:
         self._stays = stays
         self._logs = logs
         self._states = {endpoint: _State() for endpoint in endpoints}
-        self._order = list(self._states)
+        self._order = list(self._states.items())
         self._next = 0
         if not self._order:
             raise ValueError("endpoints: at least one is needed")
@@ -57,21 +76,63 @@ class Pool:
     @property
     def endpoints(self) -> list[str]:
         """All endpoints."""
-        return list(self._order)
+        return list(self._states)
 
     def __len__(self) -> int:
         return len(self._order)
 
-    def pick(self, now: float) -> str:
-        """The next endpoint that is not skipped; if all are, the one whose backoff ends first."""
-        order = self._order
+    def pick(self, now: float, tried: Collection[str] | None = None) -> str:
+        """The next endpoint that is not skipped; if all are, the one whose backoff ends first.
+
+        A caller that keeps track of what it has `tried` gets the others, the quick ones first.
+        """
+        order, first = self._order, self._next
         count = len(order)
         for step in range(count):
-            index = (self._next + step) % count
-            if self._states[order[index]].rests_until <= now:
+            index = (first + step) % count
+            endpoint, state = order[index]
+            if state.rests_until <= now >= state.probed_until and not (tried and endpoint in tried):
                 self._next = index if self._stays else (index + 1) % count
-                return order[index]
-        return min(order, key=lambda endpoint: self._states[endpoint].rests_until)
+                return endpoint
+
+        def rank(index: int) -> tuple[bool, bool, float, int]:
+            endpoint, state = order[index]
+            slow = tried is not None and not state.refuses
+            backoff = state.skipped_until() if state.failures else 0.0
+            return endpoint in (tried or ()), slow, backoff, (index - first) % count
+
+        index = min(range(count), key=rank)
+        self._next = index if self._stays else (index + 1) % count
+        return order[index][0]
+
+    def has_quick(self, now: float, tried: Collection[str]) -> bool:
+        """Whether an endpoint that was not tried is likely to answer or refuse at once."""
+        others = (state for endpoint, state in self._order if endpoint not in tried)
+        return any(state.refuses or state.skipped_until() <= now for state in others)
+
+    def last_to_fail(self, leaderless: Collection[str], tried: Collection[str]) -> str:
+        """The endpoint that has worked most recently, of the `leaderless` and the untried ones."""
+        since = dict.fromkeys(leaderless, -math.inf)
+        for endpoint, state in self._order:
+            if endpoint in leaderless:
+                since[endpoint] = state.failing_since
+            elif endpoint not in tried and not state.hangs:
+                since[endpoint] = min(state.failing_since, state.overdue_at - OVERDUE)
+        return max(since, key=since.__getitem__)
+
+    def should_leave(self, endpoint: str) -> bool:
+        """Whether an endpoint hangs while another one works."""
+        state = self._states.get(endpoint)
+        return (
+            state is not None
+            and state.hangs
+            and any(not other.skipped_until() for _, other in self._order)
+        )
+
+    @property
+    def all_failed(self) -> bool:
+        """Whether the last attempt at each endpoint has failed."""
+        return all(state.failures for _, state in self._order)
 
     @property
     def absent(self) -> bool:
@@ -85,22 +146,50 @@ class Pool:
             if self._logs and not state.failures:
                 logger().warning("endpoint %s has failed: %s", endpoint, reason or "no answer")
             state.absent = absent
+            state.refuses = absent or reason == NoLeader.text
+            state.failing_since = min(state.failing_since, now)
             state.rests_until = now + min(REST_MAX, REST_MIN * 2**state.failures)
             state.failures = min(state.failures + 1, 16)
 
-    def answered(self, endpoint: str) -> None:
-        """Record that an endpoint works."""
+    def asked(self, endpoint: str, now: float) -> None:
+        """Record that an endpoint owes an answer; its caller may wait long, or be cancelled."""
+        state = self._states.get(endpoint)
+        if state is not None and state.overdue_at == math.inf:
+            state.overdue_at = now + OVERDUE
+
+    def answered(self, endpoint: str, *, recovered: bool = True) -> None:
+        """Record an answer; one that a cut-off member gives too does not show that it recovered."""
         self._waits = True
         state = self._states.get(endpoint)
-        if state is not None and state.failures:
-            if self._logs:
+        if state is None:
+            return
+        state.overdue_at = math.inf
+        if (state.failures or state.probed_until) and (recovered or len(self) == 1):
+            if self._logs and state.failures:
                 logger().info("endpoint %s answers again", endpoint)
-            state.failures = 0
-            state.rests_until = 0.0
+            state.failures, state.failing_since = 0, math.inf
+            state.rests_until = state.probed_until = 0.0
+            state.refuses = state.hangs = False
+
+    def to_probe(self, now: float) -> list[str]:
+        """The endpoints that the caller has to probe now; they are skipped meanwhile."""
+        due = []
+        for endpoint, state in self._order:
+            if (state.failures or state.overdue_at <= now) and state.skipped_until() <= now:
+                state.probed_until = now + PROBE_TIMEOUT + REST_MIN
+                due.append(endpoint)
+        return due
+
+    def probe_failed(self, endpoint: str, seconds: float) -> None:
+        """Record, besides `failed`, that a probe has ended after so many seconds."""
+        state = self._states.get(endpoint)
+        if state is not None:
+            state.probed_until = 0.0
+            state.hangs = seconds > PROBE_TIMEOUT - REST_MIN  # the server may time out first
 
     def replace(self, endpoints: Iterable[str]) -> None:
         """Replace the endpoints; those that stay keep their state."""
         order = list(dict.fromkeys(endpoints))
         if order:
             self._states = {one: self._states.get(one) or _State() for one in order}
-            self._order, self._next = order, 0
+            self._order, self._next = list(self._states.items()), 0

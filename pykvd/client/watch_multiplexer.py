@@ -41,6 +41,8 @@ PAUSE_MIN: Final = 0.05
 PAUSE_MAX: Final = 1.0
 OPEN_TIMEOUT: Final = 5.0
 """Seconds of silence after which a server that has not confirmed a watch counts as failed."""
+CHECK_PAUSE: Final = 1.0
+"""Seconds between checks whether other calls have found that a quiet stream's member hangs."""
 ALL: Final = -1
 """The id in messages that concern all watches of a stream."""
 
@@ -66,6 +68,8 @@ class Watches:
         self._by_id: dict[int, AnyWatcher] = {}
         self._creating: deque[AnyWatcher] = deque()
         """The watches that the server has not confirmed yet; it confirms them in this order."""
+        self._silence = 0.0
+        """Seconds of waiting for a confirmation since the last message."""
         self._leader: AnyWatcher | None = None
         self._sleepers: dict[AnyWatcher, None] = {}
         self._stream: Stream | AsyncStream | None = None
@@ -202,6 +206,7 @@ class Watches:
             self._stream = None
         self._by_id.clear()
         self._creating.clear()
+        self._silence = 0.0
         for watcher in self._watchers:
             watcher.detached()
 
@@ -233,7 +238,7 @@ class Watches:
             self._metadata = yield from engine.metadata(until)
         except errors.Unavailable as error:
             raise CallError(error.code, error.message) from None
-        self._endpoint = engine.pool.pick(engine.clock())
+        self._endpoint = yield from engine.pick()
         metadata = (*self._metadata, *REQUIRE_LEADER)
         try:
             stream = yield Open(self._endpoint, methods.WATCH.path, until, metadata)
@@ -270,15 +275,23 @@ class Watches:
         return until if deadline is None else min(deadline, until)
 
     def _receive(self, stream: Stream | AsyncStream, deadline: float | None) -> Plan[None]:
-        until = self._until(deadline) if self._creating else deadline
+        engine, began, creating = self._engine, self._engine.clock(), bool(self._creating)
+        until = deadline
+        if creating or len(engine.pool) > 1:
+            until = began + CHECK_PAUSE if deadline is None else min(deadline, began + CHECK_PAUSE)
         try:
             data = yield Receive(stream, until)
         except TimeoutError:
-            if until is None or self._engine.clock() < until:
-                return  # interrupted
-            if until == deadline:
+            now = engine.clock()
+            if creating:
+                self._silence += now - began
+            if self._silence >= OPEN_TIMEOUT or engine.pool.should_leave(self._endpoint):
+                raise CallError(Code.DEADLINE_EXCEEDED, "no answer to a watch") from None
+            yield from engine.probe(now)
+            if deadline is not None and now >= deadline:
                 raise
-            raise CallError(Code.DEADLINE_EXCEEDED, "no answer to a watch") from None
+            return
+        self._silence = 0.0
         if data is None:
             raise CallError(Code.UNAVAILABLE, "the server ended the watch's stream")
         response = decode(rpc.WatchResponse, data)

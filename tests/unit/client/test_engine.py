@@ -9,7 +9,7 @@ import pytest
 from pykvd.client import calls, errors, leases, methods, requests
 from pykvd.client.engine import Engine
 from pykvd.client.pool import Pool
-from pykvd.client.steps import Open, Pause, Receive, Send, Step
+from pykvd.client.steps import REQUIRE_LEADER, Open, Pause, Receive, Send, Step
 from pykvd.client.transport import CallError
 from pykvd.common.status import Code
 from pykvd.pb import rpc_pb2 as rpc
@@ -266,8 +266,8 @@ def test_logins_happen_once_and_again_when_they_are_stale(
         play(engine.call(methods.PUT, rpc.PutRequest(key=b"k")), network, clock)
     paths = [step.path.rpartition("/")[2] for step in network.sent]
     assert paths == ["Authenticate", "Put", "Put", "Put", "Authenticate", "Put"]
-    assert network.sent[1].metadata == (("token", "one"),)
-    assert network.sent[-1].metadata == (("token", "two"),)
+    assert network.sent[1].metadata == (("token", "one"), *REQUIRE_LEADER)
+    assert network.sent[-1].metadata == (("token", "two"), *REQUIRE_LEADER)
 
 
 def test_one_login_serves_all_that_wait(make: Callable[..., Engine], clock: Clock) -> None:
@@ -298,7 +298,7 @@ def test_without_auth_there_is_no_token(make: Callable[..., Engine], clock: Cloc
     off = CallError(Code.FAILED_PRECONDITION, errors.AuthNotEnabled.text)
     network = Network(off, b"")
     play(make(login=("u", "p")).call(methods.PUT, rpc.PutRequest(key=b"k")), network, clock)
-    assert network.sent[1].metadata == ()
+    assert network.sent[1].metadata == REQUIRE_LEADER
 
 
 def test_wrong_passwords_are_told(make: Callable[..., Engine], clock: Clock) -> None:

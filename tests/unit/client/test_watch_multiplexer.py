@@ -14,7 +14,7 @@ from pykvd.client import errors, watch_multiplexer
 from pykvd.client.engine import Engine
 from pykvd.client.pool import Pool
 from pykvd.client.requests import watch_request
-from pykvd.client.steps import Await, Open, Receive, Step
+from pykvd.client.steps import Await, Detach, Open, Receive, Step
 from pykvd.client.transport import CallError
 from pykvd.client.watching import Watcher
 from pykvd.common.status import Code
@@ -204,6 +204,8 @@ class Bench:
             if stream.interrupted:
                 stream.interrupted = False
                 return TimeoutError()
+            return None
+        if isinstance(step, Detach):  # a probe
             return None
         assert isinstance(step, Await)
         if cast(threading.Event, step.signal).is_set():

@@ -1,0 +1,128 @@
+"""The clients and pykvctl beside a member that is frozen, or has no leader."""
+
+import subprocess
+import sys
+from contextlib import contextmanager, suppress
+
+import pytest
+
+from pykvd.client import DeadlineExceeded, Unavailable
+from pykvd.client.wire.limits import Times
+from tests.harness import wait_until
+from tests.integration.cluster.cluster import clustered
+
+# The simulation has these cases for the asynchronous client.
+sync_in_ci = pytest.mark.parametrize(
+    "make", ["sync", pytest.param("async", marks=pytest.mark.long)], indirect=True
+)
+
+
+@contextmanager
+def started(kind, *names):
+    with clustered(names) as cluster:
+        for member in cluster:
+            member.kind = kind
+            member.flags = (*kind.flags, *member.flags)
+        cluster.start()
+        yield cluster
+
+
+@pytest.fixture(scope="module")
+def leaderless(kind):
+    """To a client, the rest of another cluster looks like a member that is cut off."""
+    with started(kind, "left", "gone") as cluster:
+        cluster["gone"].kill()
+        wait_until(lambda: getattr(cluster["left"].status(), "leader", 1) == 0, "no leader")
+        yield cluster["left"]
+
+
+@pytest.fixture(scope="module")
+def three(kind):
+    with started(kind, "n1", "n2", "n3") as cluster:
+        yield cluster
+
+
+@pytest.fixture
+def members(three):
+    """The followers first."""
+    three.heal()
+    return [*three.followers(), three.leader()]
+
+
+def endpoints(*members):
+    return ",".join(each.endpoint for each in members)
+
+
+@contextmanager
+def pykvctl(members, *words):
+    """The lines that it prints."""
+    command = ["timeout", "60", sys.executable, "-m", "pykvctl", "--endpoints", endpoints(*members)]
+    pipes = {"stdout": subprocess.PIPE, "stderr": subprocess.STDOUT, "text": True}
+    with subprocess.Popen([*command, *words], **pipes) as process:
+        try:
+            yield process.stdout
+        finally:
+            process.terminate()
+
+
+def test_writes_pass_over_a_member_without_a_leader(make, leaderless, server, name):
+    client = make(endpoints(leaderless, server))
+    for _ in range(20):
+        client.put(name, "")
+    assert client.get(name).version == 20
+
+
+def test_so_does_pykvctl(leaderless, server, name):
+    with pykvctl([leaderless, server], "put", name, "v") as lines:
+        assert list(lines) == ["OK\n"]
+    with pykvctl([leaderless, server], "watch", "--rev=1", name) as lines:
+        assert next(lines) == "PUT\n"
+
+
+def test_without_any_leader_local_reads_work_and_pykvctl_ends_its_watch(leaderless, make):
+    both = f"{leaderless.endpoint},{leaderless.url}"
+    client = make(both)
+    with pytest.raises(Unavailable) as raised:
+        client.put("k", "", timeout=0.3)
+    assert raised.value.timed_out or raised.value.maybe_applied
+    assert client.get("k", serializable=True) is None
+    with pykvctl([leaderless], "--endpoints", leaderless.url, "watch", "k") as lines:
+        assert "no leader" in lines.read()
+
+
+@sync_in_ci
+def test_calls_and_watches_leave_a_frozen_member_until_it_is_back(make, members, name):
+    client = make(endpoints(*members), times=Times(dial=600, keepalive_interval=600))
+    with client.watch(name) as watch:
+        client.get(name), client.get(name)
+        members[0].pause()
+        with pytest.raises(DeadlineExceeded):
+            client.put(name + "lost", "", timeout=0.3)
+        wait_until(lambda: client.put(name, "") and polled(watch), "the watch to move")
+    members[0].resume()
+    back = members[0].id
+    wait_until(lambda: client.maintenance.status().member_id == back, "a call to go there")
+
+
+def polled(watch):
+    with suppress(TimeoutError):
+        return watch.get(timeout=0.05)
+
+
+@sync_in_ci
+def test_a_watch_that_is_polled_notices_a_frozen_member(make, members, name):
+    client = make(endpoints(*members), times=Times(keepalive_interval=0.3, keepalive_timeout=0.3))
+    with client.watch(name) as watch:
+        members[0].pause()
+        make(members[1].endpoint).put(name, "")
+        wait_until(lambda: polled(watch), "the watch to move")
+
+
+def test_pykvctl_keeps_a_lease_when_its_member_freezes(members):
+    with pykvctl(members, "lease", "grant", "5") as lines:
+        lease = next(lines).split()[1]
+    with pykvctl(members, "lease", "keep-alive", lease) as lines:
+        renewed = next(lines)
+        assert "keepalived" in renewed
+        members[0].pause()
+        assert next(lines) == renewed

@@ -1,0 +1,147 @@
+"""Which calls ask for a leader, what follows a refusal, and renewals that are not permitted."""
+
+import asyncio
+import threading
+
+import pytest
+
+from pykvd.client import errors, methods
+from pykvd.client.aio import runner as aio
+from pykvd.client.engine import Engine
+from pykvd.client.leases import Keeper
+from pykvd.client.pool import PROBE_TIMEOUT, REST_MAX, Pool
+from pykvd.client.steps import REQUIRE_LEADER, Detach, Open, Pause, Send
+from pykvd.client.sync import runner as sync
+from pykvd.client.transport import CallError
+from pykvd.common.status import Code
+from pykvd.pb import rpc_pb2 as rpc
+from tests.unit.client.plans import Clock, play
+from tests.unit.client.test_engine import Network
+
+NO_LEADER = CallError(Code.UNAVAILABLE, errors.NoLeader.text)
+LOCAL = rpc.RangeRequest(serializable=True)
+
+
+@pytest.mark.parametrize(
+    ("endpoints", "method", "request_", "asks"),
+    [
+        ("ab", methods.PUT, rpc.PutRequest(), True),
+        ("ab", methods.RANGE, rpc.RangeRequest(), True),
+        ("ab", methods.TXN, rpc.TxnRequest(failure=[{"request_put": {}}]), True),
+        ("a", methods.PUT, rpc.PutRequest(), False),
+        ("ab", methods.RANGE, LOCAL, False),
+        ("ab", methods.TXN, rpc.TxnRequest(success=[{"request_range": LOCAL}]), False),
+        ("ab", methods.STATUS, rpc.StatusRequest(), False),
+        ("ab", methods.MEMBER_LIST, rpc.MemberListRequest(), False),
+        ("ab", methods.MEMBER_PROMOTE, rpc.MemberPromoteRequest(), False),
+    ],
+)
+def test_which_calls_ask_for_a_leader(endpoints, method, request_, asks):
+    clock, network = Clock(), Network(b"")
+    play(Engine(Pool(endpoints), clock=clock).call(method, request_), network, clock)
+    assert network.sent[0].metadata == (REQUIRE_LEADER if asks else ())
+
+
+def test_a_write_is_sent_again_only_after_a_refusal_that_it_has_asked_for():
+    clock, network, doubts = Clock(), Network(NO_LEADER), []
+    engine = Engine(Pool("abc"), clock=clock)
+    plan = engine.call(methods.PUT, rpc.PutRequest(), in_doubt=lambda: doubts.append(clock.now))
+    with pytest.raises(errors.NoLeader):
+        play(plan, network, clock)
+    assert [step.metadata for step in network.sent] == [REQUIRE_LEADER] * 3 + [()]
+    assert doubts == [Clock().now]
+
+
+def test_an_endpoint_has_one_probe_and_another_if_that_is_lost_in_a_fork():
+    pool = Pool("ab")
+    pool.failed("a", 0.0)
+    assert [pool.to_probe(now) for now in (0.0, 1.0, 1.0 + PROBE_TIMEOUT)] == [[], ["a"], []]
+    assert pool.to_probe(1.0 + REST_MAX) == ["a"]
+
+
+def expendable(step):
+    def work():
+        yield step
+
+    yield Detach(work(), expendable=True)
+
+
+def test_closing_does_not_wait_for_a_probe(monkeypatch):
+    for module in (sync, aio):
+        monkeypatch.setattr(module, "CLOSE_TIMEOUT", 3600)
+    begun, closed = threading.Event(), threading.Event()
+
+    class Dialling:
+        def unary(self, *_):
+            begun.set()
+            closed.wait()
+
+        def close(self):
+            pass
+
+    runner = sync.Runner(lambda _: Dialling())
+    runner.run(expendable(Send("a", "", b"", 0.0, ())))
+    begun.wait()
+    runner.close(lambda: None)
+    closed.set()
+
+    async def story():
+        runner = aio.Runner(None)
+        await runner.run(expendable(Pause(3600)))
+        await runner.close(lambda: None)
+        assert len(asyncio.all_tasks()) == 1
+
+    asyncio.run(story())
+
+
+class Renewals(list):
+    """A stream, as the ids that it has not answered."""
+
+    def send(self, message):
+        self.append(rpc.LeaseKeepAliveRequest.FromString(message).ID)
+
+    def close(self):
+        pass
+
+
+@pytest.mark.parametrize(("granted_after", "expected"), [(5, []), (99, [7, 500])])
+def test_refused_leases_among_many(granted_after, expected):
+    clock, lost, streams = Clock(), [], []
+    keeper, began = Keeper(Engine(Pool("ab"), clock=clock)), clock.now
+
+    def member(step):
+        if isinstance(step, Open):
+            clock.now += 0.01
+            streams.append(Renewals())
+            return streams[-1]
+        if clock.now < began + granted_after and {7, 500} & set(step.stream):
+            return CallError(Code.PERMISSION_DENIED, errors.PermissionDenied.text)
+        return rpc.LeaseKeepAliveResponse(ID=step.stream.pop(), TTL=6).SerializeToString()
+
+    for lease in range(600):
+        keeper.add(lease, 6, lambda lease=lease: lost.append(lease))
+    while clock.now < began + 10:
+        clock.now += keeper.wait_seconds()
+        play(keeper.renew_due(), member, clock)
+    assert sorted(lost) == expected
+    assert len(streams) < 200
+
+
+def test_renewals_log_in_once_auth_is_enabled():
+    clock = Clock()
+    keeper = Keeper(Engine(Pool("a"), clock=clock, login=("user", "password")))
+    tokens = iter(["", "new"])
+
+    def member(step):
+        if isinstance(step, Send):
+            return rpc.AuthenticateResponse(token=next(tokens)).SerializeToString()
+        if not isinstance(step, Open):
+            return rpc.LeaseKeepAliveResponse(ID=1, TTL=6).SerializeToString()
+        anonymous = CallError(Code.INVALID_ARGUMENT, errors.UserEmpty.text)
+        return Renewals() if ("token", "new") in step.metadata else anonymous
+
+    renewal = keeper.add(1, 6, lambda: None)
+    clock.now += 2
+    for _ in range(2):
+        play(keeper.renew_due(), member, clock)
+    assert renewal.confirmed
