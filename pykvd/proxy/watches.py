@@ -7,7 +7,8 @@ from collections import deque
 from typing import TYPE_CHECKING, Final
 
 from pykvd.api.v3.decode import decode
-from pykvd.api.v3.watch import DUPLICATE_ID
+from pykvd.api.v3.watch import DUPLICATE_ID, drops_cancel_reason
+from pykvd.common.errors import Code, Failure, RpcError
 from pykvd.common.keyrange import FROM_KEY
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.proxy.feeds import Batch, Feed, Feeds, not_resumed
@@ -15,7 +16,6 @@ from pykvd.proxy.upstream import metadata_of
 
 if TYPE_CHECKING:
     from pykvd.client.namespace import Namespace
-    from pykvd.common.errors import RpcError
     from pykvd.net.transport import Stream, StreamReceiver
     from pykvd.proxy.upstream import Upstream
 
@@ -97,6 +97,11 @@ class _Watch:
         """As `Subscriber.canceled`; after a compaction the id stays in use, as at a member."""
         if not response.compact_revision:
             self._owner.remove(self)
+        denied = Failure.PERMISSION_DENIED.text
+        is_last = self._owner.is_empty and response.cancel_reason.endswith(denied)
+        if is_last and drops_cancel_reason(self._owner.stream):
+            self.fail(RpcError(Code.UNAVAILABLE, denied))
+            return
         response.watch_id = self.id
         self._owner.send(response)
 
@@ -127,6 +132,11 @@ class _WatchStream:
         self._sent = 0
         self._rounds = 0
         self._reporting: asyncio.Task[None] | None = None
+
+    @property
+    def is_empty(self) -> bool:
+        """Whether it has no confirmed watch."""
+        return not self._watches
 
     def send(self, response: rpc.WatchResponse) -> None:
         """Send one response."""

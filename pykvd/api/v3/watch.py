@@ -264,6 +264,9 @@ class _WatchStream:
             return
         for watcher in watchers:
             watcher.active = False
+        if len(watchers) == len(self._watchers) and drops_cancel_reason(self._stream):
+            self.end(Code.UNAVAILABLE, error.message)
+            return
         self._cancel_revoked(watchers, _go_text(error))
 
     def _cancel_revoked(self, watchers: list[Watcher], reason: str) -> None:
@@ -362,6 +365,15 @@ class _WatchStream:
             self._hub.remove(self._watchers.popitem()[1])
         if self._watchers:
             asyncio.get_running_loop().call_soon(self._forget_watchers)
+
+
+def drops_cancel_reason(stream: Stream) -> bool:
+    """Whether the client is Go's, which reports a reason only if it cannot create a watch.
+
+    After UNAVAILABLE it creates its watches again. Allowed ones might not survive that: their
+    token may have expired, or their revision be compacted.
+    """
+    return "grpc-go/" in str(stream.metadata.get("user-agent"))
 
 
 def _go_text(error: RpcError) -> str:

@@ -1,5 +1,7 @@
 """Watches and mirrors report the loss of access, and go on where a login is enough."""
 
+import shutil
+import subprocess
 from contextlib import ExitStack
 
 import pytest
@@ -56,6 +58,42 @@ def test_watches_and_mirrors(endpoint, make):
         root.put("kept", "secret")
         with pytest.raises(errors.AuthFailed):
             kept.get(timeout=60)
+
+
+@pytest.mark.long
+def test_a_refused_lease_does_not_end_the_others(make, caplog):
+    with pykvd.serve_cluster(3, pykvd.Config(bcrypt_cost=4)) as cluster:
+        # A follower drops the answers that it still owes when it refuses a renewal.
+        follower = next(each for each in cluster if each is not cluster.leader())
+        root, ann = (make(follower.endpoint, user=name, password="pw") for name in ("root", "ann"))
+        add_users(root, "root", "ann")
+        root.auth.grant_permission("ann", "readwrite", "kept", prefix=True)
+        root.auth.enable()
+        leases = {"kept1": ann.lease(3), "lost": ann.lease(6), "kept2": ann.lease(3)}
+        for key, lease in leases.items():
+            root.put(key, "", lease=lease.id)
+            lease.keep_alive()
+        wait_until(lambda: "is lost" in caplog.text, "the end of a lease")
+        assert [key for key, lease in leases.items() if lease.lost.is_set()] == ["lost"]
+        assert "may not write all of its keys" in caplog.text
+        assert root.count("kept", prefix=True) == 2
+
+
+@pytest.mark.skipif(not shutil.which("etcdctl"), reason="etcdctl is not installed")
+def test_the_go_client_learns_why_its_watch_has_ended(endpoint):
+    with pykvd.Client(endpoint, user="root", password="pw") as root:
+        add_users(root, "root", "ann")
+        root.auth.enable()
+        root.put("lost", "allowed")
+        command = f"timeout 60 etcdctl --endpoints={endpoint} --user=ann:pw watch --rev=1 lost"
+        pipes = {"stdout": subprocess.PIPE, "stderr": subprocess.STDOUT, "text": True}
+        with subprocess.Popen(command.split(), **pipes) as watch:
+            assert "allowed\n" in watch.stdout
+            root.auth.revoke_permission("ann", "lost", prefix=True)
+            root.put("lost", "secret")
+            said = watch.stdout.read()
+    assert "permission denied" in said
+    assert "secret" not in said
 
 
 def test_a_member_that_learns_of_it_by_a_snapshot(caplog):
