@@ -119,7 +119,7 @@ def test_a_stall_of_the_majority_sends_no_call_to_a_member_that_is_cut_off():
     with cluster() as script, application(script, script.members) as app:
         alone, *majority = *script.followers, script.leader
         script.isolate(alone)
-        app.do(app.keep_calling(5, waits=False))
+        app.do(app.keep_calling(15, waits=False))
         app.calls.clear()
         for each in majority:
             each.pause(2.5)

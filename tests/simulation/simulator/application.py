@@ -16,8 +16,11 @@ from pykvd.api.v3.access import Access
 from pykvd.api.v3.guard import Guard
 from pykvd.client import AsyncClient, EtcdError
 from pykvd.client.wire import asynchronous
+from pykvd.client.wire.limits import GONE, KEEPALIVE_PAUSE, SILENT
 from pykvd.common import clocks, methods
 from pykvd.net.transport import Server
+from pykvd.net.transport.client_connection import ClientConnection
+from pykvd.net.transport.client_driver import ClientDriver
 from tests.simulation.simulator.loop import ProcessLoop
 
 #: One way between the program and a member, in seconds.
@@ -97,22 +100,34 @@ class Application:
         self._servers, self._sockets = {}, {}
         self._numbers = count()
         self.loop = ProcessLoop(self._scheduler, rate=1.0, offset=0.0, stepped=lambda: None)
-        self.endpoints = [f"member:{each.id}" for each in members]
+        self.endpoints = [f"127.0.0.1:{each.id}" for each in members]
         self.client = None
         self.calls = []
         #: When each Put was acknowledged, and when its event came.
         self.written, self.seen = {}, {}
 
-    async def connect(self, protocol, place, **_):
-        """In place of `open_socket`."""
-        process = self._script.world.members[place[1]]
+    async def dial(self, endpoint, _tls, times, limits):
+        """In place of `asynchronous.dial`."""
+        driver = ClientDriver(
+            ClientConnection(endpoint.authority, limits=limits),
+            times.keepalive(),
+            pause=KEEPALIVE_PAUSE,
+            clock=self.loop.time,
+            silent=SILENT,
+            explain_loss=lambda _: GONE,
+        )
+        async with asyncio.timeout(times.dial):
+            await self._connect(self._script.world.members[endpoint.port], driver)
+            await driver.handshake
+        return driver
+
+    async def _connect(self, process, protocol):
         await asyncio.sleep(2 * DELAY)
         if not process.serving:
             if process.refuses or process.running:
                 raise ConnectionRefusedError(errno.ECONNREFUSED, "Connection refused")
             await self.loop.create_future()
         self._scheduler.after(0.0, partial(self._accept, process, protocol))
-        await asyncio.sleep(2 * DELAY)
 
     def _accept(self, process, protocol):
         if process.loop not in self._servers:
@@ -175,7 +190,7 @@ def application(script, members):
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(clocks, "monotonic", app.loop.time)
         patch.setattr(os, "urandom", script.world.rng_for("ids").randbytes)
-        patch.setattr(asynchronous, "open_socket", app.connect)
+        patch.setattr(asynchronous, "dial", app.dial)
         app.client = AsyncClient(app.endpoints)
         try:
             yield app

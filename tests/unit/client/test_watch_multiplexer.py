@@ -206,7 +206,7 @@ class Bench:
                 return TimeoutError()
             return None
         if isinstance(step, Detach):  # a probe
-            return None
+            return AWAKE
         assert isinstance(step, Await)
         if cast(threading.Event, step.signal).is_set():
             return AWAKE

@@ -55,6 +55,7 @@ class Store:
         """The answer; raises CallError."""
         self.expire()
         handlers: dict[type, Callable[[Any], Any]] = {
+            rpc.MemberListRequest: lambda _: rpc.MemberListResponse(),
             rpc.RangeRequest: self._range,
             rpc.PutRequest: lambda put: (
                 self._write([rpc.RequestOp(request_put=put)])[0].response_put
