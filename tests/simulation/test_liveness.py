@@ -38,6 +38,14 @@ def test_the_lead_goes_to_the_member_that_reaches_both_ends_of_a_cut_and_stays(p
         assert (script.leader, middle.node.raft.term) == (middle, term)
 
 
+def test_a_leader_with_a_hung_log_hands_over_although_it_reaches_only_one_follower():
+    with Script(patience=(6.0,)) as script:
+        leader, (middle, far) = script.leader, script.followers
+        script.cut([leader], [far])
+        leader.disk.hung.add("log")
+        script.put(middle, b"k1")
+
+
 def grant(script, ttl, lease=1):
     script.do(script.leader, Method.GRANT, rpc.LeaseGrantRequest(ID=lease, TTL=ttl))
     return script.world.checks.truth.lease_ends

@@ -38,7 +38,7 @@ class Report(NamedTuple):
     sync: float | None = None
     """The median of recent syncs of the log; None if there were too few."""
     reaches: Sequence[int] | None = None
-    """The members that it is connected to; None if that is unknown."""
+    """The voters that it is connected to; None if that is unknown."""
     stopping: bool = False
     corrupt: bool = False
     """Whether records of its store have changed, so that it sends no snapshots."""
@@ -62,7 +62,7 @@ class Reason(Enum):
 
     STALLED = "a write to its disk does not finish"
     CORRUPT = "its store is corrupt"
-    CUT_OFF = "the other member reaches more members"
+    CUT_OFF = "the other member reaches more voters"
     SLOW = "its disk is much slower"
     PRIORITY = "the other member has a higher --leader-priority"
 
@@ -122,7 +122,11 @@ class Succession:
 
         def votes(candidate: Voter) -> int:
             reaches = candidate.report.reaches
-            return len(voting if reaches is None else voting & {candidate.id, *reaches})
+            if reaches is None:
+                return len(voting)
+            # Those that are cut off from this leader cannot report, but may well vote.
+            ours, theirs = self._reach(own, candidate)
+            return len(voting & {candidate.id, *reaches} | theirs - ours - reports.keys())
 
         ready = (each for each in others if each.is_fit)
         return [each for each in ready if each.id in voting and votes(each) >= majority(voters)]
@@ -145,7 +149,7 @@ class Succession:
         return Reason.PRIORITY if other.priority > own.priority else None
 
     def _reach(self, own: Report, voter: Voter) -> tuple[set[int], set[int]]:
-        """The third members that this leader reaches, and those that `voter` does."""
+        """The third voters that this leader reaches, and those that `voter` does."""
         if own.reaches is None or voter.report.reaches is None:
             return set(), set()
         both = {self._id, voter.id}

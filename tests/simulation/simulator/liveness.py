@@ -54,7 +54,10 @@ def _draw_plan(rng: Random) -> Plan:
         faults=tuple(rng.sample((*FAULTS, *LINK_FAULTS, "hung disk"), rng.choice((1, 2, 5)))),
         fault_interval=rng.choice((0.5, 1.5)),
         peace_seconds=2.0,
-        network=replace(usual.network, delay=0.002, jitter=0.005, bandwidth=0.0),
+        # A later straggler would be a fault after the healing.
+        network=replace(
+            usual.network, delay=0.002, jitter=0.005, straggler_delay=0.2, bandwidth=0.0
+        ),
         disk=DiskSpeed(sync=(0.001, 0.01), at_once=usual.disk.at_once),
         snapshot_count=usual.snapshot_count,
         snapshot_catchup=50,
@@ -214,7 +217,8 @@ class LivenessWorld(World):
                 self._pass(0.01 / len(self._majority))
             if slow.loop.backlog > BACKLOG_MAX:
                 raise Violation(f"messages pile up at m{slow.id}")
-        self._check_calls(began, began, CALL_SECONDS + BACKLOG_MAX * message_seconds)
+        # A renewal queues three times: as a call, for its round, and for its answer.
+        self._check_calls(began, began, CALL_SECONDS + 3 * BACKLOG_MAX * message_seconds)
         slow.message_seconds = 0.0
 
     def _new_leaders(self) -> None:

@@ -122,7 +122,8 @@ def test_reads_without_a_quorum_are_stale(monkeypatch: pytest.MonkeyPatch) -> No
         reads = self.raft.reads
         for confirmed in reads.confirm(reads.start_round(self.raft.log.commit)):
             for request in confirmed.requests:
-                self.raft.read_states.append(ReadState(confirmed.index, request.context))
+                if request.sender == self.raft.id:
+                    self.raft.read_states.append(ReadState(confirmed.index, request.context))
 
     monkeypatch.setattr(Leader, "_start_reads", answer_at_once)
     with pytest.raises(SafetyViolation, match="stale read"):

@@ -153,20 +153,26 @@ class Leadership:
         except RpcError as error:
             return Report() if error.code == Code.UNIMPLEMENTED else None
         fields = json.loads(answer)
+        if fields.get("reaches"):  # releases up to 0.5 list learners too
+            fields["reaches"] = [each for each in self._voter_ids if each in fields["reaches"]]
         return Report(**{name: fields[name] for name in Report._fields if name in fields})
 
     async def _answer(self, _payload: bytes) -> bytes:
         return json.dumps(self._report()._asdict()).encode()
 
+    @property
+    def _voter_ids(self) -> list[int]:
+        return [each.id for each in self._local.membership.voters]
+
     def _report(self) -> Report:
-        disks, members = self.disks, self._local.membership.members
+        disks = self.disks
         return Report(
             priority=self._local.config.leader_priority,
             log_wait=disks.log.wait,
             store_wait=disks.store.wait,
             slowest=disks.slowest,
             sync=disks.sync,
-            reaches=[each for each in members if self._peers.is_connected(each)],
+            reaches=[each for each in self._voter_ids if self._peers.is_connected(each)],
             stopping=self.stopping,
             corrupt=bool(self._backend.altered),
         )
