@@ -30,6 +30,7 @@ class FeatureLevel:
     def __init__(
         self, local: LocalMember, peers: Peers, state: ClusterState, driver: RaftDriver, wal: Wal
     ) -> None:
+        self._local = local
         self._member_id = local.member_id
         self._members = local.membership.members
         self._holds = local.config.hold_level
@@ -62,6 +63,15 @@ class FeatureLevel:
             peer_started=self._has_started(to),
             former=state.former,
         )
+
+    def hold(self, *, holds: bool) -> None:
+        """Turn --hold-level on or off while the member runs."""
+        if holds != self._holds:
+            self._holds = holds
+            self._local.config = self._local.config._replace(hold_level=holds)
+            if self._peers.network:
+                self._peers.network.announce()
+            self.check()
 
     def published(self) -> None:
         """Note that the store has this member's name; peers care only if it has no identity."""
