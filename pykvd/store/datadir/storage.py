@@ -139,7 +139,10 @@ def open_storage(
     named = Directory.of(data_dir, wal_dir)
     directory = replace(named, log_files=log_files) if log_files else named
     durable.make_directory(directory.member, 0o700)
-    data_dir.chmod(0o700)
+    try:
+        data_dir.chmod(0o700)
+    except PermissionError:  # a volume of root's, which our group may write to
+        directory.member.chmod(0o700)
     with ExitStack() as undo:
         lock = undo.enter_context(DataDirLock(directory.member))
         condition = directory.examine()
