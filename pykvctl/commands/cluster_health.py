@@ -5,7 +5,8 @@ from concurrent.futures import ThreadPoolExecutor
 
 from pykvctl.commands.v2 import PEERS, fail, use_peers
 from pykvctl.connection.dialling import reason_of
-from pykvctl.connection.endpoints import parse_endpoint
+from pykvctl.connection.endpoints import Endpoint
+from pykvctl.connection.remote import check_remote, endpoints_of
 from pykvctl.errors import ExitCode, ReportedError, RequestError
 from pykvctl.options.command import command, flag
 from pykvctl.session import Session
@@ -57,7 +58,7 @@ def _check(session: Session) -> tuple[int, int]:
         fail(session, f"client: {text}", LIST_FAILED)
     members = sorted(answer.members, key=lambda member: member.ID)
     with ThreadPoolExecutor(PARALLEL_CHECKS) as pool:
-        checks = list(pool.map(lambda member: _check_member(session, member), members))
+        checks = list(pool.map(lambda member: _check_member(session, answer, member), members))
     for lines, _ in checks:
         for line in lines:
             session.streams.line(line)
@@ -70,14 +71,17 @@ def _check(session: Session) -> tuple[int, int]:
     return healthy, len(members)
 
 
-def _check_member(session: Session, member: rpc.Member) -> tuple[list[str], bool]:
+def _check_member(
+    session: Session, listed: rpc.MemberListResponse, member: rpc.Member
+) -> tuple[list[str], bool]:
     """Lines about a member, and whether it is healthy; its first URL that answers decides."""
     name = f"member {member.ID:x}"
     if not member.clientURLs:
         return [f"{name} is unreachable: no available published client urls"], False
     lines: list[str] = []
-    for url in member.clientURLs:
-        reason, healthy = _ask(session, url)
+    for endpoint in endpoints_of(session.client, listed, member):
+        url = endpoint.text
+        reason, healthy = _ask(session, endpoint)
         if not reason:
             word = "healthy" if healthy else "unhealthy"
             return [*lines, f"{name} is {word}: got {word} result from {url}"], healthy
@@ -86,13 +90,17 @@ def _check_member(session: Session, member: rpc.Member) -> tuple[list[str], bool
     return [*lines, unreachable], False
 
 
-def _ask(session: Session, url: str) -> tuple[str, bool]:
-    """Return why no server answers at `url`, or whether it is healthy.
+def _ask(session: Session, endpoint: Endpoint) -> tuple[str, bool]:
+    """Return why no server answers there, or whether it is healthy.
 
     Healthy means, as for /health, that it answers a linearizable read and that no alarm is active.
     """
-    client, timeout_s = session.client.only(parse_endpoint(url)), session.full_timeout_s
+    client, timeout_s = session.client, session.full_timeout_s
     try:
+        if endpoint.remote:
+            check_remote(client, endpoint, timeout_s)
+        else:
+            client = client.only(endpoint)
         client.unary(RANGE, rpc.RangeRequest(key=b"health"), timeout_s, quiet=True)
     except RequestError as error:
         if "balancer" in error.details:

@@ -6,6 +6,7 @@ from concurrent.futures import ThreadPoolExecutor, as_completed
 from pykvctl.connection.client import Client
 from pykvctl.connection.cluster import CLUSTER, addressed_endpoints
 from pykvctl.connection.endpoints import Endpoint
+from pykvctl.connection.remote import ask, check_remote
 from pykvctl.errors import CommandError, ReportedError, RequestError
 from pykvctl.options.command import Group, flag
 from pykvctl.output.printer import EndpointHash, EndpointHealth, EndpointStatus
@@ -33,8 +34,7 @@ def health(session: Session, args: list[str], cluster: bool) -> None:  # noqa: A
     session.logger = "client"
     with ThreadPoolExecutor(PARALLEL_CHECKS) as pool:
         checks = [
-            pool.submit(_check, session.client.only(item), item, session.full_timeout_s)
-            for item in endpoints
+            pool.submit(_check, session.client, item, session.full_timeout_s) for item in endpoints
         ]
         results = [check.result() for check in as_completed(checks)]
     session.printer.endpoint_health(results)
@@ -48,7 +48,11 @@ def _check(client: Client, endpoint: Endpoint, timeout_s: float) -> EndpointHeal
     started = time.monotonic_ns()
     error = ""
     try:
-        client.unary(RANGE, rpc.RangeRequest(key=b"health"), timeout_s)
+        if endpoint.remote:
+            check_remote(client, endpoint, timeout_s)
+        else:
+            client = client.only(endpoint)
+            client.unary(RANGE, rpc.RangeRequest(key=b"health"), timeout_s)
     except RequestError as failure:
         # A permission error comes after consensus, so the cluster works.
         if failure.code != "PermissionDenied":
@@ -80,9 +84,8 @@ def status(session: Session, args: list[str], cluster: bool) -> None:  # noqa: A
 
     results = []
     for item in endpoints:
-        client = session.client.only(item)
         try:
-            answer = client.unary(STATUS, rpc.StatusRequest(), session.full_timeout_s)
+            answer = ask(session.client, item, STATUS, rpc.StatusRequest(), session.full_timeout_s)
         except RequestError as error:
             session.streams.error_line(
                 f"Failed to get the status of endpoint {item.text} ({error})"
@@ -108,10 +111,9 @@ def hashkv(session: Session, args: list[str], rev: int, cluster: bool) -> None: 
     results = []
     failure: RequestError | None = None
     for item in endpoints:
-        client = session.client.only(item)
         request = rpc.HashKVRequest(revision=rev)
         try:
-            answer = client.unary(HASH_KV, request, session.full_timeout_s)
+            answer = ask(session.client, item, HASH_KV, request, session.full_timeout_s)
         except RequestError as error:
             session.streams.error_line(f"Failed to get the hash of endpoint {item.text} ({error})")
             failure = failure or error

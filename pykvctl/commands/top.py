@@ -13,6 +13,7 @@ from pykvctl.connection.dialling import reason_of
 from pykvctl.connection.endpoints import Endpoint, parse_endpoint
 from pykvctl.connection.members import known_members
 from pykvctl.connection.metrics import fetch_metrics
+from pykvctl.connection.remote import ask
 from pykvctl.errors import BadArgumentsError, RequestError
 from pykvctl.options.command import command, flag
 from pykvctl.output.rows import yes_no
@@ -281,10 +282,9 @@ def _read(session: Session, endpoints: list[Endpoint], members: list[rpc.Member]
 
 def _read_one(session: Session, endpoint: Endpoint, members: list[rpc.Member]) -> Reading:
     timeout_s = session.flags.dial_timeout / SECOND
-    client = session.client.only(endpoint)
     started = time.monotonic()
     try:
-        status = client.unary(STATUS, rpc.StatusRequest(), timeout_s, quiet=True)
+        status = ask(session.client, endpoint, STATUS, rpc.StatusRequest(), timeout_s, quiet=True)
     except RequestError as error:
         names = (
             m.name
@@ -296,7 +296,7 @@ def _read_one(session: Session, endpoint: Endpoint, members: list[rpc.Member]) -
         return Reading(endpoint.text, time.monotonic(), None, None, reason, name=next(names, ""))
     latency_s = time.monotonic() - started
     name = next((each.name for each in members if status.header.member_id == each.ID), "")
-    metrics = Samples(fetch_metrics(endpoint, session.flags, timeout_s))
+    metrics = Samples("" if endpoint.remote else fetch_metrics(endpoint, session.flags, timeout_s))
     sums = metrics.sums()
     release = Release.of(metrics, sums)
     return Reading(

@@ -2,7 +2,8 @@
 
 from typing import TYPE_CHECKING
 
-from pykvctl.connection.endpoints import Endpoint, parse_endpoints
+from pykvctl.connection.endpoints import Endpoint
+from pykvctl.connection.remote import endpoints_of
 from pykvctl.errors import CommandError, ReportedError, RequestError
 from pykvctl.session import Session
 from pykvd.common.flags.values import BOOL, Option
@@ -49,4 +50,4 @@ def addressed_endpoints(session: Session, *, cluster: bool) -> list[Endpoint]:
     except RequestError as error:
         text = f"failed to fetch endpoints from etcd cluster member list: {error}"
         answer = fall_back(session, text).members
-    return parse_endpoints([url for member in answer.members for url in member.clientURLs])
+    return [each for member in answer.members for each in endpoints_of(client, answer, member)]

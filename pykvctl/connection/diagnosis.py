@@ -6,8 +6,8 @@ from dataclasses import dataclass
 
 from pykvctl.connection.client import Client
 from pykvctl.connection.dialling import reason_of
-from pykvctl.connection.endpoints import parse_endpoint
 from pykvctl.connection.metrics import read_health
+from pykvctl.connection.remote import endpoints_of, remote_status
 from pykvctl.errors import RequestError
 from pykvd.common.gotext.quoting import visible
 from pykvd.common.methods import MEMBER_LIST, STATUS
@@ -15,6 +15,8 @@ from pykvd.pb import rpc_pb2 as rpc
 
 #: How long a member is given to answer; the command has waited already.
 PROBE_S = 1.0
+#: The same through another member, which waits 2 s for the silent ones.
+RELAYED_S = 3.0
 PARALLEL = 16
 
 
@@ -46,7 +48,7 @@ def find_out(client: Client) -> Leaderless | None:
         if known is None:
             return _from_health(client)
         members = sorted(known.members, key=lambda member: member.name)
-        answers = list(pool.map(lambda member: _probe(client, member), members))
+        answers = list(pool.map(lambda member: _probe(source, known, member), members))
     if any(answer.leader for answer in answers if isinstance(answer, rpc.StatusResponse)):
         return None
     silent = [answer for answer in answers if isinstance(answer, str)]
@@ -75,20 +77,24 @@ def _list(client: Client) -> rpc.MemberListResponse | None:
     return None
 
 
-def _probe(client: Client, member: rpc.Member) -> rpc.StatusResponse | str:
+def _probe(
+    client: Client, listed: rpc.MemberListResponse, member: rpc.Member
+) -> rpc.StatusResponse | str:
     """The status of a member, or why it gives none."""
     name = visible(member.name or f"{member.ID:x}")
     if not member.clientURLs:
         return f"{name} ({visible(', '.join(member.peerURLs))}) was never started"
     reasons = []
-    for url in member.clientURLs:
+    for endpoint in endpoints_of(client, listed, member):
         try:
-            return client.only(parse_endpoint(url)).ask_once(STATUS, rpc.StatusRequest(), PROBE_S)
+            if endpoint.remote:
+                return remote_status(client, endpoint, RELAYED_S)
+            return client.only(endpoint).ask_once(STATUS, rpc.StatusRequest(), PROBE_S)
         except RequestError as error:
             if error.code not in {"Unavailable", "DeadlineExceeded"}:
                 return rpc.StatusResponse()  # It answers, if only with a refusal.
             reason = reason_of(error.details).rpartition("connect: ")[2]
             if error.code == "DeadlineExceeded":
                 reason = f"silent for {PROBE_S:g}s"
-            reasons.append(f"no answer from {name} ({visible(url)}): {visible(reason)}")
+            reasons.append(f"no answer from {name} ({visible(endpoint.text)}): {visible(reason)}")
     return "; ".join(reasons)

@@ -17,6 +17,8 @@ class Endpoint(NamedTuple):
     target: str
     address: str
     tls: bool | None
+    remote: int = 0
+    """The ID of a member whose only address is a socket on another host; see `remote.py`."""
 
     def locate(self) -> Address:
         """The host and port, or the path; raises ValueError with Go's text."""

@@ -1,0 +1,69 @@
+"""Members that have only a unix socket on their own host, as under `pykvd.open` with `join`.
+
+Here that path leads to another member, or nowhere. The member that answers asks them instead.
+"""
+
+import os
+from typing import cast
+
+from pykvctl.connection.client import Client
+from pykvctl.connection.endpoints import Endpoint, parse_endpoints
+from pykvctl.errors import RequestError
+from pykvd.common.gotext.quoting import visible
+from pykvd.common.methods import OVERVIEW_MEMBERS, STATUS, Method, Req, Resp
+from pykvd.pb import rpc_pb2 as rpc
+
+_SOCKET = "/daemon/socket"
+
+
+def endpoints_of(
+    client: Client, listed: rpc.MemberListResponse, member: rpc.Member
+) -> list[Endpoint]:
+    """Where to ask a member of the list that `client` got."""
+    found = parse_endpoints(list(member.clientURLs))
+    if len(found) != 1 or not found[0].text.endswith(_SOCKET):
+        return found
+    if listed.header.member_id == member.ID and len(client.endpoints) == 1:
+        return list(client.endpoints)  # a container may see it at another path
+    is_unique = sum(each.clientURLs == member.clientURLs for each in listed.members) == 1
+    if is_unique and os.path.exists(found[0].address):
+        return found
+    return [found[0]._replace(text=visible(member.name), address="", remote=member.ID)]
+
+
+def ask(
+    client: Client,
+    endpoint: Endpoint,
+    method: Method[Req, Resp],
+    request: Req,
+    timeout_s: float,
+    *,
+    quiet: bool = False,
+) -> Resp:
+    """Call one endpoint; a remote one tells only its status. Raises RequestError."""
+    if not endpoint.remote:
+        return client.only(endpoint).unary(method, request, timeout_s, quiet=quiet)
+    if method.path != STATUS.path:
+        raise RequestError("Unavailable", "it has no client port: run this command on its host")
+    return cast("Resp", remote_status(client, endpoint, timeout_s))
+
+
+def remote_status(client: Client, endpoint: Endpoint, timeout_s: float) -> rpc.StatusResponse:
+    """What a remote member tells its peer. Raises RequestError."""
+    from pykvd.pb import pykvd_pb2 as pb  # noqa: PLC0415 - seldom used
+
+    method = Method(OVERVIEW_MEMBERS, pb.MembersRequest, pb.MembersResponse, repeatable=True)
+    try:
+        members = client.unary(method, pb.MembersRequest(), timeout_s, quiet=True).members
+    except RequestError as error:  # a refusal here says nothing of that member
+        raise RequestError("Unavailable", f"cannot ask its peer: {error}") from None
+    found = next((each for each in members if endpoint.remote == each.member.ID), None)
+    if not found or found.error:
+        raise RequestError("Unavailable", found.error if found else "it was removed")
+    return found.status
+
+
+def check_remote(client: Client, endpoint: Endpoint, timeout_s: float) -> None:
+    """Raise RequestError unless a remote member answers and has a leader."""
+    if not remote_status(client, endpoint, timeout_s).leader:
+        raise RequestError("Unavailable", "etcdserver: no leader")
