@@ -11,6 +11,7 @@ import sys
 from contextlib import suppress
 from os.path import basename
 
+from pykvd.daemon.handover import Seat
 from pykvd.daemon.protocol import Files, Hello, send
 
 #: The file that gets the output of crashes is emptied at a start once it has this size.
@@ -27,21 +28,20 @@ def main(files: Files) -> int:
             hello = Hello.parse(lines.readline())
         os.chdir(files.home)  # short names stay with this folder if it is moved
         lock = _lock(files)
-        if lock is None:
+        if lock is None and hello.step != "take over":
             send(caller, launched=0)
             return 0
-        listener = _listen(files)
+        seat = None if lock is None else Seat(lock, _listen(files))
         _redirect(files)
         if os.fork():
             return 0
         os.setsid()
         send(caller, launched=os.getpid())
-        with suppress(OSError):  # a full disk: the ID is only for people
-            os.ftruncate(lock, 0)
-            os.write(lock, b"%d\n" % os.getpid())
+        if seat:
+            seat.write_pid()
         from pykvd.daemon.process import run  # noqa: PLC0415
 
-        return run(files, listener, caller, hello)
+        return run(files, seat, caller, hello)
     except Exception as error:  # noqa: BLE001 - the caller raises it
         send(caller, failed=str(error) or repr(error))
         return 1

@@ -6,6 +6,8 @@ import json
 import math
 import os
 import select
+import socket
+import sys
 import time
 import weakref
 from contextlib import ExitStack, suppress
@@ -15,15 +17,15 @@ from typing import TYPE_CHECKING, Any
 from pykvd.client import arguments
 from pykvd.client.log import logger
 from pykvd.client.threads import make_thread
-from pykvd.common import clocks, durable
+from pykvd.common import clocks
 from pykvd.common.held import Holder
 from pykvd.common.unix_sockets import connect_unix
 from pykvd.common.version import VERSION
 from pykvd.daemon import spawning
+from pykvd.daemon.location import check_owner, directory_named, make_home
 from pykvd.daemon.protocol import LINGER_S, Files, Hello, OpenError, send
 
 if TYPE_CHECKING:
-    import socket
     from collections.abc import Iterator
 
     from pykvd.config import Config
@@ -49,42 +51,33 @@ class Attachment:
     def __init__(self, directory: str, hello: Hello) -> None:
         self.files = Files(os.path.realpath(directory))
         self.endpoint = f"unix://{self.files.socket}"
-        self._hello = hello
+        self._hello = hello._replace(step="return", directory=self.files.directory)
         self._connections: list[socket.socket] = []
         self._closed = False
         self._backoff = (-math.inf, "")
         self._supervisor_pid = 0
         weakref.finalize(self, _close_all, self._connections).atexit = False
-        self._holder = Holder()
-        weakref.finalize(self, self._holder.close).atexit = False
+        self._holder, self._store = Holder(), Holder()
+        for holder in (self._holder, self._store):
+            weakref.finalize(self, holder.close).atexit = False
 
     @classmethod
     def of(cls, path: str | os.PathLike[str], config: Config | None) -> Attachment:
         """That of an application; raises TypeError or ValueError for the arguments of `open`."""
-        if not isinstance(path, str | os.PathLike):
-            raise TypeError(f"path is {path!r}: expected a directory")
-        if os.fspath(path) in {"", ":memory:"}:
-            raise ValueError(f"path is {path!r}: name a directory, or use pykvd.serve()")
+        directory = directory_named(path)
         settings = None
         if config is not None:
             from pykvd.daemon.settings import settings_of  # noqa: PLC0415 - others start sooner
 
             settings = settings_of(config)
-        return cls(
-            arguments.text("path", os.fsdecode(path)), Hello("application", VERSION, settings)
-        )
+        return cls(directory, Hello("application", VERSION, settings))
 
     def open(self, timeout: float) -> None:
         """Create the directory if need be, and attach; raises OpenError or TimeoutError."""
         deadline = clocks.monotonic() + timeout
         try:
-            if not os.path.isdir(self.files.home):
-                member = os.path.join(self.files.directory, "member")
-                # Root may take an empty directory, such as a container's volume.
-                _check_owner(self.files.directory if os.geteuid() else member)
-                durable.make_directory(Path(self.files.directory), 0o700)
-                durable.make_directory(Path(self.files.home), 0o700)
-            self._attach(deadline)
+            make_home(self.files)
+            self._attach(self._hello._replace(step="open"), deadline)
             self._hold_store()
         except OSError as error:
             kind = TimeoutError if isinstance(error, TimeoutError) else OpenError
@@ -93,14 +86,15 @@ class Attachment:
 
     def _hold_store(self) -> None:
         self._holder.hold(self.files.directory)
-        with suppress(OSError, ValueError, LookupError, TypeError):
-            if json.loads(Path(self.files.settings).read_bytes())["settings"]["join"]:
-                return  # it may set its store aside, and gets the same keys from the others
-        self._holder.hold(Path(self.files.directory, "member", "db"))
+        self._store.hold(Path(self.files.directory, "member", "db"))
 
     def _check_store(self) -> None:
         """Keys, revisions and leases that the client knows mean nothing in another store."""
-        if loss := self._holder.loss():
+        if self._store.loss():
+            with suppress(OSError, ValueError, LookupError, TypeError):
+                if json.loads(Path(self.files.settings).read_bytes())["settings"]["join"]:
+                    self._store.close()  # it gets the keys from the others
+        if loss := self._holder.loss() or self._store.loss():
             raise OpenError(f"{loss}: open the directory again")
 
     def ensure(self, deadline: float) -> None:
@@ -114,7 +108,7 @@ class Attachment:
         if clocks.monotonic() < until:
             raise OpenError(reason)
         try:
-            self._attach(deadline)
+            self._attach(self._hello, deadline)
         except OpenError as error:
             if str(error) != reason and not self._closed:
                 logger().warning("cannot restart the server of %s: %s", self.files.directory, error)
@@ -127,6 +121,7 @@ class Attachment:
         self._closed = True
         _close_all(self._connections)
         self._holder.close()
+        self._store.close()
 
     def wait_stopped(self, timeout: float) -> None:
         """Wait until no daemon runs; raises TimeoutError."""
@@ -144,15 +139,20 @@ class Attachment:
                     f"the server of {self.files.directory} is still in use"
                 ) from None
 
-    def _attach(self, deadline: float) -> None:
+    def _attach(self, hello: Hello, deadline: float) -> None:
         # A reload starts the new workers just before the old ones end.
         refused_from = min(clocks.monotonic() + LINGER_S, deadline - CHECK_S)
         starts = 0
-        while "ready" not in (answer := self._attempt(deadline)):
+        while "ready" not in (answer := self._attempt(hello, deadline)):
             if "failed" in answer:
                 raise OpenError(answer["failed"])
-            if "refused" in answer and clocks.monotonic() >= refused_from:
-                raise OpenError(answer["refused"])
+            if "refused" in answer and (
+                hello.step == "return" or clocks.monotonic() >= refused_from
+            ):
+                if "release" in answer:
+                    raise OpenError(answer["refused"])
+                if "ready" in (answer := self._use_legacy(hello, deadline)):
+                    break
             starts += bool(answer.get("launched"))
             if starts == STARTS:
                 raise OpenError(
@@ -163,17 +163,32 @@ class Attachment:
         if answer["ready"] or self._hello.role == "tool":
             self._supervise()
 
-    def _attempt(self, deadline: float) -> dict[str, Any]:
+    def _use_legacy(self, hello: Hello, deadline: float) -> dict[str, Any]:
+        """A daemon of 0.5 cannot hand over, and admits another release only as a tool."""
+        if hello.step == "return":
+            return self._connect(hello._replace(role="tool", settings=None), deadline) or {}
+        from pykvd.daemon.legacy import callers_at  # noqa: PLC0415 - seldom needed
+
+        users = ", ".join(callers_at(self.files.control)) or "its other users"
+        reason = f"its server stays at pykvd 0.5 while it is open, now in {users}"
+        answer = self._connect(hello._replace(role="tool"), deadline) or {}
+        if "refused" in answer:
+            raise OpenError(f"{answer['refused']}; {reason}")
+        if "ready" in answer:
+            logger().warning("%s: %s", self.files.directory, reason)
+        return answer
+
+    def _attempt(self, hello: Hello, deadline: float) -> dict[str, Any]:
         """Ask the running daemon, or a new one; returns all that it said."""
         if not os.path.isdir(self.files.home):
             raise OpenError("the directory was removed or renamed")
         self._check_store()
         if os.geteuid():
-            _check_owner(self.files.home)
-        answer = self._connect(deadline)
-        return self._launch(deadline) if answer is None else answer
+            check_owner(self.files.home)
+        answer = self._connect(hello, deadline)
+        return self._launch(hello, deadline) if answer is None else answer
 
-    def _connect(self, deadline: float) -> dict[str, Any] | None:
+    def _connect(self, hello: Hello, deadline: float) -> dict[str, Any] | None:
         """Ask the running daemon, and keep the connection if it is ready; None if none runs."""
         try:
             connection = connect_unix(self.files.control, CHECK_S)
@@ -181,7 +196,9 @@ class Attachment:
             return None
         with ExitStack() as stack:
             stack.enter_context(connection)
-            answer = dict(self._ask(connection, deadline))
+            answer = dict(self._ask(connection, hello, deadline))
+            if "restart" in answer:
+                return self._restart(connection, deadline, optional=answer.get("optional", False))
             if "ready" in answer:
                 _close_all(self._connections)
                 self._connections.append(connection)
@@ -189,13 +206,24 @@ class Attachment:
                     stack.pop_all()
             return answer
 
-    def _launch(self, deadline: float) -> dict[str, Any]:
-        _check_owner(self.files.home)
+    def _restart(self, turn: socket.socket, deadline: float, *, optional: bool) -> dict[str, Any]:
+        try:
+            return self._launch(self._hello._replace(step="take over"), deadline)
+        except OpenError:
+            if not optional:
+                raise
+            return self._connect(self._hello, deadline) or {}
+        finally:
+            with suppress(OSError):
+                turn.shutdown(socket.SHUT_RDWR)  # a fork would keep it
+
+    def _launch(self, hello: Hello, deadline: float) -> dict[str, Any]:
+        check_owner(self.files.home)
         launcher, connection = spawning.spawn(self.files.directory)
         answer: dict[str, Any] = {}
         with connection:
             try:
-                for key, value in self._ask(connection, deadline):
+                for key, value in self._ask(connection, hello, deadline):
                     answer[key] = value
                     if key == "launched":
                         spawning.reap(launcher, exiting=True)
@@ -208,11 +236,13 @@ class Attachment:
                     raise OpenError(f"sys.executable did not run pykvd: {answer['output']}")
                 return {"launched": launcher}  # killed, which counts as a start that died
             # A fork during the spawn holds both ends, and would hide the daemon's death.
-            return (self._connect(deadline) or {}) if "ready" in answer else answer
+            return (self._connect(self._hello, deadline) or {}) if "ready" in answer else answer
 
-    def _ask(self, connection: socket.socket, deadline: float) -> Iterator[tuple[str, Any]]:
+    def _ask(
+        self, connection: socket.socket, hello: Hello, deadline: float
+    ) -> Iterator[tuple[str, Any]]:
         """Say hello, and yield the answers up to a final one or the connection's end."""
-        send(connection, **self._hello._asdict())
+        send(connection, **hello._replace(process=_this_process())._asdict())
         unread, waiting_for = b"", "it does not answer"
         while not self._closed:
             if (left := deadline - clocks.monotonic()) <= 0:
@@ -228,7 +258,7 @@ class Attachment:
             answers = {key: value for line in lines for key, value in _parse(line).items()}
             yield from answers.items()
             waiting_for = answers.get("waiting", waiting_for)
-            if not data or answers.keys() & {"ready", "refused", "failed"}:
+            if not data or answers.keys() & {"ready", "restart", "refused", "failed"}:
                 return
         raise OpenError("the client is closed")
 
@@ -249,6 +279,12 @@ class Attachment:
         make_thread(run, "pykvd-supervisor").start()
 
 
+def _this_process() -> str:
+    program = os.path.basename(str(next(iter(sys.argv), "")))
+    name = "python" if program in {"", "-c", "__main__.py"} else program
+    return f"process {os.getpid()} ({name}) on {socket.gethostname()}"
+
+
 def _parse(line: bytes) -> dict[str, Any]:
     """A message, or what Python itself has printed."""
     with suppress(ValueError):
@@ -258,7 +294,7 @@ def _parse(line: bytes) -> dict[str, Any]:
 
 
 def _is_open(connection: socket.socket) -> bool:
-    """The daemon sends nothing after `ready`, so a readable connection has ended."""
+    """After `ready` a connection becomes readable only when its daemon ends or hands over."""
     poll = select.poll()
     try:
         poll.register(connection, select.POLLIN)
@@ -271,13 +307,3 @@ def _close_all(connections: list[socket.socket]) -> None:
     with suppress(IndexError):
         while True:
             connections.pop().close()
-
-
-def _check_owner(path: str) -> None:
-    """Not even root starts another user's daemon: the owner could not read its files."""
-    with suppress(FileNotFoundError, NotADirectoryError):
-        if (owner := os.stat(path).st_uid) != os.geteuid():
-            raise OpenError(
-                f"it belongs to user {owner}, and this process runs as user {os.geteuid()}: "
-                f"use sudo -u '#{owner}'"
-            )

@@ -14,7 +14,9 @@ from typing import cast
 from pykvd.common import clocks, held
 from pykvd.common.logs import get_logger
 from pykvd.common.version import VERSION
+from pykvd.daemon import handover, legacy
 from pykvd.daemon.protocol import Files, Hello, Settings, send
+from pykvd.daemon.settings import relocated
 from pykvd.daemon.users import Users
 
 #: Seconds between checks for idleness.
@@ -31,41 +33,62 @@ class Control:
         self,
         files: Files,
         holder: held.Holder,
-        listener: socket.socket,
-        starter: socket.socket,
+        seat: handover.Seat,
         settings: Settings,
+        proposer: socket.socket | None,
     ) -> None:
+        """`proposer` is the caller whose settings or release have not run here yet."""
+        self._directory = files.directory
         self._holder = holder
         self._path = holder.hold(files.control)
-        self._listener = listener
+        self._code = held.Holder()
+        self._code.hold(__file__)
+        self._seat = seat
         self._lock = threading.Lock()
         self._users: Users[socket.socket] = Users(VERSION, settings, clocks.monotonic())
-        self._users.admitted.add(starter)
-        self._state: dict[str, object] = {"waiting": "it is starting"}
+        self._users.proposers = {proposer} if proposer else None
+        self._state: dict[str, object] = {"waiting": ""}
         self._selector = selectors.DefaultSelector()
-        self._register(listener)
-        self._register(starter)
-        send(starter, **self._state)
+        self._register(seat.listener)
+        for caller, hello in seat.callers.items():
+            self._register(caller)
+            self._users.adopt(caller, self._completed(caller, hello))
+        self.announce(waiting="it is starting")
         threading.Thread(target=self._run, name="pykvd-control", daemon=True).start()
 
     @property
     def was_idle(self) -> bool:
         """Whether the daemon ends because it has no user."""
-        return self._users.ending
+        return self._users.ending and not (self._users.admitted or self._users.successor)
+
+    @property
+    def has_older(self) -> bool:
+        """Whether an application of an older release is attached."""
+        with self._lock:
+            return self._users.has_older
 
     def announce(self, **state: object) -> None:
         """Tell present and later users how the start goes, unless it is over."""
         with self._lock:
-            if "waiting" in self._state and state != self._state:
-                self._state = state
-                for user in self._users.admitted:
-                    send(user, **state)
+            users = self._users
+            if "waiting" not in self._state or state == self._state or users.ending:
+                return
+            self._state = state
+            if "ready" in state:
+                users.proposers = None
+            # After a failure the others see this daemon end, and start one as it was before.
+            for user in (
+                users.proposers if users.proposers and "failed" in state else users.admitted
+            ):
+                send(user, **state)
 
     def close(self) -> None:
         """Remove the socket's file. The connections end with the process, as does its lock."""
         with self._lock, suppress(OSError):
-            held.release(self._path)
-            self._path.unlink()
+            self._users.ending = True
+            if not self._users.successor:
+                held.release(self._path)
+                self._path.unlink()
 
     def _register(self, connection: socket.socket) -> None:
         connection.setblocking(False)
@@ -77,18 +100,37 @@ class Control:
             with self._lock:
                 was_ending = self._users.ending
                 for key, _ in events:
-                    if key.fileobj is self._listener:
+                    if key.fileobj is self._seat.listener:
                         self._accept()
                     else:
                         self._read(cast(socket.socket, key.fileobj), key.data)
                 self._users.tick(clocks.monotonic())
                 if self._users.ending and not was_ending:
-                    _log.info("stopping, as no process uses the directory")
-                    os.kill(os.getpid(), signal.SIGTERM)
+                    self._end()
+
+    def _end(self) -> None:
+        users = self._users
+        if users.successor:
+            _log.info("handing over to a new server")
+            self._selector.unregister(self._seat.listener)
+            for user in users.admitted:
+                send(user, waiting="it is restarting")
+            # Those that arrived just now were not judged: they ask again.
+            kept = {
+                caller: hello
+                for caller, hello in users.hellos.items()
+                if caller in users.admitted or hello.role == "observer"
+            }
+            handover.give(users.successor, self._seat._replace(callers=kept))
+        elif users.admitted:
+            _log.warn("giving up this start, as the process that asked for it has")
+        else:
+            _log.info("stopping, as no process uses the directory")
+        os.kill(os.getpid(), signal.SIGTERM)
 
     def _accept(self) -> None:
         try:
-            self._register(self._listener.accept()[0])
+            self._register(self._seat.listener.accept()[0])
         except OSError:
             time.sleep(TICK_S)  # out of descriptors: the caller waits in the backlog
 
@@ -107,7 +149,22 @@ class Control:
     def _greet(self, caller: socket.socket, hello: Hello) -> None:
         if "failed" in self._state or self._holder.loss():
             return  # the cause may be gone: the caller sees this daemon end, and starts another
-        if reason := self._users.arrive(caller, hello):
-            send(caller, refused=reason)
-        elif caller in self._users.admitted:
+        users, hello = self._users, self._completed(caller, hello)
+        users.has_lost_code = bool(self._code.loss())
+        if reason := users.arrive(caller, hello):
+            send(caller, refused=reason, release=VERSION)
+        elif caller in users.admitted:
             send(caller, **self._state)
+        elif caller is users.restarter:
+            _log.info("a caller needs a new server", process=hello.process, release=hello.release)
+            send(caller, restart=True, optional=users.suits(hello))
+        elif not (caller in users.hellos or caller is users.successor):
+            caller.shutdown(socket.SHUT_RDWR)  # it asks again
+
+    def _completed(self, caller: socket.socket, hello: Hello) -> Hello:
+        origin = hello.directory or self._directory
+        return hello._replace(
+            settings=hello.settings and relocated(hello.settings, origin, self._directory),
+            process=hello.process or legacy.caller_of(caller),
+            directory=self._directory,
+        )

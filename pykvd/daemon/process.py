@@ -8,10 +8,12 @@ import os
 import signal
 import time
 from contextlib import suppress
+from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING
 
 from pykvd.common import durable
+from pykvd.common.formats import NewerFormatError
 from pykvd.common.held import Holder
 from pykvd.common.interpreter import GC_THRESHOLDS
 from pykvd.common.logs import get_logger, open_log
@@ -19,8 +21,11 @@ from pykvd.common.logs.rotation import RotationConfig
 from pykvd.common.version import VERSION
 from pykvd.config.checks import check
 from pykvd.config.paths import held_log_outputs
+from pykvd.daemon import handover
+from pykvd.daemon.changes import in_cluster, is_older
 from pykvd.daemon.control import Control
-from pykvd.daemon.protocol import OpenError, compatible
+from pykvd.daemon.preloading import preload
+from pykvd.daemon.protocol import OpenError, send
 from pykvd.daemon.settings import remember, remembered, server_config
 
 if TYPE_CHECKING:
@@ -32,32 +37,71 @@ if TYPE_CHECKING:
 
 #: Seconds between reports of what the start waits for.
 REPORT_S = 0.2
+#: Seconds between checks of a server that is ready.
+CHECK_S = 1.0
+#: How many of them in a row may find another cluster beside a lone store.
+SEPARATE_CHECKS = 2
 
 _log = get_logger("daemon")
 
 
-def run(files: Files, listener: socket.socket, starter: socket.socket, hello: Hello) -> int:
-    """Serve until there is no user; returns the exit code. Raises what prevents a start."""
+def run(files: Files, seat: handover.Seat | None, starter: socket.socket, hello: Hello) -> int:
+    """Serve until there is no user; returns the exit code. Raises what prevents a start.
+
+    Without a `seat` it takes that of the running daemon.
+    """
     gc.set_threshold(*GC_THRESHOLDS)
     signal.signal(signal.SIGHUP, signal.SIG_IGN)
-    if not compatible(hello.release, VERSION):
+    if is_older(VERSION, hello.release):
         raise OpenError(
             f"pykvd {VERSION} is installed, and this process has {hello.release}: restart it"
         )
     holder = _hold(files)
-    settings = remembered(files, hello) if hello.settings is None else hello.settings
+    last, settings = _last_and_next(files, hello)
     config = server_config(files, settings)
     check(config)
-    if config.listen_peer_urls and not Path(files.directory, "member").exists():
-        # Or a caller without a Config would found a store of its own.
-        remember(files, settings, holder)
     rotation = None
     if config.enable_log_rotation:
         rotation = RotationConfig.parse(config.log_rotation_config_json)
+    is_new = not seat or settings != last
+    if not (seat := seat or _take_over(files, hello)):
+        send(starter, launched=0)
+        return 0
     outputs = held_log_outputs(config, holder)
     with open_log(config.log_level, config.log_format, outputs, rotation, background=True):
-        control = Control(files, holder, listener, starter, settings)
+        if in_cluster(settings) and not in_cluster(last or {}):
+            from pykvd.daemon.joining import drop_unwritten  # noqa: PLC0415 - imports the server
+
+            drop_unwritten(config, holder)
+        if config.listen_peer_urls and not Path(files.directory, "member").exists():
+            # Or a caller without a Config would found a store of its own.
+            remember(files, settings, holder)
+        seat = seat._replace(callers={**seat.callers, starter: hello})
+        control = Control(files, holder, seat, settings, starter if is_new else None)
         return _Daemon(files, holder, settings, config, control).serve()
+
+
+def _last_and_next(files: Files, hello: Hello) -> tuple[Settings | None, Settings]:
+    """The settings of the last start if they can be used, and those for this one."""
+    try:
+        last = remembered(files, hello)
+    except (OSError, NewerFormatError):
+        if hello.settings is None:
+            raise
+        return None, hello.settings
+    # The Config of a caller that returns may have been replaced since.
+    keeps = hello.step == "return" and os.path.exists(files.settings)
+    return last, last if keeps or hello.settings is None else hello.settings
+
+
+def _take_over(files: Files, hello: Hello) -> handover.Seat | None:
+    # Imported while the old server still serves, so the pause is short.
+    from pykvd.server import descriptors, process  # noqa: F401, PLC0415
+
+    descriptors.raise_limit()
+    if seat := handover.take(os.path.basename(files.control), hello):
+        seat.write_pid()
+    return seat
 
 
 def _hold(files: Files) -> Holder:
@@ -87,10 +131,11 @@ class _Daemon:
     def serve(self) -> int:
         from pykvd.server import process  # noqa: PLC0415 - callers are answered meanwhile
 
+        holds = self._holds_level and Path(self._files.directory, "member").exists()
         try:
             code = process.run(
-                self._config,
-                beside=self._follow_start,
+                replace(self._config, hold_level=True) if holds else self._config,
+                beside=self._follow,
                 on_failure=lambda reason: self._control.announce(failed=reason),
                 holder=self._holder,
             )
@@ -104,6 +149,32 @@ class _Daemon:
             self._control.close()
         return code
 
+    @property
+    def _holds_level(self) -> bool:
+        return self._config.hold_level or self._control.has_older
+
+    async def _follow(self, server: Server) -> None:
+        await self._follow_start(server)
+        preload()
+        separate = 0
+        while True:
+            await asyncio.sleep(CHECK_S)
+            if node := server._node:
+                node.feature_level.hold(holds=self._holds_level)
+                # A store that starts beside this one gives up first.
+                separate = separate + 1 if node.event_log.other_clusters else 0
+                if separate > SEPARATE_CHECKS:
+                    self._fails_if_separate(server)
+
+    def _fails_if_separate(self, server: Server) -> bool:
+        from pykvd.daemon.joining import separation  # noqa: PLC0415 - as above
+
+        running = server._running
+        if running and (error := separation(running, self._files.directory)):
+            running.fail(error)
+            return True
+        return False
+
     async def _follow_start(self, server: Server) -> None:
         reporting = asyncio.create_task(self._report(server))
         try:
@@ -113,7 +184,7 @@ class _Daemon:
         finally:
             reporting.cancel()
         running = server._running
-        if running and running.node and running.maintenance:
+        if running and running.node and running.maintenance and not self._fails_if_separate(server):
             term = running.node.applier.header.term
             await running.maintenance.catch_up(self._downtime(term))
             self._term = term
@@ -129,7 +200,7 @@ class _Daemon:
             self._control.announce(ready=self._is_public)
 
     async def _report(self, server: Server) -> None:
-        while True:
+        while not self._fails_if_separate(server):
             await asyncio.sleep(REPORT_S)
             self._control.announce(waiting=server.waiting_for)
 

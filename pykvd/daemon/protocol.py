@@ -5,7 +5,9 @@ A caller sends one `Hello`, and keeps the connection open while it uses the serv
     {"launched": PID}       only to the caller that spawned it; 0 if another daemon has the lock
     {"waiting": TEXT}       what the start waits for
     {"ready": BOOL}         calls work; true if the server has other listeners too
-    {"refused": TEXT}       others use it with other settings or another release
+    {"restart": true}       launch a successor; no other caller may while this connection lasts.
+                            With {"optional": true}, one that cannot may use this daemon
+    {"refused": TEXT}       its users prevent that; from 0.6 on with {"release": the daemon's}
     {"failed": TEXT}        it cannot start
 
 All releases must understand each other's messages; unknown keys are ignored.
@@ -57,13 +59,20 @@ class Hello(NamedTuple):
     role: Literal["application", "tool", "observer"]
     release: str
     settings: Settings | None = None
+    step: Literal["", "open", "return", "take over"] = ""
+    """Only `open` may restart the server, whose successor says `take over`. Empty from 0.5."""
+    process: str = ""
+    """The caller, for people."""
+    directory: str = ""
+    """The directory's path for the caller, which may be in another container."""
 
     @classmethod
     def parse(cls, line: bytes) -> Hello:
         """Raises ValueError."""
-        match json.loads(line):
+        match message := json.loads(line):
             case {"role": role, "release": str(release), "settings": dict() | None as settings}:
-                return cls(role, release, settings)
+                process, directory = (str(message.get(key, "")) for key in ("process", "directory"))
+                return cls(role, release, settings, message.get("step", ""), process, directory)
         raise ValueError("malformed hello")
 
 

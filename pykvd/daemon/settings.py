@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import json
+import os
+import re
 import socket
 from contextlib import suppress
 from dataclasses import fields, replace
 from ipaddress import ip_address
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 from pykvd.common import durable, formats
 from pykvd.common.hostport import join_host_port
@@ -19,6 +21,7 @@ from pykvd.config.gates import FEATURE_GATES
 from pykvd.config.options import Unset
 from pykvd.config.paths import with_absolute_paths
 from pykvd.config.urls import parse_address
+from pykvd.daemon.changes import CLUSTER
 from pykvd.daemon.protocol import OpenError, compatible
 
 if TYPE_CHECKING:
@@ -27,6 +30,8 @@ if TYPE_CHECKING:
 
 RETENTIONS = {"periodic": "1h", "revision": "10000"}
 LOG_ROTATION = '{"maxsize": 10, "maxbackups": 2}'
+#: Options that name where the server writes.
+_PLACES = ("wal_dir", "backup_to")
 
 
 def settings_of(config: Config) -> Settings:
@@ -63,11 +68,31 @@ def remember(files: Files, settings: Settings, holder: Holder) -> None:
         "format": formats.DAEMON_SETTINGS,
         "release": VERSION,
         "directory": files.directory,
+        "inode": _inode(holder.path(files.home)),
         "settings": settings,
     }
     path, data = holder.path(files.settings), json.dumps(record, indent=2).encode() + b"\n"
     if not (path.exists() and path.read_bytes() == data):
         durable.write_file(path, data, 0o600)
+
+
+def _inode(home: Path) -> list[int]:
+    """The same at each place where a directory is mounted, and another for a copy."""
+    status = home.stat()
+    return [status.st_dev, status.st_ino]
+
+
+def relocated(settings: Settings, old: str, new: str) -> Settings:
+    """The settings, with the paths in the directory `old` for the same one at `new`."""
+
+    def moved(value: Any) -> Any:
+        if isinstance(value, list):
+            return sorted(map(moved, map(str, value)))
+        if isinstance(value, str):
+            return re.sub(f"(^|://|=){re.escape(old)}/", lambda found: f"{found[1]}{new}/", value)
+        return value
+
+    return settings if old == new else {name: moved(value) for name, value in settings.items()}
 
 
 def remembered(files: Files, hello: Hello) -> Settings:
@@ -78,7 +103,7 @@ def remembered(files: Files, hello: Hello) -> Settings:
             raise formats.NewerFormatError(
                 files.settings, record["format"], formats.DAEMON_SETTINGS
             )
-        release, directory = str(record["release"]), record["directory"]
+        release, directory = str(record["release"]), str(record["directory"])
         settings = dict(record["settings"])
     except FileNotFoundError:
         return {}
@@ -89,9 +114,20 @@ def remembered(files: Files, hello: Hello) -> Settings:
         raise OpenError(
             f"its application has pykvd {release}, and this is {VERSION}: start that first"
         )
-    if settings and directory != files.directory:
-        # A copy must not use the original's log, archive or place in the cluster.
-        raise OpenError(f"its settings were made for {directory}: open it with a Config")
+    if directory == files.directory:
+        return settings
+    settings = relocated(settings, directory, files.directory)
+    if record.get("inode") == _inode(Path(files.home)):
+        paths = {name: str(settings.get(name)) for name in _PLACES}
+        names = [name for name, at in paths.items() if os.path.isabs(at) and not os.path.exists(at)]
+    else:
+        # A copy must not use the original's files, ports or place in the cluster.
+        shared = (*_PLACES, *CLUSTER, "log_outputs")
+        names = [name for name in settings if name in shared or name.endswith("_urls")]
+    if names:
+        raise OpenError(
+            f"its settings were made for {directory} ({', '.join(names)}): open it with a Config"
+        )
     return settings
 
 

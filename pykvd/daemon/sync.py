@@ -88,13 +88,14 @@ def open(  # noqa: A001 - as in shelve and dbm
     The first caller starts the server as a process of its own. When this returns, calls work.
 
     Args:
-        path: The data directory; it is created if it is missing.
+        path: The data directory; it is created if it is missing. `~` is expanded.
         config: The server's options; by default those that the directory was last opened with.
+            Other options, or a newer release, restart the server for all its users.
         start_timeout: Seconds to wait until the server is ready.
         **options: `user`, `password`, `timeout` and `max_request_bytes`, as for `Client`.
 
     Raises:
-        OpenError: the server cannot start, or others use it with another `config` or release.
+        OpenError: the server cannot start, or its other users prevent a change of `config`.
         TimeoutError: it is not ready in time; the text says what it waits for.
         TypeError, ValueError: an argument cannot be used; the text names it.
 

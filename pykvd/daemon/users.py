@@ -1,57 +1,136 @@
-"""Decides whom a daemon admits and when it ends. Pure; times are in seconds."""
+"""Decides whom a daemon admits, and when it ends or hands over. Pure; times are in seconds."""
 
-from collections.abc import Hashable
+from collections.abc import Hashable, Iterable
 from typing import Generic, TypeVar
 
+from pykvd.daemon.changes import differences, is_older, loss, numbers
 from pykvd.daemon.protocol import LINGER_S, Hello, Settings, compatible
 
 T = TypeVar("T", bound=Hashable)
 
 
 class Users(Generic[T]):
-    """The callers of one daemon. Invariant: once it is `ending`, it has no user and gets none."""
+    """The callers of one daemon.
+
+    Invariants: once it is `ending` it gets no user, and it ends with users only for a `successor`,
+    or when its `proposers` have left.
+    """
 
     def __init__(self, release: str, settings: Settings, now: float) -> None:
         self._release = release
         self._settings = settings
-        self._observers: set[T] = set()
         self._idle_since = now
+        #: Those of the users, and of the callers that wait for the end.
+        self.hellos: dict[T, Hello] = {}
         self.admitted: set[T] = set()
+        #: Until a start with new settings or code is ready, the users that asked for them.
+        self.proposers: set[T] | None = None
+        #: The one caller that may start a successor.
+        self.restarter: T | None = None
+        self.successor: T | None = None
+        self.has_lost_code = False
         self.ending = False
 
-    def arrive(self, caller: T, hello: Hello) -> str:
-        """Admit a caller, or leave it waiting for the end, or return why it is refused."""
-        if self.ending or hello.role == "observer":
-            self._observers.add(caller)
-            return ""
-        conflict = self._conflict(hello)
-        is_upgrade = hello.role == "application" and hello.release != self._release
-        if not self.admitted and (conflict or is_upgrade):
-            self.ending = True
-        elif conflict:
-            return f"{conflict}; close its other clients, or stop the processes that have them"
-        else:
+    @property
+    def has_older(self) -> bool:
+        """Whether an application of an older release is attached, which may have to restart it."""
+        users = (self.hellos[each] for each in self.admitted)
+        return any(
+            each.role == "application" and is_older(each.release, self._release) for each in users
+        )
+
+    def adopt(self, caller: T, hello: Hello) -> None:
+        """Keep a caller, whatever it has asked for."""
+        self.hellos[caller] = hello
+        if not (self.ending or hello.role == "observer"):
             self.admitted.add(caller)
+
+    def arrive(self, caller: T, hello: Hello) -> str:
+        """Keep a caller, make it the restarter or successor, or return why it is refused.
+
+        One that gets none of these has to ask again, because another restart comes first.
+        """
+        takes_any = hello.step == "return" or (
+            hello.role == "tool" and not self._differences(hello)
+        )
+        if self.ending or hello.role == "observer" or takes_any:
+            self.adopt(caller, hello)
+        elif not self.admitted:
+            is_other_code = self.has_lost_code or hello.release != self._release
+            self.ending = is_other_code or bool(self._differences(hello))
+            self._admit(caller, hello)
+        elif refusal := self._refusal(hello):
+            return refusal
+        elif hello.step == "take over":
+            self.successor, self.ending = caller, True
+        elif not self._needs_restart(hello):
+            self._admit(caller, hello)
+        elif self.restarter is None and self.proposers is None:
+            self.restarter = caller
         return ""
 
-    def _conflict(self, hello: Hello) -> str:
-        if hello.role == "application" and not compatible(hello.release, self._release):
-            return f"it is in use with pykvd {self._release}, and this is {hello.release}"
-        ours, theirs = self._settings, hello.settings
-        if theirs is None or theirs == ours:
+    def _admit(self, caller: T, hello: Hello) -> None:
+        self.adopt(caller, hello)
+        asks_for_it = (hello.release, hello.settings) == (self._release, self._settings)
+        if self.proposers is not None and asks_for_it:
+            self.proposers.add(caller)
+
+    def _differences(self, hello: Hello) -> list[str]:
+        return [] if hello.settings is None else differences(self._settings, hello.settings)
+
+    def suits(self, hello: Hello) -> bool:
+        """Whether a caller that cannot start a successor may use this daemon."""
+        return compatible(hello.release, self._release) and not self._differences(hello)
+
+    def _needs_restart(self, hello: Hello) -> bool:
+        theirs, ours = numbers(hello.release), numbers(self._release)
+        if not hello.step or theirs < ours or self._settings.get("leave_on_stop"):
+            return False
+        return theirs > ours or self.has_lost_code or bool(self._differences(hello))
+
+    def _refusal(self, hello: Hello) -> str:
+        users = [self.hellos[each] for each in self.admitted]
+        wanted = self._settings if hello.settings is None else hello.settings
+        is_behind = numbers(hello.release) < numbers(self._release)
+        if names := self._differences(hello):
+            conflict = f"another Config, which differs in {', '.join(names)}"
+        elif not (is_behind or compatible(hello.release, self._release)):
+            conflict = f"pykvd {self._release}, and this is {hello.release}"
+        else:
             return ""
-        # Names only: a value may be a password.
-        names = sorted(name for name in {*ours, *theirs} if ours.get(name) != theirs.get(name))
-        return f"it is in use with another Config, which differs in {', '.join(names)}"
+        if not hello.step:
+            reason = "this release cannot follow that"
+        elif is_behind:
+            reason = (lost := loss(wanted, self._settings)) and f"to use it would {lost}"
+        elif lost := loss(self._settings, wanted):
+            reason = f"this one would {lost}"
+        elif self._settings.get("leave_on_stop"):
+            reason = "a restart would leave the cluster (leave_on_stop)"
+        else:
+            users = [
+                each for each in users if not each.step and each.settings not in (None, wanted)
+            ]
+            reason = "pykvd 0.5 would bring its own back" if users else ""
+        processes = listed(each.process for each in users)
+        return reason and f"it is in use with {conflict}; {reason}: first close it in {processes}"
 
     def leave(self, caller: T, now: float) -> None:
         """Forget a caller whose connection has ended."""
-        self._observers.discard(caller)
+        self.hellos.pop(caller, None)
+        if caller == self.restarter:
+            self.restarter = None
         if caller in self.admitted:
             self.admitted.remove(caller)
             self._idle_since = now
 
     def tick(self, now: float) -> None:
         """Begin to end if there has been no user for long enough, or someone waits for that."""
-        if not self.admitted and (self._observers or now >= self._idle_since + LINGER_S):
-            self.ending = True
+        if not self.admitted:
+            self.ending |= bool(self.hellos) or now >= self._idle_since + LINGER_S
+        elif self.proposers is not None and self.proposers.isdisjoint(self.admitted):
+            self.ending = True  # the others get the old settings back
+
+
+def listed(processes: Iterable[str]) -> str:
+    """Processes for a message, each once."""
+    return ", ".join(sorted({each or "an unknown process" for each in processes}))

@@ -48,8 +48,8 @@ async def stay_out(directory: Directory) -> None:
         await asyncio.sleep(LOOK_INTERVAL)
 
 
-def set_aside(directory: Directory, reason: BaseException) -> None:
-    """Rename the member's directory, and move its log if that is elsewhere. Raises OSError."""
+def move_aside(directory: Directory) -> tuple[Path, Path]:
+    """Rename the member's directory, and its log if that is elsewhere, to the returned paths."""
     held.verify(directory.member.parent)
     held.verify(directory.wal)
     kept, kept_log = directory.paths_aside()
@@ -62,6 +62,12 @@ def set_aside(directory: Directory, reason: BaseException) -> None:
         held.release(directory.wal)
         held.release(directory.member)
         durable.rename(directory.member, kept)
+    return kept, kept_log
+
+
+def set_aside(directory: Directory, reason: BaseException) -> None:
+    """Move the data aside in order to rejoin, and log why. Raises OSError."""
+    kept, _ = move_aside(directory)
     _log.warn(
         "set the data of this member aside; joining the cluster as a new one",
         path=directory.member,

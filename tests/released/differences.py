@@ -12,6 +12,12 @@ ACCEPTED = {
         "test_commands_are_found[endpoint bogus-endpoint-given8-args8]",
         "test_usage_is_no_error[words2]",
     )
+} | {
+    f"tests/integration/daemon/test_settings.py::{name}": "a new Config or release takes over"
+    for name in (
+        "test_another_config_is_refused_while_in_use_and_applied_afterwards",
+        "test_releases",
+    )
 }
 
 #: For a difference in one step of a test whose other steps should run: a file, a text in it, and

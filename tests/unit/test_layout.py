@@ -17,7 +17,8 @@ LAYERS = {
     "": (
         "__main__ testing logs",
         "backup",
-        "cli daemon embed embedded offline",
+        "cli embed embedded offline",
+        "daemon",
         "server",
         "proxy",
         "api",
@@ -35,6 +36,7 @@ LAYERS = {
     "net": ("http", "transport", "tls", "*"),
 }
 PURE = (
+    "daemon/changes",
     "daemon/users",
     "doctor",
     "common/fairqueue",

@@ -71,7 +71,7 @@ def _serve(exchange: Exchange, *, local: bool) -> None:
         exchange.respond(text_response(404, _LOCAL))
     elif head.method not in {"GET", "HEAD"}:
         exchange.respond(method_not_allowed("GET", "HEAD"))
-    elif file := _files().get(head.path.removeprefix(ROOT) or "index.html"):
+    elif file := all_files().get(head.path.removeprefix(ROOT) or "index.html"):
         exchange.respond(_answer(file, exchange))
     else:
         exchange.respond(not_found())
@@ -87,7 +87,7 @@ def _answer(file: _File, exchange: Exchange) -> Response:
 
 
 @cache
-def _files() -> dict[str, _File]:
+def all_files() -> dict[str, _File]:
     """All files by their path below the root; they are few and small."""
     return {
         path.relative_to(_FILES).as_posix(): _load(path)

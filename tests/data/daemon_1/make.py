@@ -83,7 +83,10 @@ def answers(path: Path, said: dict) -> dict:
         connection.connect("control")
         return ask(connection, hello)
 
-    other = {"release": "0.0.0", "unknown": 1}
+    # Only what 0.5.0 says: a later caller may restart the server.
+    keys = ("role", "release", "settings")
+    said = {name: {key: hello[key] for key in keys} for name, hello in said.items()}
+    other = {"release": "99.0.0", "unknown": 1}
     (path / "unused" / "daemon").mkdir(parents=True)
     with ExitStack() as connections:
         heard = {

@@ -1,6 +1,8 @@
 """The processes around a directory of `pykvd.open`."""
 
+import json
 import os
+import shutil
 import subprocess
 import sys
 from contextlib import contextmanager, suppress
@@ -9,7 +11,10 @@ from pathlib import Path
 import psutil
 import pytest
 
+import pykvd
 from pykvd.client import EtcdError
+from pykvd.common.unix_sockets import connect_unix
+from pykvd.common.version import VERSION
 from tests.harness import wait_until
 
 BIN = Path(sys.executable).parent
@@ -56,8 +61,16 @@ def wait_for_reason(call, text):
     return errors[-1]
 
 
+def log_of(path):
+    return (path / "daemon" / "server.log").read_text()
+
+
 def starts(path):
-    return (path / "daemon" / "server.log").read_text().count('"starting pykvd"')
+    return log_of(path).count('"starting pykvd"')
+
+
+def stored(path):
+    return json.loads((path / "daemon" / "settings.json").read_text())["settings"]
 
 
 @contextmanager
@@ -84,3 +97,24 @@ def output(*command, **options):
     )
     assert done.returncode == 0, done.stdout + done.stderr
     return done.stdout
+
+
+def pykvctl(*words):
+    """The finished command, with all that it printed as `stdout`."""
+    command = [BIN / "pykvctl", "--command-timeout=60s", *words]
+    pipes = {"stdout": subprocess.PIPE, "stderr": subprocess.STDOUT}
+    return subprocess.run(command, text=True, timeout=120, check=False, **pipes)
+
+
+def http_get(path, page):
+    with connect_unix(str(path / "daemon" / "socket"), 30) as connection:
+        connection.sendall(f"GET {page} HTTP/1.0\r\nHost: localhost\r\n\r\n".encode())
+        with connection.makefile() as answer:
+            return answer.read()
+
+
+def copy_of_release(folder, version):
+    """Install today's code under a version; returns the options of a process that uses it."""
+    file = shutil.copytree(pykvd.__path__[0], folder / "pykvd") / "common" / "version.py"
+    file.write_text(file.read_text().replace(f'"{VERSION}"', f'"{version}"'))
+    return {"cwd": folder.parent, "env": os.environ | {"PYTHONPATH": str(folder)}}

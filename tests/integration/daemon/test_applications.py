@@ -15,7 +15,7 @@ import pytest
 
 import pykvd
 from tests.harness import free_port, wait_until
-from tests.integration.daemon.processes import BIN, EXAMPLES, kill, output, running, starts
+from tests.integration.daemon.processes import BIN, EXAMPLES, kill, output, running, starts, stored
 
 pytestmark = pytest.mark.interop
 
@@ -144,6 +144,23 @@ def test_gunicorn(path, kind, preload):
         web.process.send_signal(signal.SIGHUP)
         web.wait_for(2, "Howdy", besides=first)
         web.check_counter()
+
+
+@pytest.mark.parametrize("kind", ["sync", pytest.param("gevent", marks=pytest.mark.long)])
+def test_gunicorn_reloads_with_another_config_beside_a_lock_holder(path, kind):
+    shutil.copy(EXAMPLES / "web.py", module := path.with_name("web.py"))
+    command = (BIN / "gunicorn", "-w2", "-k", kind, "-b", "127.0.0.1:PORT", "web:app")
+    with (
+        site(path, *command, stop=signal.SIGTERM) as web,
+        pykvd.open(path) as db,
+        db.lock("job", on_lost="raise"),
+    ):
+        first = web.wait_for(2)
+        edit(path, module, '"app.pykvd"', '"app.pykvd", pykvd.Config(max_txn_ops=99)')
+        web.process.send_signal(signal.SIGHUP)
+        web.wait_for(2, besides=first)
+        web.check_counter()
+        assert (starts(path), stored(path)) == (2, {"max_txn_ops": 99})
 
 
 def test_uvicorn_with_workers(path):

@@ -13,11 +13,17 @@ import pykvd
 from pykvd.client import EtcdError, put
 from pykvd.common.version import VERSION
 from tests.harness.releases import RELEASES, REPOSITORY, newest_in_ci, released
-from tests.integration.daemon.processes import output, python, running, starts
+from tests.integration.daemon.processes import kill, output, python, running, starts
 
 RECORDED = REPOSITORY / "tests" / "data" / "daemon_1"
 WITH_DAEMON = list(RELEASES)[list(RELEASES).index("0.5.0") :]
 TTL = 3_000_000_000
+HOLDER = """
+db = pykvd.open(path, pykvd.Config(max_txn_ops=7), timeout=60)
+print(flush=True)
+for _ in sys.stdin:
+    print(db.get_text("k"), flush=True)
+"""
 
 
 def facts(value, *keys):
@@ -63,22 +69,33 @@ def test_a_directory_passes_between_releases(path, tmp_path, release, direction)
         VERSION: {},
         release: {"cwd": tmp_path, "env": os.environ | {"PYTHONPATH": str(tmp_path / release)}},
     }
-    holder = "db = pykvd.open(path, pykvd.Config(max_txn_ops=7)); print(flush=True); input()"
-    successor = """
-try:
-    pykvd.open(path)
-except pykvd.OpenError as error:
-    print(error, flush=True)
-    input()
-print(pykvd.open(path).get_text("k"))
-"""
-    with running(*python(holder, path), **of[first]) as user:
+    holder = python(HOLDER, path)
+    with running(*holder, **of[first]) as user:
         assert user.stdout.readline()
         pykvctl = sys.executable, "-m", "pykvctl", f"--endpoints={path}", "--command-timeout=60s"
         output(*pykvctl, "put", "k", "v", **of[second])
-        with running(*python(successor, path), **of[second]) as other:
-            assert f"in use with pykvd {first}, and this is {second}" in other.stdout.readline()
-            user.communicate("\n")
-            assert other.communicate("\n")[0] == "v\n"
+        with running(*holder, **of[second]) as other:
+            assert other.stdout.readline()
+            old = user if first == release else other
+            with pytest.raises(pykvd.OpenError, match=rf"max_txn_ops;.* 0\.5.* process {old.pid} "):
+                pykvd.open(path, pykvd.Config(), start_timeout=1)
+            assert starts(path) == 1
+            kill(path)
+            print(file=other.stdin, flush=True)
+            assert other.stdout.readline() == user.communicate("\n")[0] == "v\n"
     stored = json.loads((path / "daemon" / "settings.json").read_text())
     assert (starts(path), stored["release"], stored["settings"]) == (2, second, {"max_txn_ops": 7})
+
+
+@pytest.mark.interop
+def test_0_5_without_a_config_follows_a_handover(path, tmp_path):
+    released("0.5.0", tmp_path / "old")
+    old = {"cwd": tmp_path, "env": os.environ | {"PYTHONPATH": str(tmp_path / "old")}}
+    code = (
+        "watch = pykvd.open(path).watch('k'); print(flush=True); print(watch.get(timeout=60).value)"
+    )
+    with pykvd.open(path), running(*python(code, path), **old) as user:
+        assert user.stdout.readline()
+        with pykvd.open(path, pykvd.Config(max_txn_ops=7)) as db:
+            db.put("k", "v")
+        assert (user.stdout.readline(), starts(path)) == ("b'v'\n", 2)

@@ -1,6 +1,5 @@
 """Settings, releases, failed starts, and what a daemon does by default."""
 
-import json
 import os
 import shutil
 import socket
@@ -17,7 +16,15 @@ from pykvd.common.unix_sockets import connect_unix
 from pykvd.common.version import VERSION
 from pykvd.daemon import attachment
 from tests.harness import frozen, wait_until
-from tests.integration.daemon.processes import daemon, kill, output, python, starts, wait_for_reason
+from tests.integration.daemon.processes import (
+    daemon,
+    kill,
+    output,
+    python,
+    starts,
+    stored,
+    wait_for_reason,
+)
 
 SMALL = pykvd.Config(max_txn_ops=7)
 SLOW_END = """
@@ -31,15 +38,9 @@ Control.close = lambda self: (hello.wait(60), close(self))
 """
 
 
-def stored(path):
-    return json.loads((path / "daemon" / "settings.json").read_text())["settings"]
-
-
-def test_another_config_is_refused_while_in_use_and_applied_afterwards(path):
+def test_only_another_config_restarts_it(path):
     other = pykvd.Config(max_txn_ops=8)
     with pykvd.open(path, SMALL), pykvd.open(path, pykvd.Config(max_txn_ops="7")), pykvd.open(path):
-        with pytest.raises(pykvd.OpenError, match="another Config, which differs in max_txn_ops;"):
-            pykvd.open(path, other)
         assert (starts(path), stored(path)) == (1, {"max_txn_ops": 7})
     with pykvd.open(path, other):
         assert (starts(path), stored(path)) == (2, {"max_txn_ops": 8})
@@ -64,7 +65,9 @@ def test_releases(path, monkeypatch):
         monkeypatch.setattr(attachment, "VERSION", f"{VERSION}1")
         pykvd.open(path).close()
         monkeypatch.setattr(attachment, "VERSION", "99.0.0")
-        with pytest.raises(pykvd.OpenError, match=f"in use with pykvd {VERSION}, and this is 99"):
+        with pytest.raises(
+            pykvd.OpenError, match=f"{VERSION} is installed, and this process has 99"
+        ):
             pykvd.open(path)
     db.wait_stopped()
     with pytest.raises(pykvd.OpenError, match=f"{VERSION} is installed, and this process has 99"):

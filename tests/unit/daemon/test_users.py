@@ -1,8 +1,11 @@
 """Whom a daemon admits, and when it ends."""
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from pykvd import Config
+from pykvd.daemon.changes import CLUSTER, PROTECTIONS
 from pykvd.daemon.protocol import LINGER_S, Hello
 from pykvd.daemon.users import Users
 from tests.harness.models import model_settings
@@ -13,6 +16,8 @@ HELLOS = st.builds(
     st.sampled_from(["application", "tool", "observer"]),
     st.sampled_from(["1.2.0", "1.2.1", "1.3.0"]),
     st.sampled_from([None, SETTINGS, {}, {"discovery_password": "other secret"}]),
+    step=st.just(""),  # callers that cannot restart it
+    process=st.just(""),
 )
 
 
@@ -43,3 +48,47 @@ def test_it_serves_all_that_fit_and_ends_only_without_users(steps):
         used = now if present else used
         ending |= not present and (awaited or now - used >= LINGER_S)
         assert (users.admitted, users.ending) == (set(present), ending)
+
+
+TLS = {"listen_client_urls": ["https://a:1"]}
+
+
+@pytest.mark.parametrize(
+    ("runs", "release", "wants", "step", "outcome"),
+    [
+        ({}, "1.2.0", {"a": 1}, "open", "restarts"),
+        ({}, "1.2.1", None, "open", "restarts"),
+        ({}, "1.10.0", None, "open", "restarts"),
+        ({"peer_auto_tls": 1}, "1.2.0", {"peer_cert_file": "c"}, "open", "restarts"),
+        ({"join": ["a"]}, "1.2.0", {"join": ["a", "b"]}, "open", "restarts"),
+        ({}, "1.3.0", {"a": 1}, "return", "uses"),
+        ({}, "1.1.0", {"a": 1}, "open", "uses"),
+        ({}, "0.5.0", {}, "", "uses"),
+        ({}, "0.5.0", {"a": 1}, "", "cannot follow that: first close it in process 1"),
+        ({}, "1.1.0", {"join": ["a"]}, "open", "to use it would leave the cluster"),
+        ({"join": ["a"]}, "1.2.0", {}, "open", "would leave the cluster"),
+        ({"leave_on_stop": 1}, "1.3.0", None, "open", "would leave the cluster"),
+        ({"leave_on_stop": 1}, "1.2.1", None, "open", "uses"),
+        ({"require_auth": 1}, "1.2.0", {}, "take over", "protection (require_auth)"),
+        ({}, "1.2.0", {"unsafe_no_fsync": 1}, "open", "protection (unsafe_no_fsync)"),
+        (TLS, "1.2.0", {"listen_client_urls": ["http://a:1"]}, "open", "protection"),
+    ],
+)
+def test_a_caller_beside_a_user(runs, release, wants, step, outcome):
+    users = Users("1.2.0", runs, 0)
+    users.adopt(1, Hello("application", "1.2.0", runs, "open", "process 1"))
+    refusal = users.arrive(2, Hello("application", release, wants, step))
+    assert (users.restarter == 2, 2 in users.admitted) == (outcome == "restarts", outcome == "uses")
+    assert not refusal if outcome in {"restarts", "uses"} else outcome in refusal
+
+
+def test_one_caller_at_a_time_restarts_it():
+    users, new = Users("1.2.0", {}, 0), Hello("application", "1.3.0", None, "open")
+    users.adopt(1, Hello("tool", "1.2.0"))
+    assert (users.arrive(2, new), users.arrive(3, new), users.restarter) == ("", "", 2)
+    users.leave(2, 0)
+    assert (users.arrive(3, new), users.restarter, users.admitted) == ("", 3, {1})
+
+
+def test_the_named_options_exist():
+    assert {*CLUSTER, *PROTECTIONS} <= vars(Config()).keys()

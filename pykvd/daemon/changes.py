@@ -1,0 +1,55 @@
+"""Compares the settings and releases of two callers. Pure; it names options, never their values."""
+
+import re
+
+from pykvd.daemon.protocol import Settings
+
+#: Each of these makes the server a member of a cluster.
+CLUSTER = ("join", "initial_cluster", "discovery", "discovery_srv", "discovery_endpoints")
+#: Options that keep others out, or the data safe.
+PROTECTIONS = (
+    *("cert_file", "auto_tls", "trusted_ca_file", "client_cert_auth", "client_crl_file"),
+    *("peer_cert_file", "peer_auto_tls", "peer_trusted_ca_file", "peer_client_cert_auth"),
+    *("peer_crl_file", "peer_cert_allowed_cn", "peer_cert_allowed_hostname"),
+    *("client_cert_allowed_hostname", "tls_min_version", "cipher_suites", "host_whitelist"),
+    *("require_auth", "audit_log", "backup_to", "backup_key_file"),
+)
+_STRONGER = {"auto_tls": "cert_file", "peer_auto_tls": "peer_cert_file"}
+_UNSAFE = ("unsafe_no_fsync", "peer_skip_client_san_verification")
+
+
+def differences(old: Settings, new: Settings) -> list[str]:
+    """The options that differ."""
+    return sorted(name for name in {*old, *new} if old.get(name) != new.get(name))
+
+
+def in_cluster(settings: Settings) -> bool:
+    """Whether they name other members, or a way to find them."""
+    return any(map(settings.get, CLUSTER))
+
+
+def loss(old: Settings, new: Settings) -> str:
+    """What a change would take from those who rely on `old`, after "would"; empty if nothing."""
+    if in_cluster(old) and not in_cluster(new):
+        return "leave the cluster"
+    names = [name for name in differences(old, new) if _weakens(name, old, new)]
+    return f"drop protection ({', '.join(names)})" if names else ""
+
+
+def _weakens(name: str, old: Settings, new: Settings) -> bool:
+    if name in PROTECTIONS:
+        return bool(old.get(name)) and not (new.get(name) or new.get(_STRONGER.get(name, name)))
+    if name.startswith("listen_"):
+        before, after = str(old.get(name)), str(new.get(name))
+        return "https://" in before and "http://" not in before and "http://" in after
+    return name in _UNSAFE and bool(new.get(name))
+
+
+def numbers(release: str) -> list[int]:
+    """Orders releases."""
+    return [int(each) for each in re.findall(r"\d+", release)[:3]]
+
+
+def is_older(one: str, other: str) -> bool:
+    """Whether a release comes before another in its first two numbers."""
+    return numbers(one)[:2] < numbers(other)[:2]

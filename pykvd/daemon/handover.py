@@ -1,0 +1,70 @@
+"""Passes a daemon's lock, control socket and callers to its successor, as descriptors.
+
+The lock is never free in between, so no caller can start a daemon with the old settings. Each
+descriptor comes with one line: an empty object for the first two, then each caller's `Hello`.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import socket
+from contextlib import suppress
+from typing import TYPE_CHECKING, NamedTuple
+
+from pykvd.daemon.protocol import Hello, OpenError, send
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping
+
+#: Seconds that a successor may take to read a message.
+SEND_TIMEOUT_S = 10.0
+
+
+class Seat(NamedTuple):
+    """What makes a process the daemon of its directory."""
+
+    lock: int
+    listener: socket.socket
+    callers: Mapping[socket.socket, Hello] = {}
+
+    def write_pid(self) -> None:
+        """Put this process's ID into the lock's file."""
+        with suppress(OSError):  # a full disk: the ID is only for people
+            os.ftruncate(self.lock, 0)
+            os.pwrite(self.lock, b"%d\n" % os.getpid(), 0)
+
+
+def give(successor: socket.socket, seat: Seat) -> None:
+    """Send the seat. If the successor has died, the callers start a daemon after this one."""
+    callers = {each.fileno(): hello._asdict() for each, hello in seat.callers.items()}
+    with suppress(OSError):
+        successor.settimeout(SEND_TIMEOUT_S)
+        for descriptor, message in {seat.lock: {}, seat.listener.fileno(): {}, **callers}.items():
+            line = json.dumps(message).encode() + b"\n"
+            successor.sendall(line[socket.send_fds(successor, [line], [descriptor]) :])
+
+
+def take(control: str, hello: Hello) -> Seat | None:
+    """Get the running daemon's seat, and wait for its end; None if it has ended without that.
+
+    Raises OpenError if it refuses.
+    """
+    lines, descriptors = b"", []
+    with socket.socket(socket.AF_UNIX) as daemon, suppress(FileNotFoundError, ConnectionError):
+        daemon.connect(control)
+        send(daemon, **hello._asdict())
+        while (received := socket.recv_fds(daemon, 1 << 16, 1))[0]:
+            lines += received[0]
+            descriptors += received[1]
+            if not descriptors and lines.endswith(b"\n"):
+                if reason := json.loads(lines.splitlines()[0]).get("refused"):
+                    raise OpenError(reason)
+                break
+    if len(descriptors) < 2:
+        return None
+    for each in descriptors:
+        os.set_inheritable(each, False)
+    listener, *callers = (socket.socket(fileno=each) for each in descriptors[1:])
+    hellos = map(Hello.parse, lines.splitlines()[2:])
+    return Seat(descriptors[0], listener, dict(zip(callers, hellos, strict=True)))

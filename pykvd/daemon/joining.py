@@ -1,0 +1,94 @@
+"""Keeps a store that began alone from serving beside the cluster that its `Config` names."""
+
+from __future__ import annotations
+
+import shutil
+from typing import TYPE_CHECKING
+
+from pykvd.common.logs import get_logger
+from pykvd.daemon.protocol import OpenError
+from pykvd.net.listening import check_free
+from pykvd.raft import EntryKind
+from pykvd.server.bootstrap import directory_of
+from pykvd.server.maintenance import open_archive
+from pykvd.server.rejoining import move_aside
+from pykvd.store.apply.commands import Command, decode_commands
+from pykvd.store.datadir.directory import State
+from pykvd.store.datadir.storage import Storage, open_storage
+from pykvd.store.mvcc import tables
+
+if TYPE_CHECKING:
+    from pathlib import Path
+
+    from pykvd.common.held import Holder
+    from pykvd.config import Config
+    from pykvd.server.running import RunningMember
+
+_WRITTEN = (tables.LEASE_TABLE, tables.USER_TABLE, tables.ROLE_TABLE, tables.REMOVED_TABLE)
+
+_log = get_logger("daemon")
+
+
+def drop_unwritten(config: Config, holder: Holder) -> None:
+    """Remove a lone store that never had a write, so that the member starts as a new one."""
+    directory = directory_of(config).held_by(holder)
+    has_others = config.join or config.discovers or len(config.initial_members) > 1
+    if not has_others or directory.examine().state is not State.WHOLE:
+        return
+    storage = open_storage(
+        directory.member.parent,
+        directory.wal,
+        bootstrap=None,
+        sync=True,
+        post=lambda _: None,
+        on_failure=lambda _: None,
+    )
+    try:
+        if _was_written(storage):
+            return
+    finally:
+        storage.close()
+    _check_start(config, directory.member.parent)
+    for path in move_aside(directory):
+        shutil.rmtree(path, ignore_errors=True)
+    _log.info("dropped a store that never had a write, to join the cluster")
+
+
+def _check_start(config: Config, data_dir: Path) -> None:
+    """Raise for the usual mistakes while the old settings can still return."""
+    if not config.socket_reuse_port:
+        check_free((*config.listen_peer_urls, *config.listen_client_urls))
+    open_archive(config)
+    if not config.needs_no_tls:
+        from pykvd.net.tls.configured import member_tls  # noqa: PLC0415 - needs ssl
+
+        member_tls(config, data_dir)
+
+
+def _was_written(storage: Storage) -> bool:
+    table = storage.backend.table
+    unapplied = [e for e in storage.replay.entries if e.index > storage.applied[0] and e.data]
+    return (
+        storage.store.revision > 1
+        or storage.conf_state.members() != (storage.identity.member_id,)
+        or any(map(table, _WRITTEN))
+        or any(key.startswith(tables.QUOTA_KEY) for key, _ in table(tables.META_TABLE))
+        or any(each.kind == EntryKind.CONF_CHANGE for each in unapplied)
+        or any(
+            command not in {Command.PUBLISH, Command.LEVEL}
+            for each in unapplied
+            for command, _, _ in decode_commands(each.data)
+        )
+    )
+
+
+def separation(member: RunningMember, directory: str) -> OpenError | None:
+    """The error of a lone member whose `join` reaches another cluster."""
+    node = member.node
+    if not node or len(node.local.membership.members) > 1 or not node.event_log.other_clusters:
+        return None
+    return OpenError(
+        "it has a store of its own, and join reaches another cluster at "
+        f"{', '.join(node.event_log.other_clusters)}; stores are never merged. To join, stop its "
+        f"users and move {directory} away; `pykvctl export` and `import` can copy its keys"
+    )

@@ -1,0 +1,57 @@
+"""Finds the processes at a control socket where 0.5 is one end, as that names none. Linux only."""
+
+import os
+import socket
+import struct
+from collections.abc import Iterator
+from contextlib import suppress
+from pathlib import Path
+
+#: sock_diag(7): a request for all connected unix sockets, with their files and peers.
+_NETLINK_SOCK_DIAG, _BY_FAMILY, _DUMP, _ESTABLISHED, _VFS, _PEER = 4, 20, 0x301, 1, 1, 2
+_REQUEST = struct.pack(
+    "=IHH8xB3xI4xI8x",
+    *(40, _BY_FAMILY, _DUMP, socket.AF_UNIX, 1 << _ESTABLISHED, 1 << _VFS | 1 << _PEER),
+)
+
+
+def caller_of(connection: socket.socket) -> str:
+    """The process that has made a connection; empty if it is unknown."""
+    with suppress(OSError, AttributeError):
+        return _describe(connection.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED))
+    return ""
+
+
+def callers_at(path: str) -> Iterator[str]:
+    """The processes that are connected to a socket, as far as this one may see them."""
+    with suppress(OSError, AttributeError):
+        links = {f"socket:[{each}]" for each in _peers(os.stat(path).st_ino & 0xFFFFFFFF)}
+        for pid in filter(str.isdigit, os.listdir("/proc")):
+            with suppress(OSError):
+                if any(each.resolve().name in links for each in Path(f"/proc/{pid}/fd").iterdir()):
+                    yield _describe(int(pid))
+
+
+def _describe(pid: int) -> str:
+    return f"process {pid} ({Path(f'/proc/{pid}/comm').read_text(errors='replace').strip()})"
+
+
+def _peers(inode: int) -> Iterator[int]:
+    with socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, _NETLINK_SOCK_DIAG) as kernel:
+        kernel.settimeout(1)
+        kernel.send(_REQUEST)
+        while True:
+            for kind, message in _parts(kernel.recv(1 << 16), "=IH10x"):
+                if kind != _BY_FAMILY:
+                    return
+                facts = dict(_parts(message[16:], "=HH"))
+                if facts.get(_VFS, b"")[:4] == struct.pack("=I", inode) and _PEER in facts:
+                    yield struct.unpack("=I", facts[_PEER])[0]
+
+
+def _parts(data: bytes, head: str) -> Iterator[tuple[int, bytes]]:
+    """The kinds and contents of netlink's messages or attributes."""
+    while data:
+        size, kind = struct.unpack_from(head, data)
+        yield kind, data[struct.calcsize(head) : size]
+        data = data[size + -size % 4 :]

@@ -1,0 +1,45 @@
+"""Loads what the server would load late: a daemon outlives the folder of its release."""
+
+import pkgutil
+import threading
+import time
+from contextlib import suppress
+from importlib import import_module
+
+from pykvd.common.logs import get_logger
+from pykvd.common.optional import import_zstd
+
+#: Seconds before it begins, so that a short script does not pay for it.
+DELAY_S = 1.0
+PACKAGES = ("api", "cluster", "common", "doctor", "net", "server", "store")
+#: Those that a request may need. A start imports the ones that its options need.
+LIBRARIES = ("bcrypt", "ctypes", "encodings.idna", "tempfile")
+
+_log = get_logger("daemon")
+
+
+def preload() -> None:
+    """Begin to load in the background."""
+    threading.Thread(target=_load, name="pykvd-preload", daemon=True).start()
+
+
+def _load() -> None:
+    time.sleep(DELAY_S)
+    for name in (*(f"pykvd.{each}" for each in PACKAGES), *LIBRARIES):
+        _import(name)
+    with suppress(ImportError):
+        import_zstd()
+    with suppress(ImportError, OSError):
+        from pykvd.api.console.files import all_files  # noqa: PLC0415
+
+        all_files()
+    _log.debug("loaded the rest of the server")
+
+
+def _import(name: str) -> None:
+    with suppress(Exception):  # an optional part may be missing; its first use says so
+        module = import_module(name)
+        if name.startswith("pykvd."):
+            for each in pkgutil.iter_modules(getattr(module, "__path__", ())):
+                if each.name != "__main__":
+                    _import(f"{name}.{each.name}")
