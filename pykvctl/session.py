@@ -5,7 +5,7 @@ environment is read and only then its errors appear, as in etcdctl.
 """
 
 import os
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from contextlib import ExitStack
 from functools import cached_property, partial
 from typing import TYPE_CHECKING, Any
@@ -117,11 +117,15 @@ class Session:
 
             suffix, insecure = flags.discovery_srv_name, flags.insecure_discovery
             found = discover(flags.discovery_srv, suffix, self.streams, insecure=insecure)
-        return parse_endpoints(found or [self._reach(text) for text in flags.endpoints])
+        return parse_endpoints(found) or self.reach(flags.endpoints)
+
+    def reach(self, texts: Iterable[str]) -> list[Endpoint]:
+        """The endpoints that the user has named, as addresses or as directories."""
+        return parse_endpoints([self._reach(text) for text in texts])
 
     def _reach(self, text: str) -> str:
         """The socket for a directory of `pykvd.open`, whose server then runs until `close`."""
-        if not os.path.isdir(text):
+        if not (os.path.isdir(text) or os.path.isdir(text := os.path.expanduser(text))):
             return text
         from pykvctl.connection.directory import attach  # noqa: PLC0415  # seldom used
 

@@ -8,7 +8,6 @@ from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import replace
 
 from pykvctl.commands.backup import describe, explained, progress_of_objects
-from pykvctl.connection.endpoints import parse_endpoints
 from pykvctl.connection.paging import Pages
 from pykvctl.connection.ranges import is_beside, key_range
 from pykvctl.errors import CommandError, RequestError
@@ -42,7 +41,7 @@ class WriteBack:
         self._session = session
         self._selection = selection
         self._only_missing = only_missing
-        endpoints = parse_endpoints(into.split(","))
+        endpoints = session.reach(into.split(","))
         self._client = session.connect(endpoints, session.flags, prompt="Password: ")
         key, _ = key_range(selection.prefixes[0], prefix=True)
         count = rpc.RangeRequest(key=key, count_only=True)

@@ -60,6 +60,7 @@ class _Repeated(ListType):
 @flag("--bump-revision", type=UINT, default=0, help="Raise the revision by this amount instead")
 @flag("--later-auth", type=BOOL, default=False, help="Accept later users, roles and leases")
 @flag("--data-dir", type=STRING, default="", help="Directory to make (default NAME.etcd)")
+@flag("--replace", type=BOOL, default=False, help="Set the stopped member in --data-dir aside")
 @flag("--wal-dir", type=STRING, default="", help="Directory of the log (default in --data-dir)")
 @new_member
 def restore(
@@ -83,13 +84,16 @@ def restore(
     later_auth: bool,
     data_dir: str,
     wal_dir: str,
+    replace: bool,
     **member: str,
 ) -> None:
     """Restore a moment."""
     url = archive_argument(args, "restore")
     time_ns = moment(at, revision, latest=latest)
     if into:
-        if data_dir or wal_dir or exact or bump_revision or later_auth or not (prefix or match):
+        if any((data_dir, wal_dir, replace, exact, bump_revision, later_auth)) or not (
+            prefix or match
+        ):
             raise BadArgumentsError(
                 "--into goes with --prefix or --match, and with no flag of a new member"
             )
@@ -120,7 +124,9 @@ def restore(
         session.log("info", message, caller=_CALLER, **fields)
 
     directory = Path(data_dir or f"{member['name']}.etcd")
-    target = Target(data_dir=directory, wal_dir=Path(wal_dir) if wal_dir else None, **member)
+    target = Target(
+        data_dir=directory, wal_dir=Path(wal_dir) if wal_dir else None, replace=replace, **member
+    )
     with explained(), progress_of_objects(session, "restoring") as progress:
         done = make_directory(
             url,

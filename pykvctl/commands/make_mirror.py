@@ -6,7 +6,6 @@ import sys
 import threading
 from typing import TYPE_CHECKING
 
-from pykvctl.connection.endpoints import parse_endpoint
 from pykvctl.errors import BadArgumentsError
 from pykvctl.options.command import command, flag
 from pykvctl.options.global_flags import GlobalFlags
@@ -48,7 +47,7 @@ def make_mirror(session: Session, /, args: list[str], **flags: object) -> None:
             "`--dest-prefix` and `--no-dest-prefix` cannot be set at the same time, choose one"
         )
     destination = session.connect(
-        [parse_endpoint(args[0])],
+        session.reach(args[:1]),
         other_flags(session.flags, flags, "dest"),
         prompt="Destination Password: ",
     )

@@ -10,7 +10,6 @@ from typing import Any
 from pykvctl.commands.make_mirror import other_flags
 from pykvctl.commands.snapshot import fetch
 from pykvctl.connection.client import Client
-from pykvctl.connection.endpoints import parse_endpoints
 from pykvctl.connection.metrics import http_get
 from pykvctl.errors import BadArgumentsError, CommandError
 from pykvctl.options.command import command, flag
@@ -70,7 +69,7 @@ def migrate_from(
         raise BadArgumentsError("migrate-from takes the endpoints of the source as one argument")
     source_flags = other_flags(session.flags, flags, "source")
     source = session.connect(
-        parse_endpoints(args[0].split(",")), source_flags, prompt="Source Password: "
+        session.reach(args[0].split(",")), source_flags, prompt="Source Password: "
     )
     source.direct_urls()  # refuse before anything is restored
     with interruptible():

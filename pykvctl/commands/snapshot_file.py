@@ -66,6 +66,7 @@ def status(session: Session, args: list[str], max_unpacked_bytes: int) -> None:
     help="Do not check the digest; needed for a copied data file, which has none",
 )
 @flag("--skip-v2", type=BOOL, default=False, help="Leave the v2 keys of --from-data-dir behind")
+@flag("--replace", type=BOOL, default=False, help="Set the stopped member in --data-dir aside")
 @flag("--wal-dir", type=STRING, default="", help="Directory of the log (default in --data-dir)")
 @unpack_limit
 @lock_timeout
@@ -75,6 +76,7 @@ def restore(
     args: list[str],
     data_dir: str,
     wal_dir: str,
+    replace: bool,
     from_data_dir: str,
     from_wal_dir: str,
     skip_hash_check: bool,
@@ -105,7 +107,7 @@ def restore(
         try:
             make_directory(
                 file,
-                Target(data_dir=directory, wal_dir=log_directory, **member),
+                Target(data_dir=directory, wal_dir=log_directory, replace=replace, **member),
                 from_wal_dir=Path(from_wal_dir) if from_wal_dir else None,
                 skip_hash_check=skip_hash_check,
                 skip_v2=skip_v2,

@@ -9,7 +9,6 @@ from collections.abc import Callable, Iterator
 from typing import TYPE_CHECKING, Any, NoReturn
 
 from pykvctl.connection.cluster import fall_back
-from pykvctl.connection.endpoints import parse_endpoints
 from pykvctl.connection.paging import Pages
 from pykvctl.connection.ranges import prefix_end
 from pykvctl.errors import ExitCode, ReportedError, RequestError
@@ -35,7 +34,7 @@ _TTL = flag("--ttl", type=INT, default=0, help="Seconds after which the key is d
 def use_peers(session: Session, peers: list[str]) -> None:
     """Talk to the addresses of `--peers`, if there are any."""
     if peers:
-        session.endpoints = parse_endpoints(peers)
+        session.endpoints = session.reach(peers)
 
 
 def fail(session: Session, text: str, exit_code: ExitCode = ExitCode.ERROR) -> NoReturn:

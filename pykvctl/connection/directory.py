@@ -1,6 +1,7 @@
 """A directory of `pykvd.open` as an endpoint."""
 
 import os
+from pathlib import Path
 
 from pykvctl.errors import CommandError, ExitCode
 from pykvd.common.version import VERSION
@@ -12,8 +13,11 @@ def attach(directory: str, timeout_s: float) -> Attachment:
     """Become a user of its server, and start that if need be. Raises CommandError."""
     attachment = Attachment(directory, Hello("tool", VERSION))
     if os.access(directory, os.X_OK) and not os.path.exists(attachment.files.lock):
-        text = f"{directory} is no directory of pykvd.open: name the server's address"
-        raise CommandError(text, ExitCode.BAD_CONNECTION)
+        from pykvd.offline.application import is_restored_alone  # noqa: PLC0415 - slow
+
+        if not is_restored_alone(Path(directory)):
+            text = f"{directory} is no directory of pykvd.open: name the server's address"
+            raise CommandError(text, ExitCode.BAD_CONNECTION)
     try:
         attachment.open(timeout_s)
     except OSError as error:

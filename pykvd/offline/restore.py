@@ -9,12 +9,13 @@ import os
 import tempfile
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 
 from pykvd.common import durable
 from pykvd.config.urls import parse_members, parse_urls
 from pykvd.config.values import quote
+from pykvd.offline.application import application_stopped, is_applications
 from pykvd.offline.snapshot_file import (
     RestoreError,
     SnapshotHash,
@@ -33,6 +34,7 @@ from pykvd.offline.store_import import (
 from pykvd.pb.rpc_pb2 import CORRUPT
 from pykvd.server.bootstrap import BootstrapError, check_named, new_cluster
 from pykvd.server.peer_urls import look_up, same_listeners
+from pykvd.server.rejoining import move_aside
 from pykvd.store.datadir.directory import ASIDE, Directory, State
 from pykvd.store.datadir.storage import CLUSTER_KEY, Bootstrap, bootstrap_again
 from pykvd.store.membership import cluster_id
@@ -45,6 +47,7 @@ from pykvd.store.mvcc.tables import (
     META_TABLE,
     REMOVED_TABLE,
 )
+from pykvd.store.wal import DataDirLocked
 
 __all__ = [
     "RestoreError",
@@ -77,6 +80,8 @@ class Target:
     initial_advertise_peer_urls: str = "http://localhost:2380"
     data_dir: Path
     wal_dir: Path | None = None
+    replace: bool = False
+    """Whether a stopped member in `data_dir` is set aside, instead of being refused."""
 
     @property
     def wal(self) -> Path:
@@ -134,6 +139,13 @@ def make_member(
 
     It returns the `bump_revision` of `restore`. `source` names the data's origin for `report`.
     """
+    with application_stopped(target.data_dir) as wal_dir:
+        return _make(replace(target, wal_dir=target.wal_dir or wal_dir), fill, source, report)
+
+
+def _make(
+    target: Target, fill: Callable[[Path], int], source: str, report: RestoreReport
+) -> Bootstrap:
     bootstrap = _bootstrap(target)
     _check_vacant(target)
     fields = {
@@ -165,6 +177,8 @@ def make_member(
                 added_peer_peer_urls=list(member.peer_urls),
                 added_peer_is_learner=member.is_learner,
             )
+        if target.replace:
+            _make_room(target, report)  # last, so that a bad backup changes nothing
     report("restored snapshot", **fields)
     return bootstrap
 
@@ -200,12 +214,31 @@ def _bootstrap(target: Target) -> Bootstrap:
 def _check_vacant(target: Target) -> None:
     """Refuse existing directories as etcd does, except those whose data was set aside."""
     data_dir, wal_dir = target.data_dir, target.wal_dir
-    free = Directory.of(data_dir, wal_dir).examine().state is State.EMPTY
+    directory = Directory.of(data_dir, wal_dir)
+    free = directory.examine().state is State.EMPTY
+    if target.replace and directory.member.is_dir():
+        return
+    if is_applications(data_dir):
+        if target.replace or (free and not directory.member.exists()):
+            return
+        raise RestoreError(
+            f"data-dir {quote(str(data_dir))} not empty or could not be read: --replace sets its "
+            "data aside"
+        )
     taken = os.path.lexists(data_dir) and not (data_dir.is_dir() and not any(data_dir.iterdir()))
     if taken and not (free and any(data_dir.glob(f"member.{ASIDE}*"))):
         raise RestoreError(f"data-dir {quote(str(data_dir))} not empty or could not be read")
     if wal_dir and os.path.lexists(wal_dir) and not (free and any(wal_dir.glob(f"{ASIDE}*"))):
         raise RestoreError(f"wal-dir {quote(str(wal_dir))} exists")
+
+
+def _make_room(target: Target, report: RestoreReport) -> None:
+    directory = Directory.of(target.data_dir, target.wal_dir)
+    if directory.member.exists() or directory.examine().state is not State.EMPTY:
+        try:
+            report("set the old data aside", kept_as=str(move_aside(directory)[0]))
+        except DataDirLocked as error:
+            raise RestoreError(f"{error}: stop its server first") from None
 
 
 @contextmanager

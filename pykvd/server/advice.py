@@ -155,6 +155,11 @@ def _aside(directory: Directory) -> tuple[list[str], Path]:
     return commands, kept
 
 
+def stored_members(directory: Directory) -> list[Member]:
+    """The members in the store of a directory; none if it has no readable one."""
+    return _read_members(file) if (file := _store_file(directory)) else []
+
+
 def _store_file(directory: Directory) -> Path | None:
     newest = latest(directory.db) if directory.db.is_dir() else None
     return newest / "data.mdb" if newest else None

@@ -9,7 +9,7 @@ import pytest
 
 import pykvd
 from pykvd.common.version import VERSION
-from tests.integration.daemon.processes import BIN, kill, output, running
+from tests.integration.daemon.processes import BIN, kill, output, pykvctl, running
 
 
 @pytest.fixture
@@ -30,6 +30,7 @@ def test_commands_start_the_server_and_a_snapshot_opens(stopped, path):
     assert "ok\tquota" in output(*ctl(stopped, "doctor"))
     output(*ctl(stopped, "snapshot", "save", path / "saved.db"))
     output(BIN / "pykvctl", "snapshot", "restore", "saved.db", "--data-dir=restored", cwd=path)
+    assert output(*ctl(path / "restored", "get", "k")) == "k\nv\n"
     with pykvd.open(path / "restored") as db:
         assert db.get_text("k") == "v"
 
@@ -48,6 +49,11 @@ def test_ui(stopped):
         base = ui.stdout.readline().strip().rpartition("/ui")[0]
         with urlopen(f"{base}/v3/kv/range", b'{"key": "aw=="}', timeout=60) as answer:
             assert base64.b64decode(json.load(answer)["kvs"][0]["value"]) == b"v"
+
+
+def test_it_starts_no_server_on_a_stopped_member(path):
+    pykvd.serve(data_dir=path, port=None).close()
+    assert "no directory of pykvd.open" in pykvctl("--endpoints", path, "get", "k").stdout
 
 
 def test_it_creates_and_upgrades_no_directory(stopped, path):

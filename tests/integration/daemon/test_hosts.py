@@ -1,0 +1,95 @@
+"""Directories of `pykvd.open` as the members of a cluster."""
+
+import re
+import shutil
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
+from dataclasses import replace
+
+import pytest
+
+import pykvd
+from tests.harness import free_port, wait_until
+from tests.harness.releases import REPOSITORY
+from tests.integration.daemon.processes import log_of, pykvctl, stored, wait_for_reason
+
+
+def configs(count, scheme="http", **options):
+    urls = [f"{scheme}://127.0.0.1:{free_port()}" for _ in range(count)]
+    return [pykvd.Config(join=urls, listen_peer_urls=url, **options) for url in urls]
+
+
+def open_all(stack, hosts, configs):
+    with ThreadPoolExecutor() as pool:
+        return [stack.enter_context(each) for each in pool.map(pykvd.open, hosts, configs)]
+
+
+def secured(folder):
+    """The options of the manual's secured cluster."""
+    assert pykvctl("init", "--dir", folder, "127.0.0.1").returncode == 0
+    page = (REPOSITORY / "docs" / "embedding.md").read_text()
+    page = page.replace("/etc/app", f"{folder}/hosts/127.0.0.1")
+    return dict(re.findall(r'^ +(peer_\w+)="?([^",]+)', page, re.MULTILINE))
+
+
+def test_an_unwritten_store_joins_a_dead_host_shows_and_a_written_store_raises(path):
+    hosts = [path / name for name in "abc"]
+    same = "unix:///srv/app.pykvd/daemon/socket"  # as on hosts that use one path
+    three = configs(3, "https", advertise_client_urls=same, **secured(path.with_name("tls")))
+    with ExitStack() as stack:
+        script = stack.enter_context(pykvd.open(hosts[1], timeout=60))
+        with pytest.raises(pykvd.OpenError, match="missing"):
+            pykvd.open(hosts[1], replace(three[1], peer_key_file=str(path / "missing")))
+        assert not script.get("k")
+        first, _, third = open_all(stack, hosts, three)
+        first.put("k", "v")
+        assert script.get("k")
+
+        third.wait_stopped()
+        dead = three[2].listen_peer_urls[0].address
+        done = pykvctl("--endpoints", hosts[0], "endpoint", "health", "--cluster")
+        assert (done.returncode, done.stdout.count("is healthy")) == (1, 2), done.stdout
+        assert f"{dead} is unhealthy" in done.stdout
+        assert "degraded" in pykvctl("--endpoints", hosts[0], "cluster-health").stdout
+        done = pykvctl("--endpoints", hosts[0], "defrag", "--cluster")
+        assert (done.stdout.count("Finished"), done.stdout.count("on its host")) == (1, 2)
+
+        with pykvd.open(path / "own", timeout=60) as own:
+            own.put("own", "v")
+            with pytest.raises(pykvd.OpenError, match=f"another cluster .* move {path}/own away"):
+                pykvd.open(path / "own", three[2])
+            assert own.get("own")
+        assert stored(path / "own") == {}
+
+
+@pytest.mark.long
+def test_a_lone_store_ends_when_the_cluster_appears(path):
+    own, other = configs(2)
+    with pykvd.open(path) as db:
+        db.put("k", "v")
+    urls = other.listen_peer_urls
+    cluster = pykvd.Config(listen_peer_urls=urls, initial_advertise_peer_urls=urls)
+    with pykvd.open(path, own) as db, pykvd.serve(cluster, port=None, data_dir=path.parent / "b"):
+        wait_until(lambda: "never merged" in log_of(path), "its end")
+        wait_for_reason(lambda: db.get("k", timeout=3), "never merged")
+
+
+@pytest.mark.long
+def test_a_cluster_changes_its_config_and_is_restored(path):
+    hosts, three = [path / name for name in "abc"], configs(3, stabilization_time="1s")
+    with ExitStack() as stack:
+        dbs = open_all(stack, hosts, three)
+        dbs[0].put("k", "saved")
+        with pytest.raises(pykvd.OpenError, match="would leave the cluster"):
+            pykvd.open(hosts[0], pykvd.Config())
+        open_all(stack, hosts, [replace(each, max_txn_ops=7) for each in three])
+        assert not pykvctl("--endpoints", hosts[0], "snapshot", "save", path / "s.db").returncode
+        dbs[1].put("k", "later")
+    for each in dbs:
+        each.wait_stopped()
+    done = pykvctl("snapshot", "restore", path / "s.db", "--data-dir", hosts[0], "--replace")
+    assert done.returncode == 0, done.stdout
+    for each in hosts[1:]:
+        shutil.rmtree(each / "member")
+    with ExitStack() as stack:
+        assert [db.get_text("k") for db in open_all(stack, hosts, [None] * 3)] == ["saved"] * 3

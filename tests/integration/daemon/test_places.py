@@ -1,0 +1,94 @@
+"""A directory that is restored, copied, mounted elsewhere, or on another user's volume."""
+
+import os
+import shutil
+import tempfile
+
+import pytest
+
+import pykvd
+from pykvd import backup
+from pykvd.offline import application
+from pykvd.offline.restore import RestoreError, Target, restore
+from tests.harness import wait_until
+from tests.integration.daemon.processes import kill, output, pykvctl, python, starts, stored
+
+needs_root = pytest.mark.skipif(os.geteuid() != 0, reason="needs root")
+
+
+def test_one_command_restores_it_with_its_settings(path, monkeypatch):
+    saved, log = path.with_name("saved.db"), str(path.with_name("log"))
+    with pykvd.open(path, pykvd.Config(wal_dir=log)) as db, monkeypatch.context() as patch:
+        db.put("k", "saved")
+        assert pykvctl("--endpoints", path, "snapshot", "save", saved).returncode == 0
+        db.put("k", "later")
+        patch.setattr(application, "STOP_S", 0.1)
+        with pytest.raises(RestoreError, match="is open: stop its application"):
+            restore(saved, Target(data_dir=path, replace=True))
+    with pytest.raises(RestoreError, match="--replace sets its data aside"):
+        restore(saved, Target(data_dir=path))
+    with pytest.raises(RestoreError):
+        restore(path / "daemon" / "server.log", Target(data_dir=path, replace=True))
+    assert sorted(os.listdir(path)) == ["daemon", "member"]
+    done = pykvctl("snapshot", "restore", saved, "--data-dir", path, "--replace")
+    assert (done.returncode, "member.set-aside-1" in done.stdout) == (0, True), done.stdout
+    with pykvd.open(path) as db:
+        assert (db.get_text("k"), stored(path)) == ("saved", {"wal_dir": log})
+
+
+def test_an_archive_is_restored_into_it_and_in_place_of_its_store(path):
+    archive = str(path.with_name("archive"))
+    with pykvd.open(path, pykvd.Config(backup_to=archive)) as db:
+        wait_until(lambda: os.path.isdir(archive) and backup.list(archive), "the first backup")
+        revision = db.put("app/k", "v").revision
+        db.delete("app/k")
+    db.wait_stopped()
+    words = ("backup", "restore", archive, f"--revision={revision}")
+    done = pykvctl(*words, "--prefix=app/", "--into", path)
+    assert (done.returncode, "app/k" in done.stdout) == (0, True), done.stdout
+    db.wait_stopped()
+    shutil.rmtree(path / "member")
+    assert pykvctl(*words, "--data-dir", path).returncode == 0
+    with pykvd.open(path) as db:
+        assert db.get("app/k")
+
+
+def test_a_copy_keeps_the_settings_that_it_shares_with_nobody(path):
+    with pykvd.open(path, pykvd.Config(max_txn_ops=7)) as db:
+        db.put("k", "v")
+    db.wait_stopped()
+    with pykvd.open(copy := shutil.copytree(path, path.with_name("copy"))) as db:
+        assert (db.get_text("k"), stored(copy)) == ("v", {"max_txn_ops": 7})
+
+
+@needs_root
+def test_it_is_mounted_at_two_paths(path):
+    (other := path.with_name("mounted")).mkdir()
+
+    def elsewhere(config):
+        code = python(f"assert pykvd.open(path, {config}).get('k')", other)
+        output("unshare", "-m", "sh", "-c", f'mount --bind {path} {other} && exec "$@"', "-", *code)
+
+    with pykvd.open(path, pykvd.Config(wal_dir=path / "log")) as db:
+        db.put("k", "v")
+        elsewhere("pykvd.Config(wal_dir=path + '/log')")
+        assert starts(path) == 1
+        kill(path)
+        elsewhere(None)
+        assert (db.get_text("k"), stored(path)) == ("v", {"wal_dir": f"{other}/log"})
+
+
+@needs_root
+def test_a_volume_of_roots_that_the_group_may_write_to():
+    with tempfile.TemporaryDirectory(dir="/tmp") as volume:
+        os.chown(volume, 0, 65534)
+        os.chmod(volume, 0o2775)
+        # The capability only lets it read a checkout in a private folder.
+        caps = [f"--{kind}-caps=+dac_read_search" for kind in ("inh", "ambient")]
+        nobody = ("setpriv", "--reuid=65534", "--regid=65534", "--clear-groups", *caps)
+        output(
+            *nobody, *python("db = pykvd.open(path); db.put('k', ''); db.wait_stopped()", volume)
+        )
+        assert {os.stat(f"{volume}/{each}").st_mode & 0o777 for each in os.listdir(volume)} == {
+            0o700
+        }
