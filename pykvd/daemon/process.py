@@ -127,6 +127,7 @@ class _Daemon:
         #: The Raft term and the time of the last stop for want of users.
         self._stopped = holder.path(files.stopped)
         self._term = 0
+        self._ready = asyncio.Event()
 
     def serve(self) -> int:
         from pykvd.server import process  # noqa: PLC0415 - callers are answered meanwhile
@@ -154,7 +155,10 @@ class _Daemon:
         return self._config.hold_level or self._control.has_older
 
     async def _follow(self, server: Server) -> None:
-        await self._follow_start(server)
+        await asyncio.gather(self._follow_start(server), self._look_after(server))
+
+    async def _look_after(self, server: Server) -> None:
+        await self._ready.wait()
         preload()
         separate = 0
         while True:
@@ -198,6 +202,7 @@ class _Daemon:
             self._control.announce(failed=str(error))
         else:
             self._control.announce(ready=self._is_public)
+            self._ready.set()
 
     async def _report(self, server: Server) -> None:
         while not self._fails_if_separate(server):

@@ -68,10 +68,10 @@ def test_a_lone_store_ends_when_the_cluster_appears(path):
     with pykvd.open(path) as db:
         db.put("k", "v")
     urls = other.listen_peer_urls
-    cluster = pykvd.Config(listen_peer_urls=urls, initial_advertise_peer_urls=urls)
+    cluster = pykvd.Config(name="b", listen_peer_urls=urls, initial_advertise_peer_urls=urls)
     with pykvd.open(path, own) as db, pykvd.serve(cluster, port=None, data_dir=path.parent / "b"):
-        wait_until(lambda: "never merged" in log_of(path), "its end")
-        wait_for_reason(lambda: db.get("k", timeout=3), "never merged")
+        wait_until(lambda: "a store of its own" in log_of(path), "its end")
+        wait_for_reason(lambda: db.get("k", timeout=3), "a store of its own")
 
 
 @pytest.mark.long

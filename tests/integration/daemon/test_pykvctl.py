@@ -52,7 +52,8 @@ def test_ui(stopped):
 
 
 def test_it_starts_no_server_on_a_stopped_member(path):
-    pykvd.serve(data_dir=path, port=None).close()
+    with pykvd.serve(data_dir=path, port=None):
+        pass
     assert "no directory of pykvd.open" in pykvctl("--endpoints", path, "get", "k").stdout
 
 
