@@ -72,11 +72,12 @@ def test_a_start_that_waits_is_given_up_with_its_caller(path):
     assert (starts(path), stored(path)) == (3, {})
 
 
-def test_a_refusal_names_the_processes(path):
+def test_a_refusal_names_the_processes(path, monkeypatch):
+    monkeypatch.setattr("pykvd.daemon.attachment.LINGER_S", 0)
     with pykvd.open(path, pykvd.Config(backup_to=str(path.with_name("archive")))):
         text = rf"drop protection \(backup_to\): first close it in process {os.getpid()} "
         with pytest.raises(pykvd.OpenError, match=text):
-            pykvd.open(path, SMALL, start_timeout=1)
+            pykvd.open(path, SMALL)
     assert starts(path) == 1
 
 

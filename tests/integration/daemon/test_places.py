@@ -3,6 +3,7 @@
 import os
 import shutil
 import tempfile
+from contextlib import suppress
 
 import pytest
 
@@ -10,10 +11,16 @@ import pykvd
 from pykvd import backup
 from pykvd.offline import application
 from pykvd.offline.restore import RestoreError, Target, restore
+from pykvd.store.archive import ArchiveError
 from tests.harness import wait_until
 from tests.integration.daemon.processes import kill, output, pykvctl, python, starts, stored
 
 needs_root = pytest.mark.skipif(os.geteuid() != 0, reason="needs root")
+
+
+def has_backup(archive):
+    with suppress(ArchiveError):
+        return backup.list(archive)
 
 
 def test_one_command_restores_it_with_its_settings(path, monkeypatch):
@@ -39,7 +46,7 @@ def test_one_command_restores_it_with_its_settings(path, monkeypatch):
 def test_an_archive_is_restored_into_it_and_in_place_of_its_store(path):
     archive = str(path.with_name("archive"))
     with pykvd.open(path, pykvd.Config(backup_to=archive)) as db:
-        wait_until(lambda: os.path.isdir(archive) and backup.list(archive), "the first backup")
+        wait_until(lambda: has_backup(archive), "the first backup")
         revision = db.put("app/k", "v").revision
         db.delete("app/k")
     db.wait_stopped()

@@ -62,7 +62,8 @@ def test_it_reads_the_files_of_0_5(path):
 @pytest.mark.interop
 @pytest.mark.parametrize("release", newest_in_ci(WITH_DAEMON))
 @pytest.mark.parametrize("direction", ["up", "back"])
-def test_a_directory_passes_between_releases(path, tmp_path, release, direction):
+def test_a_directory_passes_between_releases(path, tmp_path, release, direction, monkeypatch):
+    monkeypatch.setattr("pykvd.daemon.attachment.LINGER_S", 0)
     released(release, tmp_path / release)
     first, second = (release, VERSION) if direction == "up" else (VERSION, release)
     of = {
@@ -78,7 +79,7 @@ def test_a_directory_passes_between_releases(path, tmp_path, release, direction)
             assert other.stdout.readline()
             old = user if first == release else other
             with pytest.raises(pykvd.OpenError, match=rf"max_txn_ops;.* 0\.5.* process {old.pid} "):
-                pykvd.open(path, pykvd.Config(), start_timeout=1)
+                pykvd.open(path, pykvd.Config())
             assert starts(path) == 1
             kill(path)
             print(file=other.stdin, flush=True)
