@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+import asyncio
 import time
 from collections.abc import Awaitable, Callable
-from typing import TYPE_CHECKING, Final
+from contextlib import suppress
+from typing import TYPE_CHECKING, Final, cast
 
 from pykvd.api.v3.access import GATEWAY
+from pykvd.client import health, retry
 from pykvd.client.pool import Pool
 from pykvd.client.settings import locate
 from pykvd.client.transport import CallError, Metadata
@@ -19,6 +22,7 @@ from pykvd.net.transport.client_connection import DEFAULT_LIMITS
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping
 
+    from pykvd.client.steps import Send
     from pykvd.client.transport import AsyncStream
     from pykvd.client.wire.limits import Times
     from pykvd.client.wire.tls import TLS
@@ -52,6 +56,7 @@ class Upstream:
         self._settings = tls, times, limits
         self._transports = {text: self._transport(text) for text in endpoints}
         self._pool = Pool(self._transports)
+        self._probes: set[asyncio.Task[None]] = set()
 
     def _transport(self, endpoint: str) -> AsyncioTransport:
         tls, times, limits = self._settings
@@ -81,18 +86,20 @@ class Upstream:
         until = deadline if deadline is not None else time.monotonic() + LONGEST_CALL
         failure, refusal = "", None
         for _ in range(len(self._pool)):
-            endpoint = self._pool.pick(time.monotonic())
+            endpoint = self._pick(metadata)
+            self._pool.asked(endpoint, time.monotonic())
             try:
                 reply = await self._transports[endpoint].unary(path, request, until, metadata)
             except CallError as error:
+                if retry.blames_member(error):
+                    self._pool.failed(endpoint, time.monotonic())
                 again = not error.sent or path in REPEATABLE
                 if error.code != Code.UNAVAILABLE or not again:
                     raise
-                self._pool.failed(endpoint, time.monotonic())
                 failure = error.message
                 refusal = error if failure.startswith(_FROM_MEMBER) else refusal
             else:
-                self._pool.answered(endpoint)
+                self._pool.answered(endpoint, recovered=False)
                 return reply
         raise refusal or unreachable(failure)
 
@@ -100,7 +107,7 @@ class Upstream:
         """Open a stream to a member that can be reached. Raises RpcError."""
         failure = ""
         for _ in range(len(self._pool)):
-            endpoint = self._pool.pick(time.monotonic())
+            endpoint = self._pick(metadata)
             try:
                 until = time.monotonic() + LONGEST_CALL
                 return await self._transports[endpoint].stream(path, until, metadata)
@@ -109,8 +116,28 @@ class Upstream:
                 failure = error.message
         raise unreachable(failure)
 
+    def _pick(self, metadata: Metadata) -> str:
+        """The next member; one that has failed gets calls again when a probe has succeeded."""
+        now = time.monotonic()
+        for endpoint in self._pool.to_probe(now) if len(self._pool) > 1 else ():
+            task = asyncio.create_task(self._probe(endpoint, credentials_of(metadata)))
+            self._probes.add(task)
+            task.add_done_callback(self._probes.discard)
+        return self._pool.pick(now)
+
+    async def _probe(self, endpoint: str, token: Metadata) -> None:
+        plan = health.probe(self._pool, endpoint, time.monotonic, token)
+        _, path, request, until, metadata = cast("Send", next(plan))
+        with suppress(StopIteration):
+            try:
+                plan.send(await self._transports[endpoint].unary(path, request, until, metadata))
+            except CallError as error:
+                plan.throw(error)
+
     async def close(self) -> None:
         """End all calls and connections."""
+        for task in self._probes:
+            task.cancel()
         for transport in self._transports.values():
             await transport.close()
 

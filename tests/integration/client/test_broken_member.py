@@ -2,13 +2,17 @@
 
 import subprocess
 import sys
+import time
 from contextlib import contextmanager, suppress
 
 import pytest
 
 from pykvd.client import DeadlineExceeded, Unavailable
 from pykvd.client.wire.limits import Times
-from tests.harness import wait_until
+from pykvd.common.methods import STATUS
+from pykvd.common.status import RpcError
+from pykvd.proxy.upstream import Upstream
+from tests.harness import eventually, wait_until
 from tests.integration.cluster.cluster import clustered
 
 # The simulation has these cases for the asynchronous client.
@@ -102,6 +106,26 @@ def test_calls_and_watches_leave_a_frozen_member_until_it_is_back(make, members,
     members[0].resume()
     back = members[0].id
     wait_until(lambda: client.maintenance.status().member_id == back, "a call to go there")
+
+
+async def test_the_grpc_proxy_leaves_a_frozen_member_until_it_is_back(members):
+    async def answering():
+        with suppress(RpcError):
+            reply = await upstream.unary(STATUS.path, b"", time.monotonic() + 2)
+            return STATUS.response.FromString(reply).header.member_id
+
+    async def is_back():
+        return await answering() == frozen
+
+    upstream, frozen = Upstream([each.endpoint for each in members]), members[0].id
+    try:
+        assert all([await answering() for _ in members])
+        members[0].pause()
+        assert [await answering() for _ in range(12)].count(None) == 1
+        members[0].resume()
+        await eventually(is_back, "a call to go there")
+    finally:
+        await upstream.close()
 
 
 def polled(watch):
