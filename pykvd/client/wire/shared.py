@@ -14,7 +14,7 @@ import contextlib
 import select
 import socket
 import threading
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any, Final, TypeVar, cast
 
 from pykvd.client.wire.limits import (
     DEADLINE,
@@ -25,6 +25,7 @@ from pykvd.client.wire.limits import (
     SILENT,
 )
 from pykvd.common import clocks
+from pykvd.common.status import Code
 from pykvd.net.transport.client_call import Call, no_listener, timeout_text
 from pykvd.net.transport.client_connection import ClientConnection
 from pykvd.net.transport.keepalive import Action, KeepAlive
@@ -34,6 +35,23 @@ if TYPE_CHECKING:
 
     from pykvd.client.transport import Metadata
     from pykvd.client.wire.tls import TlsSession
+
+F = TypeVar("F", bound="Callable[..., Any]")
+
+TORN: Final = "an interrupt has ended the connection"
+
+
+def _whole(method: F) -> F:
+    """End the connection if a signal's handler raises in here: bytes may be lost or doubled."""
+
+    def guarded(connection: Connection, *arguments: Any, **options: Any) -> Any:
+        try:
+            return method(connection, *arguments, **options)
+        except BaseException:
+            connection.tear()
+            raise
+
+    return cast(F, guarded)
 
 
 def over(call: Call) -> bool:
@@ -85,8 +103,9 @@ class Connection:
         self._session = session
         self._core = ClientConnection(authority, secure=session is not None)
         self._lock = threading.Lock()
-        self._leading = False
-        self._waiters: list[_Waiter] = []
+        self._leading: Call | bool = False
+        """The call of the thread that reads; True for the handshake."""
+        self._waiters: dict[Call, _Waiter] = {}
         self._unsent = b""
         self._polling_out = False
         self._keepalive = keepalive
@@ -109,6 +128,7 @@ class Connection:
         """Whether there are sockets."""
         return not self._core.closed
 
+    @_whole
     def start(
         self, path: str, deadline: float, metadata: Metadata, request: bytes | None
     ) -> Call | None:
@@ -129,12 +149,14 @@ class Connection:
             self._flush()
             return call
 
+    @_whole
     def send(self, call: Call, message: bytes, *, last: bool) -> None:
         """Queue a message of a call."""
         with self._lock:
             self._core.send(call, message, last=last)
             self._flush()
 
+    @_whole
     def take(self, call: Call) -> bytes:
         """The oldest message of a call."""
         with self._lock:
@@ -142,10 +164,12 @@ class Connection:
             self._flush()
             return message
 
+    @_whole
     def cancel(self, call: Call) -> None:
         """End a call, and wake the thread that waits for it."""
         with self._lock:
-            self._core.cancel(call)
+            if not self._core.closed:
+                self._core.cancel(call)
             self._flush()
             self._wake_leader()
             self._settle()
@@ -172,6 +196,16 @@ class Connection:
             self._wake_leader()
             self._settle()
 
+    def tear(self) -> None:
+        """Lose the connection, in whatever state it is."""
+        with self._lock:
+            with contextlib.suppress(OSError):
+                self._sock.shutdown(socket.SHUT_RDWR)
+            self._core.close(TORN)
+            for waiter in self._waiters.values():
+                waiter.set()
+            self._settle()
+
     def await_handshake(self, deadline: float) -> None:
         """Wait until the server has shown that it speaks HTTP/2; raises OSError."""
         with self._lock:
@@ -191,13 +225,26 @@ class Connection:
 
     def wait(self, call: Call, deadline: float | None, ready: Callable[[Call], bool]) -> None:
         """Wait until the call is ready or has ended; raises TimeoutError."""
+        try:
+            self._wait(call, deadline, ready)
+        except BaseException:  # an interrupt too must leave the reading to the others
+            with self._lock:
+                self._waiters.pop(call, None)
+                if self._leading is call:
+                    self._leading = False
+                self._pass_lead()
+                self._settle()
+            raise
+
+    def _wait(self, call: Call, deadline: float | None, ready: Callable[[Call], bool]) -> None:
         while True:
             with self._lock:
+                if self._core.closed and call.code is None:  # torn while this call was ending
+                    call.code, call.text = Code.UNAVAILABLE, TORN
                 if call.code is not None or ready(call):
                     self._pass_lead()
                     return
                 if deadline is not None and clocks.monotonic() >= deadline:
-                    self._pass_lead()
                     raise TimeoutError(DEADLINE)
                 waiter = self._take_lead_or_queue(call)
             if waiter is None:
@@ -208,33 +255,25 @@ class Connection:
     def _take_lead_or_queue(self, call: Call) -> _Waiter | None:
         if self._leading:
             waiter = _Waiter()
-            self._waiters.append(waiter)
+            self._waiters[call] = waiter
             call.changed = waiter.set
             return waiter
-        self._leading = True
+        self._leading = call
         return None
 
     def _follow(self, call: Call, waiter: _Waiter, deadline: float | None) -> None:
         """Sleep; a thread that is woken to lead returns to `wait`, which makes it the leader."""
-        try:
-            waiter.wait(-1 if deadline is None else max(0.0, deadline - clocks.monotonic()))
-        except BaseException:
-            with self._lock:
-                self._waiters.remove(waiter)
-                self._pass_lead()
-            raise
+        waiter.wait(-1 if deadline is None else max(0.0, deadline - clocks.monotonic()))
         with self._lock:
-            self._waiters.remove(waiter)
+            del self._waiters[call]
             call.changed = no_listener
 
     def _lead(self, call: Call, deadline: float | None, ready: Callable[[Call], bool]) -> None:
-        try:
-            while call.code is None and not ready(call):
-                if deadline is not None and clocks.monotonic() >= deadline:
-                    return
-                self._read_once(deadline)
-        finally:
-            self._stop_leading()
+        while call.code is None and not ready(call) and not self._core.closed:
+            if deadline is not None and clocks.monotonic() >= deadline:
+                break
+            self._read_once(deadline)
+        self._stop_leading()
 
     def _stop_leading(self) -> None:
         with self._lock:
@@ -244,14 +283,17 @@ class Connection:
 
     def _pass_lead(self) -> None:
         if not self._leading and self._waiters:
-            self._waiters[0].set()
+            next(iter(self._waiters.values())).set()
 
     def _read_once(self, deadline: float | None) -> None:
         """Wait for the socket and handle what comes; run by the one thread that reads for all."""
         left = KEEPALIVE_PAUSE
         if deadline is not None:
             left = min(left, max(0.0, deadline - clocks.monotonic()))
-        events = dict(self._poll.poll(left * 1000 + 1))
+        self._handle(dict(self._poll.poll(left * 1000 + 1)))
+
+    @_whole
+    def _handle(self, events: dict[int, int]) -> None:
         if self._interrupted.fileno() in events:
             with contextlib.suppress(BlockingIOError):
                 self._interrupted.recv(64)
