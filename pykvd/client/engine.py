@@ -49,6 +49,9 @@ class Engine(PerProcess):
 
     #: Set in the engines of `pykvd.client.view`.
     namespace: Namespace | None = None
+    #: Is told what should end with this process: a lease, the revision that created one of its keys
+    #: or 0 for all of it, and a function that says whether that has ended. Set by `pykvd.open`.
+    on_hold: Callable[[int, int, Callable[[], bool]], None] | None = None
 
     def __init__(
         self,

@@ -32,6 +32,9 @@ class Signal(Protocol):
     def clear(self) -> None:
         """Make later waiters sleep."""
 
+    def is_set(self) -> bool:
+        """Whether waiters pass."""
+
 
 class Send(NamedTuple):
     """Make a unary call; the result is the reply's bytes, a failure CallError."""
