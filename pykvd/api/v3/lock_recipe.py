@@ -3,20 +3,21 @@
 A contender's key is `<name>/<its lease in hexadecimal>`; it lives as long as the lease. The owner
 of the key with the lowest create revision holds the name, and that revision is the fencing token: a
 key that was lost and made again has a higher one. Each contender waits only for the deletion of its
-predecessor, so that a release wakes only the next contender.
+predecessor, so that a release wakes only the next contender. `common.contenders` skips data.
 
 etcd's own client library makes the same keys, so its clients compete for the same locks.
 """
 
 import asyncio
 from collections.abc import AsyncGenerator
-from contextlib import aclosing
+from contextlib import aclosing, suppress
 from dataclasses import dataclass
 
 from pykvd.api.v3.local import LocalClient
-from pykvd.common import methods
+from pykvd.common import contenders, methods
 from pykvd.common.errors import RpcError
 from pykvd.common.lock_txns import created, entered, entering, leaving
+from pykvd.common.logs import get_logger
 from pykvd.common.shield import shield
 from pykvd.pb import kv_pb2 as kvpb
 from pykvd.pb import rpc_pb2 as rpc
@@ -25,6 +26,8 @@ Holder = tuple[rpc.ResponseHeader, kvpb.KeyValue]
 
 #: TTL in seconds of the lease that is granted when the client gives none.
 LEASE_TTL_S = 60
+
+_log = get_logger("locks")
 
 
 @dataclass(frozen=True)
@@ -47,6 +50,7 @@ class LockRecipe:
 
     def __init__(self, client: LocalClient, name: bytes) -> None:
         self._client = client
+        self._name = name
         self._prefix = name + b"/"
         self._end = name + b"0"  # "0" is the byte after "/".
 
@@ -91,13 +95,25 @@ class LockRecipe:
         """
         if contender.holds:
             return contender.header
+        logging = asyncio.create_task(self._log_long_wait(contender))
         try:
-            while (ahead := await self._next_ahead(contender.revision)) is not None:
-                await self._deleted(*ahead)
+            while (ahead := await self._find(contender.revision)).kvs:
+                with suppress(TimeoutError):
+                    async with asyncio.timeout(None if ahead.kvs[0].lease else contenders.LOOK_S):
+                        await self._left(ahead.kvs[0].key, ahead.header.revision)
             return await self._confirm(contender)
         except BaseException:
             await self._give_up(contender)
             raise
+        finally:
+            logging.cancel()
+
+    async def _log_long_wait(self, contender: Contender) -> None:
+        await asyncio.sleep(contenders.LONG_WAIT_S)
+        with suppress(RpcError):
+            for holder in (await self.holder()).kvs:
+                key, blocker = (each.key.decode(errors="replace") for each in (contender, holder))
+                _log.info("still waiting for a lock or an election", key=key, blocked_by=blocker)
 
     async def _give_up(self, contender: Contender) -> None:
         try:
@@ -122,26 +138,28 @@ class LockRecipe:
         )
         return answer.header if lease.TTL >= 0 else None
 
-    async def _next_ahead(self, revision: int) -> tuple[bytes, int] | None:
-        """The contender just before `revision`, and the revision of the read that found it."""
-        request = self._oldest()
-        request.sort_order = rpc.RangeRequest.DESCEND
-        request.max_create_revision = revision - 1
-        answer = await self._client.call(methods.RANGE.path, request, rpc.RangeResponse)
-        return (answer.kvs[0].key, answer.header.revision) if answer.kvs else None
+    async def _find(self, before: int) -> rpc.RangeResponse:
+        search, answer = contenders.search(self._name, before), None
+        while True:
+            try:
+                method, request = search.send(answer)
+            except StopIteration as done:
+                found: rpc.RangeResponse = done.value
+                return found
+            answer = await self._client.call(method.path, request, method.response)
 
-    async def _deleted(self, key: bytes, revision: int) -> None:
-        """Wait until a key that existed at `revision` is deleted, or may have been."""
-        request = rpc.WatchCreateRequest(
-            key=key, start_revision=revision + 1, filters=[rpc.WatchCreateRequest.NOPUT]
-        )
+    async def _left(self, key: bytes, revision: int) -> None:
+        """Wait until a key that existed at `revision` is deleted or off its lease, or may be."""
+        request = rpc.WatchCreateRequest(key=key, start_revision=revision + 1)
         async with self._client.watch(request) as responses:
-            # No events means that a compaction removed them: the caller reads again.
-            await anext(responses)
+            async for response in responses:
+                # No events means that a compaction removed them: the caller reads again.
+                if not (response.events and all(event.kv.lease for event in response.events)):
+                    return
 
     async def holder(self) -> rpc.RangeResponse:
-        """Read the oldest key and its value, if there is one."""
-        return await self._client.call(methods.RANGE.path, self._oldest(), rpc.RangeResponse)
+        """Read the oldest contender's key and its value, if there is one."""
+        return await self._find(0)
 
     async def holders(self) -> AsyncGenerator[Holder, None]:
         """Yield the holder, each new value of its key, and its successors.
@@ -172,9 +190,10 @@ class LockRecipe:
             async for response in responses:
                 if response.compact_revision:
                     return None
-                if response.events:
-                    header.revision = response.events[0].kv.mod_revision
-                    return response.events[0].kv
+                for event in response.events:
+                    if event.kv.lease:
+                        header.revision = event.kv.mod_revision
+                        return event.kv
         return None
 
     async def _values(self, key: bytes, seen: rpc.ResponseHeader) -> AsyncGenerator[Holder, None]:
