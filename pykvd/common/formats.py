@@ -15,6 +15,8 @@ SNAPSHOT = 3
 """Also in `meta`, because a snapshot file is a copy of the store followed by a digest."""
 BACKUP = 2
 """In the name and the head of every object of an archive."""
+DAEMON_HOLDINGS = 1
+"""In the names `daemon/holdings-*`; a daemon leaves those with another number alone."""
 DAEMON_SETTINGS = 1
 """In `daemon/settings.json` of a directory of `pykvd.open`; it does not depend on the level."""
 

@@ -1,0 +1,119 @@
+"""The file in which a process lists what its locks, claims and registrations hold.
+
+The process keeps an `flock` on it. The kernel frees that when the process ends, and not while it is
+stopped or cut off, in any container and under any daemon. `reaper` then frees what is listed.
+Nothing is synced: what is missing from the list ends with its lease.
+"""
+
+from __future__ import annotations
+
+import fcntl
+import os
+import struct
+import threading
+import weakref
+from collections import deque
+from contextlib import suppress
+from typing import TYPE_CHECKING
+
+from pykvd.client.forking import Owner, PerProcess
+from pykvd.client.log import logger
+from pykvd.common.forks import close_in_forks
+from pykvd.common.formats import DAEMON_HOLDINGS
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+    from pathlib import Path
+
+PREFIX = f"holdings-{DAEMON_HOLDINGS}-"
+#: A lease, and the revision that created one of its keys, or 0 for the whole lease.
+RECORD = struct.Struct("<qq")
+#: Records before one is reused: a lock counts as ended a moment before the server has freed it.
+RECORDS = 64
+
+#: The files that are open, which may outlive their clients.
+_files: set[_File] = set()
+
+
+class Holdings(PerProcess):
+    """Those of one client. Each process makes its file when it first holds something."""
+
+    def __init__(self, home: Path) -> None:
+        """`home` is the daemon's folder."""
+        self._home = home
+        super().__init__()
+
+    def _begin(self) -> None:
+        self._lock = threading.Lock()
+        self._file: _File | None = None
+        self._has_warned = False
+
+    def add(self, lease_id: int, revision: int, has_ended: Callable[[], bool]) -> None:
+        """See `Engine.on_hold`."""
+        self._check_process()
+        try:
+            with self._lock:
+                while self._file is None:
+                    with suppress(BlockingIOError):  # the daemon saw it before it was locked
+                        self._file = _File(self._home)
+                        weakref.finalize(self, self._file.close).atexit = False
+                self._file.write(RECORD.pack(lease_id, revision), has_ended)
+        except OSError as error:
+            if not self._has_warned:
+                self._has_warned = True
+                logger().warning("if this process dies, its locks last for their ttl: %s", error)
+
+    def close(self) -> None:
+        """Remove the file, unless something is held: its owner may be at work without a client."""
+        self._check_process()
+        with self._lock:
+            file, self._file = self._file, None
+            if file:
+                file.close()
+
+
+class _File:
+    def __init__(self, home: Path) -> None:
+        self._path = home / f"{PREFIX}{os.urandom(8).hex()}"
+        self._owner = Owner()
+        self._records: deque[tuple[int, Callable[[], bool]]] = deque()
+        self._fd = os.open(self._path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o644)
+        close_in_forks(self)
+        _files.add(self)
+        try:
+            self._take()
+        except OSError:
+            self.close()
+            raise
+
+    def _take(self) -> None:
+        os.fchmod(self._fd, 0o644)  # root may use the daemon of another user
+        # Not `lockf`: closing any descriptor of the file ends that, as a copy of the folder would.
+        fcntl.flock(self._fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        if not self._path.exists():
+            raise BlockingIOError
+
+    def fileno(self) -> int:
+        return self._fd
+
+    def write(self, record: bytes, has_ended: Callable[[], bool]) -> None:
+        number = self._free_number()
+        self._records.append((number, has_ended))
+        os.pwrite(self._fd, record, number * RECORD.size)
+
+    def _free_number(self) -> int:
+        records = self._records
+        for _ in range(len(records) - RECORDS + 1):
+            if records[0][1]():
+                return records.popleft()[0]
+            records.rotate(-1)
+        return len(records)
+
+    def close(self) -> None:
+        if self._fd < 0 or self._owner.inherited or not all(ended() for _, ended in self._records):
+            return
+        with suppress(OSError):
+            self._path.unlink()
+        descriptor, self._fd = self._fd, -1
+        _files.discard(self)
+        os.close(descriptor)

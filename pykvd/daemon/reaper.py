@@ -1,0 +1,74 @@
+"""Frees the locks, claims and registrations of processes that have ended; see `holdings`."""
+
+from __future__ import annotations
+
+import asyncio
+import fcntl
+import os
+from contextlib import suppress
+from typing import TYPE_CHECKING
+
+from pykvd.common.errors import RpcError
+from pykvd.common.lock_txns import leaving
+from pykvd.common.logs import get_logger
+from pykvd.daemon.holdings import PREFIX, RECORD
+from pykvd.pb import rpc_pb2 as rpc
+from pykvd.store.apply.commands import Command
+from pykvd.store.auth.identity import ITSELF
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+    from pathlib import Path
+
+    from google.protobuf.message import Message
+
+    from pykvd.server.member import Server
+    from pykvd.store.apply.applier import Applier
+
+#: Seconds between looks at the files.
+LOOK_S = 0.25
+
+_log = get_logger("daemon")
+
+
+async def keep_reaping(server: Server, home: Path) -> None:
+    """`reap` until it is cancelled."""
+    while True:
+        await asyncio.sleep(LOOK_S)
+        await reap(server, home)
+
+
+async def reap(server: Server, home: Path) -> None:
+    """Free what the dead hold. A file stays until that is done, also for the next daemon."""
+    with suppress(OSError, RpcError):
+        for path, records in (await asyncio.to_thread(_of_the_dead, home)).items():
+            if not (node := server._running and server._running.node):
+                return
+            if ends := list(_ends(node.applier, records)):
+                await asyncio.gather(*(node.proposals.execute(*end, ITSELF) for end in ends))
+                _log.info("freed what a process held when it ended", count=len(ends))
+            await asyncio.to_thread(path.unlink)
+
+
+def _of_the_dead(home: Path) -> dict[Path, bytes]:
+    found = {}
+    for path in (home / name for name in os.listdir(home) if name.startswith(PREFIX)):
+        with suppress(OSError), path.open("rb", buffering=0) as file:
+            fcntl.flock(file, fcntl.LOCK_SH | fcntl.LOCK_NB)
+            if not (records := file.read()):
+                path.unlink()  # under the lock, so that a process that has just made it notices
+            elif path.exists():  # else its client was closed meanwhile
+                found[path] = records[: len(records) - len(records) % RECORD.size]
+    return found
+
+
+def _ends(applier: Applier, records: bytes) -> Iterator[tuple[Command, Message]]:
+    """The commands that end what is left of these records."""
+    for lease_id, revision in RECORD.iter_unpack(records):
+        lease = applier.lessor.leases.get(lease_id)
+        if lease and not revision:
+            yield Command.LEASE_REVOKE, rpc.LeaseRevokeRequest(ID=lease_id)
+        elif lease:
+            for key in lease.keys:
+                if (found := applier.store.index.find(key)) and found[1] == revision:
+                    yield Command.TXN, leaving(key, revision)
