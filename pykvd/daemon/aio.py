@@ -27,6 +27,7 @@ class AsyncDatabase(AsyncClient):
     def __init__(self, attachment: Attachment, **options: Any) -> None:
         super().__init__([attachment.endpoint], **options)
         self._attachment = attachment
+        self._engine.on_hold = attachment.holdings.add
         self._runner.dial = lambda _: _Transport(attachment)
 
     async def close(self) -> None:

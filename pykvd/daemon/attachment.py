@@ -22,6 +22,7 @@ from pykvd.common.held import Holder
 from pykvd.common.unix_sockets import connect_unix
 from pykvd.common.version import VERSION
 from pykvd.daemon import spawning
+from pykvd.daemon.holdings import Holdings
 from pykvd.daemon.location import check_owner, directory_named, make_home
 from pykvd.daemon.protocol import LINGER_S, Files, Hello, OpenError, send
 
@@ -60,6 +61,7 @@ class Attachment:
         self._holder, self._store = Holder(), Holder()
         for holder in (self._holder, self._store):
             weakref.finalize(self, holder.close).atexit = False
+        self.holdings = Holdings(self._holder.path(self.files.home))
 
     @classmethod
     def of(cls, path: str | os.PathLike[str], config: Config | None) -> Attachment:
@@ -119,6 +121,7 @@ class Attachment:
     def close(self) -> None:
         """Stop being a user; forks of this process stay users."""
         self._closed = True
+        self.holdings.close()
         _close_all(self._connections)
         self._holder.close()
         self._store.close()

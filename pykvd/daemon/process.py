@@ -180,6 +180,8 @@ class _Daemon:
         return False
 
     async def _follow_start(self, server: Server) -> None:
+        from pykvd.daemon import reaper  # noqa: PLC0415 - callers are answered meanwhile
+
         reporting = asyncio.create_task(self._report(server))
         try:
             await server.wait_ready()
@@ -192,7 +194,10 @@ class _Daemon:
             term = running.node.applier.header.term
             await running.maintenance.catch_up(self._downtime(term))
             self._term = term
+            home = self._holder.path(self._files.home)
+            await reaper.reap(server, home)
             self._finish_start()
+            await reaper.keep_reaping(server, home)
 
     def _finish_start(self) -> None:
         try:

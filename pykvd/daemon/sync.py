@@ -39,6 +39,7 @@ class Database(Client):
     def __init__(self, attachment: Attachment, **options: Any) -> None:
         super().__init__([attachment.endpoint], proxy="never", **options)
         self._attachment = attachment
+        self._engine.on_hold = attachment.holdings.add
         self._runner.dial = lambda _: _Transport(attachment)
 
     def close(self) -> None:
