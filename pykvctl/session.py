@@ -39,6 +39,7 @@ if TYPE_CHECKING:
     from pykvctl.connection.client import Client
     from pykvctl.connection.diagnosis import Leaderless
     from pykvd.client.wire.proxy import Router
+    from pykvd.daemon.attachment import Attachment
 
 LOGGER = "etcd-client"
 #: Codes of calls that a cluster without a leader does not answer.
@@ -60,6 +61,8 @@ class Session:
         """How many arguments came before `--`; None without one."""
         self._clients: list[Client] = []
         self._attachments = ExitStack()
+        self.attachment: Attachment | None = None
+        """To the directory that is an endpoint, if one is."""
         self._has_told = False
         # The client of a call that timed out, until `why_unanswered` has looked for the reason.
         self._unanswered: Client | None = None
@@ -131,6 +134,7 @@ class Session:
 
         attachment = attach(text, self.full_timeout_s)
         self._attachments.callback(attachment.close)
+        self.attachment = attachment
         return attachment.endpoint
 
     @cached_property
@@ -223,6 +227,11 @@ class Session:
     def warn(self, text: str) -> None:
         """Write a warning to standard error."""
         self.streams.error_line(f"Warning: {text}")
+
+    def tell_people(self, text: str) -> None:
+        """Warn on a terminal; scripts get only what etcdctl prints."""
+        if self._is_for_people:
+            self.warn(text)
 
     def hint_at_connection(self) -> None:
         """After a failure say why no server was reached, unless that was said while waiting."""

@@ -46,7 +46,9 @@ def elect(session: Session, args: list[str], listen: bool) -> None:
         held.wait_lost()
         raise CommandError(EXPIRED)
 
-    hold(client, name, TTL_S, os.fsencode(args[1]), lead, lost=EXPIRED)
+    if session.attachment:
+        client.engine.on_hold = session.attachment.holdings.add
+    hold(client, name, TTL_S, os.fsencode(args[1]), lead, lost=EXPIRED, tell=session.tell_people)
 
 
 def _observe(session: Session, name: bytes) -> None:

@@ -45,7 +45,17 @@ def lock(session: Session, args: list[str], ttl: int) -> None:
         held.wait_lost()
         raise CommandError(EXPIRED)
 
-    hold(client, os.fsencode(args[0]), ttl if ttl > 0 else SESSION_TTL_S, b"", use, lost=EXPIRED)
+    if session.attachment and len(args) == 1:  # a command may outlive this process
+        client.engine.on_hold = session.attachment.holdings.add
+    hold(
+        client,
+        os.fsencode(args[0]),
+        ttl if ttl > 0 else SESSION_TTL_S,
+        b"",
+        use,
+        lost=EXPIRED,
+        tell=session.tell_people,
+    )
 
 
 def _run(session: Session, program: list[str], held: "Held") -> None:

@@ -47,9 +47,16 @@ class Held:
 
 
 def hold(
-    client: Client, name: bytes, ttl: int, value: bytes, use: Callable[[Held], None], *, lost: str
+    client: Client,
+    name: bytes,
+    ttl: int,
+    value: bytes,
+    use: Callable[[Held], None],
+    *,
+    lost: str,
+    tell: Callable[[str], None],
 ) -> None:
-    """Wait for `name`, call `use`, and release it.
+    """Wait for `name`, call `use`, and release it. `tell` gets a line about a long wait.
 
     A signal while `use` runs ends it and is not an error. Raises CommandError with `lost` if the
     lease ends before `use` begins, or is found to be gone afterwards; and RequestError.
@@ -64,9 +71,8 @@ def hold(
         try:
             with interruptible():
                 granted = client.unary(LEASE_GRANT, rpc.LeaseGrantRequest(TTL=ttl), None)
-                session.lease = make(granted.ID, granted.TTL)
-                session.lease.keep_alive()
-                held = _win(client, name, session, value, lost)
+                session.adopt(make(granted.ID, granted.TTL))
+                held = _win(client, name, session, value, lost, tell)
                 use(held)
         except KeyboardInterrupt:
             if held is None:
@@ -89,8 +95,16 @@ def _release_quietly(client: Client, session: Session[Lease]) -> None:
         client.run(session.end(client.engine.deadline(1.0)))
 
 
-def _win(client: Client, name: bytes, session: Session[Lease], value: bytes, lost: str) -> Held:
+def _win(
+    client: Client,
+    name: bytes,
+    session: Session[Lease],
+    value: bytes,
+    lost: str,
+    tell: Callable[[str], None],
+) -> Held:
     candidacy = Candidacy(name, session)
+    candidacy.line.tell = tell
 
     def campaign() -> Plan[bool]:
         try:
@@ -111,18 +125,9 @@ def _win(client: Client, name: bytes, session: Session[Lease], value: bytes, los
 
     client.runner.spawn(notice_deletion(), stop=lambda: None)  # closing the client ends watches
     # As in etcdctl: the revision at which the key became the first.
-    waited = found.header.revision > created and not _was_first(client, name, created)
-    return Held(key, found, found.header.revision if waited else created, lease.lost)
-
-
-def _was_first(client: Client, name: bytes, created: int) -> bool:
-    request = first_created(name + b"/")
-    request.revision = created
-    try:
-        oldest = client.unary(RANGE, request, None, quiet=True).kvs
-    except RequestError:  # compacted meanwhile
-        return False
-    return [kv.create_revision for kv in oldest] == [created]
+    return Held(
+        key, found, found.header.revision if candidacy.line.has_waited else created, lease.lost
+    )
 
 
 def leaders(client: Client, name: bytes) -> Iterator[rpc.RangeResponse]:

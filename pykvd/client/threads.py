@@ -7,6 +7,7 @@ watch stream.
 
 from __future__ import annotations
 
+import _thread
 import sys
 import threading
 from typing import TYPE_CHECKING
@@ -43,3 +44,45 @@ def make_thread(work: Callable[[], None], name: str = "pykvd-client") -> threadi
                 active[threading.get_ident()] = active.pop(ident)
 
     return threading.Thread(target=work if _is_patched() else run, name=name, daemon=True)
+
+
+def run_aside(
+    work: Callable[[], None], seconds: float = -1, then: Callable[[], None] = lambda: None
+) -> None:
+    """Run `work` in a new thread, where no signal's handler raises, and wait at most `seconds`.
+
+    Unlike `Thread.start` and `Event.wait`, this may be interrupted anywhere. `then` follows in that
+    thread, and is not waited for.
+    """
+    done = _thread.allocate_lock()
+    done.acquire()
+    is_real = not _is_patched()
+
+    def run() -> None:
+        ident = threading.get_ident()
+        if is_real:
+            _real_threads.add(threading.get_native_id())
+        try:
+            try:
+                work()
+            finally:
+                done.release()
+            then()
+        finally:
+            if is_real:
+                _real_threads.discard(threading.get_native_id())
+                vars(threading).get("_active", {}).pop(ident, None)  # logging lists it for ever
+
+    if _start(run):
+        done.acquire(timeout=seconds)
+    else:
+        work()  # a lock must be released also at the exit, or without a thread to spare
+
+
+def _start(run: Callable[[], None]) -> bool:
+    try:
+        return not sys.is_finalizing() and bool(_thread.start_new_thread(run, ()))
+    except RuntimeError as error:
+        if "new thread" in str(error):
+            return False
+        raise  # from a signal's handler

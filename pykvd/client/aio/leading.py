@@ -39,7 +39,7 @@ async def lead(
         finally:
             stop()
             if not runner.closed:
-                await runner.settle(leadership.end())
+                await runner.settle(leadership.abandon())
 
 
 async def _until_lost(working: asyncio.Future[Any], lease: Lease) -> None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Protocol, Self, TypeVar
 
 from pykvd.client import arguments
-from pykvd.client.forking import Owner
+from pykvd.client.aio.turn import Turn, watched_exit
 from pykvd.client.recipes.mirror import MirrorView
 from pykvd.client.recipes.registration import Registrar
 
@@ -15,6 +15,7 @@ if TYPE_CHECKING:
     from pykvd.client.arguments import Data
     from pykvd.client.recipes.mirror import Replica
     from pykvd.client.recipes.session import Session
+    from pykvd.client.steps import Plan
 
 V = TypeVar("V")
 
@@ -68,15 +69,18 @@ class Registration:
     def __init__(self, runner: Runner, key: Data, value: Data, session: Session[Lease]) -> None:
         self._runner = runner
         self._engine = session.engine
-        self._owner = Owner()
         self._registrar = Registrar(
             arguments.key("key", key), arguments.data("value", value), session
         )
+        self._turn = Turn(runner, self._registrar)
 
     async def start(self, timeout: float | None) -> Self:
         """Put the key and start maintaining it; called by the client."""
+        return await self._turn.run(self._start(self._engine.deadline(timeout)))
+
+    def _start(self, deadline: float) -> Plan[Self]:
         registrar = self._registrar
-        await self._runner.settle(registrar.start(self._engine.deadline(timeout)))
+        yield from registrar.start(deadline)
         self._runner.spawn(registrar.keep(), registrar.stop)
         return self
 
@@ -87,17 +91,19 @@ class Registration:
 
     async def update(self, value: Data, *, timeout: float | None = None) -> None:
         """Register another value. After an EtcdError it is still written as soon as possible."""
-        self._owner.check("registration")
+        self._turn.check("registration")
         data, deadline = arguments.data("value", value), self._engine.deadline(timeout)
         await self._runner.run(self._registrar.update(data, deadline))
 
     async def close(self) -> None:
         """Delete the key; if no server answers, it expires with its lease."""
-        if not (self._owner.inherited or self._runner.closed):
-            await self._runner.settle(self._registrar.end())
+        if not (self._turn.inherited or self._runner.closed):
+            await self._turn.run(self._registrar.abandon())
 
     async def __aenter__(self) -> Self:
+        self._turn.bind(self)
         return self
 
+    @watched_exit
     async def __aexit__(self, *_: object) -> None:
         await self.close()

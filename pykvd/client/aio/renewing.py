@@ -9,6 +9,7 @@ from weakref import WeakValueDictionary
 
 from pykvd.client.errors import ClientClosed
 from pykvd.client.forking import PerProcess
+from pykvd.client.leases import RENEWAL_MIN
 
 if TYPE_CHECKING:
     from pykvd.client.aio.lease import Lease
@@ -43,8 +44,8 @@ class Renewer(PerProcess):
         """Renew a lease from now on."""
         self._keeper.add(lease.id, lease.ttl, lease.lost.set)
         self._changed.set()
-        if self._task is None:
-            self._task = asyncio.get_running_loop().create_task(self._run(), name="pykvd-leases")
+        if self._task is None or self._task.done():
+            self._start()
 
     def forget(self, lease: Lease) -> None:
         """Stop renewing a lease."""
@@ -55,12 +56,17 @@ class Renewer(PerProcess):
         """Stop the task."""
         self._check_process()
         task = self._task
-        if task is not None:
+        if task is not None and not task.done():
             task.cancel()
             await asyncio.wait([task])
 
-    async def _run(self) -> None:
+    def _start(self, pause: float = 0) -> None:
+        self._task = asyncio.get_running_loop().create_task(self._run(pause), name="pykvd-leases")
+
+    async def _run(self, pause: float) -> None:
         try:
+            if pause:
+                await asyncio.sleep(pause)
             while (seconds := self._keeper.wait_seconds()) is not None:
                 self._changed.clear()
                 with contextlib.suppress(TimeoutError):
@@ -69,5 +75,6 @@ class Renewer(PerProcess):
                 await self._runner.run(self._keeper.renew_due())
         except ClientClosed:
             pass
-        finally:
-            self._task = None
+        except (Exception, KeyboardInterrupt):  # a signal's handler raises in whichever task runs
+            self._start(RENEWAL_MIN)
+            raise

@@ -78,7 +78,6 @@ class Runner(PerProcess):
                 try:
                     result = await self._do(step)
                 except GeneratorExit:  # the caller is garbage collected: nothing can be awaited
-                    plan.close()
                     raise
                 except BaseException as failure:  # noqa: BLE001 - the plan decides
                     step = plan.throw(self._seen(failure))
@@ -86,6 +85,9 @@ class Runner(PerProcess):
                     step = plan.send(result)
         except StopIteration as done:
             return cast(T, done.value)
+        except BaseException:
+            plan.close()  # interrupted between two steps: a kept traceback would keep it waiting
+            raise
 
     def check(self) -> None:
         """Raises ClientClosed, or RuntimeError in a child process that cannot connect anew."""

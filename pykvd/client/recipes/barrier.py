@@ -10,7 +10,7 @@ from pykvd.client import errors
 from pykvd.client.cancellation import bounded, finished, undo
 from pykvd.client.recipes.contender import ContenderKey, new_token
 from pykvd.client.recipes.session import L
-from pykvd.client.recipes.waiting import commit, only, read, until_deleted, until_put
+from pykvd.client.recipes.waiting import blocks, commit, only, read, until_deleted, until_put
 from pykvd.client.requests import range_request
 from pykvd.client.txn import Draft, create_revision, delete, mod_revision, put
 
@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from pykvd.client.recipes.session import Session
     from pykvd.client.steps import Plan
     from pykvd.client.txn import Operation
-    from pykvd.client.values import KeyValue, RangeResult
+    from pykvd.client.values import KeyValue
     from pykvd.pb import rpc_pb2 as rpc
 
 
@@ -29,26 +29,35 @@ class Barrier:
     def __init__(self, engine: Engine, name: bytes) -> None:
         self._engine = engine
         self._name = name
+        self._made = 0
+        """The revision at which `hold` closed it."""
+
+    @property
+    def acquired(self) -> bool:
+        """Whether `hold` has closed it."""
+        return bool(self._made)
 
     def hold(self) -> Plan[None]:
         """Close the barrier; raises KeyExists."""
-        made: list[int] = []
-
-        def close() -> Plan[bool]:
-            draft = Draft().when(create_revision(self._name) == 0).then(put(self._name, b""))
-            done = yield from commit(self._engine, draft)
-            if done.succeeded:
-                made.append(done.revision)
-            return done.succeeded
-
-        def reopen(timeout: float) -> Plan[None]:
-            for revision in made:
-                ours = mod_revision(self._name) == revision
-                draft = Draft().when(ours).then(delete(self._name))
-                yield from commit(self._engine, draft, timeout, guarded=True)
-
-        if not (yield from finished(self._engine, close(), reopen)):
+        if not (yield from finished(self._engine, self._close(), self._reopen)):
             raise errors.KeyExists
+
+    def abandon(self) -> Plan[None]:
+        """Undo `hold`."""
+        return undo(self._engine, self._reopen)
+
+    def _close(self) -> Plan[bool]:
+        draft = Draft().when(create_revision(self._name) == 0).then(put(self._name, b""))
+        done = yield from commit(self._engine, draft)
+        if done.succeeded:
+            self._made = done.revision
+        return done.succeeded
+
+    def _reopen(self, timeout: float) -> Plan[None]:
+        if self._made:
+            draft = Draft().when(mod_revision(self._name) == self._made).then(delete(self._name))
+            yield from commit(self._engine, draft, timeout, guarded=True)
+            self._made = 0
 
     def release(self) -> Plan[None]:
         """Open the barrier."""
@@ -65,7 +74,11 @@ class Barrier:
         if found.kvs:
             revision = found.revision + 1
             yield from until_deleted(
-                self._engine, self._name, revision, deadline, "the barrier was not opened in time"
+                self._engine,
+                self._name,
+                revision,
+                deadline,
+                f"the barrier was not opened in time: {blocks(self._name)}",
             )
 
 
@@ -78,7 +91,7 @@ class DoubleBarrier(Generic[L]):
 
     def __init__(self, name: bytes, count: int, session: Session[L]) -> None:
         self._engine = session.engine
-        self._session = session
+        self.session = session
         self._name = name
         self._waiters = name + b"/waiters"
         self._ready = name + b"/ready"
@@ -86,6 +99,11 @@ class DoubleBarrier(Generic[L]):
         self._entry: ContenderKey | None = None
         self._opens = False
         """Whether we entered last, so that our `ready` key releases the others."""
+
+    @property
+    def acquired(self) -> bool:
+        """Whether it has entered, and not left since."""
+        return self._entry is not None
 
     def enter(self, deadline: float | None) -> Plan[None]:
         """Enter and wait for the others.
@@ -95,15 +113,14 @@ class DoubleBarrier(Generic[L]):
             TimeoutError: not all entered by the deadline; the caller has left again.
 
         """
-        self._opens = False
         try:
-            lease = yield from self._session.begin(deadline)
+            lease = yield from self.session.begin(deadline)
             self._entry = yield from self._come_in(lease.id, deadline)
             yield from self._wait_for_others(self._entry, lease.id, deadline)
         except GeneratorExit:
             raise
         except BaseException as failure:
-            yield from self._give_up(failure, deadline)
+            yield from self.abandon(failure, deadline)
             raise
 
     def leave(self, deadline: float | None) -> Plan[None]:
@@ -119,17 +136,17 @@ class DoubleBarrier(Generic[L]):
         except GeneratorExit:
             raise
         except BaseException as failure:
-            yield from self._give_up(failure, deadline)
+            yield from self.abandon(failure, deadline)
             raise
         self._entry = None
-        yield from self._session.end_quietly(deadline)
+        yield from self.session.end_quietly(deadline)
 
     def _come_in(self, lease_id: int, deadline: float | None) -> Plan[ContenderKey]:
         if len((yield from self._entered(deadline))) >= self._count:
             raise errors.TooManyClients
         while True:
             key = self._waiters + b"/%d" % time.time_ns()
-            shared = self._session.given
+            shared = self.session.given
             entry = ContenderKey(
                 self._engine, self._name, key, new_token(), lease_id, shared=shared
             )
@@ -158,7 +175,7 @@ class DoubleBarrier(Generic[L]):
     def _leave(self, deadline: float | None) -> Plan[None]:
         """Leave in etcd's order: the first to enter leaves last, and the others wait for it."""
         while True:
-            waiters = (yield from self._entered(deadline)).kvs
+            waiters = yield from self._entered(deadline)
             if not waiters:
                 return
             lowest = min(waiters, key=_by_revision)
@@ -178,13 +195,16 @@ class DoubleBarrier(Generic[L]):
                 awaited.key,
                 awaited.mod_revision + 1,
                 deadline,
-                "not all others left in time",
+                f"not all others left in time: {blocks(awaited.key)}",
             )
 
-    def _give_up(self, failure: BaseException, deadline: float | None) -> Plan[None]:
+    def abandon(
+        self, failure: BaseException | None = None, deadline: float | None = None
+    ) -> Plan[None]:
+        """Leave without waiting; for the arguments see `undo`."""
         entry, self._entry = self._entry, None
-        if not self._session.given:
-            yield from self._session.give_up(failure, deadline)
+        if not self.session.given:
+            yield from self.session.give_up(failure, deadline)
         elif entry is not None:
             also = [delete(self._ready)] if self._opens else []
             leave = partial(_leave_with, entry, also)
@@ -193,8 +213,9 @@ class DoubleBarrier(Generic[L]):
     def _all(self) -> rpc.RangeRequest:
         return range_request(self._waiters, prefix=True, sort_by="create_revision")
 
-    def _entered(self, deadline: float | None) -> Plan[RangeResult]:
-        return (yield from read(self._engine, self._all(), deadline))
+    def _entered(self, deadline: float | None) -> Plan[list[KeyValue]]:
+        found = yield from read(self._engine, self._all(), deadline)
+        return [waiter for waiter in found if waiter.lease]
 
 
 def _leave_with(entry: ContenderKey, also: list[Operation], timeout: float) -> Plan[None]:

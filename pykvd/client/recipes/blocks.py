@@ -3,9 +3,13 @@
 from __future__ import annotations
 
 import warnings
-from typing import Literal
+from typing import TYPE_CHECKING, Literal
 
 from pykvd.client import arguments, errors
+
+if TYPE_CHECKING:
+    from pykvd.client.recipes.line import Line
+    from pykvd.client.steps import Plan
 
 OnLost = Literal["warn", "raise", "ignore"]
 
@@ -18,9 +22,11 @@ class Block:
         self.timeout = None if timeout is None else arguments.seconds("timeout", timeout)
         self._on_lost = arguments.choice("on_lost", on_lost, ("warn", "raise", "ignore"))
 
-    def timed_out(self) -> TimeoutError:
-        """The error of a block that could not begin."""
-        return TimeoutError(f"{self._what} was not free within {self.timeout:g} s")
+    def begin(self, winning: Plan[bool], line: Line) -> Plan[None]:
+        """Raise TimeoutError unless the plan wins."""
+        if not (yield from winning):
+            blocker = yield from line.blocker()
+            raise TimeoutError(f"{self._what} was not free within {self.timeout:g} s: {blocker}")
 
     def lost(self, *, failed: bool) -> None:
         """Report the loss; the exception of a block that has `failed` is not replaced."""

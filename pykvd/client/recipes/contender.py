@@ -15,13 +15,14 @@ from typing import TYPE_CHECKING
 
 from pykvd.client import errors
 from pykvd.client.cancellation import bounded, finished
-from pykvd.client.recipes.waiting import commit, only, read, until_deleted
+from pykvd.client.recipes.waiting import commit, only, read
 from pykvd.client.requests import range_request
 from pykvd.client.txn import Draft, create_revision, delete, get, mod_revision, put, value
 from pykvd.client.values import RangeResult
 
 if TYPE_CHECKING:
     from pykvd.client.engine import Engine
+    from pykvd.client.recipes.line import Line
     from pykvd.client.steps import Plan
     from pykvd.client.txn import Condition, Operation
     from pykvd.client.values import KeyValue, TxnResult
@@ -54,6 +55,8 @@ class ContenderKey:
         self._engine = engine
         self._content = content
         self._lease_id = lease_id
+        self._shared = shared
+        self._left: list[bool] = []
         self._changed = 0
         """The revision that changed it last."""
         self._void = name + b"\0" + new_token() if shared else b""
@@ -69,9 +72,15 @@ class ContenderKey:
         Returns None if another contender has the key already. If the caller gives up, the
         key is deleted.
         """
-        return (yield from finished(self._engine, self._create(deadline, reads), self.leave))
+        done = yield from finished(self._engine, self._create(deadline, reads), self.leave)
+        if self.revision and self._shared and self._engine.on_hold:
+            left = self._left  # not `self`, which would keep the client from being collected
+            self._engine.on_hold(self._lease_id, self.revision, lambda: bool(left))
+        return done
 
-    def enter_after_others(self, deadline: float | None, *reads: Operation) -> Plan[TxnResult]:
+    def enter_after_others(
+        self, line: Line, deadline: float | None, *reads: Operation
+    ) -> Plan[TxnResult]:
         """Like `enter`, but wait while another contender with our lease has the key.
 
         Raises:
@@ -82,7 +91,7 @@ class ContenderKey:
             done = yield from self.enter(deadline, *reads)
             if done is not None:
                 return done
-            yield from until_deleted(self._engine, self.key, self._changed + 1, deadline)
+            yield from line.behind(self.key, self._changed, deadline)
 
     def exists(self) -> Condition:
         """A condition that holds as long as the key that we created exists."""
@@ -115,6 +124,7 @@ class ContenderKey:
 
     def leave(self, timeout: float | None, *also: Operation) -> Plan[None]:
         """Delete the key and apply `also` in the same transaction; a no-op if the key is gone."""
+        self._left.append(True)
         while self.revision or self._doubtful:
             void = []
             if self._void and self._doubtful:
@@ -158,10 +168,11 @@ class ContenderKey:
                 self.revision = self._changed = done.revision
                 return done
             found = _first(done)
-            self._changed = found.mod_revision if found else done.revision
+            self._changed = done.revision
             if found is None or not self._doubtful or found.value != self._content:
                 return None
-            self.revision = found.create_revision  # made by an attempt whose answer was lost
+            # Made by an attempt whose answer was lost.
+            self.revision, self._changed = found.create_revision, found.mod_revision
             return done
 
     def _leaving_in_doubt(self) -> None:

@@ -8,8 +8,9 @@ from pykvd.client import errors
 from pykvd.client.cancellation import finished, undo
 from pykvd.client.recipes.contender import ContenderKey
 from pykvd.client.recipes.holding import Hold
+from pykvd.client.recipes.line import Line, find
 from pykvd.client.recipes.session import L
-from pykvd.client.recipes.waiting import first_created, only, read, turn
+from pykvd.client.recipes.waiting import only
 from pykvd.client.requests import watch_request
 from pykvd.client.txn import never
 from pykvd.client.watching import Watcher
@@ -29,7 +30,8 @@ class Candidacy(Generic[L]):
         self._engine = session.engine
         self._name = name
         self._prefix = name + b"/"
-        self._session = session
+        self.session = session
+        self.line = Line(self._engine, name, warns=False)
         self._entry: ContenderKey | None = None
         """The key of this candidate, once there is one."""
         self.hold: Hold[L] | None = None
@@ -38,7 +40,7 @@ class Candidacy(Generic[L]):
         """The revision at which our key was created."""
 
     @property
-    def elected(self) -> bool:
+    def acquired(self) -> bool:
         """Whether this candidate was elected and has not resigned since."""
         return self.hold is not None
 
@@ -49,58 +51,58 @@ class Candidacy(Generic[L]):
 
     def campaign(self, value: bytes, deadline: float | None) -> Plan[bool]:
         """Be a candidate until elected; withdraws and returns False at the deadline."""
-        if self._session.inherited:
-            self._step_down()
-        if self.elected:
-            try:
-                yield from self.proclaim(value)
-            except errors.ElectionNotLeader:
-                pass  # become a candidate again
-            else:
-                return True
         try:
-            self.hold = Hold(self._session, (yield from self._stand(value, deadline)))
+            self.hold = Hold(self.session, (yield from self._stand(value, deadline)))
         except GeneratorExit:
             raise
         except BaseException as failure:
-            entry, self._entry = self._entry, None
-            if not self._session.given:
-                yield from self._session.give_up(failure, deadline)
-            elif entry is not None:
-                yield from undo(self._engine, entry.leave, failure, deadline)
+            yield from self.abandon(failure, deadline)
             if type(failure) is TimeoutError:
                 return False
             raise
         return True
 
+    def abandon(
+        self, failure: BaseException | None = None, deadline: float | None = None
+    ) -> Plan[None]:
+        """Give up whatever it has; for the arguments see `undo`."""
+        entry = self._entry
+        self._step_down()
+        if not self.session.given:
+            yield from self.session.give_up(failure, deadline)
+        elif entry is not None:
+            yield from undo(self._engine, entry.leave, failure, deadline)
+
     def proclaim(self, value: bytes) -> Plan[None]:
         """Announce another value; raises ElectionNotLeader."""
         entry = self._entry
-        if entry is None or not self.elected or self._session.inherited:
+        if entry is None or not self.acquired or self.session.inherited:
             raise errors.ElectionNotLeader
         if not (yield from entry.change(value)):
             self._step_down()
+            if self.session.lease and not self.session.given:
+                self.session.lease.let_go()
             raise errors.ElectionNotLeader
 
     def resign(self, *, check: bool = False) -> Plan[bool]:
         """Withdraw the candidate; the result and `check` are those of `Mutex.release`."""
         entry, hold = self._entry, self.hold
         self._step_down()
-        if not self._session.given:
-            return (yield from hold.revoke() if hold and check else self._session.end())
-        if entry is None or self._session.inherited:
+        if not self.session.given:
+            return (yield from hold.revoke() if hold and check else self.session.end())
+        if entry is None or self.session.inherited:
             return True
         yield from finished(self._engine, entry.leave(None), entry.leave)
         return not entry.vanished
 
     def held(self) -> Condition:
         """A condition that holds while this candidate leads."""
-        leads = self.elected and not self._session.inherited
+        leads = self.acquired and not self.session.inherited
         return self._entry.exists() if self._entry and leads else never(self._prefix)
 
     def leader(self) -> Plan[KeyValue]:
         """The current leader; raises ElectionNoLeader."""
-        found = only((yield from read(self._engine, first_created(self._prefix))))
+        found = only((yield from find(self._engine, self._name)))
         if found is None:
             raise errors.ElectionNoLeader
         return found
@@ -111,13 +113,13 @@ class Candidacy(Generic[L]):
             hold.stop()
 
     def _stand(self, value: bytes, deadline: float | None) -> Plan[ContenderKey]:
-        lease = yield from self._session.begin(deadline)
+        lease = yield from self.session.begin(deadline)
         key = self._prefix + b"%x" % lease.id
-        shared = self._session.given
+        shared = self.session.given
         entry = ContenderKey(self._engine, self._name, key, value, lease.id, shared=shared)
-        yield from entry.enter_after_others(deadline)
+        yield from entry.enter_after_others(self.line, deadline)
         self._entry, self.revision = entry, entry.revision
-        if (yield from turn(self._engine, self._prefix, entry.revision, deadline)):
+        if (yield from self.line.wait(entry.revision, deadline)):
             yield from entry.check(deadline)
         return entry
 
@@ -127,6 +129,7 @@ class Observation:
 
     def __init__(self, engine: Engine, name: bytes) -> None:
         self._engine = engine
+        self._name = name
         self._prefix = name + b"/"
         self._watcher: Watcher | None = None
         self._leader = b""
@@ -150,7 +153,7 @@ class Observation:
         return self._pending.pop(0) if self._pending else None
 
     def _find_leader(self) -> Plan[None]:
-        found = yield from read(self._engine, first_created(self._prefix))
+        found = yield from find(self._engine, self._name)
         leader, revision = only(found), found.revision
         if leader is not None:
             self._attend(leader, revision)
@@ -175,6 +178,8 @@ class Observation:
             self._watcher = None
             return
         for event in events:
+            if not (self._leader or event.kv.lease):
+                continue  # data
             if self._leader and not event.deleted:
                 self._pending.append(event.kv)
                 continue

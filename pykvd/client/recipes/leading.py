@@ -107,9 +107,14 @@ class Leadership(Generic[L]):
         assert self._candidacy.hold
         return self._candidacy.hold.watch(0)
 
-    def end(self) -> Plan[None]:
+    @property
+    def acquired(self) -> bool:
+        """Whether it has won, and not resigned since."""
+        return self._candidacy.acquired
+
+    def abandon(self) -> Plan[None]:
         """Resign: at once if servers answer, else in the background."""
-        yield from self._session.give_up(None, None)
+        return self._candidacy.abandon()
 
     def stop(self, lease: L) -> None:
         """End the term and its plans."""

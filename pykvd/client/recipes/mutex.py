@@ -13,8 +13,9 @@ from typing import TYPE_CHECKING, Generic
 from pykvd.client.cancellation import finished, undo
 from pykvd.client.recipes.contender import ContenderKey, new_token
 from pykvd.client.recipes.holding import Hold
+from pykvd.client.recipes.line import Line, find
 from pykvd.client.recipes.session import L
-from pykvd.client.recipes.waiting import only, turn
+from pykvd.client.recipes.waiting import only
 from pykvd.client.txn import get, never
 from pykvd.client.values import RangeResult
 
@@ -30,17 +31,18 @@ def _holder() -> bytes:
 
 
 class Mutex(Generic[L]):
-    """One contender for the lock."""
+    """One contender for the lock, which acquires it once."""
 
     def __init__(self, name: bytes, session: Session[L]) -> None:
         self._engine = session.engine
         self._name = name
         self._prefix = name + b"/"
-        self._session = session
+        self.session = session
+        self.line = Line(self._engine, name, warns=True)
         self._entry: ContenderKey | None = None
         """The key of this contender while it has the lock."""
         self.hold: Hold[L] | None = None
-        """The last time that it had the lock."""
+        """Its time with the lock."""
         self.revision = 0
         """The revision at which our key was created: a fencing token, higher for each holder."""
 
@@ -52,7 +54,7 @@ class Mutex(Generic[L]):
     @property
     def acquired(self) -> bool:
         """Whether it was acquired and not released since, by this process."""
-        return self._entry is not None and not self._session.inherited
+        return self._entry is not None and not self.session.inherited
 
     def acquire(self, deadline: float | None, *, blocking: bool) -> Plan[bool]:
         """Wait for the lock; at the deadline delete the key and return False.
@@ -61,18 +63,16 @@ class Mutex(Generic[L]):
             SessionExpired: the lease ended meanwhile.
 
         """
-        if self.acquired:
-            raise RuntimeError("the lock is held already")
-        entry = self._entry = None
+        entry = None
         try:
-            lease = yield from self._session.begin(deadline)
+            lease = yield from self.session.begin(deadline)
             entry = ContenderKey(
                 self._engine,
                 self._name,
                 self._prefix + b"%x" % lease.id,
                 _holder(),
                 lease.id,
-                shared=self._session.given,
+                shared=self.session.given,
             )
             if not (yield from self._take(entry, deadline, blocking=blocking)):
                 yield from self._give_up(entry, None, deadline)
@@ -85,7 +85,7 @@ class Mutex(Generic[L]):
                 return False
             raise
         self._entry, self.revision = entry, entry.revision
-        self.hold = Hold(self._session, entry)
+        self.hold = Hold(self.session, entry)
         return True
 
     def release(self, *, check: bool = False) -> Plan[bool]:
@@ -97,12 +97,19 @@ class Mutex(Generic[L]):
         if entry is None or self.hold is None:
             raise RuntimeError("the lock is not held")
         self.hold.stop()
-        if self._session.inherited:
+        if self.session.inherited:
             return True
-        if not self._session.given:
-            return (yield from self.hold.revoke() if check else self._session.end())
+        if not self.session.given:
+            return (yield from self.hold.revoke() if check else self.session.end())
         yield from finished(self._engine, entry.leave(None), entry.leave)
         return not entry.vanished
+
+    def abandon(self) -> Plan[None]:
+        """Give up whatever it has."""
+        entry, self._entry = self._entry, None
+        if self.hold:
+            self.hold.stop()
+        yield from self._give_up(entry, None, None)
 
     def held(self) -> Condition:
         """A condition that holds while this contender has the lock."""
@@ -114,21 +121,25 @@ class Mutex(Generic[L]):
         if done is None:
             if not blocking:
                 return False
-            done = yield from entry.enter_after_others(deadline, owner)
+            done = yield from entry.enter_after_others(self.line, deadline, owner)
         oldest = done.responses[1]
         assert isinstance(oldest, RangeResult)
         first = only(oldest)
         if first is None or first.create_revision == entry.revision:
             return True
         if blocking:
-            yield from turn(self._engine, self._prefix, entry.revision, deadline)
-            yield from entry.check(deadline)
-        return blocking
+            yield from self.line.wait(entry.revision, deadline)
+        elif first.lease or only(
+            (yield from find(self._engine, self._name, deadline, before=entry.revision))
+        ):
+            return False
+        yield from entry.check(deadline)
+        return True
 
     def _give_up(
         self, entry: ContenderKey | None, failure: BaseException | None, deadline: float | None
     ) -> Plan[None]:
-        if not self._session.given:
-            yield from self._session.give_up(failure, deadline)
+        if not self.session.given:
+            yield from self.session.give_up(failure, deadline)
         elif entry is not None and entry.revision:
             yield from undo(self._engine, entry.leave, failure, deadline)

@@ -134,19 +134,29 @@ class Claim(Generic[L]):
     def __init__(self, items: Items, session: Session[L]) -> None:
         self._items = items
         self._engine = items.engine
-        self._session = session
+        self.session = session
         self._item: KeyValue | None = None
+
+    @property
+    def acquired(self) -> bool:
+        """Whether it has an item."""
+        return self._item is not None
+
+    def abandon(self) -> Plan[None]:
+        """Leave the item to others."""
+        self._item = None
+        yield from self.session.give_up(None, None)
 
     def begin(self, deadline: float | None) -> Plan[bytes]:
         """Claim the first item that is free, waiting for one; raises TimeoutError."""
         try:
-            lease = yield from self._session.begin(deadline)
+            lease = yield from self.session.begin(deadline)
             while self._item is None:
                 self._item = yield from self._claim(lease.id, deadline)
         except GeneratorExit:
             raise
         except BaseException as failure:
-            yield from self._session.give_up(failure, deadline)
+            yield from self.session.give_up(failure, deadline)
             raise
         return self._item.value
 
@@ -160,9 +170,9 @@ class Claim(Generic[L]):
         except GeneratorExit:
             raise
         except BaseException as failure:
-            yield from self._session.give_up(failure, None)
+            yield from self.session.give_up(failure, None)
             raise
-        yield from self._session.end_quietly()
+        yield from self.session.end_quietly()
 
     def _claim(self, lease_id: int, deadline: float | None) -> Plan[KeyValue | None]:
         """Try one item, or wait for a change if there is none to try."""

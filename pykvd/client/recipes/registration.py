@@ -36,6 +36,11 @@ class Registrar(Generic[L]):
         lease = self._session.lease
         return lease is not None and lease.alive and lease.id == self._under
 
+    @property
+    def acquired(self) -> bool:
+        """Whether it has yet to be closed."""
+        return not self.closed
+
     def start(self, deadline: float) -> Plan[None]:
         """Put the key for the first time; raises EtcdError, and then leaves nothing behind."""
         try:
@@ -109,7 +114,7 @@ class Registrar(Generic[L]):
         if lease := self._session.lease:
             lease.let_go()
 
-    def end(self) -> Plan[None]:
+    def abandon(self) -> Plan[None]:
         """Stop, and delete the key: at once if servers answer, else in the background."""
         self.stop()
         yield from self._session.give_up(None, None)

@@ -70,6 +70,10 @@ class Session(Generic[L]):
         """Whether the lease, and so what the recipe holds, belongs to the parent process."""
         return self.lease is not None and self.lease.inherited
 
+    def another(self) -> Session[L]:
+        """A session with the same options, for another contender."""
+        return Session(self.engine, self.ttl, self.lease if self.given else None, self._make)
+
     def begin(self, deadline: float | None) -> Plan[L]:
         """Return the lease; without one from the caller, grant one and keep it alive."""
         if self.given and self.inherited:
@@ -79,9 +83,15 @@ class Session(Generic[L]):
             self.lease, self.granted_at = None, self.engine.clock()
             timeout = bounded(self.engine, deadline)
             lease = self._make(*(yield from leases.grant(self.engine, self.ttl, 0, timeout)))
-            lease.keep_alive()
-            self.lease = lease
+            self.adopt(lease)
         return lease
+
+    def adopt(self, lease: L) -> None:
+        """Keep a new lease alive as our own."""
+        self.lease = lease
+        if self.engine.on_hold:
+            self.engine.on_hold(lease.id, 0, lease.lost.is_set)
+        lease.keep_alive()
 
     def end(self, deadline: float | None = None) -> Plan[bool]:
         """Revoke our own lease, and with it its keys; False if it was gone. Raises EtcdError."""
@@ -109,6 +119,6 @@ class Session(Generic[L]):
         lease = self.lease
         if self.given or lease is None or lease.inherited:
             return None
-        self.lease = None
         lease.let_go()
+        self.lease = None
         return lease.id

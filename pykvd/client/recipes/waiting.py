@@ -1,4 +1,4 @@
-"""What the recipes share: waiting for events, and waiting in the order of creation."""
+"""What the recipes share: reading, committing, and waiting for events."""
 
 from __future__ import annotations
 
@@ -125,27 +125,9 @@ def first_created(prefix: bytes) -> rpc.RangeRequest:
     return requests.range_request(prefix, prefix=True, sort_by="create_revision", limit=1)
 
 
-def turn(engine: Engine, prefix: bytes, revision: int, deadline: float | None) -> Plan[bool]:
-    """Wait until no key with the prefix is left that was created before this revision.
-
-    Each waits for the one just before it only, so that a release wakes one waiter, not all. Returns
-    whether there was anything to wait for; then the caller's own key may be gone as well.
-    """
-    request = requests.range_request(
-        prefix,
-        prefix=True,
-        sort_by="create_revision",
-        descending=True,
-        limit=1,
-        max_create_revision=revision - 1,
-    )
-    waited = False
-    while True:
-        before = yield from read(engine, request, deadline)
-        if not before.kvs:
-            return waited
-        waited = True
-        yield from until_deleted(engine, before.kvs[0].key, before.revision + 1, deadline)
+def blocks(key: bytes) -> str:
+    """Names the key that a wait is for."""
+    return f"the key {key.decode(errors='backslashreplace')!r} blocks it"
 
 
 def only(result: RangeResult) -> KeyValue | None:

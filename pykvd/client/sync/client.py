@@ -439,7 +439,7 @@ class Client:
         """A lock on `name`: `with client.lock("name"):`.
 
         It uses `lease`, or its own lease, which is renewed while the lock is needed. If this
-        process dies, the lock is free after `ttl` seconds.
+        process dies, the lock is free after `ttl` seconds; under `pykvd.open` within a second.
 
         The block raises TimeoutError if the lock is not free within `timeout` seconds. If the lock
         is lost before the block ends, `on_lost` says what its end does: `"warn"` with

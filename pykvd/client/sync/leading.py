@@ -5,13 +5,14 @@ from __future__ import annotations
 from functools import partial
 from typing import TYPE_CHECKING, TypeVar
 
-from pykvd.client.forking import Owner
 from pykvd.client.recipes import leading
 from pykvd.client.sync.lease import Lease
+from pykvd.client.sync.turn import Turn
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
+    from pykvd.client.steps import Plan
     from pykvd.client.sync.runner import Runner
 
 T = TypeVar("T")
@@ -27,18 +28,26 @@ class Term(leading.Term[Lease]):
 
 def lead(runner: Runner, leadership: leading.Leadership[Lease], work: Callable[[Term], T]) -> T:
     """See `Client.lead`."""
-    owner = Owner()
-    while True:
-        term = Term(*runner.settle(leadership.win()))
+    turn = Turn(runner, leadership)
+
+    def begin() -> Plan[Term]:
+        term = Term(*(yield from leadership.win()))
         stop = partial(leadership.stop, term.lease)
-        try:
-            runner.spawn(leadership.watch_time(term.lease), stop)
-            runner.spawn(leadership.watch_key(), stop)
+        runner.spawn(leadership.watch_time(term.lease), stop)
+        runner.spawn(leadership.watch_key(), stop)
+        return term
+
+    try:
+        while True:
+            term = turn.run(begin())
             result = work(term)
-            if term.leading or owner.inherited:
+            if turn.inherited:
                 return result
-        finally:
-            if not owner.inherited:
-                stop()
-                if not runner.closed:
-                    runner.settle(leadership.end())
+            has_led = term.leading
+            if not runner.closed:
+                turn.run(leadership.abandon())
+            if has_led:
+                return result
+    except BaseException:
+        turn.abandon()
+        raise

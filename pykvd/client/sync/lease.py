@@ -10,9 +10,11 @@ from typing import TYPE_CHECKING, Self
 from pykvd.client import leases
 from pykvd.client.errors import LeaseNotFound
 from pykvd.client.forking import Owner
+from pykvd.client.sync.turn import Turn, watched_exit
 
 if TYPE_CHECKING:
     from pykvd.client.engine import Engine
+    from pykvd.client.steps import Plan
     from pykvd.client.sync.renewing import Renewer
     from pykvd.client.sync.runner import Runner
     from pykvd.client.values import LeaseInfo
@@ -34,6 +36,7 @@ class Lease:
         self.ttl = ttl
         """The time to live after each renewal, in seconds."""
         self._owner = Owner()
+        self._block: Turn[_Block] | None = None
         self.lost = renewer.lost_event(lease_id)
         """Set once the lease has ended: revoked, missing on the server, or not renewed in time."""
 
@@ -85,10 +88,33 @@ class Lease:
         self._runner.run(plan)
 
     def __enter__(self) -> Self:
+        self._owner.check("lease")
+        self._block = Turn(self._runner, _Block(self, self._engine))
+        self._block.bind(self)
         self.keep_alive()
         return self
 
+    @watched_exit
     def __exit__(self, *_: object) -> None:
+        if self._runner.closed:
+            self.let_go()
         if not self.inherited:
+            block = self._block or Turn(self._runner, _Block(self, self._engine))
+            block.run(block.recipe.abandon())
+            self._block = None
+
+
+class _Block:
+    """A lease's `with` block, as the recipe of a turn."""
+
+    def __init__(self, lease: Lease, engine: Engine) -> None:
+        self._lease = lease
+        self._engine = engine
+        self.acquired = True
+
+    def abandon(self) -> Plan[None]:
+        self._lease.let_go()
+        if self.acquired:
+            self.acquired = False
             with contextlib.suppress(LeaseNotFound):
-                self.revoke()
+                yield from leases.revoke(self._engine, self._lease.id, None)

@@ -7,14 +7,15 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Protocol, Self, TypeVar
 
 from pykvd.client import arguments
-from pykvd.client.forking import Owner
 from pykvd.client.recipes.mirror import MirrorView
 from pykvd.client.recipes.registration import Registrar
+from pykvd.client.sync.turn import Turn, watched_exit
 
 if TYPE_CHECKING:
     from pykvd.client.arguments import Data
     from pykvd.client.recipes.mirror import Replica
     from pykvd.client.recipes.session import Session
+    from pykvd.client.steps import Plan
     from pykvd.client.sync.lease import Lease
     from pykvd.client.sync.runner import Runner
 
@@ -70,15 +71,18 @@ class Registration:
     def __init__(self, runner: Runner, key: Data, value: Data, session: Session[Lease]) -> None:
         self._runner = runner
         self._engine = session.engine
-        self._owner = Owner()
         self._registrar = Registrar(
             arguments.key("key", key), arguments.data("value", value), session
         )
+        self._turn = Turn(runner, self._registrar)
 
     def start(self, timeout: float | None) -> Self:
         """Put the key and start maintaining it; called by the client."""
+        return self._turn.run(self._start(self._engine.deadline(timeout)))
+
+    def _start(self, deadline: float) -> Plan[Self]:
         registrar = self._registrar
-        self._runner.settle(registrar.start(self._engine.deadline(timeout)))
+        yield from registrar.start(deadline)
         self._runner.spawn(registrar.keep(), registrar.stop)
         return self
 
@@ -89,17 +93,19 @@ class Registration:
 
     def update(self, value: Data, *, timeout: float | None = None) -> None:
         """Register another value. After an EtcdError it is still written as soon as possible."""
-        self._owner.check("registration")
+        self._turn.check("registration")
         data, deadline = arguments.data("value", value), self._engine.deadline(timeout)
         self._runner.run(self._registrar.update(data, deadline))
 
     def close(self) -> None:
         """Delete the key; if no server answers, it expires with its lease."""
-        if not (self._owner.inherited or self._runner.closed):
-            self._runner.settle(self._registrar.end())
+        if not (self._turn.inherited or self._runner.closed):
+            self._turn.run(self._registrar.abandon())
 
     def __enter__(self) -> Self:
+        self._turn.bind(self)
         return self
 
+    @watched_exit
     def __exit__(self, *_: object) -> None:
         self.close()

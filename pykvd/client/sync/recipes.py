@@ -1,17 +1,20 @@
 """Locks, elections, barriers, queues: the recipes with blocking calls.
 
-Each object is one contender, so threads that compete need one each.
+Several threads may share an object: each use is a contender of its own (see `recipes.turns`).
 """
 
 # Written by `make twins` from pykvd/client/aio/recipes.py: change that one.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Self
+import contextlib
+from typing import TYPE_CHECKING, Any, Self
 
-from pykvd.client import arguments
+from pykvd.client import arguments, errors
 from pykvd.client.recipes import barrier, election, mutex, queue
 from pykvd.client.recipes.blocks import Block
+from pykvd.client.recipes.turns import Turns
+from pykvd.client.sync.turn import Turn, watched_exit
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -20,12 +23,33 @@ if TYPE_CHECKING:
     from pykvd.client.engine import Engine
     from pykvd.client.recipes.blocks import OnLost
     from pykvd.client.recipes.session import Session
+    from pykvd.client.steps import Plan
     from pykvd.client.sync.lease import Lease
     from pykvd.client.sync.runner import Runner
     from pykvd.client.txn import Condition
     from pykvd.client.values import KeyValue
 
     MakeSession = Callable[[int], Session[Lease]]
+
+
+def _abandon(turns: Turns[Turn[Any]]) -> None:
+    """Give up what the caller still holds, as its release was interrupted before it began."""
+    if turn := turns.own():
+        turn.abandon()
+
+
+def _watched(
+    turn: Turn[mutex.Mutex[Lease]] | Turn[election.Candidacy[Lease]], winning: Plan[bool]
+) -> Plan[bool]:
+    """Once the plan has won, watch the contender's key."""
+    won = yield from winning
+    if hold := turn.recipe.hold:
+        try:
+            turn.watch(hold)
+        except errors.ClientClosed:
+            yield from turn.recipe.abandon()
+            raise
+    return won
 
 
 class Lock:
@@ -39,16 +63,19 @@ class Lock:
         timeout: float | None,
         on_lost: OnLost,
     ) -> None:
-        self._runner = runner
-        self._session = session
-        self._mutex = mutex.Mutex(arguments.data("name", name), session)
+        data = arguments.data("name", name)
+        self._turns = Turns(lambda: Turn(runner, mutex.Mutex(data, session.another())))
         self._block = Block(f"the lock {name!r}", timeout, on_lost)
 
     @property
+    def _mutex(self) -> mutex.Mutex[Lease]:
+        return self._turns.current().recipe
+
+    @property
     def locked(self) -> bool:
-        """Whether this object has the lock, as far as the client knows."""
-        hold = self._mutex.hold
-        return self._mutex.acquired and hold is not None and hold.lasts
+        """Whether the caller has the lock, as far as the client knows."""
+        ours = self._mutex
+        return ours.acquired and ours.hold is not None and ours.hold.lasts
 
     @property
     def key(self) -> bytes:
@@ -63,10 +90,10 @@ class Lock:
     @property
     def lease(self) -> Lease | None:
         """The lease of the lock; watch its `lost`."""
-        return self._session.lease
+        return self._mutex.session.lease
 
     def held(self) -> Condition:
-        """A condition for transactions that holds while this object has the lock."""
+        """A condition for transactions that holds while the caller has the lock."""
         return self._mutex.held()
 
     def acquire(self, *, blocking: bool = True, timeout: float | None = None) -> bool:
@@ -74,29 +101,56 @@ class Lock:
 
         Raises:
             SessionExpired: the lease ended while waiting.
+            RuntimeError: this thread has the lock already.
 
         """
         deadline = arguments.deadline(timeout)
-        acquired = self._runner.settle(self._mutex.acquire(deadline, blocking=blocking))
-        if acquired and (hold := self._mutex.hold):
-            self._runner.spawn(hold.watch(), hold.stop)
-        return acquired
+        turn = self._new_turn(endless=blocking and deadline is None)
+        return turn.run(self._acquire(turn, deadline, blocking=blocking))
+
+    def _new_turn(
+        self, manager: object = None, *, endless: bool = False
+    ) -> Turn[mutex.Mutex[Lease]]:
+        if self._turns.own(or_orphaned=endless):
+            raise RuntimeError("the lock is held already")
+        return self._turns.new(manager)
+
+    def _acquire(
+        self, turn: Turn[mutex.Mutex[Lease]], deadline: float | None, *, blocking: bool
+    ) -> Plan[bool]:
+        winning = turn.recipe.acquire(deadline, blocking=blocking)
+        return self._turns.entering(turn, _watched(turn, winning))
 
     def release(self) -> None:
-        """Release the lock."""
-        self._runner.settle(self._mutex.release())
+        """Release the lock; raises RuntimeError if it is not held."""
+        try:
+            self._release(check=False)
+        except BaseException:
+            _abandon(self._turns)
+            raise
+
+    def _release(self, *, check: bool) -> bool:
+        turn = self._turns.current()
+        if turn.waiting:
+            raise RuntimeError("the lock is not held")
+        return turn.run(turn.recipe.release(check=check))
 
     def __enter__(self) -> Self:
-        if not self.acquire(timeout=self._block.timeout):
-            raise self._block.timed_out()
+        turn = self._new_turn(self)
+        winning = self._acquire(turn, arguments.deadline(self._block.timeout), blocking=True)
+        turn.run(self._block.begin(winning, turn.recipe.line))
         return self
 
+    @watched_exit
     def __exit__(self, *error: object) -> None:
-        if self._session.inherited:
-            return
-        kept = self.locked
+        kept = True
         try:
-            kept &= self._runner.settle(self._mutex.release(check=kept))
+            if not self._mutex.session.inherited:
+                kept = self.locked
+                kept &= self._release(check=kept)
+        except BaseException:
+            _abandon(self._turns)
+            raise
         finally:
             if not kept:
                 self._block.lost(failed=any(error))
@@ -116,10 +170,14 @@ class Election:
     ) -> None:
         self._runner = runner
         self._session = session
-        self._name = arguments.data("name", name)
+        self._name = data = arguments.data("name", name)
         self._value = arguments.data("value", value)
         self._block = Block(f"the lead of {name!r}", timeout, on_lost)
-        self._candidacy = election.Candidacy(self._name, session)
+        self._turns = Turns(lambda: Turn(runner, election.Candidacy(data, session.another())))
+
+    @property
+    def _candidacy(self) -> election.Candidacy[Lease]:
+        return self._turns.current().recipe
 
     @property
     def leading(self) -> bool:
@@ -140,7 +198,7 @@ class Election:
     @property
     def lease(self) -> Lease | None:
         """The lease of the candidate's key; watch its `lost`."""
-        return self._session.lease
+        return self._candidacy.session.lease
 
     def held(self) -> Condition:
         """A condition for transactions that holds while this candidate leads."""
@@ -150,11 +208,25 @@ class Election:
         """Wait until elected; returns False, after withdrawing, if that takes too long."""
         data = arguments.data("value", value)
         deadline = arguments.deadline(timeout)
-        before = self._candidacy.hold
-        elected = self._runner.settle(self._candidacy.campaign(data, deadline))
-        if (hold := self._candidacy.hold) and hold is not before:
-            self._runner.spawn(hold.watch(), hold.stop)
-        return elected
+        if self._still_leads(self._turns.own(or_orphaned=True), data):
+            return True
+        turn = self._turns.new()
+        return turn.run(self._campaign(turn, data, deadline))
+
+    def _still_leads(self, turn: Turn[election.Candidacy[Lease]] | None, value: bytes) -> bool:
+        """A leader that campaigns again only announces its value."""
+        if turn:
+            with contextlib.suppress(errors.ElectionNotLeader):
+                self._runner.run(turn.recipe.proclaim(value))
+                return True
+            turn.abandon()
+        return False
+
+    def _campaign(
+        self, turn: Turn[election.Candidacy[Lease]], value: bytes, deadline: float | None
+    ) -> Plan[bool]:
+        winning = turn.recipe.campaign(value, deadline)
+        return self._turns.entering(turn, _watched(turn, winning))
 
     def proclaim(self, value: Data) -> None:
         """Announce another value; raises ElectionNotLeader."""
@@ -162,7 +234,12 @@ class Election:
 
     def resign(self) -> None:
         """Resign as leader or candidate."""
-        self._runner.settle(self._candidacy.resign())
+        try:
+            turn = self._turns.current()
+            turn.run(turn.recipe.resign())
+        except BaseException:
+            _abandon(self._turns)
+            raise
 
     def leader(self) -> KeyValue:
         """The leader and its value; raises ElectionNoLeader."""
@@ -173,16 +250,23 @@ class Election:
         return Observer(self._runner, election.Observation(self._session.engine, self._name))
 
     def __enter__(self) -> Self:
-        if not self.campaign(self._value, timeout=self._block.timeout):
-            raise self._block.timed_out()
+        if not self._still_leads(self._turns.own(or_orphaned=True), self._value):
+            turn = self._turns.new(self)
+            winning = self._campaign(turn, self._value, arguments.deadline(self._block.timeout))
+            turn.run(self._block.begin(winning, turn.recipe.line))
         return self
 
+    @watched_exit
     def __exit__(self, *error: object) -> None:
-        if self._session.inherited:
-            return
-        kept = self.leading or not self._candidacy.elected  # it may have resigned
+        kept = True
         try:
-            kept &= self._runner.settle(self._candidacy.resign(check=kept))
+            turn = self._turns.current()
+            if not turn.recipe.session.inherited:
+                kept = self.leading or not turn.recipe.acquired  # it may have resigned
+                kept &= turn.run(turn.recipe.resign(check=kept))
+        except BaseException:
+            _abandon(self._turns)
+            raise
         finally:
             if not kept:
                 self._block.lost(failed=any(error))
@@ -220,44 +304,56 @@ class Barrier:
 
     def __init__(self, runner: Runner, engine: Engine, name: Data) -> None:
         self._runner = runner
-        self._barrier = barrier.Barrier(engine, arguments.key("name", name))
+        self._engine = engine
+        self._name = arguments.key("name", name)
+
+    def _new_turn(self) -> Turn[barrier.Barrier]:
+        return Turn(self._runner, barrier.Barrier(self._engine, self._name))
 
     def hold(self) -> None:
         """Close the barrier; raises KeyExists."""
-        self._runner.settle(self._barrier.hold())
+        turn = self._new_turn()
+        turn.run(turn.recipe.hold())
 
     def release(self) -> None:
         """Open the barrier."""
-        self._runner.run(self._barrier.release())
+        turn = self._new_turn()
+        turn.run(turn.recipe.release())
 
     def wait(self, timeout: float | None = None) -> None:
         """Wait until the barrier is open; raises TimeoutError."""
-        self._runner.run(self._barrier.wait(arguments.deadline(timeout)))
+        turn = self._new_turn()
+        turn.run(turn.recipe.wait(arguments.deadline(timeout)))
 
 
 class DoubleBarrier:
     """Lets `count` clients enter and leave together; made by `Client.double_barrier`."""
 
     def __init__(self, runner: Runner, name: Data, count: int, session: Session[Lease]) -> None:
-        self._runner = runner
         number = arguments.integer("count", count, 1)
-        self._session = session
-        self._barrier = barrier.DoubleBarrier(arguments.key("name", name), number, session)
+        key = arguments.key("name", name)
+        self._turns = Turns(
+            lambda: Turn(runner, barrier.DoubleBarrier(key, number, session.another()))
+        )
 
     def enter(self, timeout: float | None = None) -> None:
         """Wait until all have entered; raises TimeoutError or TooManyClients."""
-        self._runner.settle(self._barrier.enter(arguments.deadline(timeout)))
+        turn = self._turns.new()
+        turn.run(self._turns.entering(turn, turn.recipe.enter(arguments.deadline(timeout))))
 
     def leave(self, timeout: float | None = None) -> None:
         """Wait until all have left; raises TimeoutError, after which it may be called again."""
-        self._runner.settle(self._barrier.leave(arguments.deadline(timeout)))
+        turn = self._turns.current()
+        turn.run(turn.recipe.leave(arguments.deadline(timeout)))
 
     def __enter__(self) -> Self:
-        self.enter()
+        turn = self._turns.new(self)
+        turn.run(self._turns.entering(turn, turn.recipe.enter(None)))
         return self
 
+    @watched_exit
     def __exit__(self, *_: object) -> None:
-        if not self._session.inherited:
+        if not self._turns.current().recipe.session.inherited:
             self.leave()
 
 
@@ -271,17 +367,19 @@ class Claim:
     def __init__(
         self, runner: Runner, items: queue.Items, session: Session[Lease], timeout: float | None
     ) -> None:
-        self._runner = runner
-        self._session = session
-        self._claim = queue.Claim(items, session)
+        self._turns = Turns(lambda: Turn(runner, queue.Claim(items, session.another())))
         self._timeout = timeout
 
     def __enter__(self) -> bytes:
-        return self._runner.settle(self._claim.begin(arguments.deadline(self._timeout)))
+        deadline = arguments.deadline(self._timeout)
+        turn = self._turns.new(self)
+        return turn.run(self._turns.entering(turn, turn.recipe.begin(deadline)))
 
+    @watched_exit
     def __exit__(self, kind: object, *_: object) -> None:
-        if not self._session.inherited:
-            self._runner.settle(self._claim.end(done=kind is None))
+        turn = self._turns.current()
+        if not turn.inherited:
+            turn.run(turn.recipe.end(done=kind is None))
 
 
 class Queue:

@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import contextlib
 import threading
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 from weakref import WeakValueDictionary
 
+from pykvd.client.cancellation import CLOSE_TIMEOUT
 from pykvd.client.errors import ClientClosed
 from pykvd.client.forking import PerProcess
 from pykvd.client.threads import make_thread
@@ -16,9 +17,15 @@ if TYPE_CHECKING:
     from pykvd.client.sync.lease import Lease
     from pykvd.client.sync.runner import Runner
 
+LINGER: Final = 0.02
+"""Seconds that the thread waits for another lease, so that a loop of locks starts only one."""
+
 
 class Renewer(PerProcess):
-    """Renews the leases of a client. The thread runs only while there is a lease to renew."""
+    """Renews the leases of a client. The thread runs only while there is a lease to renew.
+
+    Callers take no lock and leave no mark, so an interrupt of one cannot stop the renewals.
+    """
 
     def __init__(self, runner: Runner, keeper: Keeper) -> None:
         self._runner = runner
@@ -29,7 +36,10 @@ class Renewer(PerProcess):
     def _begin(self) -> None:
         self._keeper.clear()
         self._lost: WeakValueDictionary[int, threading.Event] = WeakValueDictionary()
-        self._changed = threading.Condition()
+        self._changed = threading.Lock()
+        """Released to wake the thread."""
+        self._running = threading.Lock()
+        """Held by the one thread that renews."""
         self._thread: threading.Thread | None = None
         self._closed = False
 
@@ -43,43 +53,49 @@ class Renewer(PerProcess):
 
     def keep(self, lease: Lease) -> None:
         """Renew a lease from now on."""
-        with self._changed:
-            self._keeper.add(lease.id, lease.ttl, lease.lost.set)
-            self._changed.notify()
-            if self._thread is not None:
-                return
-            self._thread = thread = make_thread(self._run, "pykvd-leases")
-        thread.start()  # outside of the lock: under gevent it lets other greenlets run
+        self._keeper.add(lease.id, lease.ttl, lease.lost.set)
+        self._wake()
+        if not self._running.locked():
+            make_thread(self._run, "pykvd-leases").start()
 
     def forget(self, lease: Lease) -> None:
         """Stop renewing a lease."""
-        with self._changed:
-            self._keeper.remove(lease.id)
-            self._changed.notify()
+        self._keeper.remove(lease.id)
+        self._wake()
 
     def close(self) -> None:
         """Stop the thread."""
         self._check_process()
-        with self._changed:
-            self._closed = True
-            self._changed.notify()
-            thread = self._thread
+        self._closed = True
+        self._wake()
+        thread = self._thread
         if thread is not None and thread is not threading.current_thread():
-            with contextlib.suppress(RuntimeError):  # it is just being started
-                thread.join()
+            thread.join(CLOSE_TIMEOUT)
+
+    def _wake(self) -> None:
+        with contextlib.suppress(RuntimeError):  # it is woken already
+            self._changed.release()
+
+    def _has_work(self) -> bool:
+        return not self._closed and self._keeper.wait_seconds() is not None
 
     def _run(self) -> None:
-        while True:
-            with self._changed:
-                seconds = self._keeper.wait_seconds()
-                if seconds:
-                    self._changed.wait(seconds)
-                if seconds is None or self._closed:
-                    self._thread = None
-                    return
+        # Again after the release: `keep` starts no thread while this one is ending.
+        while self._has_work() and self._running.acquire(blocking=False):
             try:
-                self._runner.run(self._keeper.renew_due())
+                self._thread = threading.current_thread()
+                self._changed = threading.Lock()  # of this thread's kind, if gevent has patched
+                self._renew()
             except ClientClosed:
-                with self._changed:
-                    self._thread = None
                 return
+            finally:
+                self._running.release()
+
+    def _renew(self) -> None:
+        while not self._closed:
+            seconds = self._keeper.wait_seconds()
+            if seconds is None:
+                if not self._changed.acquire(timeout=LINGER):
+                    return
+            elif not (seconds and self._changed.acquire(timeout=seconds)):
+                self._runner.run(self._keeper.renew_due())

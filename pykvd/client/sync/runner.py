@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import threading
+import time
 from collections import deque
 from typing import TYPE_CHECKING, Final, TypeVar, cast
 
@@ -26,7 +27,7 @@ from pykvd.client.transport import CallError, Stream
 from pykvd.common import clocks
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Iterator
 
     from pykvd.client.transport import Transport
 
@@ -34,6 +35,8 @@ T = TypeVar("T")
 
 HELPERS: Final = 4
 """The most threads that run plans in the background; they end when there is nothing to do."""
+POLL: Final = 0.005
+"""Seconds between looks at plans that are ending. An interrupt can leave a `Condition` locked."""
 
 
 class Runner(PerProcess):
@@ -53,9 +56,8 @@ class Runner(PerProcess):
         self._lock = threading.Lock()
         self._ended = threading.Event()
         """Set when the transports are closed."""
-        self._settled = threading.Condition()
-        self._unsettled = 0
-        """How many threads may have something to undo, or run plans in the background."""
+        self._unsettled: set[object] = set()
+        """A mark for each thread that may have something to undo."""
         self._detached: deque[Plan[None]] = deque()
         """The plans that wait for a thread."""
         self._helpers = 0
@@ -70,19 +72,26 @@ class Runner(PerProcess):
     def run(self, plan: Plan[T]) -> T:
         """Run a plan and return its result; raises its errors, and ClientClosed."""
         self.check()
-        return self._drive(plan)
+        return self.drive(plan)
 
     def settle(self, plan: Plan[T]) -> T:
         """Like `run`, for a plan that undoes its writes when the client is closed."""
         self.check()
-        with self._settled:
-            self._unsettled += 1
-        try:
-            return self._drive(plan)
-        finally:
-            self._settle_one()
+        with self.unsettled():
+            return self.drive(plan)
 
-    def _drive(self, plan: Plan[T]) -> T:
+    @contextlib.contextmanager
+    def unsettled(self) -> Iterator[None]:
+        """A block for which `close` waits a moment."""
+        mark = object()
+        try:
+            self._unsettled.add(mark)
+            yield
+        finally:
+            self._unsettled.discard(mark)
+
+    def drive(self, plan: Plan[T]) -> T:
+        """Like `run`, also while the client closes."""
         try:
             step = next(plan)
             while True:
@@ -95,6 +104,9 @@ class Runner(PerProcess):
         except StopIteration as done:
             result = done.value
             return cast(T, result)
+        except BaseException:
+            plan.close()  # interrupted between two steps: a kept traceback would keep it waiting
+            raise
 
     def check(self) -> None:
         """Raises ClientClosed, or RuntimeError in a child process that cannot connect anew."""
@@ -110,7 +122,7 @@ class Runner(PerProcess):
         def work() -> None:
             try:
                 with contextlib.suppress(EtcdError):
-                    self._drive(plan)
+                    self.drive(plan)
             finally:
                 self._spawned.pop(thread)
 
@@ -127,15 +139,13 @@ class Runner(PerProcess):
         for stop in spawned.values():
             stop()
         wake()
-        with self._settled:
-            self._settled.wait_for(lambda: not self._unsettled, CLOSE_TIMEOUT)
+        self._wait_settled()
         self._ended.set()
         with self._lock:
             transports = list(self._transports.values())
         for transport in transports:
             transport.close()
-        with self._settled:
-            self._settled.wait_for(lambda: not self._unsettled, CLOSE_TIMEOUT)
+        self._wait_settled()
         for thread in spawned.keys() - {threading.current_thread()}:
             with contextlib.suppress(RuntimeError):  # it is just being started
                 thread.join(CLOSE_TIMEOUT)
@@ -156,7 +166,7 @@ class Runner(PerProcess):
             return None
         if isinstance(step, Finish):
             if step.deadline is None:
-                return self._drive(step.plan)
+                return self.drive(step.plan)
             return self._finish(step.plan, step.deadline)
         if isinstance(step, Detach):
             (self._start_expendable if step.expendable else self._detach)(step.plan)
@@ -174,14 +184,13 @@ class Runner(PerProcess):
 
         def work() -> None:
             try:
-                done.set_result(self._drive(plan))
+                done.set_result(self.drive(plan))
             except BaseException as failure:  # noqa: BLE001 - it is for the caller
                 done.set_exception(failure)
             finally:
-                self._settle_one()
+                self._unsettled.discard(done)
 
-        with self._settled:
-            self._unsettled += 1
+        self._unsettled.add(done)
         make_thread(work).start()
         return done.result(max(0.0, deadline - clocks.monotonic()))
 
@@ -194,32 +203,28 @@ class Runner(PerProcess):
             make_thread(work).start()
 
     def _detach(self, plan: Plan[None]) -> None:
-        with self._settled:
+        with self._lock:
             self._detached.append(plan)
             if self._helpers == HELPERS:
                 return
             self._helpers += 1
-            self._unsettled += 1
         make_thread(self._help).start()
 
     def _help(self) -> None:
         """Run detached plans until there is none."""
-        try:
-            while True:
-                with self._settled:
-                    if not self._detached:
-                        self._helpers -= 1
-                        return
-                    plan = self._detached.popleft()
-                with contextlib.suppress(EtcdError, TimeoutError):
-                    self._drive(plan)
-        finally:
-            self._settle_one()
+        while True:
+            with self._lock:
+                if not self._detached:
+                    self._helpers -= 1
+                    return
+                plan = self._detached.popleft()
+            with contextlib.suppress(EtcdError, TimeoutError):
+                self.drive(plan)
 
-    def _settle_one(self) -> None:
-        with self._settled:
-            self._unsettled -= 1
-            self._settled.notify_all()
+    def _wait_settled(self) -> None:
+        limit = clocks.monotonic() + CLOSE_TIMEOUT
+        while (self._unsettled or self._helpers) and clocks.monotonic() < limit:
+            time.sleep(POLL)
 
     def _seen(self, failure: BaseException) -> BaseException:
         """Return ClientClosed for a failure that closing the client has caused."""

@@ -149,3 +149,13 @@ def test_gevent_patches_a_child_whose_mirrors_follow_already(run, connected):
 
             in_child(work)
     """)
+
+
+def test_a_lock_is_released_while_python_exits(run, client, name):
+    run("""
+        import atexit
+        lock = Client(endpoint).lock(name)
+        lock.acquire()
+        atexit.register(lock.release)
+    """)
+    assert client.count(name, prefix=True) == 0

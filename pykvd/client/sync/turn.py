@@ -1,0 +1,138 @@
+"""One use of a recipe, which an interrupt of its caller cannot leave half done.
+
+A signal's handler may raise between any two instructions. So the plans run in threads of their own,
+and the caller only starts one and waits. If it is interrupted, another thread undoes the turn.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import sys
+import threading
+import time
+from typing import TYPE_CHECKING, Any, TypeVar, cast
+
+from pykvd.client.cancellation import GRACE
+from pykvd.client.errors import EtcdError
+from pykvd.client.recipes.turns import BaseTurn, R
+from pykvd.client.steps import Await, Pause, Receive
+from pykvd.client.sync.exits import if_exit_is_cut, watched_exit
+from pykvd.client.sync.runner import POLL
+from pykvd.client.threads import run_aside
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from pykvd.client.recipes.holding import Hold
+    from pykvd.client.steps import Plan, Step
+    from pykvd.client.sync.runner import Runner
+
+__all__ = ["Turn", "watched_exit"]
+
+T = TypeVar("T")
+
+
+class _Abandoned(BaseException):
+    """Ends the waits of a plan, as a cancellation does under asyncio."""
+
+
+class Turn(BaseTurn[R]):
+    """Runs the plans of one recipe."""
+
+    def __init__(self, runner: Runner, recipe: R) -> None:
+        super().__init__(recipe)
+        self._runner = runner
+        self._steps: dict[Plan[Any], Step | None] = {}
+        """The plans that run, each with its present step."""
+        self._guard: object = None
+        self._unwatched: Hold[Any] | None = None
+
+    @staticmethod
+    def caller() -> object:
+        """The present thread."""
+        return threading.current_thread()
+
+    @property
+    def orphaned(self) -> bool:
+        """Whether the thread that began it has ended."""
+        return not self.in_block and self.owner() not in threading.enumerate()
+
+    def bind(self, manager: object) -> None:
+        """End the turn with the `with` statement that is entering `manager`."""
+        super().bind(manager)
+        self._guard = if_exit_is_cut(manager, self.abandon)
+
+    def run(self, plan: Plan[T]) -> T:
+        """As `Runner.settle`; an interrupt abandons the turn."""
+        results: list[T] = []
+        failures: list[BaseException] = []
+
+        def work() -> None:
+            self._steps[plan] = None
+            try:
+                if not left:  # else the undoing may be over already
+                    results.append(self._runner.settle(self._while_wanted(plan, lambda: left)))
+            except BaseException as failure:  # noqa: BLE001 - it is for the caller
+                failures.append(failure)
+            finally:
+                if not self.recipe.acquired:
+                    self._guard = None
+                del self._steps[plan]
+
+        left = False
+        try:
+            run_aside(work, then=self._watch)
+            if results:
+                return results[0]
+        except BaseException:
+            left = True
+            self.abandon()
+            raise
+        raise failures.pop()
+
+    def watch(self, hold: Hold[Any]) -> None:
+        """For a plan: watch a key after its end, in its thread. Raises ClientClosed."""
+        self._runner.check()
+        self._unwatched = hold
+
+    def _watch(self) -> None:
+        hold, self._unwatched = self._unwatched, None
+        if hold:
+            self._runner.drive(hold.watch())
+
+    def abandon(self) -> None:
+        """Give up what it holds or waits for: at once if servers answer, else in the background."""
+        if not (self.inherited or sys.is_finalizing()):
+            self.abandoned = True
+            run_aside(self._undo, GRACE)
+
+    def _undo(self) -> None:
+        self._guard = None
+        with self._runner.unsettled():
+            while steps := list(self._steps.values()):
+                for step in steps:
+                    if isinstance(step, Receive):
+                        step.stream.interrupt()
+                    elif isinstance(step, Await):
+                        step.signal.set()
+                time.sleep(POLL)
+            with contextlib.suppress(EtcdError):
+                self._runner.drive(self.recipe.abandon())
+
+    def _while_wanted(self, plan: Plan[T], has_left: Callable[[], bool]) -> Plan[T]:
+        """Calls are completed, so that their outcome is known and can be undone."""
+        try:
+            step = next(plan)
+            while True:
+                self._steps[plan] = step
+                if has_left() and isinstance(step, Receive | Await | Pause):
+                    step = plan.throw(_Abandoned())
+                    continue
+                try:
+                    result = yield step
+                except BaseException as failure:  # noqa: BLE001 - the plan decides
+                    step = plan.throw(failure)
+                else:
+                    step = plan.send(result)
+        except StopIteration as done:
+            return cast(T, done.value)

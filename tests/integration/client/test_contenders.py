@@ -1,0 +1,101 @@
+"""Data below the name of a lock blocks nobody, and every holder blocks everybody."""
+
+import logging
+import re
+import subprocess
+import sys
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+
+from pykvd.client import Client, ElectionNoLeader, put
+from pykvd.common import contenders
+from pykvd.pb.v3election_pb2 import CampaignRequest, LeaderRequest
+from pykvd.pb.v3lock_pb2 import LockRequest
+from tests import harness
+from tests.harness import PYKVD, methods, running, wait_until
+
+
+def store_data(client, name):
+    for key in ("state", "2024", "2024"):
+        client.put(f"{name}/{key}", "data")
+
+
+def test_data_is_no_contender(client, name, monkeypatch):
+    monkeypatch.setattr(contenders, "PAGE", 2)
+    store_data(client, name)
+    other = client.lock(name)
+    with client.lock(name, timeout=10):
+        client.txn().then(*(put(f"{name}/waiters/{n}", "") for n in range(9))).commit()
+        assert not other.acquire(blocking=False)
+        assert not other.acquire(timeout=0.05)
+    assert other.acquire(blocking=False)
+    other.release()
+    with client.double_barrier(name, 1):
+        pass
+
+
+def test_data_is_no_leader(client, name):
+    store_data(client, name)
+    election = client.election(name, value="me", timeout=10)
+    with pytest.raises(ElectionNoLeader):
+        election.leader()
+    with ThreadPoolExecutor(1) as pool, election.observe() as observer:
+        seen = pool.submit(next, observer)
+        store_data(client, name)
+        with election:
+            assert seen.result(30).value == election.leader().value == b"me"
+
+
+def test_a_key_blocks_until_it_has_no_lease(client, name, caplog, monkeypatch):
+    monkeypatch.setattr(contenders, "LONG_WAIT_S", 0.01)
+    caplog.set_level(logging.WARNING, "pykvd.client")
+    client.put(key := f"{name}/state", "secret", ttl=600)
+    with pytest.raises(TimeoutError, match=re.escape(key)), client.election(name, timeout=0.2):
+        pass
+    with ThreadPoolExecutor(1) as pool:
+        waiting = pool.submit(client.lock(name).acquire, timeout=30)
+        wait_until(lambda: f"still waiting for {name!r}: the key {key!r}" in caplog.text, "the log")
+        with pytest.raises(TimeoutError, match=re.escape(key)), client.lock(name, timeout=0.2):
+            pass
+        client.put(key, "")
+        assert waiting.result()
+
+
+def test_a_holder_that_rewrites_its_key_holds_while_its_lease_lives(client, name, monkeypatch):
+    monkeypatch.setattr(contenders, "LOOK_S", 0.02)
+    other = client.lock(name)
+    with ThreadPoolExecutor(1) as pool:
+        with client.lock(name) as lock:
+            client.put(lock.key, "a note")
+            assert not other.acquire(blocking=False)
+            waiting = pool.submit(other.acquire, timeout=30)
+            wait_until(lambda: client.count(name, prefix=True) == 2, "the waiter")
+        assert waiting.result()
+
+
+def test_the_service_holds_also_for_a_request_without_a_lease(server, client, name):
+    with harness.Client(server.endpoint) as raw:
+        raw.call(methods.LOCK, LockRequest(name=name.encode()))
+    assert not client.lock(name).acquire(blocking=False)
+
+
+def test_the_services_and_the_command_pass_data():
+    with (
+        running(PYKVD) as server,
+        Client(server.endpoint) as client,
+        harness.Client(server.endpoint) as raw,
+        ThreadPoolExecutor(1) as pool,
+    ):
+        store_data(client, "x")
+        command = [sys.executable, "-m", "pykvctl", "--endpoints", server.endpoint]
+        subprocess.run([*command, "lock", "x", "true"], check=True, timeout=30)
+        client.delete(raw.call(methods.LOCK, LockRequest(name=b"x")).key)
+        with client.lock("x") as lock:
+            client.put(lock.key, "a note")
+            waiting = pool.submit(raw.call, methods.CAMPAIGN, CampaignRequest(name=b"x"))
+            wait_until(lambda: client.count("x/", prefix=True) == 4, "the candidate")
+            assert raw.call(methods.LEADER, LeaderRequest(name=b"x")).kv.key == lock.key
+            assert not waiting.done()
+        key = waiting.result().leader.key
+        assert raw.call(methods.LEADER, LeaderRequest(name=b"x")).kv.key == key

@@ -1,0 +1,185 @@
+"""A signal's handler raises at every line of the caller's thread: nothing stays held or stuck."""
+
+import asyncio
+import itertools
+import linecache
+import signal
+import sys
+import threading
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+
+from pykvd.client import AsyncClient, Client
+from tests.harness import PYKVD, eventually, wait_until
+
+
+class TimeLimitError(Exception):
+    """As Celery's."""
+
+
+@pytest.fixture(scope="module")
+def kind():
+    return PYKVD
+
+
+@pytest.fixture
+def client(server):
+    with Client(server.endpoint, timeout=30) as client:
+        yield client
+
+
+def interrupted(work, nth, kind):
+    """The exception that was raised at the nth line or call of `work`; None if it has fewer."""
+    lines, error = itertools.count(), kind()
+
+    def trace(frame, event, _):
+        if "/pykvd/" not in frame.f_code.co_filename:
+            return None
+        # Tracing can raise between such a block and the release of its lock; a signal cannot.
+        is_atomic = "with self._lock:" in linecache.getline(
+            frame.f_code.co_filename, frame.f_lineno
+        )
+        if event in {"call", "line"} and not is_atomic and next(lines) == nth:
+            error.args = (frame.f_code.co_qualname, frame.f_lineno - frame.f_code.co_firstlineno)
+            raise error
+        return trace
+
+    before = sys.gettrace()
+    sys.settrace(trace)
+    try:
+        work()
+    except kind:
+        return error
+    finally:
+        sys.settrace(before)
+    assert not error.args, "the interrupt was swallowed"
+    return None
+
+
+def everywhere(work, kind=TimeLimitError):
+    kept = []  # with their tracebacks, as in a notebook
+    while error := interrupted(work, len(kept), kind):
+        kept.append(error)
+        yield error
+    assert len(kept) > 20
+
+
+def block(manager):
+    def work():
+        with manager:
+            pass
+
+    return work
+
+
+def assert_renews(client):
+    with client.lease(60) as lease:
+        lease.ttl = 0.3  # the first renewal is due after a third of this
+        lease.keep_alive()
+        wait_until(lambda: client._leases.renewed_until(lease.id) > 0, "a renewal", 20)
+
+
+WORKS = {
+    "lock": lambda client, name: block(client.lock(name, ttl=600)),
+    "given lease": lambda client, name: block(client.lock(name, lease=client.lease(600))),
+    "election": lambda client, name: block(client.election(name, ttl=600)),
+    "double barrier": lambda client, name: block(client.double_barrier(name, 1, ttl=600)),
+    "claim": lambda client, name: block(client.queue("jobs").claim(ttl=600)),
+    "lead": lambda client, name: lambda: client.lead(name, lambda _: None, ttl=600),
+}
+
+
+@pytest.mark.parametrize("recipe", WORKS)
+def test_a_block_leaves_nothing(client, name, recipe):
+    work = WORKS[recipe](client, name)
+    leases = set(client.leases())
+    client.put("jobs/1", "")
+    for error in everywhere(work, KeyboardInterrupt if recipe == "lock" else TimeLimitError):
+        wait_until(
+            lambda: set(client.leases()) <= leases and not client.count(name, prefix=True),
+            f"the release after {error!r}",
+            10,
+        )
+        if recipe == "claim":
+            client.put("jobs/1", "")
+    assert_renews(client)
+
+
+def test_acquire_and_release(client, name):
+    lock = client.lock(name, ttl=600)
+    for error in everywhere(lambda: lock.acquire(timeout=10) and lock.release()):
+        if error.args in {("Lock.release", 0), ("Lock.release", 2)}:  # as if before the call
+            lock.release()
+        wait_until(lambda: not client.count(name, prefix=True), f"the release after {error!r}", 10)
+
+
+def test_a_registration_that_does_not_begin(client, name):
+    made = []
+    for error in everywhere(lambda: made.append(client.register(name, ttl=600))):
+        wait_until(lambda: not client.get(name), f"the deletion after {error!r}", 10)
+    made.pop().close()
+
+
+def test_the_block_of_a_lease(client):
+    leases = [client.lease(600)]
+
+    def work():
+        with leases[-1]:
+            pass
+
+    for error in everywhere(work):
+        wait_until(lambda: not client._leases._has_work(), f"the end after {error!r}", 10)
+        leases.append(client.lease(600))
+    assert_renews(client)
+
+
+def test_a_call_within_the_block_leaves_the_connection_usable(client, name):
+    with client.lock(name, on_lost="raise"):
+        for _ in everywhere(lambda: client.get(name)):
+            assert client.get(name, timeout=10) is None
+        assert_renews(client)
+
+
+def test_a_call_that_reads_for_all_leaves_the_connection_usable(client, name):
+    client.get(name)
+    for _ in everywhere(lambda: client.get(name)):
+        assert client.get(name, timeout=10) is None
+
+
+def test_a_signal_ends_a_wait(client, name):
+    def interrupt():
+        wait_until(lambda: client.count(name, prefix=True) == 2, "the waiter")
+        signal.pthread_kill(threading.main_thread().ident, signal.SIGUSR1)
+
+    before = signal.signal(signal.SIGUSR1, signal.default_int_handler)
+    try:
+        with client.lock(name, on_lost="raise"), ThreadPoolExecutor(1) as pool:
+            pool.submit(interrupt)
+            with pytest.raises(KeyboardInterrupt):
+                client.lock(name).acquire()
+            wait_until(lambda: client.count(name, prefix=True) == 1, "the waiter to leave")
+    finally:
+        signal.signal(signal.SIGUSR1, before)
+
+
+def test_a_look_at_exit_releases_nothing(client, name):
+    lock = client.lock(name, on_lost="raise")
+    assert hasattr(lock, "__exit__")
+    lock.__enter__()
+    assert hasattr(lock, "__exit__")
+    lock.__exit__(None, None, None)
+
+
+async def test_renewals_go_on_after_an_interrupt_of_their_task(server, monkeypatch):
+    def interrupt():
+        monkeypatch.undo()
+        raise TimeLimitError
+
+    async with AsyncClient(server.endpoint) as client, client.lease(60) as lease:
+        monkeypatch.setattr(client._leases._keeper, "wait_seconds", interrupt)
+        lease.ttl = 0.9
+        lease.keep_alive()
+        with pytest.raises(TimeLimitError):
+            await asyncio.wait_for(client._leases._task, 20)
+        await eventually(lambda: client._leases.renewed_until(lease.id) > 0, "a renewal", 20)

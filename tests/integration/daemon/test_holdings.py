@@ -1,0 +1,135 @@
+"""What a process holds ends with the process, and never before."""
+
+import os
+import signal
+import subprocess
+from contextlib import contextmanager
+
+import pytest
+
+import pykvd
+from pykvd.daemon.holdings import PREFIX, RECORD, RECORDS
+from tests.harness import wait_until
+from tests.integration.daemon.processes import BIN, kill, python, running
+
+LOCK = "db = pykvd.open(path)\ndb.lock('held/lock', ttl=600).acquire()\n"
+EVERYTHING = """
+import asyncio
+db = pykvd.open(path, user="app", password="secret")
+view, lease = db.namespace("held/"), db.lease(600)
+view.lock("lock", ttl=600).acquire()
+view.lock("given", lease=lease).acquire()
+view.election("election", ttl=600).campaign()
+view.double_barrier("barrier", 1, ttl=600).enter()
+view.register("registration", ttl=600)
+db.put("stays/jobs/1", "")
+db.queue("stays/jobs").claim(ttl=600).__enter__()
+db.put("stays/ttl", "", ttl=600)
+db.put("stays/leased", "", lease=lease)
+
+async def hold():
+    other = await pykvd.open_async(path, user="app", password="secret")
+    await other.lock("held/async", ttl=600).acquire()
+
+asyncio.new_event_loop().run_until_complete(hold())
+"""
+
+
+@contextmanager
+def holder(code, path, *wrapper):
+    with running(*wrapper, *python(f"{code}\nprint(flush=True)\ninput()", path)) as process:
+        assert process.stdout.readline() == "\n"
+        yield process
+
+
+def held(db):
+    return db.count("held/", prefix=True) + db.count("__claims/", prefix=True)
+
+
+def wait_for_looks(path):
+    """Until the daemon has dealt with all files: it removes those of nobody, even damaged ones."""
+    for _ in range(2):
+        (file := path / "daemon" / f"{PREFIX}nobody").write_bytes(b"x" * 21)
+        wait_until(lambda: not file.exists(), "the daemon's look", 20)
+
+
+def test_a_kill_frees_what_is_held_and_nothing_else(path):
+    with pykvd.open(path, pykvd.Config(bcrypt_cost=4), user="root", password="secret") as db:
+        for user in ("root", "app"):
+            db.auth.add_user(user, "secret")
+            db.auth.grant_role(user, "root")
+        db.auth.enable()
+        with db.lock("mine", on_lost="raise"):
+            with holder(EVERYTHING, path):
+                assert held(db) == 8
+            wait_until(lambda: not held(db), "the release", 20)
+        assert db.count("stays/", prefix=True) == 3
+    wait_until(lambda: not list(path.glob(f"daemon/{PREFIX}*")), "the files' removal")
+
+
+def test_only_death_counts_also_for_the_next_daemon(path):
+    reads = "import glob\nfor name in glob.glob(path + '/daemon/holdings*'): open(name).close()"
+    with holder(f"{LOCK}db.close()\n{reads}", path) as process, pykvd.open(path, timeout=60) as db:
+        process.send_signal(signal.SIGSTOP)
+        kill(path)
+        assert held(db)
+        wait_for_looks(path)
+        assert held(db)
+        db.wait_stopped()
+    with pykvd.open(path) as db:
+        assert not held(db)
+
+
+def test_parent_and_child_each_have_their_own(path):
+    code = f"""{LOCK}
+if os.fork():
+    input()
+db.lock('held/child', ttl=600).acquire()
+if not os.fork():
+    db.close()
+    sys.exit()
+os.wait()
+"""
+    with pykvd.open(path) as db:
+        with holder(code, path) as parent:
+            parent.kill()
+            wait_until(lambda: not db.count("held/lock", prefix=True), "the parent's lock", 20)
+            wait_for_looks(path)
+            assert held(db) == 1
+        wait_until(lambda: not held(db), "the child's lock", 20)
+
+
+@pytest.mark.long
+def test_a_process_of_another_container(path):
+    unshare = ("unshare", "--pid", "--fork", "--mount-proc")
+    if os.geteuid() or subprocess.run([*unshare, "true"], check=False).returncode:
+        pytest.skip("needs root")
+    with pykvd.open(path) as db:
+        with holder(LOCK, path, *unshare):
+            wait_for_looks(path)
+            assert held(db)
+        wait_until(lambda: not held(db), "the release", 20)
+
+
+def test_the_file_stays_small_and_keeps_what_is_held(path):
+    code = f"{LOCK}for _ in range({RECORDS + 8}):\n    with db.lock('short'): pass"
+    with pykvd.open(path) as db:
+        with holder(code, path):
+            [file] = path.glob(f"daemon/{PREFIX}*")
+            assert file.stat().st_size <= (RECORDS + 2) * RECORD.size
+        wait_until(lambda: not held(db), "the release", 20)
+
+
+def test_the_lock_of_the_command_ends_with_it_unless_a_program_runs(path):
+    lock = (BIN / "pykvctl", "--endpoints", path, "lock", "--ttl=600")
+    with (
+        pykvd.open(path) as db,
+        running(*lock, "held/alone") as alone,
+        running(*lock, "held/program", "--", "sh", "-c", "echo; sleep 600") as wrapper,
+    ):
+        for process in (wrapper, alone):
+            assert process.stdout.readline()
+            process.kill()
+        wait_until(lambda: not db.count("held/alone", prefix=True), "the release", 20)
+        wait_for_looks(path)
+        assert held(db) == 1
