@@ -146,6 +146,8 @@ class LockRecipe:
             except StopIteration as done:
                 found: rpc.RangeResponse = done.value
                 return found
+            if answer is not None:
+                await asyncio.sleep(0)  # local calls may not wait, and there may be many
             answer = await self._client.call(method.path, request, method.response)
 
     async def _left(self, key: bytes, revision: int) -> None:
@@ -174,7 +176,7 @@ class LockRecipe:
                 leader = await self._first_entry(header)
             if leader is not None:
                 yield header, leader
-                async with aclosing(self._values(leader.key, header)) as values:
+                async with aclosing(self._values(leader, header)) as values:
                     async for value in values:
                         yield value
 
@@ -196,18 +198,28 @@ class LockRecipe:
                         return event.kv
         return None
 
-    async def _values(self, key: bytes, seen: rpc.ResponseHeader) -> AsyncGenerator[Holder, None]:
-        """Yield the changes of `key` after `seen`, until it is deleted."""
-        request = rpc.WatchCreateRequest(key=key, start_revision=seen.revision + 1)
+    async def _values(
+        self, pair: kvpb.KeyValue, seen: rpc.ResponseHeader
+    ) -> AsyncGenerator[Holder, None]:
+        """Yield the changes of the holder's key after `seen`, while it holds."""
+        request = rpc.WatchCreateRequest(key=pair.key, start_revision=seen.revision + 1)
         async with self._client.watch(request) as responses:
-            async for response in responses:
+            while True:
+                try:
+                    async with asyncio.timeout(None if pair.lease else contenders.LOOK_S):
+                        response = await anext(responses)
+                except TimeoutError:
+                    if [each.key for each in (await self.holder()).kvs] != [pair.key]:
+                        return
+                    continue
                 if response.compact_revision:
                     return
                 for event in response.events:
                     if event.type == kvpb.Event.DELETE:
                         return
                     response.header.revision = event.kv.mod_revision
-                    yield response.header, event.kv
+                    pair = event.kv
+                    yield response.header, pair
 
     def _oldest(self) -> rpc.RangeRequest:
         return rpc.RangeRequest(
