@@ -15,6 +15,9 @@ from typing import TYPE_CHECKING
 if TYPE_CHECKING:
     from collections.abc import Callable
 
+WAKE = 0.25
+"""Seconds that a caller sleeps at most: an exception from another thread does not wake it."""
+
 _real_threads: set[int] = set()
 
 
@@ -47,7 +50,7 @@ def make_thread(work: Callable[[], None], name: str = "pykvd-client") -> threadi
 
 
 def run_aside(
-    work: Callable[[], None], seconds: float = -1, then: Callable[[], None] = lambda: None
+    work: Callable[[], None], seconds: float | None = None, then: Callable[[], None] = lambda: None
 ) -> None:
     """Run `work` in a new thread, where no signal's handler raises, and wait at most `seconds`.
 
@@ -74,7 +77,8 @@ def run_aside(
                 vars(threading).get("_active", {}).pop(ident, None)  # logging lists it for ever
 
     if _start(run):
-        done.acquire(timeout=seconds)
+        while not done.acquire(timeout=seconds or WAKE) and seconds is None:
+            pass
     else:
         work()  # a lock must be released also at the exit, or without a thread to spare
 

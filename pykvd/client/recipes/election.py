@@ -14,6 +14,7 @@ from pykvd.client.recipes.waiting import only
 from pykvd.client.requests import watch_request
 from pykvd.client.txn import never
 from pykvd.client.watching import Watcher
+from pykvd.common import contenders
 
 if TYPE_CHECKING:
     from pykvd.client.engine import Engine
@@ -134,6 +135,8 @@ class Observation:
         self._watcher: Watcher | None = None
         self._leader = b""
         """The key that is watched; empty while the watch is for the first candidate."""
+        self._leased = True
+        """Whether that key has a lease; if not, the end of its lead causes no event."""
         self._pending: list[KeyValue] = []
         self.closed = False
 
@@ -158,7 +161,7 @@ class Observation:
         if leader is not None:
             self._attend(leader, revision)
             return
-        self._leader = b""
+        self._leader, self._leased = b"", True
         request = watch_request(
             self._prefix, prefix=True, start_revision=revision + 1, skip="delete"
         )
@@ -167,21 +170,29 @@ class Observation:
     def _attend(self, leader: KeyValue, revision: int) -> None:
         """Announce a leader and watch it."""
         self._pending.append(leader)
-        self._leader = leader.key
+        self._leader, self._leased = leader.key, bool(leader.lease)
         request = watch_request(leader.key, start_revision=revision + 1)
         self._watcher = Watcher(self._engine, request, None)
 
     def _follow(self, watcher: Watcher) -> Plan[None]:
+        look = None if self._leased else self._engine.clock() + contenders.LOOK_S
         try:
-            events = yield from watcher.fill()
+            events = yield from watcher.fill(look)
         except errors.Compacted:  # only the present leader matters
             self._watcher = None
+            return
+        except TimeoutError:
+            leader = only((yield from find(self._engine, self._name)))
+            if leader is None or leader.key != self._leader:
+                watcher.close()
+                self._watcher = None
             return
         for event in events:
             if not (self._leader or event.kv.lease):
                 continue  # data
             if self._leader and not event.deleted:
                 self._pending.append(event.kv)
+                self._leased = bool(event.kv.lease)
                 continue
             watcher.close()
             self._watcher = None

@@ -27,7 +27,7 @@ from pykvd.client.transport import CallError, Stream
 from pykvd.common import clocks
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator
+    from collections.abc import Callable
 
     from pykvd.client.transport import Transport
 
@@ -72,26 +72,22 @@ class Runner(PerProcess):
     def run(self, plan: Plan[T]) -> T:
         """Run a plan and return its result; raises its errors, and ClientClosed."""
         self.check()
-        return self.drive(plan)
+        return self._drive(plan)
 
     def settle(self, plan: Plan[T]) -> T:
         """Like `run`, for a plan that undoes its writes when the client is closed."""
         self.check()
-        with self.unsettled():
-            return self.drive(plan)
+        return self.settle_late(plan)
 
-    @contextlib.contextmanager
-    def unsettled(self) -> Iterator[None]:
-        """A block for which `close` waits a moment."""
-        mark = object()
+    def settle_late(self, plan: Plan[T]) -> T:
+        """Like `settle`, also while the client closes."""
         try:
-            self._unsettled.add(mark)
-            yield
+            self._unsettled.add(plan)
+            return self._drive(plan)
         finally:
-            self._unsettled.discard(mark)
+            self._unsettled.discard(plan)
 
-    def drive(self, plan: Plan[T]) -> T:
-        """Like `run`, also while the client closes."""
+    def _drive(self, plan: Plan[T]) -> T:
         try:
             step = next(plan)
             while True:
@@ -122,7 +118,7 @@ class Runner(PerProcess):
         def work() -> None:
             try:
                 with contextlib.suppress(EtcdError):
-                    self.drive(plan)
+                    self._drive(plan)
             finally:
                 self._spawned.pop(thread)
 
@@ -166,7 +162,7 @@ class Runner(PerProcess):
             return None
         if isinstance(step, Finish):
             if step.deadline is None:
-                return self.drive(step.plan)
+                return self._drive(step.plan)
             return self._finish(step.plan, step.deadline)
         if isinstance(step, Detach):
             (self._start_expendable if step.expendable else self._detach)(step.plan)
@@ -184,7 +180,7 @@ class Runner(PerProcess):
 
         def work() -> None:
             try:
-                done.set_result(self.drive(plan))
+                done.set_result(self._drive(plan))
             except BaseException as failure:  # noqa: BLE001 - it is for the caller
                 done.set_exception(failure)
             finally:
@@ -219,7 +215,7 @@ class Runner(PerProcess):
                     return
                 plan = self._detached.popleft()
             with contextlib.suppress(EtcdError, TimeoutError):
-                self.drive(plan)
+                self._drive(plan)
 
     def _wait_settled(self) -> None:
         limit = clocks.monotonic() + CLOSE_TIMEOUT

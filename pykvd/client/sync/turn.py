@@ -9,7 +9,6 @@ from __future__ import annotations
 import contextlib
 import sys
 import threading
-import time
 from typing import TYPE_CHECKING, Any, TypeVar, cast
 
 from pykvd.client.cancellation import GRACE
@@ -98,7 +97,8 @@ class Turn(BaseTurn[R]):
     def _watch(self) -> None:
         hold, self._unwatched = self._unwatched, None
         if hold:
-            self._runner.drive(hold.watch())
+            with contextlib.suppress(EtcdError):
+                self._runner.run(hold.watch())
 
     def abandon(self) -> None:
         """Give up what it holds or waits for: at once if servers answer, else in the background."""
@@ -108,16 +108,18 @@ class Turn(BaseTurn[R]):
 
     def _undo(self) -> None:
         self._guard = None
-        with self._runner.unsettled():
-            while steps := list(self._steps.values()):
-                for step in steps:
-                    if isinstance(step, Receive):
-                        step.stream.interrupt()
-                    elif isinstance(step, Await):
-                        step.signal.set()
-                time.sleep(POLL)
-            with contextlib.suppress(EtcdError):
-                self._runner.drive(self.recipe.abandon())
+        with contextlib.suppress(EtcdError):
+            self._runner.settle_late(self._undoing())
+
+    def _undoing(self) -> Plan[None]:
+        while steps := list(self._steps.values()):
+            for step in steps:
+                if isinstance(step, Receive):
+                    step.stream.interrupt()
+                elif isinstance(step, Await):
+                    step.signal.set()
+            yield Pause(POLL)
+        yield from self.recipe.abandon()
 
     def _while_wanted(self, plan: Plan[T], has_left: Callable[[], bool]) -> Plan[T]:
         """Calls are completed, so that their outcome is known and can be undone."""

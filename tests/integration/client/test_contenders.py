@@ -1,10 +1,14 @@
 """Data below the name of a lock blocks nobody, and every holder blocks everybody."""
 
+import json
 import logging
 import re
 import subprocess
 import sys
+from base64 import b64encode
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
+from urllib.request import urlopen
 
 import pytest
 
@@ -74,6 +78,18 @@ def test_a_holder_that_rewrites_its_key_holds_while_its_lease_lives(client, name
         assert waiting.result()
 
 
+def test_an_observer_leaves_a_leader_whose_key_stays(client, name, monkeypatch):
+    monkeypatch.setattr(contenders, "LOOK_S", 0.02)
+    election = client.election(name, value="me", timeout=20)
+    with ThreadPoolExecutor(1) as pool, election.observe() as observer:
+        with election:
+            assert next(observer).value == b"me"
+            client.put(election.key, "a note")
+            assert next(observer).value == b"a note"
+        with election:
+            assert pool.submit(next, observer).result(20).key == election.key
+
+
 def test_the_service_holds_also_for_a_request_without_a_lease(server, client, name):
     with harness.Client(server.endpoint) as raw:
         raw.call(methods.LOCK, LockRequest(name=name.encode()))
@@ -86,6 +102,7 @@ def test_the_services_and_the_command_pass_data():
         Client(server.endpoint) as client,
         harness.Client(server.endpoint) as raw,
         ThreadPoolExecutor(1) as pool,
+        ExitStack() as stack,
     ):
         store_data(client, "x")
         command = [sys.executable, "-m", "pykvctl", "--endpoints", server.endpoint]
@@ -93,9 +110,14 @@ def test_the_services_and_the_command_pass_data():
         client.delete(raw.call(methods.LOCK, LockRequest(name=b"x")).key)
         with client.lock("x") as lock:
             client.put(lock.key, "a note")
+            body = json.dumps({"name": b64encode(b"x").decode()}).encode()
+            url = f"http://{server.endpoint.removeprefix('http://')}/v3/election/observe"
+            observer = stack.enter_context(urlopen(url, body, 30))
+            assert b64encode(lock.key) in observer.readline()
             waiting = pool.submit(raw.call, methods.CAMPAIGN, CampaignRequest(name=b"x"))
             wait_until(lambda: client.count("x/", prefix=True) == 4, "the candidate")
             assert raw.call(methods.LEADER, LeaderRequest(name=b"x")).kv.key == lock.key
             assert not waiting.done()
         key = waiting.result().leader.key
+        assert b64encode(key) in observer.readline()
         assert raw.call(methods.LEADER, LeaderRequest(name=b"x")).kv.key == key
