@@ -87,7 +87,9 @@ class Scene:
             self._admin.attempt(method, method.request(**fields))  # those of an earlier test
         self.change([(methods.ROLE_ADD, {"name": USER}), granting("READWRITE"), *ADD])
         self.holder = self.way_in.prefix + HOLDER
-        self.root(methods.PUT, key=self.holder, lease=self.root(methods.GRANT, TTL=600).ID)
+        # With a waiter, or a proxy would share the watches of an observer and a contender.
+        for key in self.holder, self.way_in.prefix + NAME + b"/waiter":
+            self.root(methods.PUT, key=key, lease=self.root(methods.GRANT, TTL=600).ID)
         stack.callback(self.root, methods.DELETE, key=b"\0", range_end=b"\0")
 
     def root(self, method, **fields):
