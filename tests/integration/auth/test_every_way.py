@@ -79,7 +79,8 @@ class Table:
         for row in self.rows:
             if row.path in {methods.AUTH_ENABLE.path, methods.AUTH_DISABLE.path}:
                 continue  # they end the tokens; the caller tries them last
-            vote = rpc.PutRequest(key=self.way_in.prefix + VOTE + b"/1")
+            lease = self.member.call(methods.GRANT, rpc.LeaseGrantRequest(TTL=600), who).ID
+            vote = rpc.PutRequest(key=self.way_in.prefix + VOTE + b"/1", lease=lease)
             self.member.call(methods.PUT, vote, who)
             outcome = row.act(self.client, who) or Failure("OK", "")
             assert outcome.text not in REFUSALS, row.path

@@ -10,7 +10,7 @@ import pytest
 import pykvd
 from pykvd.daemon.holdings import PREFIX, RECORD, RECORDS
 from tests.harness import wait_until
-from tests.integration.daemon.processes import BIN, kill, python, running
+from tests.integration.daemon.processes import BIN, kill, python, running, starts
 
 LOCK = "db = pykvd.open(path)\ndb.lock('held/lock', ttl=600).acquire()\n"
 EVERYTHING = """
@@ -133,3 +133,12 @@ def test_the_lock_of_the_command_ends_with_it_unless_a_program_runs(path):
         wait_until(lambda: not db.count("held/alone", prefix=True), "the release", 20)
         wait_for_looks(path)
         assert held(db) == 1
+
+
+def test_a_handover_frees_nothing_and_forgets_nobody(path):
+    with holder(LOCK, path) as process, pykvd.open(path, pykvd.Config(max_txn_ops=200)) as db:
+        assert starts(path) == 2
+        wait_for_looks(path)
+        assert held(db)
+        process.kill()
+        wait_until(lambda: not held(db), "the release", 20)
