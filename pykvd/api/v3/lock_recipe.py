@@ -3,21 +3,20 @@
 A contender's key is `<name>/<its lease in hexadecimal>`; it lives as long as the lease. The owner
 of the key with the lowest create revision holds the name, and that revision is the fencing token: a
 key that was lost and made again has a higher one. Each contender waits only for the deletion of its
-predecessor, so that a release wakes only the next contender. `common.contenders` skips data.
+predecessor, so that a release wakes only the next contender.
 
 etcd's own client library makes the same keys, so its clients compete for the same locks.
 """
 
 import asyncio
 from collections.abc import AsyncGenerator
-from contextlib import aclosing, suppress
+from contextlib import aclosing
 from dataclasses import dataclass
 
 from pykvd.api.v3.local import LocalClient
-from pykvd.common import contenders, methods
+from pykvd.common import methods
 from pykvd.common.errors import RpcError
 from pykvd.common.lock_txns import created, entered, entering, leaving
-from pykvd.common.logs import get_logger
 from pykvd.common.shield import shield
 from pykvd.pb import kv_pb2 as kvpb
 from pykvd.pb import rpc_pb2 as rpc
@@ -26,8 +25,6 @@ Holder = tuple[rpc.ResponseHeader, kvpb.KeyValue]
 
 #: TTL in seconds of the lease that is granted when the client gives none.
 LEASE_TTL_S = 60
-
-_log = get_logger("locks")
 
 
 @dataclass(frozen=True)
@@ -50,7 +47,6 @@ class LockRecipe:
 
     def __init__(self, client: LocalClient, name: bytes) -> None:
         self._client = client
-        self._name = name
         self._prefix = name + b"/"
         self._end = name + b"0"  # "0" is the byte after "/".
 
@@ -95,25 +91,13 @@ class LockRecipe:
         """
         if contender.holds:
             return contender.header
-        logging = asyncio.create_task(self._log_long_wait(contender))
         try:
-            while (ahead := await self._find(contender.revision)).kvs:
-                with suppress(TimeoutError):
-                    async with asyncio.timeout(None if ahead.kvs[0].lease else contenders.LOOK_S):
-                        await self._left(ahead.kvs[0].key, ahead.header.revision)
+            while (ahead := await self._next_ahead(contender.revision)) is not None:
+                await self._deleted(*ahead)
             return await self._confirm(contender)
         except BaseException:
             await self._give_up(contender)
             raise
-        finally:
-            logging.cancel()
-
-    async def _log_long_wait(self, contender: Contender) -> None:
-        await asyncio.sleep(contenders.LONG_WAIT_S)
-        with suppress(RpcError):
-            for holder in (await self.holder()).kvs:
-                key, blocker = (each.key.decode(errors="replace") for each in (contender, holder))
-                _log.info("still waiting for a lock or an election", key=key, blocked_by=blocker)
 
     async def _give_up(self, contender: Contender) -> None:
         try:
@@ -138,30 +122,26 @@ class LockRecipe:
         )
         return answer.header if lease.TTL >= 0 else None
 
-    async def _find(self, before: int) -> rpc.RangeResponse:
-        search, answer = contenders.search(self._name, before), None
-        while True:
-            try:
-                method, request = search.send(answer)
-            except StopIteration as done:
-                found: rpc.RangeResponse = done.value
-                return found
-            if answer is not None:
-                await asyncio.sleep(0)  # local calls may not wait, and there may be many
-            answer = await self._client.call(method.path, request, method.response)
+    async def _next_ahead(self, revision: int) -> tuple[bytes, int] | None:
+        """The contender just before `revision`, and the revision of the read that found it."""
+        request = self._oldest()
+        request.sort_order = rpc.RangeRequest.DESCEND
+        request.max_create_revision = revision - 1
+        answer = await self._client.call(methods.RANGE.path, request, rpc.RangeResponse)
+        return (answer.kvs[0].key, answer.header.revision) if answer.kvs else None
 
-    async def _left(self, key: bytes, revision: int) -> None:
-        """Wait until a key that existed at `revision` is deleted or off its lease, or may be."""
-        request = rpc.WatchCreateRequest(key=key, start_revision=revision + 1)
+    async def _deleted(self, key: bytes, revision: int) -> None:
+        """Wait until a key that existed at `revision` is deleted, or may have been."""
+        request = rpc.WatchCreateRequest(
+            key=key, start_revision=revision + 1, filters=[rpc.WatchCreateRequest.NOPUT]
+        )
         async with self._client.watch(request) as responses:
-            async for response in responses:
-                # No events means that a compaction removed them: the caller reads again.
-                if not (response.events and all(event.kv.lease for event in response.events)):
-                    return
+            # No events means that a compaction removed them: the caller reads again.
+            await anext(responses)
 
     async def holder(self) -> rpc.RangeResponse:
-        """Read the oldest contender's key and its value, if there is one."""
-        return await self._find(0)
+        """Read the oldest key and its value, if there is one."""
+        return await self._client.call(methods.RANGE.path, self._oldest(), rpc.RangeResponse)
 
     async def holders(self) -> AsyncGenerator[Holder, None]:
         """Yield the holder, each new value of its key, and its successors.
@@ -176,7 +156,7 @@ class LockRecipe:
                 leader = await self._first_entry(header)
             if leader is not None:
                 yield header, leader
-                async with aclosing(self._values(leader, header)) as values:
+                async with aclosing(self._values(leader.key, header)) as values:
                     async for value in values:
                         yield value
 
@@ -192,34 +172,23 @@ class LockRecipe:
             async for response in responses:
                 if response.compact_revision:
                     return None
-                for event in response.events:
-                    if event.kv.lease:
-                        header.revision = event.kv.mod_revision
-                        return event.kv
+                if response.events:
+                    header.revision = response.events[0].kv.mod_revision
+                    return response.events[0].kv
         return None
 
-    async def _values(
-        self, pair: kvpb.KeyValue, seen: rpc.ResponseHeader
-    ) -> AsyncGenerator[Holder, None]:
-        """Yield the changes of the holder's key after `seen`, while it holds."""
-        request = rpc.WatchCreateRequest(key=pair.key, start_revision=seen.revision + 1)
+    async def _values(self, key: bytes, seen: rpc.ResponseHeader) -> AsyncGenerator[Holder, None]:
+        """Yield the changes of `key` after `seen`, until it is deleted."""
+        request = rpc.WatchCreateRequest(key=key, start_revision=seen.revision + 1)
         async with self._client.watch(request) as responses:
-            while True:
-                try:
-                    async with asyncio.timeout(None if pair.lease else contenders.LOOK_S):
-                        response = await anext(responses)
-                except TimeoutError:
-                    if [each.key for each in (await self.holder()).kvs] != [pair.key]:
-                        return
-                    continue
+            async for response in responses:
                 if response.compact_revision:
                     return
                 for event in response.events:
                     if event.type == kvpb.Event.DELETE:
                         return
                     response.header.revision = event.kv.mod_revision
-                    pair = event.kv
-                    yield response.header, pair
+                    yield response.header, event.kv
 
     def _oldest(self) -> rpc.RangeRequest:
         return rpc.RangeRequest(

@@ -15,7 +15,7 @@ import pykvd
 from pykvd.api.gateway.routes import OLD_PREFIXES, PREFIX, ROUTES
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.proxy.pages import Pages
-from tests.harness import PYKVD, Client, Failure, WatchStream, methods
+from tests.harness import PYKVD, Client, Failure, WatchStream, methods, wait_until
 from tests.harness.json_channel import PATHS, JsonChannel
 from tests.harness.ways import Entrance, Way, entrance
 from tests.integration.auth.accounts import (
@@ -79,8 +79,7 @@ class Table:
         for row in self.rows:
             if row.path in {methods.AUTH_ENABLE.path, methods.AUTH_DISABLE.path}:
                 continue  # they end the tokens; the caller tries them last
-            lease = self.member.call(methods.GRANT, rpc.LeaseGrantRequest(TTL=600), who).ID
-            vote = rpc.PutRequest(key=self.way_in.prefix + VOTE + b"/1", lease=lease)
+            vote = rpc.PutRequest(key=self.way_in.prefix + VOTE + b"/1")
             self.member.call(methods.PUT, vote, who)
             outcome = row.act(self.client, who) or Failure("OK", "")
             assert outcome.text not in REFUSALS, row.path
@@ -191,7 +190,7 @@ def test_every_route(way_in: Entrance) -> None:
     assert ask(way_in, "GET", "/doctor").fields["complete"] is False
     assert "v2 auth is off" in ask(way_in, "GET", "/health").fields["warning"]
     assert status("GET /v2/keys") == 200
-    assert "v2 auth is off" in way_in.server.log_text()
+    wait_until(lambda: "v2 auth is off" in way_in.server.log_text(), "the warning")
     for login in ("", "root:wrong", "ann:pw-of-ann"):
         assert status("PUT /v2/auth/users/root", login, user=ROOT, password="mine") == 401
     assert status("PUT /v2/auth/users/root", root, user=ROOT, password=ROOT_PASSWORD) == 201

@@ -87,9 +87,7 @@ class Scene:
             self._admin.attempt(method, method.request(**fields))  # those of an earlier test
         self.change([(methods.ROLE_ADD, {"name": USER}), granting("READWRITE"), *ADD])
         self.holder = self.way_in.prefix + HOLDER
-        # With a waiter, or a proxy would share the watches of an observer and a contender.
-        for key in self.holder, self.way_in.prefix + NAME + b"/waiter":
-            self.root(methods.PUT, key=key, lease=self.root(methods.GRANT, TTL=600).ID)
+        self.root(methods.PUT, key=self.holder)
         stack.callback(self.root, methods.DELETE, key=b"\0", range_end=b"\0")
 
     def root(self, method, **fields):
@@ -211,7 +209,7 @@ def test_what_is_taken_away_is_gone(scene, loss):
     scene.wait_for_watches(len(calls) + len(of_others) + of_cache)
 
     scene.change(steps)
-    scene.root(methods.PUT, ignore_lease=True, key=scene.holder, value=b"new secret")
+    scene.root(methods.PUT, key=scene.holder, value=b"new secret")
     assert all(each() == "answered" for each in of_others)
     if is_certified and reason != DENIED:  # it is a login, and needs no password
         assert [each() for each in (*calls[:2], renewal)] == ["answered"] * 3

@@ -1,20 +1,15 @@
 """Data below the name of a lock blocks nobody, and every holder blocks everybody."""
 
-import json
 import logging
 import re
 import subprocess
 import sys
-from base64 import b64encode
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack
-from urllib.request import urlopen
 
 import pytest
 
 from pykvd.client import Client, ElectionNoLeader, put
 from pykvd.common import contenders
-from pykvd.pb.v3election_pb2 import CampaignRequest, LeaderRequest
 from pykvd.pb.v3lock_pb2 import LockRequest
 from tests import harness
 from tests.harness import PYKVD, methods, running, wait_until
@@ -96,28 +91,10 @@ def test_the_service_holds_also_for_a_request_without_a_lease(server, client, na
     assert not client.lock(name).acquire(blocking=False)
 
 
-def test_the_services_and_the_command_pass_data():
-    with (
-        running(PYKVD) as server,
-        Client(server.endpoint) as client,
-        harness.Client(server.endpoint) as raw,
-        ThreadPoolExecutor(1) as pool,
-        ExitStack() as stack,
-    ):
+def test_the_command_passes_data():
+    with running(PYKVD) as server, Client(server.endpoint) as client:
         store_data(client, "x")
         command = [sys.executable, "-m", "pykvctl", "--endpoints", server.endpoint]
-        subprocess.run([*command, "lock", "x", "true"], check=True, timeout=30)
-        client.delete(raw.call(methods.LOCK, LockRequest(name=b"x")).key)
-        with client.lock("x") as lock:
-            client.put(lock.key, "a note")
-            body = json.dumps({"name": b64encode(b"x").decode()}).encode()
-            url = f"http://{server.endpoint.removeprefix('http://')}/v3/election/observe"
-            observer = stack.enter_context(urlopen(url, body, 30))
-            assert b64encode(lock.key) in observer.readline()
-            waiting = pool.submit(raw.call, methods.CAMPAIGN, CampaignRequest(name=b"x"))
-            wait_until(lambda: client.count("x/", prefix=True) == 4, "the candidate")
-            assert raw.call(methods.LEADER, LeaderRequest(name=b"x")).kv.key == lock.key
-            assert not waiting.done()
-        key = waiting.result().leader.key
-        assert b64encode(key) in observer.readline()
-        assert raw.call(methods.LEADER, LeaderRequest(name=b"x")).kv.key == key
+        assert (
+            subprocess.check_output([*command, "lock", "x", "echo", "ran"], timeout=30) == b"ran\n"
+        )

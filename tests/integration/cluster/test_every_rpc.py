@@ -39,8 +39,7 @@ def test_every_method_is_answered_and_nothing_unexpected_is_logged():
 def call_all(client, who):
     for row in ROWS:
         if row.path not in LEFT_OUT:
-            lease = client.call(methods.GRANT, rpc.LeaseGrantRequest(TTL=600), who).ID
-            client.call(methods.PUT, rpc.PutRequest(key=VOTE + b"/1", lease=lease), who)
+            client.call(methods.PUT, rpc.PutRequest(key=VOTE + b"/1"), who)
             outcome = row.act(client, who) or Failure("OK", "")
             assert outcome.code not in {"INTERNAL", "UNIMPLEMENTED"}, (row.path, outcome)
             assert "internal error" not in outcome.text, row.path

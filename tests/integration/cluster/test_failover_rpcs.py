@@ -65,7 +65,7 @@ def prepare(client):
     for lease in (KEPT, REVOKED):
         client.call(m.GRANT, rpc.LeaseGrantRequest(ID=lease, TTL=600))
     for key in (b"deleted", b"unlocked", VOTE + b"/1"):
-        client.call(m.PUT, rpc.PutRequest(key=key, lease=KEPT))
+        client.call(m.PUT, rpc.PutRequest(key=key))
     for name in ("kept", "deleted", "granted"):
         accounts.add_user(client, name, "secret")
         client.call(m.ROLE_ADD, rpc.AuthRoleAddRequest(name=name))

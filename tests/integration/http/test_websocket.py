@@ -69,7 +69,7 @@ def test_streams_take_requests_while_they_answer(kind, way):
             for _ in range(2):
                 renewing.send(json.dumps({"ID": lease.id}))
                 assert result(renewing)["TTL"] == "600"
-        client.put("key/1", "leader", ttl=600)
+        client.put("key/1", "leader")
         with open_socket(way_in.endpoint, "/v3/election/observe") as observing:
             observing.send(json.dumps({"name": KEY}))
             assert base64.b64decode(result(observing)["kv"]["value"]) == b"leader"

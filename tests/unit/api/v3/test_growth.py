@@ -82,7 +82,7 @@ class Member:
         for folder in (b"a/", b"changed", b"deleted/", b"candidates/", b"held/"):
             for number in range(size):
                 key = folder + b"%06d" % number * (folder != b"changed")
-                lease = {b"held/": HELD, b"candidates/": 1}.get(folder, 0)
+                lease = HELD if folder == b"held/" else 0
                 apply(Command.PUT, rpc.PutRequest(key=key, value=b"v", lease=lease))
                 node.applier.timeline.note(node.store.revision * SECOND, node.store.revision)
         gone = rpc.DeleteRangeRequest(key=b"deleted/", range_end=b"deleted0")
