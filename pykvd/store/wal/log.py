@@ -141,6 +141,13 @@ class Wal:
         self._extent = 0
         #: Bytes of records written since the log was opened.
         self.written_bytes = 0
+        #: Whether the disk has room for a new segment; if not, the last one grows on.
+        self.may_cut: Callable[[], bool] = lambda: True
+
+    @property
+    def last_segment(self) -> Path:
+        """The file that is being written."""
+        return self._segments[-1].path
 
     @staticmethod
     def exists(directory: Path, filesystem: FileSystem | None = None) -> bool:
@@ -226,7 +233,7 @@ class Wal:
             except ReplayError as broken:
                 raise WalDamaged(self._segments[-1].path, self._offset, str(broken)) from None
             _remove_temporaries(self.directory, self._files)
-            self._settle_tail(tail)
+            self._settle_tail(tail, is_torn=bool(replay.torn))
 
     def _abandon(self) -> None:
         """Close the file of a log that cannot be used."""
@@ -374,7 +381,9 @@ class Wal:
             self._files.fsync_dir(self.directory)
 
     def _cut_if_due(self) -> None:
-        if self._offset >= self._segment_bytes or self._format < self._required_format:
+        is_full = self._offset >= self._segment_bytes
+        is_due = is_full and (self._offset >= SEGMENT_BYTES_MAX or self.may_cut())
+        if is_due or self._format < self._required_format:
             self._cut()
 
     def _cut(self) -> None:
@@ -464,9 +473,10 @@ class Wal:
         self._synced = reader.synced
         self._extent = size
 
-    def _settle_tail(self, tail: bytes) -> None:
-        """Cut everything after the last good record, rewrite what may not be durable, and sync."""
-        self._files.truncate(self._fd, self._offset)
+    def _settle_tail(self, tail: bytes, *, is_torn: bool) -> None:
+        """Cut a torn record, rewrite what may not be durable, and sync."""
+        if is_torn:  # else only zeros follow, whose blocks a full disk would not give back
+            self._files.truncate(self._fd, self._offset)
         self._extent = self._offset
         if tail:
             self._write_at(self._synced, [tail], len(tail))

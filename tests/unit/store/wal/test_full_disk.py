@@ -1,0 +1,27 @@
+"""On a full disk the log lives on the blocks that it has."""
+
+from pykvd.store.wal import HardState, Wal
+from pykvd.store.wal.log import segment_paths
+
+
+def test_a_start_gives_no_block_away(tmp_path):
+    Wal.create(tmp_path, b"", sync=False).close()
+    (segment,) = segment_paths(tmp_path)
+    size = segment.stat().st_size
+    wal, _ = Wal.open(tmp_path, sync=False)
+    assert segment.stat().st_size == size
+    wal.close()
+
+
+def test_a_new_segment_waits_for_room(tmp_path):
+    wal = Wal.create(tmp_path, b"", segment_bytes=512, sync=False)
+    wal.may_cut = lambda: False
+    for term in range(100):
+        wal.commit([HardState(term, 0, 0)])
+    assert len(segment_paths(tmp_path)) == 1
+    wal.may_cut = lambda: True
+    wal.commit([HardState(100, 0, 0)])
+    wal.close()
+    wal, replay = Wal.open(tmp_path, sync=False)
+    wal.close()
+    assert (len(segment_paths(tmp_path)), replay.hard_state.term) == (2, 100)
